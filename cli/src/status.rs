@@ -179,6 +179,19 @@ fn level_text(metadata: &MetadataReport) -> Option<String> {
         .then(|| format!("feature level {feature_level} of {supported_level}: {why}\n"))
 }
 
+/// The files of shared volumes that wait for the replay of a lost mount's intents.
+fn blocked_text(metadata: &MetadataReport) -> Option<String> {
+    let files = metadata.leases.blocked_files;
+    let advice =
+        "a shared mount of release 0.3 or later must replay them, and needs working disks with free space";
+    (files > 0).then(|| {
+        format!(
+            "{} blocked by the synced writes of a lost mount: {advice}\n",
+            crate::text::count(files, "file")
+        )
+    })
+}
+
 /// The files and snapshots that cannot be read, and what the leader has not checked.
 fn readability_text(all: &status::damage::Readability) -> String {
     let damaged = all.volumes.iter().map(|volume| format!("{volume}; `holdfast fsck` lists the files"));
@@ -231,6 +244,7 @@ fn for_people(report: &Report) -> String {
     }
     text.extend(report.data.readability.as_ref().map(readability_text));
     text.extend(report.metadata.as_ref().and_then(level_text));
+    text.extend(report.metadata.as_ref().and_then(blocked_text));
     let protection = report.metadata.as_ref().and_then(|metadata| metadata.backup_protection);
     text.extend(protection.and_then(crate::backup::protection::summary).map(|line| line + "\n"));
     let size =

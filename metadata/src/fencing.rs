@@ -266,7 +266,10 @@ impl Fencing {
     fn run_command(&self, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
         let inner = Arc::clone(&self.0);
         let volume = match envelope.command {
-            Command::OpenNumbered { .. } | Command::OpenAdopting { .. } | Command::OpenShared { .. } => {
+            Command::OpenNumbered { .. }
+            | Command::OpenAdopting { .. }
+            | Command::OpenShared { .. }
+            | Command::JoinShared { .. } => {
                 return Box::pin(async move { inner.open(envelope).await });
             }
             Command::DeleteVolume { volume } => {

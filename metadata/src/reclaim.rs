@@ -95,6 +95,7 @@ fn may_delete(command: &Command) -> bool {
             | Command::UnpinAll { .. }
             | Command::SetAttr { .. }
             | Command::Commit(_)
+            | Command::Replay(_)
             | Command::Fallocate { .. }
     )
 }

@@ -23,7 +23,7 @@ fd, data = create('msync'); os.ftruncate(fd, 8192); pages = mmap.mmap(fd, 8192);
 fn every_kind_of_sync_is_logged_and_a_shared_mount_finds_what_was_left_in_the_log() {
     let Some(mut world) = World::new() else { return };
     world.meta.raise_level();
-    let features = MetadataFeatures { level: 1, intents: true };
+    let features = MetadataFeatures { level: 1, intents: true, extended_intents: false };
     let placement = FixedPlacement::with_features(world.groups.clone(), features);
     let mut options = world.options();
     options.session.placement = placement;

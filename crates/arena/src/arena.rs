@@ -161,11 +161,20 @@ impl Arena {
     /// Raises the format to the version that allows logged writes and grant 0. An engine of release 0.1, which would
     /// mishandle both, refuses the arena from then on.
     pub fn allow_intents(&self) -> Result<(), MemoryFailed> {
-        if self.read().header.version == layout::WITH_INTENTS {
+        self.raise_version(layout::WITH_INTENTS)
+    }
+
+    /// The same for the intents of encrypted volumes and shared mounts, which an engine of release 0.2 would mishandle.
+    pub fn allow_extended_intents(&self) -> Result<(), MemoryFailed> {
+        self.raise_version(layout::WITH_EXTENDED_INTENTS)
+    }
+
+    fn raise_version(&self, version: u32) -> Result<(), MemoryFailed> {
+        if self.read().header.version >= version {
             return Ok(());
         }
         let mut state = self.write();
-        let header = Header { version: layout::WITH_INTENTS, ..state.header };
+        let header = Header { version: version.max(state.header.version), ..state.header };
         state.set_header(header)
     }
 

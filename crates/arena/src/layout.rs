@@ -10,6 +10,8 @@ const MAGIC: &[u8; 8] = b"HFARENA1";
 pub(crate) const VERSION: u32 = 2;
 /// The version of an arena that may have logged writes or records under grant 0.
 pub(crate) const WITH_INTENTS: u32 = 3;
+/// The version of an arena whose mount may have encrypted or shared intents.
+pub(crate) const WITH_EXTENDED_INTENTS: u32 = 4;
 
 /// The unit in which memory is taken and freed.
 pub(crate) const PAGE: u64 = 4096;
@@ -76,7 +78,9 @@ pub enum LayoutError {
     #[error("the shared memory has no arena header")]
     NotAnArena,
     /// Another release made it.
-    #[error("unsupported arena version {0} (this release reads versions {VERSION} and {WITH_INTENTS})")]
+    #[error(
+        "unsupported arena version {0} (this release reads versions {VERSION} to {WITH_EXTENDED_INTENTS})"
+    )]
     Version(u32),
     /// The header does not match its checksum.
     #[error("the arena header is corrupt")]
@@ -156,7 +160,7 @@ impl Header {
             return Err(LayoutError::NotAnArena);
         }
         let version = u32_at(bytes, 8);
-        if !(VERSION..=WITH_INTENTS).contains(&version) {
+        if !(VERSION..=WITH_EXTENDED_INTENTS).contains(&version) {
             return Err(LayoutError::Version(version));
         }
         let crc = crc32c_of([&bytes[..12], &[0; 4], &bytes[16..]]);

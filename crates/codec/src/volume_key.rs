@@ -14,6 +14,8 @@ const SEAL_SALT: usize = 16;
 
 const SEAL_PURPOSE: &[u8] = b"holdfast secret";
 
+const INTENT_PURPOSE: &[u8] = b"holdfast intent";
+
 /// The random key of a volume and of its clones. It is stored only wrapped by a master key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct VolumeKey(Zeroizing<[u8; VolumeKey::LEN]>);
@@ -57,6 +59,31 @@ impl VolumeKey {
         let (salt, sealed) = sealed.split_at_checked(SEAL_SALT)?;
         let (cipher, mut bytes) = (derive(self.as_bytes(), salt, SEAL_PURPOSE), sealed.to_vec());
         cipher.open_in_place(nonce(0), Aad::empty(), &mut bytes).ok().map(|plain| plain.to_vec())
+    }
+
+    /// Encrypts the data of an intent in place, under a key of its own. Returns the random salt, and the tag, which also covers
+    /// `context`.
+    pub fn encrypt_intent(&self, context: &[u8], data: &mut [u8]) -> ([u8; 16], [u8; 16]) {
+        let (salt, mut tag) = (random(), [0; 16]);
+        let cipher = derive(self.as_bytes(), &salt, INTENT_PURPOSE);
+        let sealed = cipher.seal_in_place_separate_tag(nonce(0), Aad::from(context), data);
+        tag.copy_from_slice(sealed.expect("an intent is far below the limit of AES-GCM").as_ref());
+        (salt, tag)
+    }
+
+    /// The reverse of [`VolumeKey::encrypt_intent`]. `None` if any argument differs, or the key.
+    pub fn decrypt_intent(
+        &self,
+        context: &[u8],
+        salt: &[u8],
+        tag: &[u8],
+        mut data: Vec<u8>,
+    ) -> Option<Vec<u8>> {
+        data.extend_from_slice(tag);
+        let cipher = derive(self.as_bytes(), salt, INTENT_PURPOSE);
+        let len = cipher.open_in_place(nonce(0), Aad::from(context), &mut data).ok()?.len();
+        data.truncate(len);
+        Some(data)
     }
 
     pub(crate) fn of_extent(&self, salt: &[u8]) -> LessSafeKey {

@@ -49,6 +49,7 @@ pub fn blank_report() -> Report {
             waits: 4,
             wait_microseconds: 1_500,
             expired: 1,
+            blocked_files: 2,
         },
         feature_level: 0,
         supported_level: 1,

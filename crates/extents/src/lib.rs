@@ -11,12 +11,14 @@
 //! | `targets`, `packing` | which groups take new extents; how to spread data over them, and how much fits |
 //! | `selector` | which copy serves a read: locality, slow disks, probes and hedges |
 //! | `bucket` | reads of extents that are in the bucket |
+//! | `intents` | encryption of logged writes |
 //! | `sharing` | how clients share the free space |
 //! | [`memory`] | a store and a placement for tests |
 
 mod bucket;
 mod counters;
 mod extents;
+mod intents;
 pub mod memory;
 mod packing;
 mod pieces;
@@ -28,10 +30,11 @@ mod targets;
 pub use bucket::{bucket_span, checksummed, read_from_bucket};
 pub use codec::VolumeKey;
 pub use extents::{CurrentRow, Extents, ReadExtentError, SealError};
+pub use intents::{DecryptIntentError, decrypt_writes, encrypt_writes};
 pub use packing::capacity;
 pub use placement::{
     BadCopy, Discarded, FixedPlacement, Group, MetadataFeatures, Placement, Slot, Stores, find_group, join,
     min_present,
 };
-pub use selector::Access;
+pub use selector::{Access, CopySelector, Locality, ReadCount, ReadStats, read_stats};
 pub use sharing::{Sharing, margin_of};

@@ -89,8 +89,10 @@ impl File {
         self.volume_for(Access::WRITE)?.apply(self.ino(), set, !self.0.opener.is_root()).await
     }
 
-    /// fsync(2).
+    /// fsync(2), without the intent log: the returned attributes are final, whereas a later commit could still adjust the mtime.
     pub async fn sync(&self) -> Result<Attr, Errno> {
+        let ino = self.ino();
+        self.0.volume.finish(move |mount| async move { mount.vfs().flush_files(&[ino]).await }).await?;
         self.0.volume.commit(self.ino()).await
     }
 

@@ -22,7 +22,7 @@ pub(crate) type SendBy = fn(&dyn MetaService, Envelope) -> MetaFuture<Reply>;
 impl Server {
     pub(crate) fn call(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
         let server = Arc::clone(self);
-        let closes = match (&envelope.command, envelope.slot) {
+        let effect = match (&envelope.command, envelope.slot) {
             (Command::Journal { commands }, Some(slot)) => {
                 let created = commands.iter().filter_map(|item| match item.expected {
                     Expected::Ino(ino) => Some(ino),
@@ -31,7 +31,8 @@ impl Server {
                 if let Some(volume) = self.loaded(slot.volume) {
                     volume.with(|table, _| table.note_created(slot.session, created));
                 }
-                None
+                let replays = commands.iter().any(|item| matches!(item.command, Command::Replay(_)));
+                replays.then_some(Effect::ChangesBlocked(slot.volume))
             }
             (command, Some(slot)) if command.targets() != Targets::default() => {
                 return Box::pin(async move { server.change(slot.volume, envelope, send).await });
@@ -39,21 +40,28 @@ impl Server {
             (&Command::TwoWay(volume, _), None) => {
                 return Box::pin(async move { server.change(volume, envelope, send).await });
             }
-            (Command::CloseSession { volume, session }, _) => Some(Closes::Session(*volume, *session)),
-            (Command::RegisterNode { .. }, _) => Some(Closes::AnySession),
+            (Command::CloseSession { volume, session }, _) => Some(Effect::ClosesSession(*volume, *session)),
+            (
+                Command::OpenNumbered { volume, .. }
+                | Command::OpenAdopting { volume, .. }
+                | Command::OpenShared { volume, .. }
+                | Command::JoinShared { volume, .. },
+                _,
+            ) => Some(Effect::ChangesBlocked(*volume)),
+            (Command::RegisterNode { .. }, _) => Some(Effect::ClosesAnySession),
             (
                 Command::DeleteVolume { volume } | Command::Snapshot(SnapshotChange::Trash { volume, .. }),
                 _,
-            ) => Some(Closes::Volume(*volume)),
+            ) => Some(Effect::ClosesVolume(*volume)),
             _ => None,
         };
         // Sent before the future is polled, so that these commands are logged in the order of the calls.
         let reply = send(self.common.service.as_ref(), envelope);
-        let Some(closes) = closes else { return reply };
+        let Some(effect) = effect else { return reply };
         Box::pin(RunToEnd::new(async move {
             let reply = reply.await?;
             if !matches!(reply, Reply::Failed(_)) {
-                server.forget(closes).await?;
+                server.follow(effect).await?;
             }
             Ok(reply)
         }))
@@ -71,24 +79,28 @@ impl Server {
         .await
     }
 
-    /// Drops the leases of what a command has closed.
-    async fn forget(&self, closes: Closes) -> Result<(), CallError> {
-        match closes {
-            Closes::Session(volume, session) => {
-                self.loaded(volume).into_iter().for_each(|volume| volume.remove(session))
+    /// Drops the leases of what a command has closed, and updates the blocked files.
+    async fn follow(&self, effect: Effect) -> Result<(), CallError> {
+        match effect {
+            Effect::ChangesBlocked(volume) => self.volume(volume).await?.find_blocked().await?,
+            Effect::ClosesSession(volume, session) => {
+                if let Some(volume) = self.loaded(volume) {
+                    volume.remove(session).await?;
+                }
             }
-            Closes::Volume(volume) => drop(self.volumes().remove(&volume)),
-            Closes::AnySession => {
+            Effect::ClosesVolume(volume) => drop(self.volumes().remove(&volume)),
+            Effect::ClosesAnySession => {
                 for volume in self.all() {
                     let holders = volume.report().sessions;
                     if holders.is_empty() {
                         continue;
                     }
                     let open = self.common.sessions(volume.id).await?;
-                    let closed = holders
-                        .iter()
-                        .filter(|holder| open.iter().all(|open| open.info.session != holder.session));
-                    closed.for_each(|holder| volume.remove(holder.session));
+                    for holder in holders {
+                        if open.iter().all(|open| open.info.session != holder.session) {
+                            volume.remove(holder.session).await?;
+                        }
+                    }
                 }
             }
         }
@@ -96,12 +108,14 @@ impl Server {
     }
 }
 
-/// What a command closes.
-enum Closes {
-    Session(VolumeId, SessionId),
+/// What a command means for the lease table.
+enum Effect {
+    ClosesSession(VolumeId, SessionId),
     /// The sessions of a node's earlier start.
-    AnySession,
-    Volume(VolumeId),
+    ClosesAnySession,
+    ClosesVolume(VolumeId),
+    /// It opens a session or replays intents, so other files may be blocked afterwards.
+    ChangesBlocked(VolumeId),
 }
 
 /// Waits until no other session has a conflicting lease on anything that a command changes.

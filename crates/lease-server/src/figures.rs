@@ -27,6 +27,8 @@ pub struct LeaseFigures {
     pub read_leases: u64,
     /// Write leases that are held.
     pub write_leases: u64,
+    /// Files that wait for the replay of a lost mount's intents.
+    pub blocked_files: u64,
 }
 
 /// The leases of one volume.
@@ -36,6 +38,8 @@ pub struct VolumeLeases {
     pub sessions: Vec<SessionLeases>,
     /// The inodes that they have competed for lately, the most contended first.
     pub contended: Vec<Contended>,
+    /// Files that wait for the replay of a lost mount's intents.
+    pub blocked_files: u64,
 }
 
 /// The leases of one session.
@@ -74,7 +78,8 @@ impl Counter {
 }
 
 impl Counters {
-    pub(crate) fn with_held(&self, sessions: &[SessionLeases]) -> LeaseFigures {
+    pub(crate) fn with_held(&self, volumes: &[VolumeLeases]) -> LeaseFigures {
+        let sessions = || volumes.iter().flat_map(|volume| &volume.sessions);
         LeaseFigures {
             read_grants: self.read_grants.get(),
             write_grants: self.write_grants.get(),
@@ -83,8 +88,9 @@ impl Counters {
             waited: Duration::from_micros(self.waited_micros.get()),
             expired: self.expired.get(),
             fenced: self.fenced.get(),
-            read_leases: sessions.iter().map(|session| session.read).sum(),
-            write_leases: sessions.iter().map(|session| session.write).sum(),
+            read_leases: sessions().map(|session| session.read).sum(),
+            write_leases: sessions().map(|session| session.write).sum(),
+            blocked_files: volumes.iter().map(|volume| volume.blocked_files).sum(),
         }
     }
 }

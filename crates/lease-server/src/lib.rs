@@ -10,9 +10,11 @@
 //! | `volume` | one volume's lease table with the tasks that wait on it; fencing of silent writers |
 //! | `changes`, `reads` | commands and queries, with the recalls that precede them |
 //! | `requests` | the lease requests of mounts: polls, joins, grants and releases |
+//! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `figures` | counters, and the report of what is contended |
 
+mod blocked;
 mod changes;
 mod figures;
 mod flushes;

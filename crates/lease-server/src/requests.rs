@@ -7,7 +7,8 @@ use std::time::Duration;
 use leases::{Access, Request, Verdict};
 use meta_client::CallError;
 use namespace::{
-    Answer, Command, Envelope, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, WHOLE_VOLUME,
+    Answer, Command, Downgrade, Envelope, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query,
+    REPLAY_WANTED, Reply, WHOLE_VOLUME,
 };
 use tokio::time::{Instant, timeout_at};
 use types::{Ino, Nanos, SessionId};
@@ -79,12 +80,15 @@ impl Volume {
             let mut woken = pin!(poll.notified());
             woken.as_mut().enable();
             if !self.is_open(session).await? {
-                self.remove(session);
+                self.remove(session).await?;
                 return Ok(LeaseResponse::Fenced);
             }
-            let Some(recalls) = self.with(|table, _| table.recalls(session, generation, after)) else {
+            let Some(mut recalls) = self.with(|table, _| table.recalls(session, generation, after)) else {
                 return self.reset(session).await;
             };
+            if recalls.len() < namespace::LEASES_PER_MESSAGE && self.asks_for_replay(session) {
+                recalls.insert(0, Downgrade { ino: REPLAY_WANTED, keeps: Lease::None, serial: 0 });
+            }
             if !recalls.is_empty() || !waits || timeout_at(until, woken).await.is_err() {
                 return Ok(LeaseResponse::Recalls(recalls));
             }
@@ -108,7 +112,7 @@ impl Volume {
         let has_joined =
             leader == self.common.leader && self.with(|table, now| table.join(session, generation, now));
         if !self.is_open(session).await? {
-            self.remove(session);
+            self.remove(session).await?;
             return Ok(LeaseResponse::Fenced);
         }
         if has_joined { Ok(LeaseResponse::Done) } else { self.reset(session).await }

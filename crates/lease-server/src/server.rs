@@ -20,6 +20,9 @@ use crate::volume::Volume;
 /// How often the clock is read and silent sessions are looked for.
 const TICK: Duration = Duration::from_millis(250);
 
+/// After so many ticks, blocked files are checked again.
+const TICKS_PER_RECHECK: u64 = 4;
+
 /// The most that the clock advances between two readings.
 const STEP_MAX: Duration = Duration::from_secs(1);
 
@@ -76,8 +79,8 @@ impl LeaseServer {
 
     /// The counters, and the leases of all volumes.
     pub fn figures(&self) -> LeaseFigures {
-        let sessions: Vec<_> = self.0.all().iter().flat_map(|volume| volume.report().sessions).collect();
-        self.0.common.counters.with_held(&sessions)
+        let volumes: Vec<_> = self.0.all().iter().map(|volume| volume.report()).collect();
+        self.0.common.counters.with_held(&volumes)
     }
 
     /// The leases of one volume.
@@ -87,11 +90,14 @@ impl LeaseServer {
 }
 
 async fn tick(server: Weak<Server>) {
-    loop {
+    for ticks in 1_u64.. {
         tokio::time::sleep(TICK).await;
         let Some(server) = server.upgrade() else { return };
         server.common.now();
         server.all().iter().for_each(|volume| volume.with(Table::tick));
+        if ticks.is_multiple_of(TICKS_PER_RECHECK) {
+            server.all().iter().for_each(Volume::recheck_blocked);
+        }
     }
 }
 
@@ -113,9 +119,14 @@ impl Server {
         if let Some(volume) = self.loaded(id) {
             return Ok(volume);
         }
-        let recorded =
-            self.common.sessions(id).await?.into_iter().map(|open| (open.info.session, open.leases));
-        let create = || Volume::new(id, Table::new(recorded, Duration::ZERO), Arc::clone(&self.common));
+        let open = self.common.sessions(id).await?;
+        let blocked = self.common.blocked_files(id, &open).await?;
+        let create = || {
+            let table = Table::new(open.iter().map(|open| (open.info.session, open.leases)), Duration::ZERO);
+            let volume = Volume::new(id, table, Arc::clone(&self.common));
+            volume.set_blocked(blocked);
+            volume
+        };
         Ok(Arc::clone(self.volumes().entry(id).or_insert_with(create)))
     }
 }

@@ -1,6 +1,6 @@
 //! The lease table of one volume, and the tasks that wait on it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,8 +9,9 @@ use meta_client::CallError;
 use namespace::{Command, Envelope};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
-use types::{SessionId, VolumeId};
+use types::{Ino, SessionId, VolumeId};
 
+use crate::blocked::Rota;
 use crate::figures::{SessionLeases, VolumeLeases};
 use crate::flushes::Flushes;
 use crate::server::Common;
@@ -28,6 +29,8 @@ pub(crate) struct Volume {
     state: Mutex<State>,
     /// Held while a session's highest lease is being recorded.
     pub(crate) recording: tokio::sync::Mutex<()>,
+    /// Held while the blocked files are read, so that an older result cannot replace a newer one.
+    pub(crate) finding: tokio::sync::Mutex<()>,
     pub(crate) flushes: Flushes,
 }
 
@@ -37,6 +40,7 @@ struct State {
     polls: HashMap<SessionId, Arc<Notify>>,
     /// How many silent writers were fenced.
     fenced: u64,
+    rota: Rota,
 }
 
 /// A request in the table, until this is dropped. No lease is granted on the inodes that it changes meanwhile.
@@ -54,9 +58,10 @@ impl Drop for Admission {
 
 impl Volume {
     pub(crate) fn new(id: VolumeId, table: Table, common: Arc<Common>) -> Arc<Volume> {
-        let state = Mutex::new(State { table, waiters: HashMap::new(), polls: HashMap::new(), fenced: 0 });
+        let (waiters, polls, rota, recording, finding) = Default::default();
+        let state = Mutex::new(State { table, waiters, polls, fenced: 0, rota });
         let flushes = Flushes::new(common.leader);
-        Arc::new(Volume { id, common, state, recording: tokio::sync::Mutex::new(()), flushes })
+        Arc::new(Volume { id, common, state, recording, finding, flushes })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -107,12 +112,31 @@ impl Volume {
         Arc::clone(self.state().polls.entry(session).or_default())
     }
 
-    /// Drops the leases of a session that is closed, and lets its mount know.
-    pub(crate) fn remove(self: &Arc<Self>, session: SessionId) {
+    /// Drops the leases of a session that is closed, and lets its mount know. The files that it has logged are blocked first.
+    pub(crate) async fn remove(self: &Arc<Self>, session: SessionId) -> Result<(), CallError> {
+        self.find_blocked().await?;
         self.with(|table, now| table.remove(session, now));
         if let Some(poll) = self.state().polls.remove(&session) {
             poll.notify_waiters();
         }
+        Ok(())
+    }
+
+    pub(crate) fn set_blocked(self: &Arc<Self>, files: BTreeSet<Ino>) {
+        let (mut state, count) = (self.state(), files.len());
+        if count > state.table.blocked() {
+            tracing::warn!(volume = %self.id, files = count, "files wait until a mount has replayed the synced writes of a lost one");
+            state.rota = Rota::default();
+            state.polls.values().for_each(|poll| poll.notify_waiters());
+        }
+        state.table.set_blocked(files, self.common.now());
+        self.dispatch(&mut state);
+    }
+
+    /// Whether a session that is polling is asked to replay the blocked files now.
+    pub(crate) fn asks_for_replay(&self, session: SessionId) -> bool {
+        let mut state = self.state();
+        state.table.blocked() > 0 && state.rota.asks(session, self.common.now())
     }
 
     pub(crate) fn report(&self) -> VolumeLeases {
@@ -122,7 +146,8 @@ impl Volume {
             read: (held - writes) as u64,
             write: writes as u64,
         };
-        VolumeLeases { sessions: table.sessions().map(leases).collect(), contended: table.contended() }
+        let (contended, blocked_files) = (table.contended(), table.blocked() as u64);
+        VolumeLeases { sessions: table.sessions().map(leases).collect(), contended, blocked_files }
     }
 
     fn dispatch(self: &Arc<Self>, state: &mut State) {
@@ -158,6 +183,11 @@ impl Volume {
         tracing::warn!(volume = %self.id, %session, "fenced an unresponsive mount: another mount needs a file that it was writing");
         self.common.counters.fenced.add(1);
         self.state().fenced += 1;
-        self.remove(session);
+        while let Err(error) = self.remove(session).await {
+            if matches!(error, CallError::Stopped(_)) {
+                return;
+            }
+            sleep(FENCE_RETRY).await;
+        }
     }
 }

@@ -75,6 +75,8 @@ pub struct Table {
     holdings: BTreeMap<Ino, Vec<Holding>>,
     /// The number of write leases of all sessions.
     writes: usize,
+    /// Files that nobody may use or lease, because the rows lack synced writes of a session that is closed.
+    blocked: BTreeSet<Ino>,
     waiting: VecDeque<(Ticket, Request)>,
     /// Changes that were admitted and may not be applied yet.
     running: BTreeMap<Ticket, Request>,
@@ -193,9 +195,22 @@ impl Table {
         is_idle
     }
 
-    /// Whether any session may have changes that the rows lack.
+    /// Whether any file may have changes that the rows lack.
     pub fn has_writers(&self) -> bool {
-        self.writes > 0
+        self.writes > 0 || !self.blocked.is_empty()
+    }
+
+    /// Sets the files that wait for the replay of their intents. Call it before [`Table::remove`] drops their logger's leases.
+    pub fn set_blocked(&mut self, files: BTreeSet<Ino>, now: Duration) {
+        if files != self.blocked {
+            self.blocked = files;
+            self.advance(now);
+        }
+    }
+
+    /// The number of blocked files.
+    pub fn blocked(&self) -> usize {
+        self.blocked.len()
     }
 
     /// The sessions that take part, each with the number of its leases and of the write leases among them.

@@ -31,7 +31,7 @@ pub enum OpenSessionError {
     /// The node has been started again since: this process is an old one.
     #[error("a newer process has started with this node's identity")]
     OldIncarnation,
-    /// An exclusive mount was lost with synced writes in the intent log. Only another exclusive session can replay them.
+    /// The last mount was lost with synced writes in the intent log. An exclusive session must replay them first.
     #[error("the volume has synced writes that an exclusive mount must replay first")]
     HasIntents,
     /// A rollback of the volume has not finished.
@@ -124,7 +124,7 @@ impl Session {
         is_shared: bool,
     ) -> Result<Session, OpenSessionError> {
         let (clock, nonce) = (SystemClock::new(), draw());
-        // Older releases do not know the command, so it is sent only once the service has reported intents.
+        // Older releases do not know the commands, so they are sent only once the service has reported intents.
         let mut adopts = false;
         for _ in 0..NUMBERS_MAX {
             let ask = || service.read(Query::NextSession { volume });
@@ -136,6 +136,7 @@ impl Session {
             let command = match is_shared {
                 false if adopts => Command::OpenAdopting { volume, node, incarnation, session, nonce },
                 false => Command::OpenNumbered { volume, node, incarnation, session, nonce },
+                true if adopts => Command::JoinShared { volume, node, incarnation, session, nonce },
                 true => Command::OpenShared { volume, node, incarnation, session, nonce },
             };
             let open = || service.call(Envelope { slot: None, command: command.clone() });
@@ -146,6 +147,7 @@ impl Session {
                 Reply::Failed(Errno::EAGAIN) => {}
                 Reply::Failed(Errno::EUCLEAN) if is_shared => return Err(OpenSessionError::HasIntents),
                 Reply::Failed(Errno::EUCLEAN) => adopts = true,
+                Reply::Failed(Errno::EOPNOTSUPP) if is_shared && !adopts => adopts = true,
                 Reply::Failed(Errno::EMEDIUMTYPE) => return Err(OpenSessionError::TwoWay),
                 Reply::Failed(Errno::EBUSY) => return Err(OpenSessionError::RollingBack),
                 Reply::Failed(Errno::EROFS) => return Err(OpenSessionError::Secondary),
@@ -303,12 +305,15 @@ impl Session {
 
     /// Reads rows that hold the effect of every command answered before this was called. Dropping it is safe.
     pub async fn read(&self, query: Query) -> Result<Answer, SessionError> {
-        if let Some(over) = self.inner.over().clone() {
-            return Err(over);
-        }
+        self.check_open()?;
         let inner = &self.inner;
         let ask = || inner.service.read(query.clone());
         Ok(until_answered(&inner.clock, || inner.over().is_some(), ask).await?)
+    }
+
+    /// Fails if the session is known to be over.
+    pub(crate) fn check_open(&self) -> Result<(), SessionError> {
+        self.inner.over().clone().map_or(Ok(()), Err)
     }
 
     /// Tells the service that every extent counter below `mark` is committed or given up: later commits of them are

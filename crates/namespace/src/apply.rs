@@ -107,9 +107,12 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
                 sessions::open_numbered(tx, *node, *incarnation, *session, *nonce, true)
             })
         }
-        Command::OpenShared { volume, node, incarnation, session, nonce } => {
-            with(over, now, *volume, |tx| sessions::open_shared(tx, *node, *incarnation, *session, *nonce))
-        }
+        Command::OpenShared { volume, node, incarnation, session, nonce } => with(over, now, *volume, |tx| {
+            sessions::open_shared(tx, *node, *incarnation, *session, *nonce, false)
+        }),
+        Command::JoinShared { volume, node, incarnation, session, nonce } => with(over, now, *volume, |tx| {
+            sessions::open_shared(tx, *node, *incarnation, *session, *nonce, true)
+        }),
         Command::Reopen { volume, session, epoch, nonce } => {
             with(over, now, *volume, |tx| sessions::reopen(tx, *session, *epoch, *nonce))
         }
@@ -218,7 +221,8 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         Command::RemoveXattr { ino, name, cred: _ } => xattrs::remove(tx, *ino, name),
         Command::GrantWrite { ino } => sessions::grant_write(tx, *ino, slot.session),
         Command::Commit(commit) => commit::commit(tx, slot.session, commit),
-        Command::Intent(logged) => intent::log(tx, logged),
+        Command::Intent(logged) => intent::log(tx, tx.is_under_lease.then_some(slot.session), logged),
+        Command::Replay(replay) => intent::abandoned::replay(tx, slot.session, replay),
         Command::Fallocate { ino, mode, offset, len, kill_priv } => {
             fallocate::fallocate(tx, *ino, *mode, *offset, *len, *kill_priv)
         }
@@ -272,6 +276,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::OpenNumbered { .. }
         | Command::OpenAdopting { .. }
         | Command::OpenShared { .. }
+        | Command::JoinShared { .. }
         | Command::Reopen { .. }
         | Command::RecordLeases { .. }
         | Command::Policy(..)

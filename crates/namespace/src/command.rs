@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use crate::intent::Intent;
+use crate::intent::abandoned::Replay;
 use crate::journal::Journaled;
 use crate::lease::Lease;
 use crate::lock::{Lock, LockOwner};
@@ -213,6 +214,10 @@ pub enum Command {
         /// As in `OpenNumbered`.
         nonce: u64,
     },
+    /// As `OpenShared`, for a mount that leaves the intents of other shared mounts to them. Where only this opens a volume,
+    /// `OpenShared` fails with `EOPNOTSUPP`. From feature level 2 on.
+    #[allow(missing_docs)] // the fields are those of `OpenShared`
+    JoinShared { volume: VolumeId, node: u64, incarnation: u64, session: SessionId, nonce: u64 },
     /// A shared session goes on in another process: it gets a new fencing number, so that nothing that is still under way
     /// from the one before is applied. Can be sent again. `EAGAIN` if the session has another number than `epoch` by now.
     Reopen {
@@ -414,6 +419,8 @@ pub enum Command {
     Commit(Commit),
     /// Stores small synced writes until a commit includes them. Only in a `Journal`, and from feature level 1 on.
     Intent(Intent),
+    /// Commits the intents of a shared mount whose session is closed. Only in a `Journal`, and from feature level 2 on.
+    Replay(Replay),
     /// Space is set aside, or given back (fallocate(2)). A range that touches more than 65,536 map rows is `EFBIG`:
     /// ask in parts.
     Fallocate {

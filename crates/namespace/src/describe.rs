@@ -7,7 +7,7 @@ use core::fmt::Debug;
 use types::SessionId;
 
 use crate::backups::rows as backup_rows;
-use crate::intent::Intent;
+use crate::intent::{Intent, Marker};
 use crate::keys::{KeyReader, class, kind};
 use crate::locks::keys::LockKey;
 use crate::owners::rows::{is_index_key, owner_of_key};
@@ -101,11 +101,15 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::PARENT => with::<row::Empty>(value, |_| "a name".to_string()),
         kind::INLINE => with::<Inline>(value, |row| format!("{} bytes", row.bytes.len())),
         kind::MAP => body::<Map>(value),
-        kind::LOGGED => with::<row::Empty>(value, |_| "has intents".to_string()),
+        kind::LOGGED => with::<Marker>(value, |row| match row.0 {
+            Some(logger) => format!("has intents of session {logger}"),
+            None => "has intents".to_string(),
+        }),
         kind::INTENT => with::<Intent>(value, |row| {
             let writes = row.writes.iter();
             let writes = writes.map(|write| format!(", {} bytes at {}", write.data.len(), write.offset));
-            format!("grant {}{}", row.grant, writes.collect::<String>())
+            let encrypted = if row.cipher.is_some() { ", encrypted" } else { "" };
+            format!("grant {}{encrypted}{}", row.grant, writes.collect::<String>())
         }),
         kind::EXTENT => body::<Extent>(value),
         kind::XATTR => with::<Xattr>(value, |row| format!("{} bytes", row.value.len())),

@@ -40,6 +40,7 @@ const WITH_LEASES: u8 = 9;
 const WITH_SNAPSHOTS: u8 = 10;
 const WITH_POLICIES: u8 = 11;
 const WITH_OWNER_QUOTAS: u8 = 12;
+const WITH_EXTENDED_INTENTS: u8 = 13;
 
 /// The tag of [`Command::Journal`].
 pub(crate) const JOURNAL: u8 = 45;
@@ -157,7 +158,15 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 
 /// The lowest version that has these commands. Of those within a journal only intents and owner quotas count: see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
+    let is_extended = |command: &Command| match command {
+        Command::Intent(intent) => intent.cipher.is_some(),
+        command => matches!(command, Command::JoinShared { .. } | Command::Replay(_)),
+    };
     let version = |envelope: &Envelope| match envelope.command {
+        ref command if is_extended(command) => WITH_EXTENDED_INTENTS,
+        Command::Journal { ref commands } if commands.iter().any(|item| is_extended(&item.command)) => {
+            WITH_EXTENDED_INTENTS
+        }
         Command::OwnerQuota(..) => WITH_OWNER_QUOTAS,
         Command::Journal { ref commands }
             if commands.iter().any(|item| matches!(item.command, Command::OwnerQuota(..))) =>
@@ -201,7 +210,7 @@ fn is_version_of(version: u8, commands: &[Envelope]) -> Result<(), DecodeError> 
 fn versioned(bytes: &[u8]) -> Result<(u8, Reader<'_>), DecodeError> {
     let mut reader = Reader::new(bytes);
     match u8::read(&mut reader)? {
-        version @ VERSION..=WITH_OWNER_QUOTAS => Ok((version, reader)),
+        version @ VERSION..=WITH_EXTENDED_INTENTS => Ok((version, reader)),
         version => Err(DecodeError::Version(version)),
     }
 }
@@ -338,6 +347,7 @@ wire_enum!(Command {
     26 => RecordLeases { volume, session, highest },
     27 => Snapshot(change),
     28 => Policy(volume, session, change),
+    29 => JoinShared { volume, node, incarnation, session, nonce },
     32 => Create { parent, name, kind, mode, umask, cred },
     33 => Link { ino, parent, name },
     34 => Unlink { parent, name, pinned, cred },
@@ -361,6 +371,7 @@ wire_enum!(Command {
     52 => ForRequest { request, command },
     53 => Intent(intent),
     54 => ReserveInodes,
+    55 => Replay(replay),
     86 => TwoWay(volume, change),
     70 => SetQuota { dir, bytes, inodes },
     71 => RemoveQuota { dir },

@@ -31,6 +31,7 @@ impl Command {
             | Command::OpenNumbered { .. }
             | Command::OpenAdopting { .. }
             | Command::OpenShared { .. }
+            | Command::JoinShared { .. }
             | Command::Reopen { .. }
             | Command::RecordLeases { .. }
             | Command::SetSessionKind(_)

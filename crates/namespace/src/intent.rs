@@ -1,20 +1,22 @@
 //! The intent log: small synced writes, kept in rows until a commit includes them.
 //!
 //! An intent changes neither the inode nor its map, and no query sees it. The mount that logged it still has the writes in
-//! its arena. If that mount is lost, the next one reads the rows back before it serves; see docs/design/intent-log.md.
+//! its arena. If that mount is lost, another one replays the rows before the file is used; see docs/design/intent-log.md.
+
+pub(crate) mod abandoned;
 
 use alloc::vec::Vec;
 use planted_bugs::Bug;
-use types::{Dseq, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos, VolumeId};
+use types::{Dseq, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::keys::{self, kind};
 use crate::query::{FileKind, Query};
+use crate::row;
 use crate::row::inode::Inode;
-use crate::row::{self, Empty};
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Fail, Outcome, Tx};
-use crate::wire::wire_struct;
+use crate::wire::{DecodeError, Last, Reader, Wire, wire_struct};
 
 /// The largest [cost](Intent::cost) of an intent: 64 KiB of data, in up to 85 writes.
 pub const INTENT_MAX: u64 = 72 << 10;
@@ -28,6 +30,12 @@ const INTENTS_PER_PAGE: u32 = 48;
 /// Inodes in one answer.
 const FILES_PER_PAGE: u32 = 4_096;
 
+/// Takes the place of the number of writes in an encrypted intent, so that earlier releases cannot take it for plaintext.
+const ENCRYPTED: [u8; 4] = [0xff; 4];
+
+/// The body of an `R` row, which marks a file with intents: the session that logged them, if it is a shared one.
+pub(crate) type Marker = Last<SessionId>;
+
 /// Consecutive writes to one file that a sync has made durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Intent {
@@ -37,6 +45,17 @@ pub struct Intent {
     pub grant: Grant,
     /// At least one write, in the order of their dseqs.
     pub writes: Vec<LoggedWrite>,
+    /// On an encrypted volume, where the data of the writes is ciphertext.
+    pub cipher: Option<IntentCipher>,
+}
+
+/// What decrypts and authenticates an [`Intent`], together with the volume's key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IntentCipher {
+    /// Random for each intent. Its key is derived from this.
+    pub salt: [u8; 16],
+    /// The tag of AES-GCM.
+    pub tag: [u8; 16],
 }
 
 /// One write of an [`Intent`].
@@ -54,8 +73,24 @@ pub struct LoggedWrite {
     pub data: Vec<u8>,
 }
 
-wire_struct!(Intent { ino, grant, writes });
+wire_struct!(IntentCipher { salt, tag });
 wire_struct!(LoggedWrite { dseq, offset, time, kill_priv, data });
+
+impl Wire for Intent {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.ino, self.grant).write(out);
+        if let Some(cipher) = self.cipher {
+            (ENCRYPTED, cipher).write(out);
+        }
+        self.writes.write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Intent, DecodeError> {
+        let (ino, grant) = Wire::read(from)?;
+        let cipher = from.skip(&ENCRYPTED).then(|| Wire::read(from)).transpose()?;
+        Ok(Intent { ino, grant, writes: Wire::read(from)?, cipher })
+    }
+}
 
 impl Intent {
     /// Its size in bytes, as the limits count it.
@@ -76,12 +111,20 @@ impl Intent {
     }
 }
 
-/// Stores an intent, unless its file is gone or a commit has already included it.
-pub(crate) fn log(tx: &mut Tx<'_, '_>, intent: &Intent) -> Outcome<Reply> {
+/// Stores an intent, unless its file is gone or a commit has already included it. `logger` is given for a shared session.
+///
+/// Encrypted and shared intents are sent only at feature level 2. That is not checked here, because a partition learns of a new
+/// level a moment after the mounts, and a refusal would end their sessions.
+pub(crate) fn log(tx: &mut Tx<'_, '_>, logger: Option<SessionId>, intent: &Intent) -> Outcome<Reply> {
     if !tx.has_level_1()? {
         return Err(Errno::EOPNOTSUPP.into());
     }
-    let Some(last) = intent.last().filter(|_| !tx.may_be_shared) else { return Err(Errno::EINVAL.into()) };
+    let is_in_journal = tx.is_under_lease || !tx.may_be_shared;
+    let Some(last) = intent.last().filter(|_| is_in_journal) else { return Err(Errno::EINVAL.into()) };
+    let is_encrypted = tx.volume.options.0.as_ref().is_some_and(|options| options.is_encrypted());
+    if intent.cipher.is_some() != is_encrypted && crate::feature_level(tx.over)? >= 2 {
+        return Err(Errno::EINVAL.into());
+    }
     let inode = match tx.inode(intent.ino) {
         Err(Fail::Errno(Errno::ESTALE)) => return Ok(Reply::Done),
         inode => inode?,
@@ -97,7 +140,7 @@ pub(crate) fn log(tx: &mut Tx<'_, '_>, intent: &Intent) -> Outcome<Reply> {
         return Ok(Reply::Done);
     }
     if !has_intents(tx, intent.ino)? {
-        tx.put(marker(tx.id, intent.ino), &Empty);
+        tx.put(marker(tx.id, intent.ino), &Last(logger));
     }
     tx.put(keys::intent(tx.id, intent.ino, last), intent);
     Ok(Reply::Done)
@@ -155,7 +198,7 @@ pub(crate) fn last_before(
 /// Whether any file of the volume has intents.
 pub(crate) fn volume_has_intents(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
     let prefix = keys::prefix(tx.id, kind::LOGGED);
-    Ok(tx.first::<Empty>(&prefix, &keys::after(&prefix))?.is_some())
+    Ok(tx.first::<Marker>(&prefix, &keys::after(&prefix))?.is_some())
 }
 
 /// Deletes the intents of files without a name. Only a closed session had them open, so nothing can read them again.

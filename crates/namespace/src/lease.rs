@@ -17,6 +17,10 @@ use crate::wire::{wire_enum, wire_struct};
 /// The key of a lease on every inode of a volume. No inode has this number.
 pub const WHOLE_VOLUME: Ino = Ino(0);
 
+/// A recall of this number, which no inode has, asks the mount to replay abandoned intents. A mount of release 0.2 takes it for a
+/// lease that it does not have.
+pub const REPLAY_WANTED: Ino = Ino(u64::MAX);
+
 /// The most inodes in one message.
 pub const LEASES_PER_MESSAGE: usize = 4_096;
 

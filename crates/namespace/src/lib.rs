@@ -153,9 +153,10 @@ pub use fingerprints::{FINGERPRINTS_MAX, Fingerprint, fingerprinted, rows_of_fin
 pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
 pub use gateway::{Expect, GATEWAY_INCARNATION, Publish, SessionKind, row_of_secret, volume_secret};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
+pub use intent::abandoned::{Replay, has_left, loggers};
 pub use intent::{
-    INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite, intents, logged_files, rows_of_intents,
-    rows_of_logged_files,
+    INTENT_MAX, Intent, IntentCipher, LOGGED_WRITE_OVERHEAD, LoggedWrite, intents, logged_files,
+    rows_of_intents, rows_of_logged_files,
 };
 pub use inventory::Inventory;
 pub use journal::{
@@ -164,7 +165,8 @@ pub use journal::{
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
 pub use lease::{
-    Downgrade, Flushed, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, WHOLE_VOLUME,
+    Downgrade, Flushed, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, REPLAY_WANTED,
+    WHOLE_VOLUME,
 };
 pub use level::{FEATURE_LEVEL, feature_level, row_of_level};
 pub use located::{live_extent, row_of_extent, volume_of_extent_query};

@@ -64,13 +64,29 @@ fn check_no_intents(tx: &Tx<'_, '_>) -> Outcome<()> {
     if intent::volume_has_intents(tx)? { Err(Errno::EUCLEAN.into()) } else { Ok(()) }
 }
 
-/// Opens a shared session, once, as [`open_numbered`]. An exclusive one is always alone, so the first one tells.
+/// Whether a shared session may open beside the volume's intents, whose files the lease server then blocks.
+///
+/// If the volume can be opened exclusively, that is left to do: such a session replays them all, also in release 0.2.
+fn check_may_join(tx: &Tx<'_, '_>, joins: bool) -> Outcome<()> {
+    if !intent::volume_has_intents(tx)? {
+        return Ok(());
+    }
+    let must_share = is_mounted(tx.over, tx.id)? || crate::two_way::is_two_way(tx.over, tx.id)?;
+    if !must_share || crate::feature_level(tx.over)? < 2 {
+        return Err(Errno::EUCLEAN.into());
+    }
+    if joins { Ok(()) } else { Err(Errno::EOPNOTSUPP.into()) }
+}
+
+/// Opens a shared session, once, as [`open_numbered`]. An exclusive one is always alone, so the first one tells. `joins`: the
+/// mount knows the intents of shared mounts.
 pub(crate) fn open_shared(
     tx: &mut Tx<'_, '_>,
     node: u64,
     incarnation: u64,
     session: SessionId,
     nonce: u64,
+    joins: bool,
 ) -> Outcome<Reply> {
     if let Some((id, row)) = holder(tx, node, incarnation)?.filter(|(_, row)| !row.is_shared) {
         return Ok(Reply::Held(row.info(tx.id, id)));
@@ -81,7 +97,7 @@ pub(crate) fn open_shared(
         Some(row) => Ok(Reply::Session(row.info(tx.id, session))),
         None if session != tx.volume.next_session => Err(Errno::EAGAIN.into()),
         None => {
-            check_no_intents(tx)?;
+            check_may_join(tx, joins)?;
             begin(tx, node, incarnation, Some(nonce), true)
         }
     }

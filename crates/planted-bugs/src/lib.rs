@@ -92,11 +92,13 @@ pub enum Bug {
     MergeMixesBytes = 41,
     /// A mount keeps the cached map of a file when it loses the file's lease.
     MapOutlivesLease = 42,
+    /// The files that a fenced mount has logged are served before their replay.
+    IntentsNotBlocked = 43,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 42] = [
+    pub const ALL: [Bug; 43] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -139,6 +141,7 @@ impl Bug {
         Bug::RejectionNotSent,
         Bug::MergeMixesBytes,
         Bug::MapOutlivesLease,
+        Bug::IntentsNotBlocked,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -158,7 +161,7 @@ impl Bug {
 
     /// Whether it takes several shared mounts to show.
     pub fn is_in_leases(self) -> bool {
-        self.is_in_lease_protocol() || self == Bug::MapOutlivesLease
+        self.is_in_lease_protocol() || matches!(self, Bug::MapOutlivesLease | Bug::IntentsNotBlocked)
     }
 
     /// Whether it is in the lease protocol itself. The crate `lease-model` catches those too.

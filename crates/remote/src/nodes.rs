@@ -359,6 +359,7 @@ impl Nodes {
         // Under the lock, so that an older list cannot overwrite a newer one.
         let clients = locked(&self.clients);
         self.driver.set_old_clients(clients_below(&clients, 1));
+        self.driver.set_has_clients_below_level_2(!clients_below(&clients, 2).is_empty());
     }
 
     /// Notes that a node was heard. If none was for a while, this process was stopped or cut off, and not all of them: then no client

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `replicator` | the object that a process drives, and its status |
 //! | `send`, `receive`, `store` | a round at the primary; at the secondary; how the secondary stores a page |
+//! | `intents` | the intents of encrypted volumes, which each site encrypts with its own key |
 //! | [`control`] | creation, demotion, promotion, resync and deletion |
 //! | `verify` | the comparison of both sites' content |
 //! | `site`, `group` | what the engine needs from its cluster; the commands and queries of one replication |
@@ -17,6 +18,7 @@ pub mod control;
 mod error;
 pub mod frame;
 mod group;
+mod intents;
 mod protocol;
 mod receive;
 mod replicator;

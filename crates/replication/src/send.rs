@@ -13,7 +13,7 @@ use types::SessionId;
 use crate::group::{self, Group};
 use crate::protocol::{Decision, Delivery, Request, Response, WINDOW};
 use crate::site::draw;
-use crate::{Error, ErrorKind, Replicator, Round};
+use crate::{Error, ErrorKind, Replicator, Round, intents};
 
 impl Replicator {
     /// Completes the pending point, if there is one, and then a new one.
@@ -138,7 +138,7 @@ impl Transfer<'_> {
         let (from, to, max) = (self.from, self.point, self.replicator.page_size);
         let query = ReplicationQuery::Export { volume: volume.id, from, to, cursor: cursor.clone(), max };
         let found = group::export(&*site.service, query).await?;
-        if extents.is_none() && !found.sources.is_empty() {
+        if extents.is_none() && (!found.sources.is_empty() || intents::has_encrypted(&found.records)) {
             extents = Some(site.extents(volume, None).await?);
         }
         found.next.iter().for_each(|next| volumes.push_front((position, next.clone())));
@@ -157,6 +157,7 @@ impl Transfer<'_> {
     async fn send(&self, (number, listed): Message) -> Result<u64, Error> {
         let (attempt, records) =
             (self.attempt, listed.as_ref().map_or(0, |listed| listed.page.records.len()));
+        let has_intents = listed.as_ref().is_some_and(|listed| intents::has_encrypted(&listed.page.records));
         let request = match listed {
             Some(listed) => Request::Page { attempt, number, page: self.read(listed).await? },
             None => Request::Finish { attempt, number },
@@ -166,15 +167,16 @@ impl Transfer<'_> {
             // The secondary may have room for a new snapshot.
             self.replicator.run(self.group, Action::Abandon(self.point)).await?;
         }
-        match response? {
+        match response.map_err(|error| if has_intents { intents::explain(error) } else { error })? {
             Response::Done => Ok(records as u64),
             _ => Err(Error::wrong_response()),
         }
     }
 
-    async fn read(&self, Listed { page, sources, extents }: Listed) -> Result<Delivery, Error> {
+    async fn read(&self, Listed { mut page, sources, extents }: Listed) -> Result<Delivery, Error> {
         let Some(extents) = extents else { return Ok(page) };
         let parts = self.replicator.site.read_parts(&extents, sources).await;
+        let parts = parts.and_then(|parts| intents::decrypt(&extents, &mut page.records).map(|()| parts));
         if matches!(parts, Err(Error { kind: ErrorKind::Malformed, .. })) {
             // The snapshot would keep the corrupt data for good, even after its file is deleted.
             self.replicator.run(self.group, Action::Abandon(self.point)).await?;

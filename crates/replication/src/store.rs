@@ -13,7 +13,7 @@ use crate::group::{Group, explain};
 use crate::protocol::{Delivery, WINDOW};
 use crate::receive::{Attempt, Turn};
 use crate::site::EXTENTS_AT_ONCE;
-use crate::{Error, ErrorKind, Replicator};
+use crate::{Error, ErrorKind, Replicator, intents};
 
 /// The session in which a transfer writes a volume's extents.
 pub(crate) struct Writer {
@@ -29,9 +29,15 @@ impl Replicator {
         page: Delivery,
     ) -> Result<(), Error> {
         check_limits(&page)?;
-        let Delivery { volume: position, cursor, next, records, parts } = page;
+        let Delivery { volume: position, cursor, next, mut records, parts } = page;
         let (group, volume) = (&attempt.group, &attempt.group.member(position)?.volume);
         let writer = &attempt.writers[position as usize];
+        if intents::has_decrypted(&records) {
+            intents::encrypt(
+                &writer.get_or_try_init(|| self.attach(group, volume)).await?.extents,
+                &mut records,
+            )?;
+        }
         let (mut sealed, mut result) = (Vec::new(), Ok(()));
         if !parts.is_empty() {
             result =
@@ -116,6 +122,9 @@ fn check_limits(Delivery { records, parts, .. }: &Delivery) -> Result<(), Error>
         && parts.len() <= records.len()
         && parts.iter().all(|part| !part.is_empty())
         && parts.iter().map(Vec::len).sum::<usize>() <= PAYLOAD_MAX;
+    if intents::has_encrypted(records) {
+        return Err(Error::malformed("a page has an intent that is encrypted with the other site's key"));
+    }
     if fits { Ok(()) } else { Err(Error::malformed("a page exceeds the limits of the stream")) }
 }
 

@@ -13,7 +13,7 @@ use crate::error::text;
 use crate::group::{self, Group};
 use crate::protocol::{DigestRequest, Request, Response};
 use crate::site::draw;
-use crate::{Error, ErrorKind, Point, Replicator};
+use crate::{Error, ErrorKind, Point, Replicator, intents};
 
 /// The pages that one request reads.
 const PAGES_PER_DIGEST: usize = 64;
@@ -128,13 +128,16 @@ impl Replicator {
             let Some(cursor) = next.take() else { break };
             let (to, max) = (request.point, self.page_size);
             let query = ReplicationQuery::Export { volume: volume.id, from: None, to, cursor, max };
-            let page = group::export(&*self.site.service, query).await?;
+            let mut page = group::export(&*self.site.service, query).await?;
             // An encrypted volume without data may have no key yet.
-            if extents.is_none() && !page.sources.is_empty() {
+            if extents.is_none() && (!page.sources.is_empty() || intents::has_encrypted(&page.records)) {
                 extents = Some(self.site.extents(volume, None).await?);
             }
             let payload = match &extents {
-                Some(extents) => self.site.read_parts(extents, page.sources).await?.concat(),
+                Some(extents) => {
+                    intents::decrypt(extents, &mut page.records)?;
+                    self.site.read_parts(extents, page.sources).await?.concat()
+                }
                 None => Vec::new(),
             };
             page.records.iter().for_each(|record| digest.add(record, &payload));

@@ -28,6 +28,9 @@ use crate::statfs::Released;
 /// Neither the name nor the attributes are cached by the kernel.
 pub(crate) const NO_TIME: TimeToLive = TimeToLive { entry: Duration::ZERO, attr: Duration::ZERO };
 
+/// While a compaction takes long, the rest of the maintenance is repeated at this interval.
+const RELEASE_AGAIN: Duration = Duration::from_secs(1);
+
 /// Sends notices to the kernel, in their order. The result lists the inodes of [`Notice::Attributes`] that it does not have. The
 /// notices are sent even if the future is dropped.
 pub type Notify = Arc<dyn Fn(Vec<Notice>) -> InodesLater + Send + Sync>;
@@ -221,13 +224,29 @@ impl SharedMount {
     /// Maintenance, to be called once a second: releases orphans that the kernel has forgotten, and compacts small writes. What
     /// fails is retried the next time.
     pub async fn tidy(&self) {
-        self.vfs.trim().await;
-        self.check_session().await;
-        let given_up = self.give_up_forgotten().await.map(drop);
-        let compacted = self.vfs.compact_shared().await;
-        if let Err(error) = given_up.and(compacted) {
+        let released = self.release_unused().await;
+        let has_compacted = tokio::sync::Notify::new();
+        let compact = async {
+            let compacted = self.vfs.compact_shared().await;
+            has_compacted.notify_one();
+            compacted
+        };
+        // Compaction may wait for a blocked file, whose replay may need the space of removed files.
+        let keep_releasing = async {
+            while tokio::time::timeout(RELEASE_AGAIN, has_compacted.notified()).await.is_err() {
+                let _ = self.release_unused().await;
+            }
+        };
+        let (compacted, ()) = tokio::join!(compact, keep_releasing);
+        if let Err(error) = released.and(compacted) {
             tracing::debug!(%error, "maintenance of a shared mount failed; retrying");
         }
+    }
+
+    async fn release_unused(&self) -> Result<(), Errno> {
+        self.vfs.trim().await;
+        self.check_session().await;
+        Box::pin(self.give_up_forgotten()).await.map(drop)
     }
 
     /// Whether the session is over, by fencing for example: nothing can be read or changed any more.

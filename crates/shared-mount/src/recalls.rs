@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_client::{Polled, SessionError};
-use namespace::{Downgrade, Lease, WHOLE_VOLUME};
+use namespace::{Downgrade, Lease, REPLAY_WANTED, WHOLE_VOLUME};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Consistency, Ino};
@@ -44,10 +45,12 @@ const LEASES_MAX: usize = 1 << 16;
 impl SharedMount {
     /// Keeps the mount's leases, and returns them when they are recalled, until the session is over.
     pub async fn run_leases(self: Arc<Self>) {
+        let replay_wanted = Notify::new();
         let error = tokio::select! {
             biased;
-            error = self.poll_leases() => error,
+            error = self.poll_leases(&replay_wanted) => error,
             error = self.return_idle_leases() => error,
+            error = self.replay_when(&replay_wanted) => error,
         };
         if error != SessionError::Closed {
             self.vfs.session_failed(&error);
@@ -56,7 +59,18 @@ impl SharedMount {
         let _ = self.return_all(false).await;
     }
 
-    async fn poll_leases(self: &Arc<Self>) -> SessionError {
+    /// Replays the intents of lost mounts whenever the service asks for it. Never returns.
+    async fn replay_when(&self, wanted: &Notify) -> SessionError {
+        loop {
+            wanted.notified().await;
+            if let Err(errno) = Box::pin(self.vfs.replay_abandoned()).await {
+                tracing::warn!(%errno, "cannot replay the synced writes of a lost mount; their files stay blocked");
+                sleep(RETRY).await;
+            }
+        }
+    }
+
+    async fn poll_leases(self: &Arc<Self>, replay_wanted: &Notify) -> SessionError {
         let (leases, mut returns) = (self.leases(), JoinSet::new());
         let (mut after, mut last_leader) = (0, 0);
         let mut read_by_others = (Instant::now(), 0);
@@ -67,11 +81,16 @@ impl SharedMount {
                 continue;
             }
             let sent = Instant::now();
-            let polled = tokio::select! {
+            let mut polled = tokio::select! {
                 biased;
                 polled = leases.poll(after) => polled,
                 () = self.expiry() => Ok(Polled::Reset { leader: last_leader, had_leases: false }),
             };
+            if let Ok(Polled::Recalls(_, recalls)) = &mut polled
+                && recalls.extract_if(.., |recall| recall.ino == REPLAY_WANTED).count() > 0
+            {
+                replay_wanted.notify_one();
+            }
             match polled {
                 Ok(Polled::Recalls(_, recalls)) if recalls.is_empty() => sleep_until(sent + POLL_MIN).await,
                 Ok(Polled::Recalls(generation, recalls)) => {

@@ -3,6 +3,7 @@
 mod coherence;
 mod compact;
 mod files;
+mod intents;
 mod leases;
 mod locks;
 mod pages;
@@ -98,8 +99,10 @@ type Pruned = Vec<(Ino, Option<EntryName>)>;
 /// A volume on one disk.
 struct World {
     service: Arc<Service>,
-    /// In front of `service`, at feature level 1.
+    /// In front of `service`.
     leases: Option<Arc<LeaseServer>>,
+    /// The feature level that comes with it. Mounts use the intent log at level 2.
+    level: u32,
     store: Arc<MemoryStore>,
     group: GroupId,
     volume: VolumeId,
@@ -141,6 +144,7 @@ impl World {
         World {
             service,
             leases: None,
+            level: 1,
             store,
             group,
             volume,
@@ -153,7 +157,7 @@ impl World {
     }
 
     fn with_leases(mut self) -> World {
-        let raise = Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 });
+        let raise = Command::Placement(namespace::PlacementChange::RaiseLevel { level: self.level });
         assert_eq!(self.service.order(raise), Reply::Done);
         self.leases = Some(LeaseServer::start(self.service.clone()));
         self
@@ -190,8 +194,8 @@ impl World {
         // Each process numbers its extents anew.
         let first = self.processes.fetch_add(1, Ordering::Relaxed) << 32 | 1;
         let info = session.session().info();
-        let features =
-            MetadataFeatures { level: self.leases.is_some().into(), ..MetadataFeatures::default() };
+        let level = if self.leases.is_some() { self.level } else { 0 };
+        let features = MetadataFeatures { level, intents: level >= 2, extended_intents: level >= 2 };
         let placement = FixedPlacement::with_features(
             vec![Group::numbered(self.group, vec![self.store.clone()])],
             features,
@@ -223,7 +227,12 @@ impl World {
             reservations,
             memory,
         };
-        let vfs = Arc::new(Vfs::start(parts).await.expect("nothing to replay"));
+        let vfs = if before.is_some() && self.level >= 2 {
+            Vfs::resume(parts).await
+        } else {
+            Vfs::start(parts).await
+        };
+        let vfs = Arc::new(vfs.expect("a filesystem"));
         let page_cache = self.page_cache.lock().unwrap_or_else(PoisonError::into_inner).take();
         let open_files = page_cache.is_some().then(|| {
             let memory = self.open_files.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -240,7 +249,11 @@ impl World {
     async fn taken_over(&self, mount: Mount) -> Mount {
         let consistency = mount.shared.leases().consistency();
         let (info, next) = (mount.shared.session().info(), mount.unique.load(Ordering::Relaxed));
-        let service = Arc::clone(&self.service) as Arc<dyn MetaService>;
+        // Recovering buffered writes needs the lease server.
+        let service: Arc<dyn MetaService> = match self.leases.clone().filter(|_| self.level >= 2) {
+            Some(leases) => leases,
+            None => self.service.clone(),
+        };
         let left = mount.arena.try_clone().expect("a descriptor");
         drop(mount);
         let session = SharedSession::resume(service, info.volume, info.session).await.expect("it goes on");

@@ -138,7 +138,10 @@ impl World {
 
     fn parts(&self, session: WriteBackClient, arena: Arena) -> Parts {
         let groups = vec![Group::numbered(GroupId(1), vec![Arc::clone(&self.store) as Arc<_>])];
-        let placement = FixedPlacement::with_features(groups, MetadataFeatures { level: 1, intents: true });
+        let placement = FixedPlacement::with_features(
+            groups,
+            MetadataFeatures { level: 1, intents: true, extended_intents: false },
+        );
         let first = 1 + (arena.engines_before() << 32);
         Parts {
             extents: Arc::new(Extents::new(VOLUME, session.info().session, first, placement, None)),

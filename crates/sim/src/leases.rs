@@ -52,7 +52,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(5);
 const CALLS_PER_POINT: u64 = 10;
 
 /// The events that a run of many worlds must include, or it proves little.
-pub const EVENTS: [&str; 12] = [
+pub const EVENTS: [&str; 13] = [
     "leader changes",
     "pauses",
     "partitions",
@@ -62,6 +62,7 @@ pub const EVENTS: [&str; 12] = [
     "recalls",
     "expired readers",
     "fenced writers",
+    "replays",
     "names from the kernel",
     "attributes from the kernel",
     "pages from the kernel",
@@ -205,6 +206,7 @@ impl World {
             tasks.spawn(Arc::clone(self).run_node(node, mode, wait));
         }
         tasks.spawn(Arc::clone(self).change_leaders());
+        tasks.spawn(Arc::clone(self).read_all_files());
         let all = async {
             while let Some(ended) = tasks.join_next().await {
                 ended??;
@@ -214,6 +216,18 @@ impl World {
         let ended = timeout(DURATION + PATIENCE, all).await;
         ended.with_context(|| format!("calls never ended: {}", lock(&self.history).unfinished()))??;
         self.service.check()
+    }
+
+    /// Mounts the volume once more at the end, and reads every file. This mount also replays what the others cannot.
+    async fn read_all_files(self: Arc<Self>) -> anyhow::Result<()> {
+        sleep(DURATION).await;
+        let mount = Mount::start(&self, 4, Consistency::Strict).await.context("the last mount")?;
+        Application::new(&self, &mount, 0, 0).read_all().await?;
+        tokio::spawn(async move {
+            let _mount = mount;
+            std::future::pending::<()>().await
+        });
+        Ok(())
     }
 
     async fn change_leaders(self: Arc<Self>) -> anyhow::Result<()> {
@@ -256,8 +270,13 @@ impl World {
         loop {
             sleep(self.dice.millis(25_000)).await;
             // Such a moment is short, and a fault then does the most harm.
-            for _ in 0..self.dice.pick(&[0, 1_000]) {
-                if mount.mode != Consistency::Cached || mount.has_buffered_changes() {
+            let (tries, is_moment): (_, fn(&Mount) -> bool) = match self.dice.below(3) {
+                0 => (0, |_| true),
+                1 => (1_000, Mount::has_buffered_changes),
+                _ => (3_000, Mount::has_intents),
+            };
+            for _ in 0..tries {
+                if mount.mode != Consistency::Cached || self.is_ending() || is_moment(mount) {
                     break;
                 }
                 sleep(Duration::from_millis(5)).await;

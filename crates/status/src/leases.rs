@@ -22,6 +22,8 @@ pub struct LeaseReport {
     pub wait_microseconds: u64,
     /// How often the read leases of an unresponsive mount ran out.
     pub expired: u64,
+    /// Files that wait until a mount has replayed the synced writes of a lost one.
+    pub blocked_files: u64,
 }
 
 impl LeaseReport {
@@ -35,6 +37,7 @@ impl LeaseReport {
         self.waits += other.waits;
         self.wait_microseconds += other.wait_microseconds;
         self.expired += other.expired;
+        self.blocked_files += other.blocked_files;
     }
 }
 

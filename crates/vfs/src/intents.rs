@@ -1,7 +1,7 @@
 //! Small syncs through the intent log: one metadata commit instead of a flush to the disks followed by a commit.
 //!
 //! The logged writes stay in the arena and are flushed like any others. Their commit deletes the intents.
-//! docs/design/intent-log.md has the invariants; `replay.rs` reads intents back.
+//! docs/design/intent-log.md has the invariants; `replay.rs` and `shared/replay.rs` read intents back.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use arena::{Arena, Record, Summary};
 use meta_client::LogPosition;
-use namespace::limits::INLINE_MAX;
 use namespace::{Command, INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite};
 use planted_bugs::Bug;
 use rustc_hash::FxHashMap;
@@ -162,15 +161,22 @@ impl Vfs {
         Ok(node.state().committed)
     }
 
+    /// Whether this mount should use the intent log at the moment.
+    pub(crate) fn logs_intents(&self) -> bool {
+        let features = self.volume.extents.metadata_features();
+        if self.has_extended_intents() { features.extended_intents } else { features.intents }
+    }
+
+    /// Whether its intents are of a kind that release 0.2 does not know.
+    fn has_extended_intents(&self) -> bool {
+        self.is_shared() || self.is_encrypted()
+    }
+
     /// Journals the writes that are not logged yet. Returns `false` if the file must be flushed instead.
     ///
     /// This does not wait for a flush that is under way. The service ignores writes that its commit has already included.
     async fn log_intent(&self, node: &Node) -> bool {
-        // Only an exclusive mount can replay intents.
-        if self.is_shared()
-            || !self.volume.extents.metadata_features().intents
-            || self.volume.broken().is_some()
-        {
+        if !self.logs_intents() || self.volume.broken().is_some() {
             return false;
         }
         if planted_bugs::is(Bug::SyncTrustsFlush) && node.flush.try_lock().is_err() {
@@ -182,7 +188,11 @@ impl Vfs {
         let Some(records) = self.unlogged_records(node, &dirty) else { return false };
         let Some(intent) = self.read_intent(node.ino, &dirty, &records) else { return false };
         let Some(last) = intent.writes.last().map(|write| write.dseq) else { return true };
-        if self.arena.allow_intents().is_err() || !self.intents.reserve(node.ino, last, intent.cost()) {
+        let allowed = match self.has_extended_intents() {
+            true => self.arena.allow_extended_intents(),
+            false => self.arena.allow_intents(),
+        };
+        if allowed.is_err() || !self.intents.reserve(node.ino, last, intent.cost()) {
             return false;
         }
         let is_journaled = self.volume.call(Command::Intent(intent)).await.is_ok();
@@ -200,13 +210,9 @@ impl Vfs {
         let needs_flush = {
             let state = node.state();
             // The commit of such a small file carries its bytes anyway.
-            let is_inline = state.attr().is_some_and(|attr| attr.size.max(dirty.end) <= INLINE_MAX);
+            let is_inline = state.attr().is_some_and(|attr| attr.size.max(dirty.end) <= self.inline_max());
             // An intent cannot say that the mtime was set after a write. And a sync reports disks that are failing.
-            // Nor is an intent encrypted.
-            is_inline
-                || state.has_times_set_after(dirty.first)
-                || state.failing.is_some()
-                || self.volume.extents.is_encrypted()
+            is_inline || state.has_times_set_after(dirty.first) || state.failing.is_some()
         };
         let after = self.intents.logged_through(node.ino).filter(|_| !needs_flush)?;
         let most = (INTENT_MAX / LOGGED_WRITE_OVERHEAD) as usize;
@@ -215,7 +221,8 @@ impl Vfs {
         (cost <= INTENT_MAX && records.iter().all(|record| record.grant == dirty.grant)).then_some(records)
     }
 
-    /// Reads the bytes of those records that have not been committed meanwhile; `None` if the arena cannot be read.
+    /// Reads the bytes of those records that have not been committed meanwhile, and encrypts them if the volume is encrypted.
+    /// `None` if the arena cannot be read, or the key is missing.
     fn read_intent(&self, ino: Ino, dirty: &Summary, records: &[Record]) -> Option<Intent> {
         let mut writes = Vec::with_capacity(records.len());
         for record in records {
@@ -225,6 +232,10 @@ impl Vfs {
                 writes.push(LoggedWrite { dseq, offset, time, kill_priv, data });
             }
         }
-        Some(Intent { ino, grant: dirty.grant, writes })
+        let cipher = match self.is_encrypted() {
+            true => Some(extents::encrypt_writes(self.volume_key()?, ino, &mut writes)),
+            false => None,
+        };
+        Some(Intent { ino, grant: dirty.grant, writes, cipher })
     }
 }

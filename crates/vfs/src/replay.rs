@@ -1,11 +1,11 @@
 //! Replay of the intent log: writes that were synced but not committed become records of the arena again.
 //!
 //! From there they are read and flushed like the writes of an engine that died. Replay changes no row, so it can be interrupted
-//! any number of times.
+//! any number of times. A shared mount does this only for its own session; `shared/replay.rs` replays the intents of others.
 
 use arena::AcceptError;
-use namespace::{Answer, Intent, LoggedWrite, Query};
-use types::{Errno, Ino};
+use namespace::{Answer, Intent, Lease, LoggedWrite, Query};
+use types::{Dseq, Errno, Ino, SessionId};
 
 use crate::errno;
 use crate::vfs::{Parts, Vfs};
@@ -24,14 +24,13 @@ impl Vfs {
 
     /// Completes the arena from the intent log, and takes over all its records.
     pub(crate) async fn recover_writes(&self) -> Result<(), Errno> {
-        let mut logged: Vec<Ino> = Vec::new();
-        loop {
-            let query = namespace::rows_of_logged_files(self.volume.id(), *logged.last().unwrap_or(&Ino(0)));
-            match namespace::logged_files(&self.rows(query).await?) {
-                more if more.is_empty() => break,
-                more => logged.extend(more),
-            }
+        let mut logged = self.logged_files().await?;
+        if let Some(leases) = self.leases() {
+            logged.retain(|(_, logger)| *logger == Some(self.volume.session.info().session));
+            // A write lease is returned only after the file's intents are committed.
+            logged.iter().for_each(|(ino, _)| leases.inherit(*ino, Lease::Write));
         }
+        let logged: Vec<Ino> = logged.into_iter().map(|(ino, _)| ino).collect();
         if !logged.is_empty() && !self.resumed {
             tracing::info!(volume = %self.volume.id(), files = logged.len(), "replaying the intent log");
             self.space.refresh(&self.volume).await?;
@@ -48,6 +47,32 @@ impl Vfs {
         Ok(())
     }
 
+    /// The files that have intents, each with the shared session that logged them.
+    pub(crate) async fn logged_files(&self) -> Result<Vec<(Ino, Option<SessionId>)>, Errno> {
+        let mut logged: Vec<(Ino, Option<SessionId>)> = Vec::new();
+        loop {
+            let after = logged.last().map_or(Ino(0), |(ino, _)| *ino);
+            let rows = self.rows(namespace::rows_of_logged_files(self.volume.id(), after)).await?;
+            if rows.is_empty() {
+                return Ok(logged);
+            }
+            logged.extend(namespace::loggers(&rows).map_err(unreadable)?);
+        }
+    }
+
+    /// A file's next intents that have a write above `after`, in plaintext.
+    pub(crate) async fn intents_after(&self, ino: Ino, after: Dseq) -> Result<Vec<Intent>, Errno> {
+        let rows = self.rows(namespace::rows_of_intents(self.volume.id(), ino, after)).await?;
+        let mut intents = namespace::intents(&rows).map_err(unreadable)?;
+        for Intent { cipher, writes, .. } in &mut intents {
+            if let Some(cipher) = cipher.take() {
+                let key = self.volume_key().ok_or_else(|| unreadable("the mount has no key"))?;
+                extents::decrypt_writes(key, ino, &cipher, writes).map_err(unreadable)?;
+            }
+        }
+        Ok(intents)
+    }
+
     /// Restores the logged writes of a file that are neither committed nor in the arena.
     async fn replay_file(&self, ino: Ino) -> Result<(), Errno> {
         let applied = match self.volume.ask(Query::GetAttr { volume: self.volume.id(), ino }).await {
@@ -59,11 +84,7 @@ impl Vfs {
         };
         let mut through = self.arena.summary(ino).map_or(applied, |dirty| dirty.last.max(applied));
         loop {
-            let rows = self.rows(namespace::rows_of_intents(self.volume.id(), ino, through)).await?;
-            let intents = namespace::intents(&rows).map_err(|error| {
-                tracing::error!(ino = ino.0, %error, "cannot read the intent log");
-                Errno::EIO
-            })?;
+            let intents = self.intents_after(ino, through).await?;
             let before = through;
             for intent in &intents {
                 for write in &intent.writes {
@@ -96,10 +117,15 @@ impl Vfs {
         })
     }
 
-    async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Errno> {
+    pub(crate) async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Errno> {
         match self.volume.ask(query).await? {
             Answer::Rows(rows) => Ok(rows),
             other => Err(errno::of_wrong_answer(&other)),
         }
     }
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Errno {
+    tracing::error!(%error, "cannot read the intent log");
+    Errno::EIO
 }

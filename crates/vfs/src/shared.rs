@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `buffer` | buffering under a write lease, and its credit of space |
 //! | `write_through` | writes that are durable when they return |
+//! | `replay` | replay of the intents that another shared mount has left behind |
 //! | `privileges` | removal of file capabilities when data changes |
 //! | `compact` | compaction of small writes beside other writers |
 
 mod buffer;
 mod compact;
 mod privileges;
+mod replay;
 mod write_through;
 
 use meta_client::{Leases, SessionError, WriteBackClient};

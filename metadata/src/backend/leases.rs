@@ -25,6 +25,7 @@ pub(crate) fn lease_report(figures: LeaseFigures) -> (LeaseReport, u64) {
         waits: figures.waits,
         wait_microseconds: figures.waited.as_micros() as u64,
         expired: figures.expired,
+        blocked_files: figures.blocked_files,
     };
     (report, figures.fenced)
 }

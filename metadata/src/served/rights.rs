@@ -82,6 +82,7 @@ fn owner_of(command: &Command) -> Owner {
         Command::RegisterNode { node, .. }
         | Command::OpenNumbered { node, .. }
         | Command::OpenAdopting { node, .. }
+        | Command::JoinShared { node, .. }
         | Command::OpenShared { node, .. } => Owner::Node(*node),
         Command::CloseSession { volume, session }
         | Command::Settle { volume, session, .. }
@@ -118,6 +119,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::GrantWrite { .. }
         | Command::Commit(_)
         | Command::Intent(_)
+        | Command::Replay(_)
         | Command::Fallocate { .. }
         | Command::CopyRange { .. }
         | Command::Touch { .. }

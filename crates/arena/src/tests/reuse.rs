@@ -81,4 +81,6 @@ fn a_restored_write_raises_the_version_for_good() {
     arena.restore(write(1, 0, 0, b"logged"), Dseq(7)).expect("room");
     let (next, _) = Arena::recover(frozen(&arena)).expect("an arena");
     assert_eq!((version(&next), next.record_count()), (3, 2));
+    next.allow_extended_intents().and_then(|()| next.allow_intents()).expect("a header");
+    assert_eq!(version(&Arena::recover(frozen(&next)).expect("an arena").0), 4);
 }

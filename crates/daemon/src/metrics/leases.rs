@@ -19,6 +19,7 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
     let (held, waited) =
         (Family::<Labels, Gauge>::default(), Family::<Labels, Counter<f64, AtomicU64>>::default());
     let [grants, recalls, waits, expired] = std::array::from_fn(|_| Family::<Labels, Counter>::default());
+    let blocked = Family::<Labels, Gauge>::default();
     if let Some(leases) = report.metadata.as_ref().map(|metadata| &metadata.leases) {
         for (kind, now, granted) in
             [("read", leases.read, leases.read_grants), ("write", leases.write, leases.write_grants)]
@@ -31,6 +32,7 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
         waits.get_or_create(&partition).inc_by(leases.waits);
         waited.get_or_create(&partition).inc_by(leases.wait_microseconds as f64 / 1e6);
         expired.get_or_create(&partition).inc_by(leases.expired);
+        blocked.get_or_create(&partition).set(leases.blocked_files as i64);
     }
     registry.register("leases", "Leases that shared mounts hold", held);
     registry.register("lease_grants", "Leases granted to shared mounts", grants);
@@ -41,5 +43,10 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
         "lease_expiries",
         "Times that the read leases of an unresponsive mount ran out",
         expired,
+    );
+    registry.register(
+        "blocked_files",
+        "Files that wait for the replay of a lost mount's synced writes",
+        blocked,
     );
 }

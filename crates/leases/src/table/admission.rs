@@ -2,7 +2,7 @@
 //!
 //! A change marks its inodes from its admission until it is applied, and no lease is granted on a marked inode. Changes do not
 //! exclude each other unless they concern the same name. Changes and requests for leases on one inode take turns in the order of
-//! their arrival, so that neither starves. Reads wait only for write leases.
+//! their arrival, so that neither starves. Reads wait only for write leases. Everything that names a blocked file waits.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -147,9 +147,13 @@ impl Table {
         let is_free = |ino: &Ino| {
             let is_in_use = match *ino {
                 WHOLE_VOLUME => {
-                    !busy.is_empty() || self.sessions().any(|(other, held, _)| other != session && held > 0)
+                    !busy.is_empty()
+                        || !self.blocked.is_empty()
+                        || self.sessions().any(|(other, held, _)| other != session && held > 0)
                 }
-                ino => busy.contains(&ino) || self.contention.is_paused(ino, now),
+                ino => {
+                    busy.contains(&ino) || self.blocked.contains(&ino) || self.contention.is_paused(ino, now)
+                }
             };
             let conflicts =
                 |(_, holding): (Ino, Holding)| holding.session != session && holding.lease > tolerated;
@@ -211,7 +215,8 @@ impl Table {
         if ino == WHOLE_VOLUME {
             self.widen_leases(session);
         }
-        let (mut is_free, mut has_recalled) = (true, false);
+        let is_blocked = self.blocked.contains(&ino) && !planted_bugs::is(Bug::IntentsNotBlocked);
+        let (mut is_free, mut has_recalled) = (!is_blocked, false);
         for (key, holding) in self.covering(ino).collect::<Vec<_>>() {
             let keeps = match (Some(holding.session) == session, key) {
                 (true, _) if access == Access::UnlinkDirectory && key == ino => Lease::Read,

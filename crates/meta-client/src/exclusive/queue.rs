@@ -459,10 +459,12 @@ pub(super) fn weight(command: &Command) -> usize {
             Command::Write { head, .. } => head.len() + SEGMENT,
             Command::UnpinAll { inos } => size_of_val(&inos[..]),
             Command::Rewrite { from, extents, to, .. } => (from.len() + extents.len() + to.len()) * SEGMENT,
-            Command::Commit(commit) => match &commit.content {
-                Content::Inline(bytes) => bytes.len(),
-                Content::Segments { extents, segments } => (extents.len() + segments.len()) * SEGMENT,
-            },
+            Command::Commit(commit) | Command::Replay(namespace::Replay { commit, .. }) => {
+                match &commit.content {
+                    Content::Inline(bytes) => bytes.len(),
+                    Content::Segments { extents, segments } => (extents.len() + segments.len()) * SEGMENT,
+                }
+            }
             _ => 0,
         }
 }

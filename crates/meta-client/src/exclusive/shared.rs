@@ -105,6 +105,13 @@ impl Shared {
         known: Option<(&[ExtentId], &[Vec<u8>])>,
         route: &mut Route,
     ) -> Result<Plan, SessionError> {
+        match command {
+            // The lease is held while its writes are buffered. After their commit the service ignores it.
+            Command::Intent(_) => return Ok(Plan::Journal(Look::Found((Batch::new(), Reply::Done)))),
+            // It needs no lease, and must not wait for a slot: requests for its blocked file may have them all.
+            Command::Replay(_) => return Ok(Plan::Journal(Look::Missing(Missing::Foreign))),
+            _ => {}
+        }
         let creates = matches!(command, Command::Create { .. } | Command::CreateNameless { .. });
         // The service may be changing this very file, and a prediction would give its change counter a second meaning.
         let may_be_unlinked =

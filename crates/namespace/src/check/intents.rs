@@ -5,9 +5,8 @@ use types::{Dseq, Ino};
 
 use super::tree::numbers;
 use super::{Check, Fault, Inodes};
-use crate::intent::Intent;
+use crate::intent::{Intent, Marker};
 use crate::keys::{self, kind};
-use crate::row::Empty;
 use crate::rows::RowsError;
 
 impl Check<'_> {
@@ -30,7 +29,7 @@ impl Check<'_> {
             };
             check.problem(key, fault);
         })?;
-        self.each(kind::LOGGED, |check, key, _: Empty| {
+        self.each(kind::LOGGED, |check, key, _: Marker| {
             if !logged.remove(&keys::last_u64(key)) {
                 check.problem(key, Fault::BadIntent("marker belongs to a file without intents"));
             }

@@ -21,6 +21,7 @@ impl Envelope {
             | Command::OpenNumbered { volume, .. }
             | Command::OpenAdopting { volume, .. }
             | Command::OpenShared { volume, .. }
+            | Command::JoinShared { volume, .. }
             | Command::Reopen { volume, .. }
             | Command::Policy(volume, ..)
             | Command::RecordLeases { volume, .. }

@@ -10,7 +10,7 @@ use crate::row::data::{Extent, MapData};
 use crate::row::inode::{self, Inode};
 use crate::rows::Rows;
 use crate::tx::{Fail, Outcome, Tx};
-use crate::{ExtentRow, FileKind, Intent, LoggedWrite, commit, intent, keys};
+use crate::{ExtentRow, FileKind, Intent, IntentCipher, LoggedWrite, commit, intent, keys};
 
 /// The most bytes of intent rows in a volume. A mount logs less than 2 MiB at a time.
 const INTENT_BYTES_MAX: usize = 32 << 20;
@@ -107,12 +107,19 @@ impl File {
         Ok(intent::retire(tx, self.ino, self.inode.applied, Dseq(u64::MAX))?)
     }
 
-    pub(super) fn log(self, tx: &mut Tx<'_, '_>, writes: &[LoggedWrite]) -> Outcome<()> {
-        check_unencrypted(tx)?;
+    pub(super) fn log(
+        self,
+        tx: &mut Tx<'_, '_>,
+        writes: &[LoggedWrite],
+        cipher: Option<IntentCipher>,
+    ) -> Outcome<()> {
+        if cipher.is_none() {
+            check_unencrypted(tx)?;
+        }
         let last = intent::last_before(tx.over, tx.id, self.ino, self.inode.applied, Dseq(u64::MAX))?;
         let renumber = |(write, dseq): (&LoggedWrite, u64)| LoggedWrite { dseq: Dseq(dseq), ..write.clone() };
         let writes = writes.iter().zip(last.0 + 1..).map(renumber).collect();
-        intent::log(tx, &Intent { ino: self.ino, grant: self.inode.grant, writes }).map(drop)
+        intent::log(tx, None, &Intent { ino: self.ino, grant: self.inode.grant, writes, cipher }).map(drop)
     }
 }
 
@@ -131,7 +138,7 @@ fn end_of(offset: u64, len: u64, limit: u64) -> Result<u64, Errno> {
     offset.checked_add(len).filter(|end| len > 0 && *end <= limit).ok_or(Errno::EINVAL)
 }
 
-/// Rows are not encrypted, so an encrypted volume keeps no file data in them.
+/// Rows are not encrypted, so an encrypted volume keeps no plaintext in them.
 fn check_unencrypted(tx: &Tx<'_, '_>) -> Result<(), Errno> {
     let is_encrypted = tx.volume.options.0.as_ref().is_some_and(|options| options.is_encrypted());
     if is_encrypted { Err(Errno::EINVAL) } else { Ok(()) }

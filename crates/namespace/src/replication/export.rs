@@ -198,14 +198,18 @@ fn old_intents(pair: &Pair<'_>, page: &mut Builder, row: &Changed, skip: u64) ->
 
 fn new_intent(pair: &Pair<'_>, page: &mut Builder, row: &Changed, skip: u64) -> Stop {
     let inode = row::get(&pair.new, &keys::inode(pair.volume, ino_of(row)))?.filter(is_named);
-    let (Some(inode), Some(Intent { ino, mut writes, .. })) = (inode, row.bodies()?.1) else {
+    let (Some(inode), Some(Intent { ino, mut writes, cipher, .. })) = (inode, row.bodies()?.1) else {
         return Ok(None);
     };
     let known =
         intent::last_before(&pair.new, pair.volume, ino, inode.applied, Dseq(keys::last_u64(&row.key)))?;
-    writes.retain(|write| write.dseq > known);
+    let repeated = writes.partition_point(|write| write.dseq <= known);
     writes.iter_mut().for_each(|write| write.dseq = Dseq(0));
-    add(page, [Record::Intent { ino, writes }], skip)
+    let record = match cipher {
+        Some(cipher) => Record::EncryptedIntent { ino, writes, cipher, repeated: repeated as u32 },
+        None => Record::Intent { ino, writes: writes.split_off(repeated) },
+    };
+    add(page, [record], skip)
 }
 
 fn directory_quota(pair: &Pair<'_>, page: &mut Builder, row: &Changed, skip: u64) -> Stop {

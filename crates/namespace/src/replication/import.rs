@@ -59,7 +59,11 @@ fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<(
         }
     }
     payload.check_used(tx)?;
-    if page.records.iter().any(|record| matches!(record, Record::Intent { .. })) {
+    if page
+        .records
+        .iter()
+        .any(|record| matches!(record, Record::Intent { .. } | Record::EncryptedIntent { .. }))
+    {
         content::check_intent_bytes(tx)?;
     }
     if page.next.is_none() { staging.delete(tx) } else { Ok(()) }
@@ -85,7 +89,11 @@ fn apply_record(
             content::File::open(tx, staging, ino)?.zero(tx, offset, len, is_allocated)
         }
         Record::DropIntents { ino } => content::File::open(tx, staging, ino)?.drop_intents(tx),
-        Record::Intent { ino, ref writes } => content::File::open(tx, staging, ino)?.log(tx, writes),
+        Record::Intent { ino, ref writes } => content::File::open(tx, staging, ino)?.log(tx, writes, None),
+        Record::EncryptedIntent { ino, ref writes, cipher, repeated: 0 } => {
+            content::File::open(tx, staging, ino)?.log(tx, writes, Some(cipher))
+        }
+        Record::EncryptedIntent { .. } | Record::DecryptedIntent { .. } => Err(Errno::EINVAL.into()),
         Record::Quota { dir, limits } => {
             if limits.is_some() && !staging.inode(tx, dir)?.is_dir() {
                 return Err(Errno::ENOTDIR.into());

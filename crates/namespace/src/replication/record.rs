@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use types::{Ino, Nanos};
 
 use crate::wire::{wire_enum, wire_struct};
-use crate::{LoggedWrite, NewKind, Owner, OwnerLimits};
+use crate::{IntentCipher, LoggedWrite, NewKind, Owner, OwnerLimits};
 
 /// One change of a volume. Only `Inode` changes timestamps.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,6 +34,11 @@ pub enum Record {
     Quota { dir: Ino, limits: Option<(u64, u64)> },
     /// Sets or removes the quota of a user or group.
     OwnerQuota { owner: Owner, limits: Option<OwnerLimits> },
+    /// As `Intent`, between a replicator and its own site's service, on an encrypted volume. An export cannot leave out the first
+    /// `repeated` writes, which earlier records have, because the tag covers them.
+    EncryptedIntent { ino: Ino, writes: Vec<LoggedWrite>, cipher: IntentCipher, repeated: u32 },
+    /// An `EncryptedIntent` on the link, in plaintext. No service gets it.
+    DecryptedIntent { ino: Ino, writes: Vec<LoggedWrite> },
 }
 wire_enum!(Record {
     1 => Unlink { dir, name },
@@ -48,6 +53,8 @@ wire_enum!(Record {
     10 => Intent { ino, writes },
     11 => Quota { dir, limits },
     12 => OwnerQuota { owner, limits },
+    13 => EncryptedIntent { ino, writes, cipher, repeated },
+    14 => DecryptedIntent { ino, writes },
 });
 
 /// The attributes of an inode that are equal at both sites.

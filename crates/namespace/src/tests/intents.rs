@@ -28,7 +28,7 @@ fn intent(ino: Ino, dseqs: &[u64]) -> Command {
         kill_priv: false,
         data: vec![7],
     };
-    Command::Intent(Intent { ino, grant: Grant(0), writes: dseqs.iter().map(write).collect() })
+    Command::Intent(Intent { ino, grant: Grant(0), writes: dseqs.iter().map(write).collect(), cipher: None })
 }
 
 fn commit(ino: Ino, applied: u64) -> Command {
@@ -218,6 +218,74 @@ fn version_8_as_it_was_written() {
         encoded[0] = 1;
         assert_eq!(decode_envelope(&encoded), Err(crate::DecodeError::Version(1)));
     }
+}
+
+#[test]
+fn version_13_as_it_was_written() {
+    let Command::Intent(plain) = intent(Ino(9), &[5]) else { panic!() };
+    let cipher = Some(crate::IntentCipher { salt: [1; 16], tag: [2; 16] });
+    let Command::Commit(commit) = commit(Ino(9), 5) else { panic!() };
+    let journal = |command| Command::Journal {
+        commands: vec![Journaled { time: Nanos(2), expected: Expected::Success, command }],
+    };
+    let (node, incarnation, session) = (7, 2, types::SessionId(3));
+    let written = [
+        (
+            journal(Command::Intent(Intent { cipher, ..plain })),
+            "2d 01000000 0200000000000000 01 35 0900000000000000 0000000000000000 ffffffff \
+             01010101010101010101010101010101 02020202020202020202020202020202 01000000 \
+             0500000000000000 0500000000000000 0300000000000000 00 01000000 07",
+        ),
+        (
+            journal(Command::Replay(crate::Replay { applied: Dseq(4), change: 6, commit })),
+            "2d 01000000 0200000000000000 01 37 0400000000000000 0600000000000000 0900000000000000 \
+             0000000000000000 0500000000000000 00 09000000 070707070707070707 0900000000000000 00 00",
+        ),
+        (
+            Command::JoinShared { volume: VOLUME, node, incarnation, session, nonce: 1 },
+            "1d 01000000 0700000000000000 0200000000000000 0300000000000000 0100000000000000",
+        ),
+    ];
+    for (command, bytes) in written {
+        let envelope = crate::Envelope { slot: None, command };
+        let encoded = encode_envelope(&envelope);
+        assert_eq!(crate::describe::key_text(&encoded), alloc::format!("0d00{bytes}").replace(' ', ""));
+        assert_eq!(decode_envelope(&encoded), Ok(envelope));
+    }
+}
+
+#[test]
+fn a_replay_needs_a_closed_logger_and_an_unchanged_file() {
+    let mut world = World::new();
+    world.service(Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
+    let ino = world.file("f");
+    let join = |incarnation, session| Command::JoinShared {
+        volume: VOLUME,
+        node: 7,
+        incarnation,
+        session,
+        nonce: 1,
+    };
+    let Reply::Session(logger) = world.reopen_with(2, join) else { panic!() };
+    assert_eq!(world.journal(intent(ino, &[1, 2])), Reply::Done);
+    assert!(matches!(world.reopen_with(2, join), Reply::Session(_)));
+    let change = world.attr(ino).unwrap().change;
+    let replay = |applied, change, through| {
+        let Command::Commit(commit) = commit(ino, through) else { panic!() };
+        Command::Replay(crate::Replay { applied: Dseq(applied), change, commit })
+    };
+    let stale = Reply::Failed(Errno::ESTALE);
+    assert_eq!(world.journal(replay(0, change, 2)), stale, "its logger is alive");
+    world.service(Command::CloseSession { volume: VOLUME, session: logger.session });
+    assert_eq!(world.journal(replay(0, change + 1, 2)), stale);
+    assert!(matches!(world.journal(replay(0, change, 1)), Reply::Attr(_)));
+    assert_eq!(world.journal(replay(0, change, 2)), stale, "another replay was first");
+    assert_eq!(
+        world.reopen_with(3, join),
+        Reply::Failed(Errno::EUCLEAN),
+        "an exclusive session can replay now"
+    );
+    assert_eq!(world.logged(), [(ino, vec![2])]);
 }
 
 #[test]

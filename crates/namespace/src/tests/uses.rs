@@ -112,7 +112,7 @@ fn step(world: &mut World, files: &mut Vec<Ino>, index: usize, (kind, file, bloc
         5 => {
             let ((grant, dseq), data) = (world.grant(ino), vec![1; BLOCK as usize]);
             let write = LoggedWrite { dseq, offset: block * BLOCK, time: world.time, kill_priv: false, data };
-            let command = Command::Intent(Intent { ino, grant, writes: vec![write] });
+            let command = Command::Intent(Intent { ino, grant, writes: vec![write], cipher: None });
             let commands =
                 vec![crate::Journaled { time: world.time, expected: crate::Expected::Reply, command }];
             let reply = world.run(Command::Journal { commands });

@@ -52,6 +52,8 @@ pub(crate) struct Hints {
     pub(crate) found_schemes: BTreeSet<types::Redundancy>,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
+    /// A live client could not replay the intents of encrypted volumes and shared mounts.
+    pub(super) has_clients_below_level_2: bool,
     /// The metadata service has room for intents.
     admits_intents: bool,
     /// What each draining node is waiting for.
@@ -88,6 +90,11 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
     pub fn set_old_clients(&self, nodes: Vec<String>) {
         self.hints().old_clients = nodes;
+    }
+
+    /// Sets whether a live client is below feature level 2.
+    pub fn set_has_clients_below_level_2(&self, has_any: bool) {
+        self.hints().has_clients_below_level_2 = has_any;
     }
 
     /// Sets the source of the disk space that each volume takes. It serves for volumes that are too large to measure on request.

@@ -72,8 +72,14 @@ impl Driver {
 }
 
 impl Placement for Driver {
+    fn selector(&self) -> Option<&extents::CopySelector> {
+        self.selector.as_ref()
+    }
+
     fn metadata_features(&self) -> extents::MetadataFeatures {
-        extents::MetadataFeatures { level: self.level(), intents: self.takes_intents() }
+        let (level, intents) = (self.level(), self.takes_intents());
+        let extended_intents = intents && level >= 2 && !self.hints().has_clients_below_level_2;
+        extents::MetadataFeatures { level, intents, extended_intents }
     }
 
     fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn store::Gateway>)>> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::{pending, ready};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -112,6 +112,8 @@ pub(super) struct Cluster {
     pub(super) shards: [Arc<MemoryStore>; 3],
     /// How many rows the engine's queries have read.
     pub(super) rows_read: AtomicU64,
+    /// The feature level that the replicator sees.
+    pub(super) level: AtomicU32,
     slept: Mutex<Duration>,
     key: [u8; 32],
     random: Mutex<Random>,
@@ -123,7 +125,7 @@ impl Cluster {
     pub(super) fn start(site: u8, seed: u64, faults: Arc<Faults>) -> Arc<Cluster> {
         let time = (50 + i64::from(site)) * 365 * 86_400 * 1_000_000_000;
         let mut metadata = Metadata { rows: MemoryRows::default(), time, woken: BTreeSet::new() };
-        metadata.send(None, Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
+        metadata.send(None, Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
         metadata.send(None, Command::AddDisk { disk: [1; 16], bytes: 1 << 30 });
         metadata.send(None, Command::AddGroup { disks: vec![[1; 16]] });
         metadata.send(None, Command::RegisterNode { node: NODE, incarnation: 1 });
@@ -132,6 +134,7 @@ impl Cluster {
             disk: Arc::new(MemoryStore::new(1 << 30)),
             shards: [(); 3].map(|()| Arc::new(MemoryStore::new(1 << 30))),
             rows_read: AtomicU64::new(0),
+            level: AtomicU32::new(2),
             slept: Mutex::default(),
             key: [site; 32],
             random: Mutex::new(Random::new(seed)),
@@ -177,7 +180,8 @@ impl Cluster {
     }
 
     pub(super) fn open(&self, volume: &VolumeInfo, session: SessionId) -> Extents {
-        let features = MetadataFeatures { level: 1, intents: true };
+        let features =
+            MetadataFeatures { level: self.level.load(Relaxed), intents: true, extended_intents: true };
         let placement = FixedPlacement::with_features(self.groups(), features);
         let extents = Extents::new(volume.id, session, 1, placement, None);
         extents.follow(&volume.options);

@@ -145,6 +145,11 @@ impl Mount {
         }
     }
 
+    pub(super) fn log(&mut self, ino: Ino, mut writes: Vec<LoggedWrite>) -> Reply {
+        let cipher = self.extents.key().map(|key| extents::encrypt_writes(key, ino, &mut writes));
+        self.call(Command::Intent(Intent { ino, grant: self.attr(ino).unwrap().grant, writes, cipher }))
+    }
+
     async fn change_data(&mut self, random: &mut Random, files: &[Ino]) {
         let (ino, offset, len) =
             (random.pick(files), random.below(SPAN) * random.below(3), 1 + random.below(SPAN));
@@ -156,7 +161,7 @@ impl Mount {
                 let size = attr.size.max(len % 4_097);
                 self.commit(ino, size, Content::Inline(content(random.draw(), size as usize)))
             }
-            3..5 if !self.extents.is_encrypted() => {
+            3..5 => {
                 let first = attr.applied.0 + random.below(4);
                 let write = |dseq| LoggedWrite {
                     dseq: Dseq(dseq),
@@ -165,11 +170,7 @@ impl Mount {
                     kill_priv,
                     data: content(len + dseq, 9),
                 };
-                self.call(Command::Intent(Intent {
-                    ino,
-                    grant: attr.grant,
-                    writes: (first..first + 2).map(write).collect(),
-                }))
+                self.log(ino, (first..first + 2).map(write).collect())
             }
             5..8 => self.call(set_attr(ino, SetAttr { size: Some(offset), ..SetAttr::default() })),
             8..11 => {

@@ -154,6 +154,37 @@ async fn volumes_that_do_not_fit_together_are_refused() {
 }
 
 #[tokio::test]
+async fn encrypted_intents_get_the_secondarys_key_once_it_supports_them() {
+    use std::sync::atomic::Ordering::Relaxed;
+    let encrypted = || VolumeOptions { encryption: Encryption::Aes256Gcm, ..VolumeOptions::default() };
+    let mut world = World::new(0, 1, [encrypted(), encrypted()]);
+    world.create().await;
+    let mut mount = world.mount(EAST);
+    let (ino, secret) = (mount.create(Ino::ROOT, "log", NewKind::File), b"a synced secret");
+    let write = |dseq| namespace::LoggedWrite {
+        dseq: types::Dseq(dseq),
+        offset: dseq * 9,
+        time: types::Nanos(1),
+        kill_priv: false,
+        data: secret.to_vec(),
+    };
+    for overlapping in [1..3, 2..5] {
+        assert_eq!(mount.log(ino, overlapping.map(write).collect()), Reply::Done);
+    }
+    world.clusters[WEST].level.store(1, Relaxed);
+    assert_eq!(world.refusal(EAST).await, ErrorKind::Mismatch);
+    world.clusters[WEST].level.store(2, Relaxed);
+    world.round(EAST).await;
+    assert!(world.replicators[EAST].verify().await.unwrap().differing.is_empty());
+    let metadata = world.clusters[WEST].metadata();
+    let logged = metadata.ask(namespace::rows_of_intents(world.volumes[WEST][0], ino, types::Dseq(0)));
+    let Answer::Rows(rows) = logged else { panic!("no rows") };
+    assert!(
+        rows.len() == 2 && rows.iter().all(|(_, row)| row.windows(secret.len()).all(|bytes| bytes != secret))
+    );
+}
+
+#[tokio::test]
 async fn nothing_disturbs_a_secondary_or_the_common_snapshot() {
     let mut world = World::simple().await;
     world.round(EAST).await;

@@ -122,7 +122,14 @@ async fn content(metadata: &Metadata, extents: &Extents, volume: VolumeId, attr:
     let Answer::Rows(rows) = metadata.ask(namespace::rows_of_intents(volume, attr.ino, through)) else {
         panic!("no rows")
     };
-    for write in namespace::intents(&rows).unwrap().into_iter().flat_map(|intent| intent.writes) {
+    let plaintext = |namespace::Intent { ino, mut writes, cipher, .. }| {
+        assert_eq!(cipher.is_some(), extents.is_encrypted());
+        if let Some((cipher, key)) = cipher.zip(extents.key()) {
+            extents::decrypt_writes(key, ino, &cipher, &mut writes).unwrap();
+        }
+        writes
+    };
+    for write in namespace::intents(&rows).unwrap().into_iter().flat_map(plaintext) {
         if write.dseq > through {
             through = write.dseq;
             text += &format!(" logged {} at {}", crc32c(&write.data), write.offset);

@@ -115,6 +115,12 @@ impl Mount {
         lock(&self.engine).as_ref().is_some_and(|engine| has(&engine.vfs))
     }
 
+    /// Whether the engine has synced writes that only the intent log makes durable.
+    pub(super) fn has_intents(&self) -> bool {
+        let has = |vfs: &Vfs| vfs.figures().intent_bytes > 0 && !vfs.client().has_pending_changes();
+        lock(&self.engine).as_ref().is_some_and(|engine| has(&engine.vfs))
+    }
+
     /// Kills the engine, and starts the next one after `gap`.
     pub(super) async fn fail_over(&self, gap: Duration) -> anyhow::Result<()> {
         self.node.trace(format_args!("the engine of {self} dies"));
@@ -168,8 +174,8 @@ impl Mount {
     fn parts(&self, client: WriteBackClient, arena: Arena) -> vfs::Parts {
         let groups = vec![Group::numbered(GroupId(1), vec![Arc::clone(&self.world.store) as Arc<_>])];
         let features = match self.mode {
-            Consistency::Uncached => MetadataFeatures { level: 0, intents: false },
-            _ => MetadataFeatures { level: 1, intents: true },
+            Consistency::Uncached => MetadataFeatures { level: 0, intents: false, extended_intents: false },
+            _ => MetadataFeatures { level: 2, intents: true, extended_intents: true },
         };
         let (placement, first) =
             (FixedPlacement::with_features(groups, features), 1 + (arena.engines_before() << 32));

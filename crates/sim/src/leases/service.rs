@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::bail;
 use lease_server::LeaseServer;
 use meta_client::{CallError, MetaFuture, MetaService};
-use namespace::{Answer, Command, Cred, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply};
+use namespace::{
+    Answer, Command, Cred, Entry, Envelope, Journaled, MemoryRows, PlacementChange, Query, Reply,
+};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use types::{Nanos, SessionId, VolumeId};
@@ -49,13 +51,13 @@ fn deposed() -> CallError {
 }
 
 impl Service {
-    /// A service at feature level 1, with one disk and one volume.
+    /// A service at feature level 2, with one disk and one volume.
     pub(super) fn start(seed: u64) -> Arc<Service> {
         let service =
             Arc::new(Service { dice: Dice::new(seed), began: Instant::now(), state: Mutex::default() });
         let (name, cred) = (b"leases".to_vec(), Cred { uid: 0, gid: 0 });
         for command in [
-            Command::Placement(PlacementChange::RaiseLevel { level: 1 }),
+            Command::Placement(PlacementChange::RaiseLevel { level: 2 }),
             Command::AddDisk { disk: [0; 16], bytes: 1 << 30 },
             Command::AddGroup { disks: vec![[0; 16]] },
             Command::CreateVolume { name, limit: 1 << 30, hash_key: [1; 16], mode: 0o700, cred },
@@ -133,6 +135,10 @@ impl Service {
         let state = &mut *lock(&self.state);
         if let Command::CloseSession { session, .. } = envelope.command {
             state.closed.entry(session).or_insert_with(Instant::now);
+        }
+        let is_replay = |item: &Journaled| matches!(item.command, Command::Replay(_));
+        if matches!(&envelope.command, Command::Journal { commands } if commands.iter().any(is_replay)) {
+            *state.figures.entry("replays").or_default() += 1;
         }
         let time = Nanos(START.0 + self.began.elapsed().as_nanos() as i64);
         let entry = Entry { time, commands: vec![envelope] };

@@ -37,6 +37,8 @@ pub(super) struct Habits {
     local: u64,
     /// Of 100 steps, so many make a change.
     changes: u64,
+    /// Of 100 writes, so many are synced at once.
+    syncs: u64,
     /// The longest pause between two bursts of steps, in milliseconds.
     rest: u64,
 }
@@ -46,6 +48,7 @@ impl Habits {
         Habits {
             local: dice.pick(&[0, 70, 95]),
             changes: dice.pick(&[10, 30, 60]),
+            syncs: dice.pick(&[0, 50, 100]),
             rest: dice.pick(&[400, 1_500]),
         }
     }
@@ -130,6 +133,23 @@ impl<'a> Application<'a> {
         Ok(())
     }
 
+    /// Reads every file below the root's directories.
+    pub(super) async fn read_all(self) -> anyhow::Result<()> {
+        for (top, name) in DIRECTORIES.into_iter().flat_map(|top| FILES.map(|name| (top, name))) {
+            let read = async {
+                let dir = self.lookup(&self.mount.kernel.root, top).await?;
+                let open = self.thread.open(self.lookup(&dir, name).await?, true, false);
+                let file = self.call("open", &[], open).await.1?;
+                self.read(&file).await?;
+                self.call("close", &[], self.thread.close(file)).await.1
+            };
+            if let Err(Stop::Wrong(error)) = read.await {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the world ends, or the mount has reported that it is fenced.
     async fn is_done(&self) -> bool {
         self.world.is_ending()
@@ -198,13 +218,18 @@ impl<'a> Application<'a> {
         match self.dice.below(10) {
             0 => self.stat(&file.inode).await,
             _ if file.handle.reads() && !(changes && file.handle.writes()) => self.read(file).await,
-            1 => {
-                let (call, synced) = self.call("fsync", &[], self.thread.fsync(file)).await;
-                synced.map(|()| lock(&self.world.history).sync(call, ino))
-            }
+            1 => self.fsync(file).await,
             2..4 if !is_log(ino) => self.truncate(&file.inode).await,
-            _ => self.write(file).await,
+            _ => {
+                self.write(file).await?;
+                if self.dice.percent(self.world.habits.syncs) { self.fsync(file).await } else { Ok(()) }
+            }
         }
+    }
+
+    async fn fsync(&self, file: &File) -> Result<(), Stop> {
+        let (call, synced) = self.call("fsync", &[], self.thread.fsync(file)).await;
+        synced.map(|()| lock(&self.world.history).sync(call, file.inode.ino()))
     }
 
     /// Records a call that attempts these changes, and for which no error is expected.

@@ -6,7 +6,7 @@
 
 use std::sync::PoisonError;
 
-use namespace::WHOLE_VOLUME;
+use namespace::{INTENT_MAX, LOGGED_WRITE_OVERHEAD, WHOLE_VOLUME};
 use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino};
 
 use crate::errno;
@@ -52,12 +52,21 @@ impl Vfs {
         if at.is_some_and(|at| at.saturating_add(data.len() as u64) > FILE_SIZE_MAX) {
             return Err(Errno::EFBIG);
         }
-        let _one_append = if flags.append { Some(node.appending.lock().await) } else { None };
+        let one_append = if flags.append { Some(node.appending.lock().await) } else { None };
         let is_sync = handle.is_sync() || flags.sync;
-        if !is_sync && self.leases().is_some_and(|leases| leases.writes_back()) {
+        let fits_log = || data.len() as u64 + LOGGED_WRITE_OVERHEAD <= INTENT_MAX && self.logs_intents();
+        if (!is_sync || fits_log()) && self.leases().is_some_and(|leases| leases.writes_back()) {
             match self.buffer(ctx, node, at, data, flags.kill_priv).await {
                 Err(Errno::EAGAIN) => {}
-                buffered => return buffered.map(|()| Outcome::Written(data.len() as u32)),
+                Err(errno) => return Err(errno),
+                Ok(()) => {
+                    drop(one_append);
+                    return match self.written(ctx, Some(node), is_sync, data.len() as u64).await {
+                        // The caller repeats a write that found no space, and this one is in the file already.
+                        Err(Errno::ENOSPC | Errno::EDQUOT) if flags.append => Err(Errno::EIO),
+                        outcome => outcome,
+                    };
+                }
             }
         }
         Box::pin(self.write_through(ctx, node, at, data, flags)).await.map(Outcome::Written)

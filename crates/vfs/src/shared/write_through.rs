@@ -19,7 +19,7 @@ const TRIES: u32 = 1_000;
 const GROWTHS_MAX: u32 = 25;
 
 /// The smallest part of a write that is stored by itself (a short write).
-const PART_MIN: usize = 64 << 10;
+pub(super) const PART_MIN: usize = 64 << 10;
 
 /// Keeps writes to a file from being buffered, until it is dropped.
 struct WritingThrough<'a>(&'a Node);
@@ -123,7 +123,11 @@ impl Vfs {
     }
 
     /// Stores `data` as an extent, or only its first bytes if no placement group has room for all of it.
-    async fn seal_what_fits(&self, policy: types::PathPolicy, mut data: &[u8]) -> Result<ExtentRow, Errno> {
+    pub(super) async fn seal_what_fits(
+        &self,
+        policy: types::PathPolicy,
+        mut data: &[u8],
+    ) -> Result<ExtentRow, Errno> {
         let extents = &self.volume.extents;
         let (mut growths, mut has_refreshed, mut waits) = (0, false, 0);
         loop {

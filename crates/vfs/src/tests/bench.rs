@@ -214,7 +214,24 @@ impl Bench {
     pub(crate) async fn with_intents() -> Bench {
         let mut bench = Bench::new().await;
         bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }));
-        *bench.service.features.lock().expect("no panic") = MetadataFeatures { level: 1, intents: true };
+        *bench.service.features.lock().expect("no panic") =
+            MetadataFeatures { level: 1, intents: true, extended_intents: false };
+        bench.power_cut().await;
+        bench
+    }
+
+    /// The same for an encrypted volume, at feature level 2.
+    pub(crate) async fn encrypted(extended_intents: bool) -> Bench {
+        let mut bench = Bench::new().await;
+        bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 2 }));
+        *bench.service.features.lock().expect("no panic") =
+            MetadataFeatures { level: 2, intents: true, extended_intents };
+        let options = types::VolumeOptions { encryption: types::Encryption::Aes256Gcm, ..Default::default() };
+        let (name, limit, cred) = (b"secret".to_vec(), bench.sizes.limit, Cred { uid: 0, gid: 0 });
+        let create =
+            Command::CreateWithOptions { options, name, limit, hash_key: [3; 16], mode: 0o755, cred };
+        let Reply::Volume(volume) = bench.service.order(create) else { panic!("no volume") };
+        bench.volume = volume;
         bench.power_cut().await;
         bench
     }
@@ -486,6 +503,12 @@ fn parts(
     let first = 1 + (arena.engines_before() << 32);
     let placement = FixedPlacement::with_features(vec![group], *service.features.lock().expect("no panic"));
     let extents = Extents::new(info.volume, info.session, first, placement, None);
+    if let Answer::Volume(volume) = service.query(&Query::Volume { volume: info.volume })
+        && volume.options.is_encrypted()
+    {
+        extents.follow(&volume.options);
+        extents.unlock(extents::VolumeKey::from_bytes(&[9; 32]).expect("the length of a key"));
+    }
     let (arena, clock) = (Arc::clone(arena), Arc::new(clock.clone()));
     let (session, extents) = (Arc::new(session), Arc::new(extents));
     Parts { session, arena, extents, clock, reservations: Arc::default(), memory: Arc::default() }

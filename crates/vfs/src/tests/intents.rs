@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use meta_client::CallError;
-use namespace::{SetAttr, SetTime};
-use types::{Errno, Ino, Nanos};
+use namespace::{Answer, SetAttr, SetTime};
+use types::{Dseq, Errno, Ino, Nanos};
 
 use super::bench::{Bench, READ_WRITE};
 use crate::{Handle, Op, OpenFlags, Outcome};
@@ -45,6 +45,37 @@ async fn a_small_sync_is_one_command_and_survives_power_cuts_without_the_disks()
     bench.power_cut().await;
     assert_eq!(bench.arena.record_count(), 0, "the commit has deleted the intents");
     assert_pages(&bench, ino, 3).await;
+}
+
+#[tokio::test]
+async fn an_encrypted_volume_logs_only_ciphertext_and_replays_it() {
+    let bench = Bench::encrypted(true).await;
+    let (ino, _) = logged_file(&bench, "file", 3).await;
+    assert_eq!(
+        (bench.service.calls("Intent"), bench.service.calls("Commit"), bench.store.fragments()),
+        (3, 0, 0)
+    );
+    let Answer::Rows(rows) = bench.service.query(&namespace::rows_of_intents(bench.volume, ino, Dseq(0)))
+    else {
+        panic!("no rows")
+    };
+    let has_plaintext = |row: &[u8]| (1..=3).any(|page| row.windows(16).any(|bytes| bytes == [page; 16]));
+    assert!(rows.len() == 3 && !rows.iter().any(|(_, row)| has_plaintext(row)));
+    let (mut bench, _) = bench.taken_over().await;
+    assert_pages(&bench, ino, 3).await;
+    bench.power_cut().await;
+    assert_pages(&bench, ino, 3).await;
+    bench.vfs.flush_everything().await.expect("flushed");
+    bench.power_cut().await;
+    assert_eq!(bench.arena.record_count(), 0);
+    assert_pages(&bench, ino, 3).await;
+}
+
+#[tokio::test]
+async fn an_encrypted_volume_logs_nothing_while_an_older_client_runs() {
+    let bench = Bench::encrypted(false).await;
+    logged_file(&bench, "file", 2).await;
+    assert_eq!((bench.service.calls("Intent"), bench.service.calls("Commit")), (0, 2));
 }
 
 #[tokio::test]

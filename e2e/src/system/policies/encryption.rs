@@ -23,7 +23,7 @@ fn is_stored(dir: &Path, text: &str) -> anyhow::Result<bool> {
     Ok(found.success())
 }
 
-/// A file that would be inline, one of several extents, and a synced write that would be an intent.
+/// A file that would be inline, one of several extents, and synced writes that become intents.
 fn write_files(mount: &Path, prefix: &str, text: &str) -> anyhow::Result<Vec<u8>> {
     let mut large = text.repeat(2 * MIB / text.len()).into_bytes();
     write_synced(&mount.join(format!("{prefix}-small")), text.as_bytes())?;
@@ -46,6 +46,12 @@ pub fn no_plaintext(dir: &Path) -> anyhow::Result<()> {
     let served = up.start()?;
     write_files(&up.mount, "plain", PUBLIC)?;
     let large = write_files(&mount, "exclusive", SECRET)?;
+    until(BACKGROUND_MAX, "an encrypted intent", || {
+        write_synced(&mount.join("logged"), SECRET.as_bytes())?;
+        let status = served.status()?;
+        let mut mounts = status["mounts"].as_array().into_iter().flatten();
+        Ok(mounts.any(|mount| mount["volume"] == "secret" && mount["intents"].as_u64() > Some(0)))
+    })?;
     up.ask("snapshot create first secret")?;
 
     // Neither a rotation nor a failover without the key file disturbs the mount.

@@ -16,7 +16,9 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
         (Command::TwoWay(..) | Command::UnpinAll { .. }, Some(slot)) => {
             Ok(Right::OfSession(slot.volume, slot.session))
         }
-        (Command::OpenShared { volume, .. }, _) => as_client().map(|_| Right::OfReplicated(*volume)),
+        (Command::OpenShared { volume, .. } | Command::JoinShared { volume, .. }, _) => {
+            as_client().map(|_| Right::OfReplicated(*volume))
+        }
         (
             Command::RegisterNode { .. }
             | Command::CloseSession { .. }

@@ -110,7 +110,7 @@ fn with_slot() -> Vec<Command> {
         Command::RemoveXattr { ino, name, cred },
         Command::GrantWrite { ino },
         Command::Commit(commit),
-        Command::Intent(Intent { ino, grant: Grant(1), writes: vec![] }),
+        Command::Intent(Intent { ino, grant: Grant(1), writes: vec![], cipher: None }),
         Command::Fallocate { ino, mode: FallocateMode::Zero, offset: 0, len: 1, kill_priv: false },
         Command::CopyRange { from: ino, from_offset: 0, to: ino, to_offset: 9, len: 1, kill_priv: false },
         Command::Touch { ino, at: Nanos(1) },

@@ -1,0 +1,64 @@
+//! Abandoned intents: those of a shared mount whose session was closed before it committed them.
+//!
+//! The lease server blocks their files. Any other mount may replay them, without a lease and even several at once, because each
+//! [`Replay`] is a compare-and-swap on the inode.
+
+use alloc::vec::Vec;
+use types::{Dseq, Errno, Ino, SessionId};
+
+use super::{Marker, marker};
+use crate::command::{Commit, Reply};
+use crate::opened::OpenSession;
+use crate::rows::{Rows, RowsError};
+use crate::tx::{Outcome, Tx};
+use crate::wire::wire_struct;
+use crate::{commit, journal, keys, row};
+
+/// The commit of a file's abandoned intents.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Replay {
+    /// The file's `applied`, as the mount read it before the intents.
+    pub applied: Dseq,
+    /// Its change counter at that time.
+    pub change: u64,
+    /// The logged writes above `applied`, up to any one of them.
+    pub commit: Commit,
+}
+
+wire_struct!(Replay { applied, change, commit });
+
+/// Applies a replay. `ESTALE` if the file has changed since it was read, or has no abandoned intents.
+pub(crate) fn replay(tx: &mut Tx<'_, '_>, session: SessionId, replay: &Replay) -> Outcome<Reply> {
+    let Replay { applied, change, ref commit } = *replay;
+    let inode = tx.inode(commit.ino)?;
+    let is_current = (inode.applied, inode.change) == (applied, change) && applied < commit.applied;
+    if !is_current || !is_abandoned(tx, commit.ino)? {
+        return Err(Errno::ESTALE.into());
+    }
+    // The mount has no lease, so its clock was not aligned with the file's times.
+    tx.now = tx.now.max(journal::applied_time(tx.over)?);
+    commit::commit(tx, session, commit)
+}
+
+fn is_abandoned(tx: &Tx<'_, '_>, ino: Ino) -> Result<bool, RowsError> {
+    Ok(match tx.get::<Marker>(&marker(tx.id, ino))?.map(|marker| marker.0) {
+        Some(Some(logger)) => tx.over.get(&keys::session(tx.id, logger))?.is_none(),
+        Some(None) => true,
+        None => false,
+    })
+}
+
+/// The files in an answer to [`rows_of_logged_files`](super::rows_of_logged_files), each with the shared session that logged it.
+///
+/// # Errors
+/// If a row is not a marker.
+pub fn loggers(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<(Ino, Option<SessionId>)>, RowsError> {
+    rows.iter()
+        .map(|(key, value)| Ok((Ino(keys::last_u64(key)), row::parse::<Marker>(key, value)?.0)))
+        .collect()
+}
+
+/// Whether `logger` is none of the `open` sessions of a shared volume, which are in ascending order.
+pub fn has_left(logger: Option<SessionId>, open: &[OpenSession]) -> bool {
+    logger.is_none_or(|logger| open.binary_search_by_key(&logger, |open| open.info.session).is_err())
+}

@@ -1,0 +1,165 @@
+//! The intent log under write leases. `sim --component leases` mixes these cases with leader changes.
+
+use std::time::Duration;
+
+use meta_client::{MetaService, SharedSession};
+use namespace::{Answer, Command, Envelope, Query, Reply};
+use tokio::time::timeout;
+use types::{Consistency, Errno, Ino};
+use vfs::{Handle, Op, Outcome, WriteFlags};
+
+use super::{APPEND, Mount, READ_WRITE, World, pattern, random};
+
+/// Virtual time, far beyond every timeout of the protocol.
+const LONG: Duration = Duration::from_secs(30);
+
+impl World {
+    async fn with_intents() -> (World, Mount) {
+        let world = World { level: 2, ..World::new() }.with_leases();
+        let writer = world.mount_as(Consistency::Cached).await;
+        (world, writer)
+    }
+
+    async fn evict(&self, mount: &Mount) {
+        let command =
+            Command::CloseSession { volume: self.volume, session: mount.shared.session().info().session };
+        let closed = self.leases.as_ref().expect("a lease server").call(Envelope { slot: None, command });
+        assert_eq!(closed.await, Ok(Reply::Done));
+    }
+
+    fn blocked_files(&self) -> u64 {
+        self.leases.as_ref().map_or(0, |leases| leases.figures().blocked_files)
+    }
+}
+
+impl Mount {
+    async fn sync(&self, ino: Ino) {
+        let handle = Handle::new(READ_WRITE, 0, 0);
+        assert_eq!(self.run(Op::Fsync { ino, handle, data_only: false }).await, Ok(Outcome::Done));
+    }
+
+    /// A file whose content is only in the intent log.
+    async fn logged_file(&self, name: &str, data: &[u8]) -> Ino {
+        let ((ino, _), before) = (self.create(name).await, self.shared.vfs.figures().intents);
+        assert_eq!(self.write(ino, 0, data).await, Ok(data.len() as u32));
+        self.sync(ino).await;
+        assert_eq!(self.shared.vfs.figures().intents, before + 1);
+        ino
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_sync_is_logged_and_a_recall_commits_it() {
+    let (world, writer) = World::with_intents().await;
+    let reader = world.mount().await;
+    let data = pattern(12_000, 1);
+    let ino = writer.logged_file("file", &data[..8_000]).await;
+    assert_eq!(writer.write_as(ino, 0, &data[8_000..], WriteFlags { sync: true, ..APPEND }).await, Ok(4_000));
+    assert_eq!((writer.shared.vfs.figures().intents, world.store.fragments()), (2, 0));
+    world.check();
+    assert_eq!(reader.read(ino, 0, 20_000).await, Ok(data));
+    assert_eq!((writer.shared.vfs.figures().intent_bytes, world.blocked_files()), (0, 0));
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_small_sync_is_one_command() {
+    let (world, writer) = World::with_intents().await;
+    let _other = world.mount().await;
+    let ino = writer.logged_file("file", &pattern(8_192, 1)).await;
+    // The service's clock advances by a microsecond for each command.
+    let commands = || world.service.state.lock().expect("no panic").1 / 1_000;
+    let before = commands();
+    for round in 0..20 {
+        let flags = WriteFlags { sync: round % 2 == 0, ..WriteFlags::default() };
+        assert_eq!(writer.write_as(ino, 4_096, &pattern(4_096, round), flags).await, Ok(4_096));
+        writer.sync(ino).await;
+    }
+    assert_eq!((commands() - before, world.store.fragments()), (20, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_logged_files_of_a_lost_mount_wait_for_the_disks() {
+    let (world, writer) = World::with_intents().await;
+    let (reader, other) =
+        (world.mount_as(Consistency::Cached).await, world.mount_as(Consistency::Uncached).await);
+    let (untouched, _) = writer.create("untouched").await;
+    let (ino, data) = (writer.logged_file("file", &pattern(9_000, 1)).await, pattern(9_000, 1));
+    world.store.set_broken(true);
+    world.evict(&writer).await;
+    assert_eq!(world.blocked_files(), 1);
+    assert_eq!(reader.write(untouched, 0, b"inline").await, Ok(6));
+    assert_eq!(other.read(untouched, 0, 100).await, Ok(b"inline".to_vec()));
+
+    let mut waiting = Box::pin(async {
+        tokio::join!(reader.read(ino, 0, 9_000), other.lookup(Ino::ROOT, "file"), reader.append(ino, b"!"))
+    });
+    assert!(timeout(LONG, &mut waiting).await.is_err());
+    world.store.set_broken(false);
+    let (read, found, appended) = timeout(LONG, waiting).await.expect("a mount has replayed the file");
+    assert_eq!((read, appended), (Ok(data.clone()), Ok(1)));
+    assert!(found.is_ok_and(|attr| attr.size >= 9_000));
+    assert_eq!(
+        (other.read(ino, 0, 20_000).await, world.blocked_files()),
+        (Ok([&data[..], b"!"].concat()), 0)
+    );
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn mounts_that_replay_at_once_apply_overlapping_writes_once_and_in_order() {
+    for seed in 0..4 {
+        let (world, writer) = World::with_intents().await;
+        let (first, second) = (world.mount().await, world.mount().await);
+        let ((ino, _), mut draw, mut expected) =
+            (writer.create("file").await, random(seed), pattern(3_000, 0));
+        assert_eq!(writer.write(ino, 0, &expected).await, Ok(3_000));
+        writer.sync(ino).await;
+        for round in 1..=100 {
+            // The first write is behind the inline bytes, and with odd seeds all of them are.
+            let least = if round == 1 || seed % 2 == 1 { 5_000 } else { 0 };
+            let (offset, data) = ((least + draw(60_000)) as usize, pattern(1 + draw(9_000) as usize, round));
+            assert_eq!(writer.write(ino, offset as u64, &data).await, Ok(data.len() as u32));
+            writer.sync(ino).await;
+            expected.resize(expected.len().max(offset + data.len()), 0);
+            expected[offset..][..data.len()].copy_from_slice(&data);
+        }
+        assert_eq!((writer.shared.vfs.figures().intents, world.store.fragments()), (100, 0), "seed {seed}");
+        world.evict(&writer).await;
+        let replayed =
+            tokio::join!(first.shared.vfs.replay_abandoned(), second.shared.vfs.replay_abandoned());
+        assert_eq!(replayed, (Ok(()), Ok(())), "seed {seed}");
+        assert!(second.read(ino, 0, 100_000).await == Ok(expected), "seed {seed}");
+        world.check();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_mount_replays_if_no_live_one_can_and_an_older_release_is_refused() {
+    let (world, writer) = World::with_intents().await;
+    let (service, volume) = (world.leases.clone().expect("a lease server"), world.volume);
+    let _never_polls = SharedSession::open(service.clone(), volume, 7, 1).await.expect("a session");
+    let ino = writer.logged_file("file", &pattern(9_000, 1)).await;
+    world.evict(&writer).await;
+    assert!(
+        timeout(LONG, service.read(Query::GetAttr { volume, ino })).await.is_ok_and(|read| read.is_err())
+    );
+
+    let Ok(Answer::NextSession(session)) = service.read(Query::NextSession { volume }).await else {
+        panic!()
+    };
+    let old = Command::OpenShared { volume, node: 7, incarnation: 1, session, nonce: 1 };
+    assert_eq!(world.service.order(old), Reply::Failed(Errno::EOPNOTSUPP));
+    assert_eq!(world.mount().await.read(ino, 0, 20_000).await, Ok(pattern(9_000, 1)));
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_engine_takes_over_only_the_intents_of_its_own_session() {
+    let (world, writer) = World::with_intents().await;
+    let other = world.mount_as(Consistency::Cached).await;
+    writer.logged_file("own", &pattern(5_000, 1)).await;
+    other.logged_file("other", &pattern(7_000, 2)).await;
+    let figures = world.taken_over(writer).await.shared.vfs.figures();
+    assert_eq!((figures.dirty_bytes, figures.intent_bytes > 0), (5_000, true));
+}
