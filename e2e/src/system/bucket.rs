@@ -4,6 +4,7 @@ mod cluster;
 mod faults;
 mod procedures;
 mod rebuild;
+pub mod stream;
 mod stuck;
 
 use std::fs::{self, File};
