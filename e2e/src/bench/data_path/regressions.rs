@@ -57,7 +57,7 @@ fn memory(run: &Run<'_>, local: &[Served], table: &mut Table) -> anyhow::Result<
         let servers = [vec![cluster.agents[0].daemon.pid()], vec![cluster.metadata.pid()]];
         processes.push([&[usage::family(local.pid()), cluster.client_pids()], &servers[..]].concat());
     }
-    let mut measure = |when: &str, seconds: u64| {
+    let mut measure = |when: &str, seconds: u64, goal| {
         std::thread::sleep(Duration::from_secs(run.scaled(seconds)));
         for (at, name) in
             ["a local `up`", "a client", "an agent", "a metadata replica"].into_iter().enumerate()
@@ -65,21 +65,17 @@ fn memory(run: &Run<'_>, local: &[Served], table: &mut Table) -> anyhow::Result<
             let bytes = processes.iter().map(|pids| usage::memory_bytes(&pids[at]));
             let mib =
                 bytes.collect::<anyhow::Result<Vec<_>>>()?.into_iter().map(|bytes| bytes as f64 / MIB as f64);
-            table.compare_with_old(
-                &format!("memory of {name}, {when}"),
-                "MiB",
-                mib,
-                Goal::RatioAtMost(1.0 + TOLERANCE),
-            );
+            table.compare_with_old(&format!("memory of {name}, {when}"), "MiB", mib, goal);
         }
         anyhow::Ok(())
     };
-    measure("idle", IDLE_SECONDS[0])?;
+    measure("idle", IDLE_SECONDS[0], Goal::RatioAtMost(1.0 + TOLERANCE))?;
     let files = TestFile::set("files", 4, run.scaled(64 * MIB));
     for mount in &mounts {
         files::write(mount, &files, files.len())?;
         files::evict(mount)?;
         files::read(mount, &files, files.len(), Duration::MAX)?;
     }
-    measure("idle after work", IDLE_SECONDS[1])
+    // Identical binaries differ here by more than the tolerance.
+    measure("idle after work", IDLE_SECONDS[1], Goal::None)
 }
