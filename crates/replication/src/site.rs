@@ -59,7 +59,8 @@ impl Site {
         row: &ExtentRow,
         range: Range<u32>,
     ) -> Result<Vec<u8>, Error> {
-        extents.read_following(row, range, || self.current_row(row.id)).await.map_err(|error| match error {
+        let read = extents.read_following(row, range, || self.current_row(row.id)).await;
+        read.map(Vec::from).map_err(|error| match error {
             ReadExtentError::Damaged { .. } => Error::malformed(format!(
                 "{error}; find its file with `holdfast fsck`, and restore or delete it"
             )),

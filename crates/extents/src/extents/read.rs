@@ -62,19 +62,19 @@ impl Extents {
     ///
     /// It fails only if the extent cannot be read with its current row and the current groups, or was
     /// [freed](ReadExtentError::Freed).
-    pub async fn read_following<T: From<Bytes>, F: Future<Output = CurrentRow>>(
+    pub async fn read_following<F: Future<Output = CurrentRow>>(
         &self,
         row: &ExtentRow,
         range: Range<u32>,
         current_row: impl Fn() -> F,
-    ) -> Result<T, ReadExtentError> {
+    ) -> Result<Bytes, ReadExtentError> {
         let mut row = *row;
         // The group as it was after the last refresh, if there was one for this row.
         let mut refreshed = None;
         loop {
             let groups = self.placement.groups();
             let Unread { error, passes } = match self.read_now(&groups, &row, &range, Access::Random).await {
-                Ok(bytes) => return Ok(bytes.into()),
+                Ok(bytes) => return Ok(bytes),
                 Err(unread) => unread,
             };
             match current_row().await {
@@ -89,7 +89,7 @@ impl Extents {
             let mut awaits_bucket = row.is_offloaded() && passes;
             if row.blob.is_some() && !row.is_offloaded() {
                 match Box::pin(self.read_instead_of_disks(&groups, &row, &range)).await {
-                    Ok(bytes) => return Ok(bytes.into()),
+                    Ok(bytes) => return Ok(bytes),
                     Err(unread) => awaits_bucket = unread.passes,
                 }
             }

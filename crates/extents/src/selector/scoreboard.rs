@@ -244,7 +244,7 @@ impl Scoreboard {
         let history = &mut disk.histories[request.class()];
         if began >= history.last_sampled {
             history.samples.truncate(if began < history.last_sampled + EXPIRY { SAMPLES - 1 } else { 0 });
-            history.samples.push_front(Sample { latency: now - began, depth });
+            history.samples.push_front(Sample { latency: now.saturating_sub(began), depth });
             history.last_sampled = now;
         }
     }
@@ -285,7 +285,7 @@ impl Disk {
     /// How long it has had open calls without answering any, and the oldest of them.
     fn stall(&self, now: Duration) -> Option<(Duration, Request)> {
         let (_, oldest) = self.open.first_key_value()?;
-        Some((now - oldest.began.max(self.last_answer), oldest.request))
+        Some((now.saturating_sub(oldest.began.max(self.last_answer)), oldest.request))
     }
 }
 

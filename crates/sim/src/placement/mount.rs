@@ -251,7 +251,7 @@ impl Mount {
             self.world.driver().await;
             self.world.state().extent_row(file.row.id).map_or(CurrentRow::Freed, CurrentRow::Live)
         };
-        let bytes: Vec<u8> = self.extents.read_following(&file.row, 0..file.row.plain_len, current).await?;
+        let bytes = self.extents.read_following(&file.row, 0..file.row.plain_len, current).await?;
         let mut state = self.world.state();
         state.count("files read");
         if bytes != file.contents.bytes() {

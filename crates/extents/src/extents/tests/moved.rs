@@ -32,6 +32,7 @@ async fn read(extents: &Extents, row: &ExtentRow, current: CurrentRow) -> Result
     poll_immediate(extents.read_following(row, 0..9, || ready(current)))
         .await
         .expect("the read does not wait")
+        .map(Vec::from)
 }
 
 /// A client's map, which learns of changes only by a refresh.
@@ -82,11 +83,11 @@ async fn a_read_follows_a_relocated_extent() {
     // A read that already waits for the disk notices too.
     let current = Mutex::new(row);
     let current_row = || ready(CurrentRow::Live(*current.lock().expect("not poisoned")));
-    let mut waiting = Box::pin(extents.read_following::<Vec<u8>, _>(&row, 0..9, current_row));
+    let mut waiting = Box::pin(extents.read_following(&row, 0..9, current_row));
     assert!(poll_immediate(&mut waiting).await.is_none());
     *current.lock().expect("not poisoned") = moved;
     placement.set(placement.groups().to_vec());
-    assert_eq!(waiting.await, Ok(BYTES.to_vec()));
+    assert_eq!(waiting.await.map(Vec::from), Ok(BYTES.to_vec()));
 }
 
 #[tokio::test]
