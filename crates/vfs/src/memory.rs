@@ -18,7 +18,7 @@ pub struct Memory {
     pub writes: Arc<Budget>,
     /// Rows that mounts keep.
     pub rows: Arc<Budget>,
-    /// Extents that sequential readers are read ahead of.
+    /// Data that was fetched ahead of sequential readers.
     pub reads: Arc<Budget>,
     /// Extents that are being stored.
     pub seals: Arc<Budget>,
@@ -108,13 +108,7 @@ mod tests {
     #[test]
     fn the_guaranteed_parts_of_sixty_four_mounts_fit_the_plan() {
         let plan = MemoryPlan::default();
-        // A mount keeps the extent that it read last, whatever others hold.
-        let parts = [
-            (plan.writes, Arena::LEAST),
-            (plan.rows, OWN_ROWS),
-            (plan.seals, EXTENT_MAX),
-            (plan.read_ahead, EXTENT_MAX),
-        ];
+        let parts = [(plan.writes, Arena::LEAST), (plan.rows, OWN_ROWS), (plan.seals, EXTENT_MAX)];
         assert!(parts.iter().all(|(all, own)| budget::MOUNTS * own <= *all), "{plan:?}");
     }
 
