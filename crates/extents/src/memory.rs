@@ -186,7 +186,7 @@ impl MemoryStore {
 impl State {
     fn put(&mut self, put: Put, data: &[IoBuf]) -> Result<PutAck, PutError> {
         let len = put.stored_len as usize;
-        let mut stored: Vec<u8> = data.iter().flat_map(|buf| buf.iter().copied()).collect();
+        let mut stored = data.iter().map(|buf| &buf[..]).collect::<Vec<_>>().concat();
         let fits = (1..=(1 << 20) + BLOCK as usize).contains(&len) && len <= stored.len();
         stored.truncate(len);
         if !fits || block_crcs(&stored) != put.block_crcs || content_crc(&put.block_crcs) != put.content_crc {
