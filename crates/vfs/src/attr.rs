@@ -92,7 +92,7 @@ impl Vfs {
         let newest = remembered.filter(|known| known.change >= attr.change).unwrap_or(attr);
         // Of a write that takes set-id bits away the kernel does not learn that. It must not go on with them.
         let settled = remembered.is_some()
-            && state.is_stable(dirty.as_ref().filter(|_| !is_predictable || newest != attr))
+            && state.is_stable(dirty.as_ref(), is_predictable && newest == attr)
             && !(has_set_id(&newest) && self.may_be_written(&state));
         let mut shown = state.shown(newest, dirty.as_ref(), self.volume.now());
         // Archivers take a file without blocks for empty and do not look into it. But stores through a mapping may be
@@ -116,6 +116,7 @@ impl Vfs {
     fn flushes_as_shown(&self, attr: &Attr, dirty: &Summary) -> bool {
         let appended = dirty.end.saturating_sub(attr.size);
         !self.is_shared()
+            && !has_set_id(attr)
             && attr.allocated == attr.size.next_multiple_of(BLOCK)
             && (appended == 0
                 || dirty.records <= SEARCHED_RECORDS && self.arena.covers(attr.ino, attr.size, appended))

@@ -295,11 +295,13 @@ impl NodeState {
         self.times_set = self.times_set.filter(|last| *last > through);
     }
 
-    /// Whether the attributes will change by themselves: the kernel must not remember them.
-    pub(crate) fn is_stable(&self, dirty: Option<&Summary>) -> bool {
+    /// Whether the attributes will not change by themselves, so that the kernel may cache them. `is_predictable`: a flush of the
+    /// buffered writes will leave them as they are shown.
+    pub(crate) fn is_stable(&self, dirty: Option<&Summary>, is_predictable: bool) -> bool {
+        let is_flushed = dirty.is_none() && self.kill_priv.is_none();
         // An atime that is not stored yet will be stored as it is shown. Of an asynchronous write with O_DIRECT the kernel does
         // not ask again when it has ended.
-        self.changing == 0 && dirty.is_none() && self.kill_priv.is_none() && !self.written_directly
+        self.changing == 0 && (is_flushed || is_predictable) && !self.written_directly
     }
 
     /// Whether a read moves the atime.

@@ -227,7 +227,9 @@ async fn attributes_are_remembered_only_while_nothing_is_to_come() {
     assert!(ttl().await > Duration::ZERO);
     for (offset, len) in [(0, 4), (4, 10_000), (5_000, 100), (10_000, 8_192)] {
         bench.clock.advance(Duration::from_secs(1));
-        bench.write(ino, handle, offset, &vec![1; len]).await.expect("write");
+        // Every write of an ordinary user has this flag.
+        let flags = KILL_PRIV;
+        bench.run(Op::Write { ino, handle, offset, data: vec![1; len], flags }).await.expect("write");
         let (before, ttl) = bench.attr_ttl(ino).await.expect("attributes");
         assert!(ttl > Duration::ZERO, "the write at {offset} leaves no hole");
         bench.clock.advance(Duration::from_secs(1));
