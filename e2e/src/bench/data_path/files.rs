@@ -61,7 +61,8 @@ pub struct TestFile {
     pub name: PathBuf,
     pub bytes: u64,
     seed: u64,
-    /// Which blocks were overwritten. Empty if none was.
+    /// The blocks that are overwritten, in order, and the same as a flag for each block. Both are empty for most files.
+    updates: Vec<u64>,
     is_updated: Vec<bool>,
 }
 
@@ -73,6 +74,7 @@ impl TestFile {
             name: format!("{dir}/{number}").into(),
             bytes,
             seed,
+            updates: Vec::new(),
             is_updated: Vec::new(),
         };
         (0..count).zip(first..).map(file).collect()
@@ -99,15 +101,19 @@ impl TestFile {
         Ok(file)
     }
 
-    /// Overwrites random blocks, and syncs once.
-    pub fn update(&mut self, mount: &Path, writes: u64) -> anyhow::Result<()> {
-        let file = File::options().write(true).open(mount.join(&self.name))?;
+    /// Chooses random blocks that `update` overwrites. Readers expect their new content from now on.
+    pub fn plan_updates(&mut self, writes: u64) {
         let (blocks, mut random) = (self.bytes / BLOCK, Random::new(self.seed));
-        self.is_updated.resize(blocks as usize, false);
-        for block in (0..writes).map(|_| random.below(blocks)) {
-            let range = block * BLOCK..(block + 1) * BLOCK;
+        self.updates = (0..writes).map(|_| random.below(blocks)).collect();
+        self.is_updated = vec![false; blocks as usize];
+        self.updates.iter().for_each(|block| self.is_updated[*block as usize] = true);
+    }
+
+    /// Overwrites those blocks, and syncs once.
+    pub fn update(&self, mount: &Path) -> anyhow::Result<()> {
+        let file = File::options().write(true).open(mount.join(&self.name))?;
+        for range in self.updates.iter().map(|block| block * BLOCK..(block + 1) * BLOCK) {
             file.write_all_at(content(!self.seed, &range), range.start)?;
-            self.is_updated[block as usize] = true;
         }
         Ok(file.sync_all()?)
     }
@@ -202,7 +208,8 @@ mod tests {
         let (mount, mut files) = (dir.path(), TestFile::set("a", 2, 2 * MIB + BLOCK));
         let check = |files: &[TestFile]| read(mount, files, 2, Duration::MAX).map(|moved| moved.bytes);
         let written = write(mount, &files, 2).expect("written");
-        files[0].update(mount, 20).expect("updated");
+        files[0].plan_updates(20);
+        files[0].update(mount).expect("updated");
         assert_eq!(check(&files).expect("intact"), written.bytes);
         assert_eq!(read(mount, &files, 1, Duration::ZERO).expect("stopped").bytes, 0);
 

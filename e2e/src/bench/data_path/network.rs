@@ -11,7 +11,9 @@ use super::{MIB, Run};
 
 const CONNECTION_RATE: u64 = 20_000_000;
 const ROUND_TRIP: Duration = Duration::from_millis(5);
-const READ_LIMIT: Duration = Duration::from_secs(3);
+
+/// Long enough to read most of the file at the goal's rate. Bytes that were only read ahead do not count.
+const READ_LIMIT: Duration = Duration::from_secs(6);
 
 /// Measures each binary with one agent.
 pub fn run(run: &Run<'_>) -> anyhow::Result<String> {

@@ -14,7 +14,7 @@ use super::{MIB, Run, usage};
 const FILES: u64 = 32;
 
 /// Long enough that two real cores are not the limit for 16 threads.
-const SLEEP_PER_MIB: Duration = Duration::from_millis(40);
+const SLEEP_PER_MIB: Duration = Duration::from_millis(80);
 
 const READ_LIMIT: Duration = Duration::from_secs(5);
 
@@ -50,8 +50,12 @@ fn measure(run: &Run<'_>, counts: &[u64], sleep: Duration) -> anyhow::Result<Vec
         let tuning = format!("sleep_us_per_mib={}", sleep.as_micros());
         let setup = Setup { agent_flags: flags.clone(), client_flags: flags, tuning, ..Setup::default() };
         let cluster = Cluster::start(&run.home(&name), &run.binaries[0], setup)?;
-        // Two sleeping threads would take too long for the full size.
-        let bytes = if *threads == 2 && !sleep.is_zero() { 2 * MIB } else { 8 * MIB };
+        // Sleeping threads would take too long for the full size.
+        let bytes = match (sleep.is_zero(), threads) {
+            (true, _) => 8 * MIB,
+            (false, 2) => MIB,
+            (false, _) => 4 * MIB,
+        };
         clusters.push((name, (cluster, TestFile::set("files", FILES, run.scaled(bytes)))));
     }
     let rounds = in_turns("threads", run.args.rounds, &mut clusters, |(cluster, files), _| {

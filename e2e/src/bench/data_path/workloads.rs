@@ -105,12 +105,14 @@ pub fn run(run: &Run<'_>, round_trip: Option<Duration>) -> anyhow::Result<String
     for (name, subject) in &mut subjects {
         subject.mounted(|_, mount| prepare(run, mount, &works)).with_context(|| format!("prepare {name}"))?;
     }
-    link.iter().zip(round_trip).for_each(|(link, time)| link.set_round_trip(time));
+    let set_delay = |is_on: bool| {
+        link.iter().for_each(|link| link.set_round_trip(round_trip.filter(|_| is_on).unwrap_or_default()));
+    };
     let mut results =
         Results { subjects: subjects.iter().map(|(name, _)| *name).collect(), rows: Vec::new() };
     for (work, name, title) in rows {
         let rounds = in_turns(name, run.args.rounds, &mut subjects, |subject, round| {
-            turn(run, subject, *work, round)
+            turn(run, subject, *work, round, &set_delay)
         })?;
         let figures = rounds.iter().map(|rounds| rounds.medians()).collect();
         results.rows.push((*work, format!("{title} (`{name}`)"), figures));
@@ -148,15 +150,26 @@ fn prepare(run: &Run<'_>, mount: &Path, works: &[Work]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One round of a row on one subject.
-fn turn(run: &Run<'_>, subject: &mut Subject, work: Work, round: u64) -> anyhow::Result<[f64; 3]> {
+/// One round of a row on one subject. `set_delay` turns the delay on and off.
+fn turn(
+    run: &Run<'_>,
+    subject: &mut Subject,
+    work: Work,
+    round: u64,
+    set_delay: &dyn Fn(bool),
+) -> anyhow::Result<[f64; 3]> {
     let mut files = work.files(run);
+    // A filesystem may compact a file that was read, so each round scans a new one. JuiceFS takes too long to update it.
+    let keeps_file = work == Work::Scan && matches!(subject, Subject::JuiceFs(_));
     match work {
-        // In every round, because a filesystem may compact the file once it was read.
-        Work::Scan => subject.mounted(|_, mount| {
-            files::write(mount, &files, 1)?;
-            files[0].update(mount, run.scaled(UPDATES))
-        })?,
+        Work::Scan => {
+            files[0].plan_updates(run.scaled(UPDATES));
+            if round == 0 || !keeps_file {
+                subject.mounted(|_, mount| {
+                    files::write(mount, &files, 1).and_then(|_| files[0].update(mount))
+                })?;
+            }
+        }
         Work::Dataset => {
             let mut random = Random::new(round);
             files.sort_by_cached_key(|_| random.draw());
@@ -164,6 +177,7 @@ fn turn(run: &Run<'_>, subject: &mut Subject, work: Work, round: u64) -> anyhow:
         _ => {}
     }
     subject.mounted(|subject, mount| {
+        set_delay(true);
         files::read(mount, &warm_up_file(run), 1, READ_LIMIT)?;
         let before = subject.usage()?;
         let moved = match work {
@@ -173,6 +187,7 @@ fn turn(run: &Run<'_>, subject: &mut Subject, work: Work, round: u64) -> anyhow:
             Work::Write => files::write(mount, &files, 1),
         }?;
         let (after, bytes) = (subject.usage()?, moved.bytes as f64);
+        set_delay(false);
         let transferred = if work == Work::Write {
             after.sent - before.sent
         } else {
@@ -183,7 +198,7 @@ fn turn(run: &Run<'_>, subject: &mut Subject, work: Work, round: u64) -> anyhow:
             );
             after.received - before.received
         };
-        if matches!(work, Work::Scan | Work::Write) {
+        if matches!(work, Work::Scan | Work::Write) && !keeps_file {
             files::remove(mount, &files)?;
         }
         let rate = bytes / work.unit().1 as f64 / moved.time.as_secs_f64();
