@@ -163,7 +163,7 @@ async fn a_rebuild_keeps_a_window_in_flight_that_narrows_beside_clients_unless_o
 
 #[tokio::test]
 async fn a_slow_disk_does_not_delay_the_rebuild_of_another() {
-    let (nodes, [slow, quick]) = returned(&[10, 20, 30, 40], [30, 40]).await;
+    let (nodes, [slow, quick]) = returned(&[10, 20, 30, 40, 50], [30, 40]).await;
     let mut fill = nodes.filler();
     quick.permits.add_permits(EXTENTS);
     run(&mut fill).await;
