@@ -63,7 +63,13 @@ async fn behind_a_fence_no_earlier_put_comes_and_before_it_all_are_listed() {
         let mut puts = Vec::new();
         for n in 1..40 {
             let store = running.store.clone();
-            puts.push(tokio::spawn(async move { put(&store, n, &[n as u8; 5000]).await }));
+            puts.push(tokio::spawn(async move {
+                // The others race with the fence. On a loaded machine all of them may win.
+                while n == 39 && store.group_epoch(GroupId(1)) != Epoch(2) {
+                    tokio::task::yield_now().await;
+                }
+                put(&store, n, &[n as u8; 5000]).await
+            }));
         }
         let mut stored = 0;
         for put in puts.drain(..round) {
