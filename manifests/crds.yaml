@@ -57,6 +57,11 @@ spec:
                     maxLength: 64
                     nullable: true
                     x-kubernetes-int-or-string: true
+                  memory:
+                    description: 'Memory budget of each client for buffers and caches, from `64Mi` to `1Ti`. It also raises the default memory request. Default: chosen from the threads, the node''s RAM and the memory limit.'
+                    maxLength: 64
+                    nullable: true
+                    x-kubernetes-int-or-string: true
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -82,6 +87,13 @@ spec:
                         description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
+                  threads:
+                    description: 'Worker threads of each client, from 2 to 256. Default: the cores that it may use, from 2 to 32.'
+                    format: int64
+                    maximum: 256.0
+                    minimum: 2.0
+                    nullable: true
+                    type: integer
                   tolerations:
                     description: 'Tolerations of the client pods. Default: tolerate all taints.'
                     items:
@@ -164,6 +176,11 @@ spec:
                     x-kubernetes-validations:
                     - message: set only one of hostPath and claimName
                       rule: '!has(self.hostPath) || !has(self.claimName)'
+                  memory:
+                    description: 'Memory budget of each replica for buffers and caches, from `64Mi` to `1Ti`. It also raises the default memory request. Default: chosen from the threads, the node''s RAM and the memory limit.'
+                    maxLength: 64
+                    nullable: true
+                    x-kubernetes-int-or-string: true
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -201,6 +218,13 @@ spec:
                         description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
+                  threads:
+                    description: 'Worker threads of each replica, from 2 to 256. Default: the cores that it may use, from 2 to 8.'
+                    format: int64
+                    maximum: 256.0
+                    minimum: 2.0
+                    nullable: true
+                    type: integer
                   tolerations:
                     description: 'Tolerations of the metadata pods. Default: tolerate all taints.'
                     items:
@@ -444,6 +468,11 @@ spec:
                     items:
                       type: string
                     type: array
+                  memory:
+                    description: 'Memory budget of each agent for buffers and caches, from `64Mi` to `1Ti`. It also raises the default memory request. Default: chosen from the threads, the node''s RAM and the memory limit.'
+                    maxLength: 64
+                    nullable: true
+                    x-kubernetes-int-or-string: true
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -469,6 +498,13 @@ spec:
                         description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
+                  threads:
+                    description: 'Worker threads of each agent, from 2 to 256. Default: the cores that it may use, from 2 to 32.'
+                    format: int64
+                    maximum: 256.0
+                    minimum: 2.0
+                    nullable: true
+                    type: integer
                   tolerations:
                     description: 'Tolerations of the agent pods. Default: tolerate all taints.'
                     items:

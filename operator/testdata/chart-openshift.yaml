@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 60552d57
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 716c43fc
 ---
 apiVersion: v1
 kind: Namespace
