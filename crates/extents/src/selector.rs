@@ -2,6 +2,7 @@
 //! tasks that wait for abandoned calls.
 
 mod allowance;
+mod buffers;
 mod request;
 mod scoreboard;
 mod stats;
@@ -16,6 +17,7 @@ use store::{DiskId, ReadError, StoreFuture, Verified};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use self::buffers::Buffers;
 pub use self::request::Access;
 pub(crate) use self::request::Request;
 pub use self::scoreboard::Locality;
@@ -35,6 +37,7 @@ pub struct CopySelector(Arc<Shared>);
 
 struct Shared {
     scoreboard: Mutex<Scoreboard>,
+    buffers: Buffers,
     started: Instant,
     /// Reads are also polled on threads without a runtime.
     runtime: Handle,
@@ -51,7 +54,8 @@ impl Shared {
 impl CopySelector {
     /// A selector for which every disk is on this node. `runtime` must have its timer enabled.
     pub fn new(runtime: Handle) -> CopySelector {
-        CopySelector(Arc::new(Shared { scoreboard: Mutex::default(), started: Instant::now(), runtime }))
+        let (scoreboard, buffers) = (Mutex::default(), Buffers::default());
+        CopySelector(Arc::new(Shared { scoreboard, buffers, started: Instant::now(), runtime }))
     }
 
     /// Sets the locality of each disk, and forgets all other disks.
@@ -90,6 +94,11 @@ impl CopySelector {
             open.end(results.iter().all(Result::is_ok));
             results
         })
+    }
+
+    /// See [`Buffers::limit`].
+    pub(crate) fn limit_buffers(&self, disk: DiskId, request: Request, call: Call) -> Call {
+        self.0.buffers.limit(disk, request, call)
     }
 
     /// Waits in the background for a call whose result is not needed, to learn how long its disk takes.

@@ -43,6 +43,10 @@ impl Caller<'_> {
             }
         };
         match self.selector {
+            Some(selector) if store.place().is_none() => {
+                let limited = || selector.limit_buffers(slot.disk, request, start());
+                selector.track(slot.disk, request, purpose, limited)
+            }
             Some(selector) => selector.track(slot.disk, request, purpose, start),
             None => start(),
         }
