@@ -21,6 +21,10 @@ use crate::locked;
 /// How long a run is kept for reads that have not arrived. Their client may have died.
 const LINGER: Duration = Duration::from_secs(2);
 
+/// How long a run waits for memory before its extents are fetched alone. The wait must end: the runs that have the memory may
+/// be kept by reads that wait for an extent of this one.
+const MEMORY_WAIT: Duration = Duration::from_secs(5);
+
 /// The longest run: a span, and the entry of its last extent.
 const RUN_MAX: u64 = Reader::RUN_SPAN as u64 + STORED_MAX as u64 + 16;
 
@@ -81,7 +85,14 @@ impl Runs {
     ) -> Result<Bytes, ObjectError> {
         let len = run.range.end - run.range.start;
         let fetch = || async {
-            let permit = Arc::clone(&self.memory).acquire_many_owned(len as u32).await.ok();
+            let permit = tokio::select! {
+                biased;
+                // Both waits are cancel safe: neither changes anything.
+                permit = Arc::clone(&self.memory).acquire_many_owned(len as u32) => permit.ok(),
+                () = async { clock.sleep(MEMORY_WAIT).await } => {
+                    return Err(ObjectError::Unreadable("there is no memory for the run".into()));
+                }
+            };
             let bytes = get(run.range.clone()).await?;
             if bytes.len() as u64 != len {
                 return Err(ObjectError::Unreadable("the store has returned another range".into()));

@@ -182,3 +182,16 @@ async fn a_wrong_run_costs_no_read_and_marks_no_blob_as_damaged() {
     assert_eq!(cluster.take_gets(), [5_016, 5_016, 5_016, 5_016, 1 << 20, 5_016]);
     assert_eq!(cluster.gateways[0].report().await.expect("a report").damaged, []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_runs_do_not_wait_for_each_other_forever() {
+    let cluster = Cluster::new(9, MIB);
+    let run =
+        |number: usize| Reader::InRun { start: 12, end: (12 + 8 * (MIB + 16) + number) as u32, reads: 2 };
+    // Seven runs take the memory. The eighth waits for it, and is the first to ask for the extent that the others need too.
+    let firsts = (0..8).map(|number| (number, run(number)));
+    let seconds = (0..7).map(|number| (7, run(number)));
+    let reads = join_all(firsts.chain(seconds).map(|(at, run)| cluster.read_in(at, run)));
+    let reads = tokio::time::timeout(Duration::from_secs(60), reads).await.expect("no deadlock");
+    assert_eq!(reads, vec![Ok(true); 15]);
+}
