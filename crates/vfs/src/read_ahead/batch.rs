@@ -9,7 +9,7 @@ use extents::{Access, bucket_span};
 use namespace::ExtentRow;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
-use types::{EXTENT_MAX, ExtentId};
+use types::{BLOCK, EXTENT_MAX, ExtentId};
 
 use super::memory::Reservation;
 use crate::read::{Part, merge};
@@ -89,7 +89,8 @@ impl Batch {
         let (mut sources, mut calls) = (vec![None; merged.reads.len()], Vec::new());
         for group in group_into_calls(&merged.reads, &merged.read_of) {
             let reads: Vec<_> = group.iter().map(|read| merged.reads[*read].clone()).collect();
-            let Some(memory) = memory.split(reads.iter().map(|(_, range)| range.len() as u64).sum()) else {
+            let Some(memory) = memory.split(reads.iter().map(|(_, range)| footprint(range.len())).sum())
+            else {
                 break;
             };
             let pending = PendingCall::new(reads, memory);
@@ -147,7 +148,7 @@ fn group_into_calls(reads: &[(ExtentRow, Range<u32>)], read_of_part: &[usize]) -
         if std::mem::replace(&mut is_grouped[read], true) {
             continue;
         }
-        let (span, len) = (bucket_span(&reads[read].0), reads[read].1.len() as u64);
+        let (span, len) = (bucket_span(&reads[read].0), footprint(reads[read].1.len()));
         let (call, bytes) = last.entry(span).or_insert((calls.len(), 0));
         if span.is_none() && *bytes + len > CALL_BYTES {
             (*call, *bytes) = (calls.len(), 0);
@@ -217,7 +218,7 @@ impl Drop for PendingCall {
         let Some(mut memory) = self.memory.take() else { return };
         let results = std::mem::take(&mut self.results);
         // Readers may keep a failed call for as long as a disk or the bucket is away.
-        memory.resize(total(&results));
+        memory.resize(results.iter().flatten().map(|bytes| footprint(bytes.len())).sum());
         memory.account.pool.fetched.fetch_add(total(&results), Ordering::Relaxed);
         self.call.fetched.get_or_init(|| Fetched { results, memory });
         self.call.ended.notify_waiters();
@@ -235,4 +236,39 @@ impl Drop for Call {
 
 fn total(results: &[Option<Bytes>]) -> u64 {
     results.iter().flatten().map(|bytes| bytes.len() as u64).sum()
+}
+
+/// The memory that a range of this length takes. It arrives in whole blocks, and its slice keeps them.
+fn footprint(len: usize) -> u64 {
+    (len as u64).next_multiple_of(BLOCK)
+}
+
+#[cfg(test)]
+mod tests {
+    use budget::Budget;
+    use types::{Codec, GroupId, LayoutId, SessionId, VolumeId};
+
+    use super::{BLOCK, Batch, ExtentId, ExtentRow, Part};
+    use crate::read_ahead::memory::Pool;
+
+    #[test]
+    fn tiny_ranges_are_charged_as_whole_blocks() {
+        let part = |counter: u64| {
+            let extent = ExtentRow {
+                id: ExtentId { volume: VolumeId(1), session: SessionId(1), counter },
+                group: GroupId(1),
+                layout: LayoutId(0),
+                codec: Codec::PLAIN,
+                plain_len: 100,
+                stored_len: 100,
+                content_crc: 0,
+                blob: None,
+            };
+            Part { at: counter * 100, extent, within: 0..100 }
+        };
+        let pool = Pool::new(&Budget::alone(512 * BLOCK));
+        let memory = pool.account().reserve(100_000).expect("room");
+        let (batch, calls) = Batch::plan(0..100_000, (0..1000).map(part).collect(), &[], memory);
+        assert_eq!((batch.entries.len(), calls.len(), pool.figures().held_bytes), (512, 2, 512 * BLOCK));
+    }
 }
