@@ -16,6 +16,7 @@ use store::{DiskId, FetchError, FragmentInfo, FragmentStore, Gateway, PutAck, Pu
 use types::{Epoch, Errno, GroupId, VolumeId};
 
 use self::backlog::Backlog;
+use self::reads::ReadRoom;
 use crate::access::grants::Grants;
 use crate::access::{Claim, Verdict};
 use crate::agent_status::AgentStatus;
@@ -38,6 +39,7 @@ pub struct AgentServer {
     me: Weak<AgentServer>,
     disks: BTreeMap<DiskId, Arc<dyn FragmentStore>>,
     backlogs: BTreeMap<DiskId, Arc<Backlog>>,
+    read_rooms: BTreeMap<DiskId, ReadRoom>,
     others: PeerAgents,
     gateway: OnceLock<Arc<dyn Gateway>>,
     served: AtomicU64,
@@ -64,6 +66,7 @@ impl AgentServer {
             grants: Grants::default(),
             trusts_callers: AtomicBool::new(false),
             backlogs: disks.iter().map(|(disk, _)| (*disk, Backlog::new(&limits))).collect(),
+            read_rooms: disks.iter().map(|(disk, _)| (*disk, ReadRoom::new())).collect(),
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
             gateway: OnceLock::new(),

@@ -8,23 +8,57 @@ use futures_util::future::join_all;
 use identity::{Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
-use rpc::Refused;
+use rpc::{Refused, Share};
 use store::{FragmentStore, Verified};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use types::VolumeId;
 
 use super::{AgentServer, Done, claim};
 use crate::failure::Failure;
 use crate::kind;
-use crate::messages::decode;
-use crate::messages::reads::{RangeDone, Read, ReadCall, ReadDone};
+use crate::messages::reads::{RangeDone, Read, ReadCall, ReadDone, answer_bytes};
+use crate::messages::{decode, disk_id};
+
+/// Reads of at most this many bytes do not wait behind larger ones.
+const SMALL: usize = 64 << 10;
+
+/// The memory of the reads that one disk has been given, in bytes. A read has its buffer while it waits for the disk, so
+/// without this limit a slow disk would hold a [`Share`] for each client. Each part is enough to keep the disk busy.
+pub(super) struct ReadRoom {
+    small: Semaphore,
+    large: Semaphore,
+    background: Semaphore,
+}
+
+impl ReadRoom {
+    pub(super) fn new() -> ReadRoom {
+        ReadRoom {
+            small: Semaphore::new(Share::CALLS * SMALL),
+            large: Semaphore::new(Share::BYTES),
+            background: Semaphore::new(Share::BYTES / 2),
+        }
+    }
+
+    /// Waits in turn until a read of `bytes` fits.
+    async fn take(&self, bytes: usize, is_background: bool) -> SemaphorePermit<'_> {
+        let part = match (is_background, bytes <= SMALL) {
+            (true, _) => &self.background,
+            (false, true) => &self.small,
+            (false, false) => &self.large,
+        };
+        // A longer range is beyond the end of any fragment, and fails without a buffer.
+        part.acquire_many(bytes.min(rpc::BULK_MAX) as u32).await.expect("a room is never closed")
+    }
+}
 
 impl AgentServer {
     pub(super) async fn read(&self, peer: &Arc<Name>, head: &[u8]) -> Result<Done, Refused> {
         let call: ReadCall = decode(head)?;
         let disk = &**self.disk(&call.disk)?;
+        let room = &self.read_rooms[&disk_id(&call.disk)?];
         Ok(match call.more.is_empty() {
-            true => self.read_one(peer, disk, call.first()?, call.is_background).await,
-            false => Ok(self.read_many(peer, disk, call.all()?).await),
+            true => self.read_one(peer, disk, room, call.first()?, call.is_background).await,
+            false => Ok(self.read_many(peer, disk, room, call.all()?).await),
         })
     }
 
@@ -39,6 +73,7 @@ impl AgentServer {
         &self,
         peer: &Arc<Name>,
         disk: &dyn FragmentStore,
+        room: &ReadRoom,
         read: Read,
         is_background: bool,
     ) -> Done {
@@ -48,7 +83,9 @@ impl AgentServer {
             disk.note_read(id);
         }
         // Agents read only to rebuild, and those of release 0.2 do not say so.
-        let Verified { blocks, range, content_crc } = match is_background || peer.role == Role::Agent {
+        let is_background = is_background || peer.role == Role::Agent;
+        let _held = room.take(answer_bytes(&range), is_background).await;
+        let Verified { blocks, range, content_crc } = match is_background {
             true => disk.read_background(id, range).await?,
             false => disk.read(id, range).await?,
         };
@@ -61,6 +98,7 @@ impl AgentServer {
         &self,
         peer: &Arc<Name>,
         disk: &dyn FragmentStore,
+        room: &ReadRoom,
         reads: Vec<Read>,
     ) -> (Vec<u8>, IoVec) {
         let volumes: BTreeSet<_> = reads.iter().map(|(id, _)| id.extent.volume).collect();
@@ -74,6 +112,8 @@ impl AgentServer {
             let fragments: BTreeSet<_> = allowed.iter().map(|(id, _)| *id).collect();
             fragments.into_iter().for_each(|id| disk.note_read(id));
         }
+        let bytes: usize = allowed.iter().map(|(_, range)| answer_bytes(range)).sum();
+        let _held = room.take(bytes, false).await;
         let mut outcomes = disk.read_many(allowed).await.into_iter();
 
         let (mut results, mut bulk, mut bulk_bytes) = (Vec::with_capacity(reads.len()), IoVec::new(), 0);

@@ -209,6 +209,36 @@ async fn the_puts_of_a_slow_disk_leave_memory_for_the_other_disks() {
     assert_eq!(agent.disks[0].fragments(), 11);
 }
 
+#[tokio::test]
+async fn a_slow_disk_is_given_a_limited_number_of_reads_from_all_clients() {
+    let cluster = Cluster::new();
+    let (agent, at) = Agent::start(&cluster, Limits::default()).await;
+    let (small, absent) = (fragment(1, 1), fragment(1, 2));
+    agent.store(small, 4_096).await;
+    let (given, (is_slow, watched)) = (Arc::new(AtomicUsize::new(0)), watch::channel(true));
+    let counted = Arc::clone(&given);
+    agent.disks[0].before_reads(move |bytes| -> store::StoreFuture<()> {
+        let (is_large, mut is_slow) = (bytes == u64::from(MIB), watched.clone());
+        counted.fetch_add(usize::from(is_large), Ordering::Relaxed);
+        Box::pin(async move {
+            let _ = is_slow.wait_for(|is_slow| !is_slow || !is_large).await;
+        })
+    });
+    let clients = [(); 3]
+        .map(|()| RemoteStore::new(DISKS[0], cluster.agent_link(at, Role::Client), Default::default()));
+    clients[0].read(small, 0..4_096).await.expect("authorized");
+    let reads: Vec<_> =
+        (0..90).map(|number| tokio::spawn(clients[number % 3].read(absent, 0..MIB))).collect();
+    until("all have arrived", || agent.calls.load(Ordering::Relaxed) > 90).await;
+    until("the disk is busy", || given.load(Ordering::Relaxed) >= 32).await;
+    clients[0].read(small, 0..4_096).await.expect("a small read passes them");
+    assert_eq!(given.load(Ordering::Relaxed), 32);
+    is_slow.send_replace(false);
+    for read in reads {
+        assert_eq!(read.await.expect("no panic").err(), Some(ReadError::NotFound(absent)));
+    }
+}
+
 /// Forwards connections to `to`, and limits the answers of each to 20 MB/s. Returns its address, and their bytes.
 async fn limited(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<usize>>>) {
     let ((listener, at), carried) = (listener().await, Arc::new(Mutex::new(Vec::new())));
