@@ -186,7 +186,11 @@ impl Lane {
         load: Option<Load>,
         admitted: Option<Arc<Admitted>>,
     ) -> Result<Message, CallError> {
-        let _place = self.places.acquire().await.map_err(|_| CallError::NotSent)?;
+        // `acquire` may yield although a place is free, and `admitted` would stay here until the next poll.
+        let _place = match self.places.try_acquire() {
+            Ok(place) => place,
+            Err(_) => self.places.acquire().await.map_err(|_| CallError::NotSent)?,
+        };
         let charge = Charge { _load: load, admitted };
         let (number, transport, answer) = self.calls().add(message, request_id, repeat, charge)?;
         let _waiting = Waiting { lane: self, number };

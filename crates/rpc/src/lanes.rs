@@ -14,9 +14,10 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::lane::{Kind, Lane, Load};
-use crate::message::{CallError, Message, Repeat};
+use crate::message::{CallError, Message, Repeat, SMALL_MAX};
+use crate::patience::Task;
 use crate::peer::Peer;
-use crate::share::Admitted;
+use crate::share::{Admitted, Share};
 
 /// A lane has a backlog from this many bytes of calls and expected answers.
 const BACKLOG: usize = 2 << 20;
@@ -94,8 +95,37 @@ impl Lanes {
         [&self.small, &self.large].into_iter().filter_map(|lane| lane.heard()).min()
     }
 
-    /// Makes a call that moves `bytes` on one of the lanes for large calls.
-    pub(crate) async fn call_large(
+    /// Makes a call that moves `bytes`, once `share` has room for it.
+    ///
+    /// A caller may stop polling for long, as a buffered stream does, and must not keep the share from the others meanwhile. So a
+    /// call runs as a task if it has to wait for the share, or keeps its part for a retry on another lane.
+    pub(crate) async fn call(
+        self: Arc<Self>,
+        message: Arc<Message>,
+        request_id: RequestId,
+        repeat: Repeat,
+        bytes: usize,
+        share: Option<Arc<Share>>,
+    ) -> Result<Message, CallError> {
+        let Some(share) = share else {
+            return self.call_admitted(message, request_id, repeat, bytes, None).await;
+        };
+        if bytes <= SMALL_MAX
+            && let Some(admitted) = share.try_admit_small()
+        {
+            return self.small.call(message, request_id, repeat, None, Some(Arc::new(admitted))).await;
+        }
+        let lanes = Arc::clone(&self);
+        let task = self.runtime.spawn(async move {
+            let admitted = Some(Arc::new(share.admit(bytes).await));
+            lanes.call_admitted(message, request_id, repeat, bytes, admitted).await
+        });
+        let _task = Task(task.abort_handle());
+        task.await.unwrap_or(Err(CallError::Lost))
+    }
+
+    /// Makes a call on the lane for small calls, or on one of those for large ones.
+    async fn call_admitted(
         &self,
         message: Arc<Message>,
         request_id: RequestId,
@@ -103,6 +133,9 @@ impl Lanes {
         bytes: usize,
         admitted: Option<Arc<Admitted>>,
     ) -> Result<Message, CallError> {
+        if bytes <= SMALL_MAX {
+            return self.small.call(message, request_id, repeat, None, admitted).await;
+        }
         let load = if repeat.survives_loss() { self.choose(bytes) } else { Load::new(&self.large, bytes) };
         let lane = load.lane();
         let answer = lane.call(message.clone(), request_id, repeat, Some(load), admitted.clone()).await;

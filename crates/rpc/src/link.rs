@@ -96,18 +96,8 @@ impl Link {
         let request_id = RequestId::current_or_new();
         let log = CallLog { request_id, kind: call.kind, began };
         Box::pin(async move {
-            let is_small = bytes <= SMALL_MAX;
-            let sent = log.sent(if is_small { &lanes.small } else { &lanes.large });
-            let answered = async {
-                let admitted = match &share {
-                    Some(share) => Some(Arc::new(share.admit(bytes).await)),
-                    None => None,
-                };
-                match is_small {
-                    true => lanes.small.call(Arc::new(call), request_id, repeat, None, admitted).await,
-                    false => lanes.call_large(Arc::new(call), request_id, repeat, bytes, admitted).await,
-                }
-            };
+            let sent = log.sent(if bytes <= SMALL_MAX { &lanes.small } else { &lanes.large });
+            let answered = Arc::clone(&lanes).call(Arc::new(call), request_id, repeat, bytes, share);
             sent.end(tokio::select! {
                 biased;
                 answer = answered => answer,

@@ -23,7 +23,7 @@ struct SharedTimer {
 }
 
 /// Aborts a task when it is dropped.
-struct Task(AbortHandle);
+pub(crate) struct Task(pub AbortHandle);
 
 impl Drop for Task {
     fn drop(&mut self) {

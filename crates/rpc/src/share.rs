@@ -39,6 +39,11 @@ impl Share {
         };
         Admitted { _call: Arc::clone(&self.calls).acquire_owned().await.expect(OPEN), _bytes: bytes }
     }
+
+    /// Admits a small call, unless it would have to wait.
+    pub(crate) fn try_admit_small(&self) -> Option<Admitted> {
+        Some(Admitted { _call: Arc::clone(&self.calls).try_acquire_owned().ok()?, _bytes: None })
+    }
 }
 
 impl Default for Share {

@@ -170,6 +170,28 @@ async fn a_lost_connection_frees_the_share_of_abandoned_calls() {
     soon(share.admit(0)).await;
 }
 
+#[tokio::test]
+async fn calls_that_are_not_polled_keep_nothing_of_a_share() {
+    for bytes in [4096, MIB] {
+        let (cluster, service) = (Cluster::new(), Service::new());
+        let served = cluster.serve(&service, Limits::default()).await;
+        let (link, share) = (cluster.link(served.address, Limits::default()), Arc::new(Share::default()));
+        let call = || link.transfer(message(ECHO, &[]), Repeat::UntilAnswered, bytes, Some(share.clone()));
+        let mut neglected: Vec<_> = (0..3 * Share::CALLS).map(|_| call()).collect();
+        // Polled outside the test's task, whose budget would end the polls early.
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut cx = Context::from_waker(std::task::Waker::noop());
+                assert!(neglected.iter_mut().all(|call| call.as_mut().poll(&mut cx).is_pending()));
+            });
+        });
+        soon(call()).await.unwrap();
+        for call in neglected {
+            soon(call).await.unwrap();
+        }
+    }
+}
+
 /// Records each write.
 #[derive(Default)]
 struct Writes(Vec<Vec<u8>>);
