@@ -107,9 +107,12 @@ impl Request {
 
     /// Whether the device's queue was full, or the kernel short of memory for a moment, and nothing was done. What a flush did that
     /// failed for want of memory is not known.
+    ///
+    /// io_uring also cancels the waiting operations of a thread that exits, as an idle FUSE reader does. That is no fault of the disk.
     fn finds_no_place(&self, result: i64) -> bool {
         let is_flush = matches!(self.waiter, Waiter::Flush(_));
-        result == -i64::from(Errno::EAGAIN.0) || (result == -i64::from(Errno::ENOMEM.0) && !is_flush)
+        let is_transient = result == -i64::from(Errno::ENOMEM.0) || result == -i64::from(libc::ECANCELED);
+        result == -i64::from(Errno::EAGAIN.0) || (is_transient && !is_flush)
     }
 
     /// Completes the future.
@@ -135,6 +138,14 @@ mod tests {
     use super::{BUSY_MAX, Request, Step, TRIES_MAX, Waiter};
     use crate::{IoBuf, IoClass, IoError, oneshot};
     use types::Errno;
+
+    #[test]
+    fn a_write_that_the_kernel_cancelled_is_tried_again() {
+        let waiter = Waiter::Write(crate::Durability::Buffered, oneshot::promise().0);
+        let mut request = Request::new(waiter, 0, vec![IoBuf::zeroed(4096)], IoClass::Write);
+        assert!(matches!(request.advance(-i64::from(libc::ECANCELED)), Step::Again));
+        assert!(matches!(request.advance(4096), Step::Finished));
+    }
 
     #[test]
     fn short_and_interrupted_calls_are_resumed_and_an_early_end_is_an_error() {
