@@ -21,6 +21,8 @@ pub(super) struct Backlog {
 
 #[derive(Default)]
 struct State {
+    /// The bytes of the puts that could have been turned away. If others counted, callers that never retry, as those of release
+    /// 0.2, could keep the disk's part full for themselves.
     bytes: usize,
     next: u64,
     /// When each put arrived, oldest first.
@@ -50,7 +52,7 @@ impl Backlog {
         if retries && is_slow && state.bytes + bytes > self.limit {
             return None;
         }
-        let number = state.next;
+        let (number, bytes) = (state.next, if retries { bytes } else { 0 });
         state.next += 1;
         state.bytes += bytes;
         state.arrivals.insert(number, now);
@@ -63,5 +65,23 @@ impl Drop for Waiting {
         let mut state = self.backlog.state();
         state.bytes -= self.bytes;
         state.arrivals.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rpc::Limits;
+
+    use super::{Backlog, SLOW};
+
+    #[test]
+    fn callers_that_never_retry_do_not_take_the_part_of_those_that_do() {
+        let backlog = Backlog::new(&Limits { bytes_of_all: 400, ..Limits::default() });
+        let _old = backlog.admit(1_000, false).expect("never turned away");
+        backlog.state().arrivals.values_mut().for_each(|arrival| *arrival -= SLOW);
+        let first = backlog.admit(100, true).expect("its part is free");
+        assert!(backlog.admit(1, true).is_none());
+        drop(first);
+        assert!(backlog.admit(100, true).is_some());
     }
 }
