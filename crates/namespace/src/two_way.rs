@@ -216,6 +216,11 @@ pub(crate) fn is_two_way(rows: &dyn Rows, volume: VolumeId) -> Result<bool, Rows
     Ok(rows.get(&ledger_key(volume, &STATE_KEY))?.is_some())
 }
 
+/// Asks for the row that makes a volume a two-way volume. The answer has no rows for any other volume.
+pub fn row_of_state(volume: VolumeId) -> Query {
+    Query::RowsAt { keys: Vec::from([ledger_key(volume, &STATE_KEY)]) }
+}
+
 /// `EMEDIUMTYPE` for a two-way volume.
 pub(crate) fn refuse(rows: &dyn Rows, volume: VolumeId) -> Outcome<()> {
     if is_two_way(rows, volume)? { Err(Errno::EMEDIUMTYPE.into()) } else { Ok(()) }

@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use arena::{Arena, Record, Summary};
 use meta_client::LogPosition;
-use namespace::{Command, INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite};
+use namespace::{Answer, Command, INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite};
 use planted_bugs::Bug;
 use rustc_hash::FxHashMap;
 use types::{Dseq, Errno, Ino};
@@ -28,12 +29,17 @@ const FILES_MAX: usize = 256;
 const FLUSH_BYTES: u64 = 1 << 20;
 const FLUSH_FILES: usize = FILES_MAX / 2;
 
+/// How long a shared mount remembers whether its volume is replicated both ways.
+const TWO_WAY_TTL: Duration = Duration::from_secs(1);
+
 /// The intents of a mount that no commit includes yet.
 #[derive(Default)]
 pub(crate) struct Intents {
     logged: Mutex<Logged>,
     /// Intents sent since the engine started.
     sent: AtomicU64,
+    /// When the mount last asked whether its volume is replicated both ways, and the answer.
+    two_way: Mutex<Option<(Duration, bool)>>,
 }
 
 #[derive(Default)]
@@ -172,11 +178,29 @@ impl Vfs {
         self.is_shared() || self.is_encrypted()
     }
 
+    /// Two-way replication sends only committed data, and cannot replay. If this mount were lost, the other site would get its
+    /// files without their logged writes.
+    async fn may_be_two_way(&self) -> bool {
+        let now = self.volume.clock.elapsed();
+        let known = *self.intents.two_way.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, is_two_way)) = known.filter(|(asked, _)| now < *asked + TWO_WAY_TTL) {
+            return is_two_way;
+        }
+        let query = namespace::two_way::row_of_state(self.volume.id());
+        let answer = self.volume.session.session().read(query).await;
+        let is_two_way = !matches!(answer, Ok(Answer::Rows(rows)) if rows.is_empty());
+        *self.intents.two_way.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, is_two_way));
+        is_two_way
+    }
+
     /// Journals the writes that are not logged yet. Returns `false` if the file must be flushed instead.
     ///
     /// This does not wait for a flush that is under way. The service ignores writes that its commit has already included.
     async fn log_intent(&self, node: &Node) -> bool {
         if !self.logs_intents() || self.volume.broken().is_some() {
+            return false;
+        }
+        if self.is_shared() && Box::pin(self.may_be_two_way()).await {
             return false;
         }
         if planted_bugs::is(Bug::SyncTrustsFlush) && node.flush.try_lock().is_err() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use meta_client::{MetaService, SharedSession};
+use namespace::two_way::{STATE_KEY, Step, TwoWayChange};
 use namespace::{Answer, Command, Envelope, Query, Reply};
 use tokio::time::timeout;
 use types::{Consistency, Errno, Ino};
@@ -162,4 +163,18 @@ async fn a_new_engine_takes_over_only_the_intents_of_its_own_session() {
     other.logged_file("other", &pattern(7_000, 2)).await;
     let figures = world.taken_over(writer).await.shared.vfs.figures();
     assert_eq!((figures.dirty_bytes, figures.intent_bytes > 0), (5_000, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mount_stops_logging_when_its_volume_is_replicated_both_ways() {
+    let (world, writer) = World::with_intents().await;
+    let ino = writer.logged_file("file", &pattern(9_000, 1)).await;
+    let pair = TwoWayChange::Transaction(vec![Step::Put(STATE_KEY.into(), Some(vec![1]))]);
+    assert_eq!(world.service.order(Command::TwoWay(world.volume, pair)), Reply::Done);
+    world.clock.advance(Duration::from_secs(1));
+    assert_eq!(writer.write(ino, 9_000, &pattern(5_000, 2)).await, Ok(5_000));
+    writer.sync(ino).await;
+    assert_eq!(writer.shared.vfs.figures().intents, 1);
+    let stored = world.service.read(Query::GetAttr { volume: world.volume, ino }).await;
+    assert!(matches!(stored, Ok(Answer::Attr(attr)) if attr.size == 14_000));
 }
