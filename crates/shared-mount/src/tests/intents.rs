@@ -1,12 +1,15 @@
 //! The intent log under write leases. `sim --component leases` mixes these cases with leader changes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use extents::memory::MemoryStore;
 use meta_client::{MetaService, SharedSession};
 use namespace::two_way::{STATE_KEY, Step, TwoWayChange};
 use namespace::{Answer, Command, Envelope, Query, Reply};
+use store::FragmentStore;
 use tokio::time::timeout;
-use types::{Consistency, Errno, Ino};
+use types::{Consistency, Errno, Ino, PathPolicy};
 use vfs::{Handle, Op, Outcome, WriteFlags};
 
 use super::{APPEND, Mount, READ_WRITE, World, pattern, random};
@@ -177,4 +180,20 @@ async fn a_mount_stops_logging_when_its_volume_is_replicated_both_ways() {
     assert_eq!(writer.shared.vfs.figures().intents, 1);
     let stored = world.service.read(Query::GetAttr { volume: world.volume, ino }).await;
     assert!(matches!(stored, Ok(Answer::Attr(attr)) if attr.size == 14_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_uses_the_margin_of_disks_that_are_full_for_new_writes() {
+    // The margin is 256 KiB.
+    let store = Arc::new(MemoryStore::new(16 << 20));
+    let world = World { level: 2, store, ..World::new() }.with_leases();
+    let (writer, reader) = (world.mount_as(Consistency::Cached).await, world.mount().await);
+    let ino = writer.logged_file("file", &pattern(9_000, 1)).await;
+    let filler = pattern(64 << 10, 2);
+    while world.store.space().free > 192 << 10 {
+        reader.extents.seal_as(PathPolicy::INHERIT, &filler).await.expect("there is room");
+    }
+    world.evict(&writer).await;
+    let read = timeout(LONG, reader.read(ino, 0, 20_000)).await;
+    assert_eq!(read.expect("a mount has replayed the file"), Ok(pattern(9_000, 1)));
 }

@@ -102,7 +102,13 @@ impl Vfs {
         let pieces: Vec<(u64, &[u8])> =
             oldest.into_iter().chain(writes.iter().map(|write| (write.offset, &write.data[..]))).collect();
         let (ranges, data) = merge(&pieces);
-        let extent = self.seal_what_fits(policy, &data).await?;
+        let extent = match self.seal_what_fits(policy, &data).await {
+            // These writes are acknowledged, so like a flush they may use the margin that new writes leave free.
+            Err(Errno::ENOSPC) => {
+                self.volume.extents.seal_as(policy, &data).await.map_err(|error| errno::of_seal(&error))?
+            }
+            sealed => sealed?,
+        };
         let segment = |(range, at): &(Range<u64>, usize)| Segment {
             start: range.start,
             len: (range.end - range.start) as u32,
