@@ -179,7 +179,10 @@ impl Damage {
         let backups = self.backups.iter().any(|backup| backup.fault == FileFault::Lost).then(|| {
             format!("a restore of a damaged metadata backup would lose data that is intact now; {LOST_BACKUP_ADVICE}")
         });
-        lost.into_iter().chain(missing).chain(backups).collect()
+        let waiting = self.backups.iter().any(|backup| backup.fault != FileFault::Lost).then(|| {
+            "some kept data of metadata backups cannot be read now; take a new backup, which does not need it".to_owned()
+        });
+        lost.into_iter().chain(missing).chain(backups).chain(waiting).collect()
     }
 }
 

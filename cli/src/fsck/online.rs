@@ -48,7 +48,7 @@ fn findings(checked: CheckPage) -> Findings {
 #[cfg(test)]
 mod tests {
     use status::admin::{CheckPage, FaultyFile, FileFault};
-    use status::damage::{DamagedSnapshot, SnapshotRange};
+    use status::damage::{DamagedBackup, DamagedSnapshot, SnapshotRange};
 
     use super::findings;
     use crate::damage::tests::{file, page};
@@ -74,6 +74,15 @@ mod tests {
         let snapshots =
             vec![DamagedSnapshot { volume: "v".into(), name: "s".into(), fault: FileFault::Lost }];
         assert_eq!(counts(CheckPage { snapshots, ..page(files) }), (1, 0), "the present file is intact");
+    }
+
+    #[test]
+    fn every_fault_of_a_backup_is_a_problem() {
+        for fault in [FileFault::Lost, FileFault::Missing, FileFault::Unavailable] {
+            let found = findings(CheckPage { backups: vec![DamagedBackup { id: 7, fault }], ..page(vec![]) });
+            assert_eq!(found.problems.len(), 1, "{fault:?}");
+            assert_eq!(found.problems[0].contains("release"), fault == FileFault::Lost, "{fault:?}");
+        }
     }
 
     #[test]
