@@ -131,13 +131,15 @@ fn prediction(damage: &Damage) -> String {
     let lost = damage
         .affected(FileFault::Lost)
         .map(|what| format!("without this disk, {what} would have lost data"));
-    let at_stake = damage.files.iter().any(|file| file.fault != FileFault::Lost).then(|| {
+    let mut faults =
+        damage.files.iter().map(|file| file.fault).chain(damage.backups.iter().map(|backup| backup.fault));
+    let at_stake = faults.any(|fault| fault != FileFault::Lost).then(|| {
         "some of the data above may be on other disks; make them available before you give this one up"
             .to_owned()
     });
     let none =
         damage.files.is_empty().then(|| format!("no file or snapshot{} would lose data", scope(damage)));
-    let heading = if damage.files.is_empty() {
+    let heading = if damage.files.is_empty() && damage.backups.is_empty() {
         ""
     } else {
         "the disk is not retired; if it were, fsck would report:\n"
@@ -184,6 +186,7 @@ mod tests {
     use super::{Damage, find, losses, predicted, prediction};
     use crate::damage::tests::{file, page};
     use status::admin::{CheckPage, FileFault};
+    use status::damage::DamagedBackup;
     use status::{DiskReport, DiskState};
     use uuid::Uuid;
 
@@ -199,6 +202,17 @@ mod tests {
         );
         let text = prediction(&page(vec![file(5, FileFault::Lost)]).into());
         assert!(text.starts_with("the disk is not retired") && !text.contains("delete"), "{text}");
+    }
+
+    #[test]
+    fn the_loss_of_a_backup_is_predicted_and_not_stated() {
+        let text = |fault| {
+            let backups = vec![DamagedBackup { id: 7, fault }];
+            prediction(&Damage::from(CheckPage { backups, ..page(Vec::new()) }))
+        };
+        let (lost, missing) = (text(FileFault::Lost), text(FileFault::Missing));
+        assert!(lost.starts_with("the disk is not retired") && !lost.contains("other disks"), "{lost}");
+        assert!(missing.contains("may be on other disks"), "{missing}");
     }
 
     #[test]
