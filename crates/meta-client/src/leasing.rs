@@ -324,12 +324,12 @@ impl Leases {
     }
 
     /// Asks for a read lease on a directory above something that the mount changes, so that its name need not be checked for each
-    /// change. The mode `close-to-open` takes no other read leases.
+    /// change. Its `parent` is leased too if nothing conflicts. The mode `close-to-open` takes no other read leases.
     ///
     /// # Errors
     /// If the session is over.
-    pub async fn acquire_for_path(&self, ino: Ino) -> Result<(), SessionError> {
-        self.acquire_if_wanted(ino, &[], Lease::Read).await.map(drop)
+    pub async fn acquire_for_path(&self, ino: Ino, parent: Ino) -> Result<(), SessionError> {
+        self.acquire_if_wanted(ino, &[parent], Lease::Read).await.map(drop)
     }
 
     /// As [`Leases::acquire_if_wanted`], if the mode caches under such a lease.

@@ -8,7 +8,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use types::Ino;
 
 use crate::nodeid::NodeId;
 use crate::references::Place;
@@ -126,17 +125,17 @@ impl Dentries {
     }
 
     /// The names of a node ID that were given a lifetime `within` this time, and that another mount may have removed. No mount has
-    /// if the inode's lease `is_current` for the name's stamp.
+    /// if the name `is_protected` by a lease since its stamp.
     pub(crate) fn unconfirmed(
         &self,
         id: NodeId,
         within: Duration,
-        is_current: impl Fn(Ino, u64) -> bool,
+        is_protected: impl Fn(&Place, u64) -> bool,
     ) -> Vec<Place> {
         let nodes = self.nodes();
         let is_unconfirmed = |dentry: &&Dentry| {
             dentry.given.is_some_and(|given| given.elapsed() <= within)
-                && !dentry.stamp.is_some_and(|stamp| is_current(id.ino(), stamp))
+                && !dentry.stamp.is_some_and(|stamp| is_protected(&dentry.place, stamp))
         };
         let dentries = nodes.get(&id).into_iter().flat_map(|node| &node.dentries);
         dentries.filter(is_unconfirmed).map(|dentry| dentry.place.clone()).collect()

@@ -3,7 +3,8 @@
 //! No invalidation rules such a name out. The mode `close-to-open` sends none, and in the mode `cached` a caller that wakes up late
 //! starts the name's lifetime after it. A request does not say which path led to its inode either. So before a call opens a file or
 //! changes a directory, the engine checks every name by which the kernel may have reached it. A name needs no query while the inode
-//! has been leased since the name was looked up, because removing it recalls that lease.
+//! has been leased since the name was looked up, because removing it recalls that lease. The name of a directory may rely on
+//! its parent's lease instead, so that another mount can keep changing the directory.
 //!
 //! If one of the names is gone, the reply is `ESTALE`. The kernel then repeats the system call once, and looks up every name again
 //! (`LOOKUP_REVAL` in fs/namei.c). That attempt is accepted unchecked, since all that it found was current during the call. This also
@@ -98,7 +99,7 @@ impl SharedMount {
             return Ok(true);
         }
         let above = self.dentries.with_ancestors(&[id]).into_iter().skip(1);
-        let above = above.flat_map(|dir| self.unconfirmed(dir, FOR_DIRECTORIES)).collect();
+        let above = above.flat_map(|dir| self.unconfirmed_directory(dir)).collect();
         let (own, above) = tokio::join!(
             self.is_any_gone(self.unconfirmed(id, FOR_WRITING), false),
             self.is_any_gone(above, true)
@@ -117,13 +118,21 @@ impl SharedMount {
     }
 
     fn unconfirmed(&self, id: NodeId, within: Duration) -> Vec<(NodeId, Place)> {
-        let names = self.dentries.unconfirmed(id, within, |ino, stamp| self.leases().is_current(ino, stamp));
+        let names =
+            self.dentries.unconfirmed(id, within, |_, stamp| self.leases().is_current(id.ino(), stamp));
+        names.into_iter().map(|place| (id, place)).collect()
+    }
+
+    fn unconfirmed_directory(&self, id: NodeId) -> Vec<(NodeId, Place)> {
+        let names = self.dentries.unconfirmed(id, FOR_DIRECTORIES, |place, stamp| {
+            [id, place.parent].iter().any(|leased| self.leases().is_current(leased.ino(), stamp))
+        });
         names.into_iter().map(|place| (id, place)).collect()
     }
 
     fn unconfirmed_paths(&self, ids: &[NodeId]) -> Vec<(NodeId, Place)> {
         let all = self.dentries.with_ancestors(ids).into_iter();
-        all.flat_map(|id| self.unconfirmed(id, FOR_DIRECTORIES)).collect()
+        all.flat_map(|id| self.unconfirmed_directory(id)).collect()
     }
 
     /// Whether any of the names no longer refers to its inode. If it `takes_leases`, the next check needs no query.
@@ -138,7 +147,7 @@ impl SharedMount {
     async fn is_gone(&self, id: NodeId, place: &Place, takes_lease: bool) -> Result<bool, Errno> {
         if takes_lease {
             self.leases()
-                .acquire_for_path(id.ino())
+                .acquire_for_path(id.ino(), place.parent.ino())
                 .await
                 .map_err(|error| self.vfs.session_failed(&error))?;
         }

@@ -207,6 +207,26 @@ async fn a_warm_path_and_the_mounts_own_renames_cost_no_query_and_no_second_atte
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_directory_that_another_mount_keeps_changing_is_not_checked_for_each_change_below_it() {
+    let scene = Scene::new(Consistency::CloseToOpen).await;
+    let Scene { world, mount, dir, .. } = &scene;
+    scene.elsewhere(make(*dir, "below", NewKind::Directory)).await;
+    sleep(Duration::from_secs(6)).await;
+    mount.cache(TOP, "dir").await;
+    let (below, mut queries) = (mount.cache(*dir, "below").await, Vec::new());
+    for round in 0..8 {
+        let name = format!("new-{round}");
+        let before = world.service.lookups.load(Ordering::Relaxed);
+        assert_eq!(mount.call(make(below, &name, NewKind::File)).await, Ok(()));
+        queries.push(world.service.lookups.load(Ordering::Relaxed) - before);
+        scene.elsewhere(make(*dir, &name, NewKind::File)).await;
+    }
+    assert_eq!(queries[4..], [0; 4], "{queries:?}");
+    scene.elsewhere(rename(TOP, "dir", "old")).await;
+    assert_eq!(mount.call(make(below, "late", NewKind::File)).await, STALE);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_is_not_visible_leaves_no_name_in_the_cache() {
     for mode in MODES {
         let scene = Scene::new(mode).await;
