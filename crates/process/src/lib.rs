@@ -2,6 +2,13 @@
 //!
 //! A process that serves a mount needs these. It must not block on itself, wait for a CPU, or keep a file on its own
 //! mount open.
+//!
+//! | module | has |
+//! |---|---|
+//! | `signals`, `exec`, `core_dumps` | the signal mask; execv(2) and inherited descriptors; the ban on core dumps |
+//! | `time_slice`, `dirty_throttling` | short time slices; the exemption from dirty-page throttling |
+//! | `limits`, `open_files` | the cores and memory that the process may use; its limit of open files |
+//! | `simulated_work` | a test setting that lets sleeping threads stand in for cores |
 
 mod core_dumps;
 mod dirty_throttling;

@@ -12,7 +12,7 @@ use crate::rows::Rows;
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{ExtentRow, FileKind, Intent, IntentCipher, LoggedWrite, commit, intent, keys};
 
-/// The most bytes of intent rows in a volume. A mount logs less than 2 MiB at a time.
+/// The most bytes of intent rows in a volume. A mount logs less than 2 MiB at a time, and is flushed before a snapshot.
 const INTENT_BYTES_MAX: usize = 32 << 20;
 
 /// The extents that contain a page's payload.

@@ -55,7 +55,12 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         ensure!(shared > 0 && exclusive > 0, "void: no kill left intents behind");
         Ok(())
     });
-    if passed { lab.down() } else { Ok(()) }
+    if !passed {
+        return Ok(());
+    }
+    // `down` does not unmount the directories below a client's mount point.
+    (1..=3).try_for_each(|client| lab.shut_down(&target(&format!("client-{client}"))?))?;
+    lab.down()
 }
 
 fn mount_all(lab: &mut Lab, keys: &Path) -> anyhow::Result<()> {
