@@ -27,7 +27,7 @@ use crate::driver::{Driver, DriverError, locked};
 use crate::offload::Ownership;
 
 /// The pause after a pass: at least this long, and this much more for each row. It ends after a tenth if the disks change,
-/// or if a fragment cannot be repaired. While any volume has a fault, a row counts a tenth.
+/// or if a fragment cannot be repaired, and also while any volume has a fault.
 const PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 const URGENT_DIVISOR: u32 = 10;
@@ -155,7 +155,7 @@ impl Monitor {
         loop {
             let began = Instant::now();
             sleep(POLL.max(pause / URGENT_DIVISOR)).await;
-            while began.elapsed() < pause
+            while began.elapsed() < self.shortened(pause)
                 && self.is_current()
                 && self.driver.hints().lacks_fragments.is_empty()
             {
@@ -166,15 +166,14 @@ impl Monitor {
                 self.state().last_pass.iter_mut().for_each(|pass| pass.knew_all_volumes = false);
                 0
             });
-            pause = self.pause_after(rows);
+            pause = PAUSE.max(PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
         }
     }
 
-    /// How long to wait after a pass that has read so many rows.
-    pub(crate) fn pause_after(&self, rows: usize) -> Duration {
+    /// How much of a pause is taken while the disks stay as they are.
+    pub(crate) fn shortened(&self, pause: Duration) -> Duration {
         let has_faults = self.state().volumes.values().any(|(_, checked)| checked.may_improve);
-        let per_row = if has_faults { PAUSE_PER_ROW / URGENT_DIVISOR } else { PAUSE_PER_ROW };
-        PAUSE.max(per_row * u32::try_from(rows).unwrap_or(u32::MAX))
+        if has_faults { pause.min(PAUSE.max(pause / URGENT_DIVISOR)) } else { pause }
     }
 
     /// Looks at the disks as the driver knows them, and returns the current generation.

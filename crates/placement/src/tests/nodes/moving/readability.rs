@@ -229,7 +229,7 @@ async fn a_backup_whose_kept_data_is_lost_is_named_until_it_is_released() {
     }
     let (monitor, mut backlog) = (Monitor::new(Arc::clone(&nodes.driver)), Backlog::default());
     monitor.pass(&mut backlog).await.expect("checked");
-    let relaxed = monitor.pause_after(1_000_000);
+    assert_eq!(monitor.shortened(1_000 * SECOND), 1_000 * SECOND);
 
     // Compaction moves the first file to a new extent, and the old one is lost.
     nodes.drop_copy(&rows[0]).await;
@@ -242,7 +242,7 @@ async fn a_backup_whose_kept_data_is_lost_is_named_until_it_is_released() {
     assert_eq!((named(&page), &page.backups[..]), (vec!["v /f1".to_owned()], &lost[..]));
     monitor.pass(&mut backlog).await.expect("checked");
     assert_eq!(monitor.report().backups, lost);
-    assert_eq!(monitor.pause_after(1_000_000) * 10, relaxed, "a fault is checked again sooner");
+    assert_eq!(monitor.shortened(1_000 * SECOND), 100 * SECOND, "a fault is checked again sooner");
 
     assert_eq!(change(BackupChange::Release(7)), Reply::Left(0));
     monitor.pass(&mut backlog).await.expect("checked");
