@@ -299,7 +299,7 @@ fn a_replicator_reaches_only_replicated_volumes_and_changes_no_role() {
     let may = |command: &Command, has_slot| told(of_command(&replicator, &sent(command, has_slot)));
     for (command, [of_client, ..]) in without_slot() {
         let expected = match command {
-            Command::OpenShared { .. } => Ok(Right::OfReplicated(VOLUME)),
+            Command::OpenShared { .. } | Command::JoinShared { .. } => Ok(Right::OfReplicated(VOLUME)),
             Command::OpenNumbered { .. } | Command::OpenAdopting { .. } | Command::Reopen { .. } => NONE,
             _ => of_client,
         };
