@@ -133,6 +133,8 @@ impl Vfs {
         let mut stop = pin!(stop);
         let mut running = Running::new(self);
         loop {
+            // If every wait below ends at once, the tasks that the running flushes wait for must still get their turn.
+            tokio::task::coop::consume_budget().await;
             while running.is_full() {
                 running.next().await;
             }
