@@ -442,6 +442,7 @@ pub(crate) struct NodeHead {
     pub zone: String,
 }
 
+/// The cluster map. Tags from 20 on belong to the messages that are appended to it for one client.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MapDone {
     /// A random number, drawn at each start of the service.
@@ -480,7 +481,7 @@ pub(crate) struct MapDone {
     #[prost(message, repeated, tag = "13")]
     pub deltas: Vec<MapDelta>,
     /// Whether encrypted volumes and shared mounts should use the intent log too.
-    #[prost(bool, tag = "20")]
+    #[prost(bool, tag = "14")]
     pub extended_intents: bool,
 }
 

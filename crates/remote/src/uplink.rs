@@ -95,3 +95,17 @@ pub(crate) fn time_ms() -> u64 {
 pub(crate) fn stamped(figures: MemberFigures) -> Vec<u8> {
     serde_json::to_vec(&MemberFigures { time_ms: time_ms(), ..figures }).expect("figures serialize to JSON")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Message, Numbered, UplinkDone};
+    use crate::messages::MapDone;
+
+    #[test]
+    fn a_request_and_the_map_before_it_do_not_disturb_each_other() {
+        let map = MapDone { intents: true, extended_intents: true, ..MapDone::default() };
+        let uplink = UplinkDone { request: Some(Numbered { number: 1, body: vec![2] }) };
+        let answer = [map.encode_to_vec(), uplink.encode_to_vec()].concat();
+        assert_eq!((MapDone::decode(&answer[..]), UplinkDone::decode(&answer[..])), (Ok(map), Ok(uplink)));
+    }
+}
