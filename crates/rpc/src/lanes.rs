@@ -3,6 +3,8 @@
 //! One connection is limited by one core's TLS, and often by one path through the network. So a large call takes the lane with
 //! the fewest bytes in flight, and while even that lane has a backlog, one more is opened. An extra lane gets calls only once it
 //! is connected. It never reconnects: when it is idle or lost, it ends, and its calls move to another lane.
+//!
+//! A call stays on its lane, so a burst would queue up on the first one. Its calls therefore wait briefly for the next lane.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +14,7 @@ use rdma::Window;
 use request_id::RequestId;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout_at};
 
 use crate::lane::{Kind, Lane, Load};
 use crate::message::{CallError, Message, Repeat, SMALL_MAX};
@@ -21,6 +24,9 @@ use crate::share::{Admitted, Share};
 
 /// A lane has a backlog from this many bytes of calls and expected answers.
 const BACKLOG: usize = 2 << 20;
+
+/// How long a call waits for new lanes in all, rather than join a backlog.
+const LANE_WAIT: Duration = Duration::from_millis(250);
 
 const EXTRA_MAX: usize = 8;
 
@@ -60,6 +66,7 @@ pub(crate) struct Lanes {
 struct Extra {
     lane: Arc<Lane>,
     task: AbortHandle,
+    opened: Instant,
 }
 
 impl Lanes {
@@ -136,7 +143,8 @@ impl Lanes {
         if bytes <= SMALL_MAX {
             return self.small.call(message, request_id, repeat, None, admitted).await;
         }
-        let load = if repeat.survives_loss() { self.choose(bytes) } else { Load::new(&self.large, bytes) };
+        let load =
+            if repeat.survives_loss() { self.assign(bytes).await } else { Load::new(&self.large, bytes) };
         let lane = load.lane();
         let answer = lane.call(message.clone(), request_id, repeat, Some(load), admitted.clone()).await;
         match answer {
@@ -150,11 +158,29 @@ impl Lanes {
         }
     }
 
-    /// Adds `bytes` to the least loaded lane, and opens another if they all have a backlog.
-    fn choose(&self, bytes: usize) -> Load {
+    /// Adds `bytes` to a lane without a backlog if there is one soon, and otherwise to the least loaded one.
+    async fn assign(&self, bytes: usize) -> Load {
+        let deadline = Instant::now() + LANE_WAIT;
+        loop {
+            let (load, connecting) = self.choose(bytes);
+            let Some(lane) = connecting.filter(|_| Instant::now() < deadline) else { return load };
+            drop(load);
+            let mut connected = lane.connected();
+            // Calls are also polled on threads without a runtime.
+            let wait = {
+                let _entered = self.runtime.enter();
+                timeout_at(deadline, connected.wait_for(|connected| *connected))
+            };
+            drop(wait.await);
+        }
+    }
+
+    /// Adds `bytes` to the least loaded lane, and opens another if they all have a backlog. In that case it also returns the lane
+    /// that is about to connect.
+    fn choose(&self, bytes: usize) -> (Load, Option<Arc<Lane>>) {
         let mut extra = self.extra();
         let (Some(extra), Some(idle)) = (extra.as_mut(), self.peer.limits.idle) else {
-            return Load::new(&self.large, bytes);
+            return (Load::new(&self.large, bytes), None);
         };
         extra.retain(|extra| !extra.task.is_finished());
         let (limit, needs_rdma) = (self.peer.limits.extra_lanes.get(), self.large.has_rdma());
@@ -173,9 +199,12 @@ impl Lanes {
             let kind = Kind::Extra { idle, first: self.large.clone() };
             let lane = Lane::new(&self.peer, Window::Large, kind, self.small.traffic.clone());
             let task = self.runtime.spawn(lane.clone().run_extra(self.peer.clone())).abort_handle();
-            extra.push(Extra { lane, task });
+            extra.push(Extra { lane, task, opened: Instant::now() });
         }
-        load
+        let newest = extra.last().filter(|extra| extra.opened.elapsed() < LANE_WAIT).map(|extra| &extra.lane);
+        let awaited = has_backlog && usable < limit;
+        let connecting = [&self.large].into_iter().chain(newest).find(|lane| awaited && !lane.is_connected());
+        (load, connecting.cloned())
     }
 }
 

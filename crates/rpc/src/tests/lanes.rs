@@ -77,6 +77,25 @@ async fn lanes_open_only_under_a_backlog_up_to_the_limit_and_close_when_idle() {
 }
 
 #[tokio::test]
+async fn a_single_burst_spreads_over_several_lanes() {
+    let cluster = Cluster::new();
+    // On a busy machine, the handshakes can take longer than the calls wait.
+    for _ in 0..20 {
+        let service = Service::new();
+        let served = cluster.serve(&service, Limits::default()).await;
+        let link = cluster.link(served.address, with_extra(3));
+        let calls: Vec<Call> = (0..16).map(|_| gated(&link, MIB, None)).collect();
+        until("all calls have arrived", || service.begun() == 16).await;
+        let connections = link.connections();
+        answer_all(&service, calls).await;
+        if connections == 5 {
+            return;
+        }
+    }
+    panic!("no burst opened all lanes");
+}
+
+#[tokio::test]
 async fn a_refused_extra_lane_fails_no_call() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits { connections: 2, ..Limits::default() }).await;
