@@ -264,6 +264,11 @@ impl Served {
         command
     }
 
+    /// Whether the socket of its holder exists.
+    pub fn has_holder_socket(&self) -> bool {
+        self.up.data.join("holder.sock").exists()
+    }
+
     /// Stops it as a user does: it has to exit 0 and leave no mount.
     pub fn stop(mut self) -> anyhow::Result<Duration> {
         let began = Instant::now();

@@ -100,10 +100,10 @@ impl Bench {
     fn upgrade(&self) -> anyhow::Result<()> {
         let program = &self.programs[self.upgrades.replace(self.upgrades.get() + 1) % 2];
         shell::read(&mut self.served.upgrade(program))?;
-        // The holder becomes that program right after.
+        // The holder removes its socket, becomes that program, and listens again a moment later.
         let exe = format!("/proc/{}/exe", self.served.pid());
         until(SERVED_WITHIN, "a holder of the newer program", || {
-            Ok(std::fs::read_link(&exe).ok().as_ref() == Some(program))
+            Ok(std::fs::read_link(&exe).ok().as_ref() == Some(program) && self.served.has_holder_socket())
         })
     }
 
