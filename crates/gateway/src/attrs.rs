@@ -1,6 +1,6 @@
 //! Attributes, and the access checks that need them.
 
-use namespace::{Attr, FileKind, SetAttr};
+use namespace::{ACCESS_ACL, Attr, FileKind, SetAttr};
 use types::{Errno, Ino};
 use vfs::{Op, Outcome, StatFs};
 
@@ -8,8 +8,6 @@ use crate::caller::{Access, Caller};
 use crate::data::check_regular;
 use crate::permissions;
 use crate::volume::{Volume, attr_of, bytes_of, unexpected};
-
-const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 /// Attributes as clients see them. The change counter moves only with a commit, and the ctime with each buffered write. Their
 /// sum moves with both, and does not repeat after buffered writes were lost.

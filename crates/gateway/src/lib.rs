@@ -49,7 +49,7 @@ pub use locks::Conflict;
 pub use metrics::{ConnectionGuard, Metrics};
 pub use names::Listing;
 pub use namespace::{
-    Attr, DirEntry, Expect, FileKind, HeldLock, LockRange, NewKind, SetAttr, SetTime, XattrMode,
+    ACCESS_ACL, Attr, DirEntry, Expect, FileKind, HeldLock, LockRange, NewKind, SetAttr, SetTime, XattrMode,
 };
 pub use networks::{Network, Networks};
 pub use types::{Errno, Ino, Nanos, VolumeId};

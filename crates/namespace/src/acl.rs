@@ -15,8 +15,8 @@ use crate::row::inode::Inode;
 use crate::row::names::Xattr;
 use crate::tx::{Outcome, Tx};
 
-/// The list of those who may use a file.
-pub(crate) const ACCESS: &[u8] = b"system.posix_acl_access";
+/// The name of the extended attribute that contains a file's access control list.
+pub const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 /// What the access list of a file that is made in the directory begins as.
 pub(crate) const DEFAULT: &[u8] = b"system.posix_acl_default";
@@ -43,12 +43,12 @@ const PERMISSIONS: u32 = 0o777;
 
 /// Whether an extended attribute is an access control list.
 pub(crate) fn is_acl(name: &[u8]) -> bool {
-    name == ACCESS || name == DEFAULT
+    name == ACCESS_ACL || name == DEFAULT
 }
 
 /// Whether an access list grants all of the `wanted` bits (4, 2 and 1) to a user who does not own the file. `gid` is the file's
 /// group. This is the algorithm of acl(5); an invalid list grants nothing.
-pub fn acl_allows(list: &[u8], gid: u32, uid: u32, is_in: &dyn Fn(u32) -> bool, wanted: u16) -> bool {
+fn acl_allows(list: &[u8], gid: u32, uid: u32, is_in: &dyn Fn(u32) -> bool, wanted: u16) -> bool {
     let Ok(Some(Acl(entries))) = Acl::read(list) else { return false };
     let grants = |entry: &Entry| entry.permissions & wanted == wanted;
     let tagged = |tag| entries.iter().filter(move |entry| entry.tag == tag);
@@ -235,11 +235,11 @@ pub(crate) fn accept(
 
 /// chmod(2) happened: the access list says the same.
 pub(crate) fn follow_mode(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
-    let Some(mut acl) = stored(tx, ino, ACCESS)? else { return Ok(()) };
+    let Some(mut acl) = stored(tx, ino, ACCESS_ACL)? else { return Ok(()) };
     let mode = tx.inode(ino)?.mode;
     acl.set_mode(mode);
     // As long as before, so nothing else follows.
-    let key = keys::xattr(tx.id, ino, ACCESS);
+    let key = keys::xattr(tx.id, ino, ACCESS_ACL);
     tx.put(key, &Xattr { value: acl.write() });
     Ok(())
 }
@@ -268,7 +268,7 @@ impl Inherited {
     pub(crate) fn store(self, tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
         let is_dir = tx.inode(ino)?.is_dir();
         let default = self.default.filter(|_| is_dir);
-        for (name, value) in [(ACCESS, self.access), (DEFAULT, default)] {
+        for (name, value) in [(ACCESS_ACL, self.access), (DEFAULT, default)] {
             if let Some(value) = value {
                 tx.edit(ino)?.xattr_bytes += (name.len() + value.len()) as u32;
                 tx.attributes_added += footprint::of_row(name.len() + value.len());
@@ -283,7 +283,7 @@ impl Inherited {
 /// Whether a row is a list that its inode can have: for `check`.
 pub(crate) fn is_sound(inode: &Inode, name: &[u8], value: &[u8]) -> bool {
     match Acl::read(value) {
-        Ok(Some(acl)) if name == ACCESS => !acl.is_minimal() && acl.mode() == inode.mode & PERMISSIONS,
+        Ok(Some(acl)) if name == ACCESS_ACL => !acl.is_minimal() && acl.mode() == inode.mode & PERMISSIONS,
         Ok(Some(_)) => inode.is_dir(),
         _ => false,
     }

@@ -117,7 +117,7 @@ pub mod wire;
 mod write;
 mod xattrs;
 
-pub use acl::acl_allows;
+pub use acl::ACCESS_ACL;
 pub use answer::{query, query_present};
 pub use apply::apply;
 pub use attrs::is_due_for_touch;

@@ -1,6 +1,6 @@
 //! New inodes, and open(2) with `O_CREAT` of a name that another mount has made since the kernel's lookup.
 
-use namespace::{Attr, FileKind};
+use namespace::{ACCESS_ACL, Attr, FileKind};
 use types::Errno;
 use vfs::{Ctx, Op, OpenFlags, Outcome, TimeToLive, without_set_id};
 
@@ -16,7 +16,6 @@ const READ: u16 = 0o4;
 const WRITE: u16 = 0o2;
 
 const STICKY: u32 = 0o1000;
-const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 impl SharedMount {
     /// open(2) with `O_CREAT`, mkdir(2), mknod(2), symlink(2): `op` creates the inode at `place`.
@@ -122,9 +121,13 @@ impl SharedMount {
                 attr.allows(None, attr.uid, &|_| false, wanted) || ctx.surely_has_access(attr, None, wanted)
             );
         }
-        // Only owners may use `O_NOATIME`. In a sticky directory, `fs.protected_regular` refuses a stranger's file.
+        // Only owners may use `O_NOATIME`.
+        if flags.keeps_atime {
+            return Ok(false);
+        }
+        // In a sticky directory, `fs.protected_regular` refuses a stranger's file.
         let dir = self.shown(ctx, || Op::GetAttr { ino: place.parent.ino() }).await?.attr;
-        if flags.keeps_atime || dir.mode & STICKY != 0 && dir.uid != attr.uid {
+        if dir.mode & STICKY != 0 && dir.uid != attr.uid {
             return Ok(false);
         }
         let acl = match self.run(Op::GetXattr { ino: attr.ino, name: ACCESS_ACL.to_vec() }, ctx).await {

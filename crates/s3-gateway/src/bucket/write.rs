@@ -3,7 +3,7 @@
 //! An object is written as a file without a name, and gets its name in one command when it is complete and durable.
 //! A request that fails or is cut off therefore leaves nothing behind.
 
-use gateway::{Access, Attr, Caller, Errno, Expect, File, FileKind, Ino, NewKind, SetAttr};
+use gateway::{ACCESS_ACL, Access, Attr, Caller, Errno, Expect, File, FileKind, Ino, NewKind, SetAttr};
 use s3s::{S3Result, s3_error};
 
 use super::{ATTEMPTS, Bucket, Trail};
@@ -21,8 +21,6 @@ const KEPT_MODE: u32 = 0o777;
 
 const READABLE_BY_ALL: u32 = 0o444;
 const PRIVATE_MODE: u32 = 0o600;
-
-const ACL: &[u8] = b"system.posix_acl_access";
 
 impl Bucket {
     /// Creates the nameless file for an object. It reports the errors that are known before any data is sent.
@@ -64,8 +62,8 @@ impl Bucket {
         let draft = volume.create_nameless(&self.caller, dir, mode).await?;
         let new = draft.attr().await?;
         match (acl, self.acl(new.ino).await?) {
-            (Some(acl), _) => volume.set_xattr(root, new.ino, ACL, acl).await?,
-            (None, Some(_inherited)) => volume.remove_xattr(root, new.ino, ACL).await?,
+            (Some(acl), _) => volume.set_xattr(root, new.ino, ACCESS_ACL, acl).await?,
+            (None, Some(_inherited)) => volume.remove_xattr(root, new.ino, ACCESS_ACL).await?,
             (None, None) => {}
         }
         if (new.uid, new.gid, new.mode) != (uid, gid, mode) {
@@ -76,7 +74,7 @@ impl Bucket {
     }
 
     async fn acl(&self, ino: Ino) -> Result<Option<Vec<u8>>, Errno> {
-        match self.volume.get_xattr(&Caller::ROOT, ino, ACL).await {
+        match self.volume.get_xattr(&Caller::ROOT, ino, ACCESS_ACL).await {
             Err(Errno::ENODATA) => Ok(None),
             other => other.map(Some),
         }
