@@ -94,11 +94,21 @@ pub enum Bug {
     MapOutlivesLease = 42,
     /// The files that a fenced mount has logged are served before their replay.
     IntentsNotBlocked = 43,
+    /// A mount opens a file for writing without checking that the name which led to it still exists.
+    StalePathUnchecked = 44,
+    /// A holder that polls is awaited for as long as it takes to return a lease.
+    RecallWithoutDeadline = 45,
+    /// A new leader keeps every file of the volume waiting for a holder that cannot flush.
+    HolderBlocksVolume = 46,
+    /// A silent writer is fenced as soon as a request needs its lease, although all mounts were away.
+    FenceWithoutGrace = 47,
+    /// A mount that resumes after a fence does not report the writes that it has lost.
+    LostWriteUnreported = 48,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 43] = [
+    pub const ALL: [Bug; 48] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -142,6 +152,11 @@ impl Bug {
         Bug::MergeMixesBytes,
         Bug::MapOutlivesLease,
         Bug::IntentsNotBlocked,
+        Bug::StalePathUnchecked,
+        Bug::RecallWithoutDeadline,
+        Bug::HolderBlocksVolume,
+        Bug::FenceWithoutGrace,
+        Bug::LostWriteUnreported,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -161,7 +176,8 @@ impl Bug {
 
     /// Whether it takes several shared mounts to show.
     pub fn is_in_leases(self) -> bool {
-        self.is_in_lease_protocol() || matches!(self, Bug::MapOutlivesLease | Bug::IntentsNotBlocked)
+        self.is_in_lease_protocol()
+            || (Bug::MapOutlivesLease as u8..=Bug::LostWriteUnreported as u8).contains(&(self as u8))
     }
 
     /// Whether it is in the lease protocol itself. The crate `lease-model` catches those too.
