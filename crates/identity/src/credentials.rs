@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{AlertDescription, CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{AlertDescription, ClientConfig, RootCertStore, ServerConfig};
 
 use crate::bundle::{select, sha256};
+use crate::cipher::crypto_provider;
 use crate::failures::Failures;
 use crate::files::{self, FileError};
 use crate::foreign::ForeignTrust;
@@ -391,14 +392,6 @@ fn server_config(
         failures: Arc::clone(failures),
     });
     Ok(server_with(verifier, provider, chain, key)?)
-}
-
-/// The default algorithms, with AES-128-GCM first. It needs 10 rounds where AES-256-GCM needs 14, and is as strong as the
-/// certificates' keys. A server follows its client's order.
-fn crypto_provider() -> CryptoProvider {
-    let mut provider = aws_lc_rs::default_provider();
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    provider
 }
 
 fn server_with(

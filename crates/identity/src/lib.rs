@@ -12,11 +12,13 @@
 //! | `authority`, `newcomer` | the CA; the key of a process that enrolls or renews |
 //! | `bundle` | trust bundles and the fingerprints of CAs |
 //! | `credentials`, `files` | a process's TLS credentials and their rotation; the files that hold them |
+//! | `cipher` | the choice of TLS ciphers |
 //! | `peer`, `foreign` | verification of peers, and of the replicators of other clusters |
 //! | `health`, `failures`, `validity` | warnings about expiry; failed handshakes; a certificate's validity period |
 
 mod authority;
 pub mod bundle;
+mod cipher;
 mod credentials;
 mod failures;
 mod files;
