@@ -28,7 +28,11 @@ const BACKLOG: usize = 2 << 20;
 /// How long a call waits for new lanes in all, rather than join a backlog.
 const LANE_WAIT: Duration = Duration::from_millis(250);
 
-const EXTRA_MAX: usize = 8;
+/// With the first lane, so many have a backlog only when a [`Share`] is full.
+const EXTRA_MAX: usize = Share::BYTES / BACKLOG - 1;
+
+/// A process with few threads may still open so many, for networks that limit each connection.
+const EXTRA_OF_FEW_THREADS: usize = 8;
 
 /// The extra lanes of all clients of one server. It is half of the default of [`Limits::connections`](crate::Limits).
 const EXTRA_OF_ALL: usize = 2048;
@@ -38,20 +42,24 @@ const EXTRA_OF_ALL: usize = 2048;
 pub struct ExtraLanes(Arc<AtomicUsize>);
 
 impl ExtraLanes {
-    /// A limit of `count`, at most 8.
+    /// A limit of `count`, at most 15.
     pub fn at_most(count: usize) -> ExtraLanes {
         ExtraLanes(Arc::new(count.min(EXTRA_MAX).into()))
     }
 
     /// Sets the limit so that this many clients together leave room for everyone's first two connections.
     pub fn set_clients(&self, clients: u32) {
-        self.0.store((EXTRA_OF_ALL / clients.max(1) as usize).min(EXTRA_MAX), Ordering::Relaxed);
+        self.0.store(extra_limit(clients, budget::sizing().threads), Ordering::Relaxed);
     }
 
     /// The current limit.
     pub fn get(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
+}
+
+fn extra_limit(clients: u32, threads: usize) -> usize {
+    (EXTRA_OF_ALL / clients.max(1) as usize).min(threads.clamp(EXTRA_OF_FEW_THREADS, EXTRA_MAX))
 }
 
 pub(crate) struct Lanes {
@@ -210,12 +218,13 @@ impl Lanes {
 
 #[cfg(test)]
 mod tests {
-    use super::ExtraLanes;
+    use super::{ExtraLanes, extra_limit};
 
     #[test]
-    fn many_clients_get_fewer_extra_lanes() {
+    fn many_threads_get_more_extra_lanes_and_many_clients_fewer() {
+        assert_eq!([2, 8, 12, 16, 64].map(|threads| extra_limit(0, threads)), [8, 8, 12, 15, 15]);
         let lanes = ExtraLanes::default();
-        for (clients, expected) in [(0, 8), (256, 8), (257, 7), (1_000, 2), (2_048, 1), (2_049, 0)] {
+        for (clients, expected) in [(256, 8), (257, 7), (1_000, 2), (2_048, 1), (2_049, 0)] {
             lanes.clone().set_clients(clients);
             assert_eq!(lanes.get(), expected, "{clients} clients");
         }
