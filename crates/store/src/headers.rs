@@ -3,6 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use types::FragmentId;
+
 use crate::header::Header;
 use crate::index::Entry;
 
@@ -12,7 +14,7 @@ const SHARDS: usize = 16;
 /// The memory of a cached header without its checksums, in bytes.
 const OVERHEAD: u64 = 192;
 
-/// Where a header is and its checksum. A block that is reused has another checksum, so nothing here can be stale.
+/// Where a header is and its checksum. A reused block may have the same checksum by chance, so a hit also compares the ID.
 type Key = (u64, u32);
 
 /// Verified headers. The oldest is evicted first, but one that was read since its last turn gets a second chance, so that a
@@ -44,9 +46,9 @@ impl HeaderCache {
         HeaderCache { shards: Default::default(), bytes_of_shard: bytes / SHARDS as u64 }
     }
 
-    pub(crate) fn get(&self, entry: &Entry) -> Option<Arc<Header>> {
+    pub(crate) fn get(&self, id: &FragmentId, entry: &Entry) -> Option<Arc<Header>> {
         let mut shard = self.shard(entry);
-        let (header, was_read) = shard.headers.get_mut(&key(entry))?;
+        let (header, was_read) = shard.headers.get_mut(&key(entry)).filter(|(header, _)| header.id == *id)?;
         *was_read = true;
         Some(Arc::clone(header))
     }
@@ -111,10 +113,13 @@ mod tests {
         for block in 0..100 {
             cache.keep(&entry(block), Arc::clone(&header));
             cache.keep(&entry(block), Arc::clone(&header));
-            assert!(cache.get(&entry(0)).is_some());
+            assert!(cache.get(&header.id, &entry(0)).is_some());
         }
-        let kept: Vec<u64> = (1..100).filter(|block| cache.get(&entry(*block)).is_some()).collect();
+        let kept: Vec<u64> =
+            (1..100).filter(|block| cache.get(&header.id, &entry(*block)).is_some()).collect();
         assert_eq!(kept, Vec::from_iter(91..100));
-        assert!(cache.get(&Entry { header_crc: 17, ..entry(0) }).is_none());
+        assert!(cache.get(&header.id, &Entry { header_crc: 17, ..entry(0) }).is_none());
+        let successor = FragmentId { index: 1, ..header.id };
+        assert!(cache.get(&successor, &entry(0)).is_none(), "another fragment with the same checksum");
     }
 }

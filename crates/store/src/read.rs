@@ -76,7 +76,7 @@ pub(crate) fn first_damaged(blocks: &[u8], crcs: &[u32]) -> Option<usize> {
 impl Shared {
     /// Reads a fragment's header and verifies it against the index.
     pub(crate) async fn read_header(&self, id: FragmentId, entry: Entry) -> Result<Arc<Header>, ReadError> {
-        if let Some(header) = self.headers.get(&entry) {
+        if let Some(header) = self.headers.get(&id, &entry) {
             return Ok(header);
         }
         let at = entry.block * BLOCK;
@@ -130,7 +130,7 @@ impl Shared {
             Blocks::None
         } else if entry.stored_len <= INLINE_MAX {
             Blocks::Inline(batch.add_header(entry.block))
-        } else if let Some(header) = self.headers.get(&entry) {
+        } else if let Some(header) = self.headers.get(&id, &entry) {
             Blocks::WithCachedHeader(header, batch.add(at, count))
         } else {
             Blocks::WithHeader { header: batch.add_header(entry.block), data: batch.add(at, count) }
@@ -156,7 +156,7 @@ impl Shared {
                 return Ok(Verified { blocks: vec![block], range, content_crc: crc_of(&header) });
             }
             Blocks::WithCachedHeader(header, data) => (Arc::clone(header), data),
-            Blocks::WithHeader { header, data } => match self.headers.get(&entry) {
+            Blocks::WithHeader { header, data } => match self.headers.get(&id, &entry) {
                 // An earlier range of the batch has verified it.
                 Some(header) => (header, data),
                 None => (self.checked(&done[*header].clone()?, id, entry)?, data),
