@@ -5,16 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use device::{IoError, IoVec};
 use futures_util::future::join_all;
 use namespace::ExtentRow;
-use store::{
-    Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, ListError, Put, PutAck, PutError, ReadError,
-    Space, StoreFuture, Verified,
-};
+use store::{DiskId, StoreFuture};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
-use types::{Epoch, FragmentId, GroupId, SessionId, VolumeId, VolumeOptions};
+use types::{GroupId, SessionId, VolumeId, VolumeOptions};
 
 use super::MIB;
 use crate::memory::MemoryStore;
@@ -23,69 +19,24 @@ use crate::{Access, BadCopy, Extents, Group, Placement, ReadExtentError};
 
 /// A disk that answers each read after a delay, and counts.
 struct Disk {
-    inner: MemoryStore,
+    inner: Arc<MemoryStore>,
     millis: AtomicU64,
     calls: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl FragmentStore for Disk {
-    fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
-        let read = self.read_many(vec![(id, range)]);
-        Box::pin(async move { read.await.remove(0) })
-    }
-    fn read_many(
-        &self,
-        reads: Vec<(FragmentId, Range<u32>)>,
-    ) -> StoreFuture<Vec<Result<Verified, ReadError>>> {
-        self.calls.fetch_add(1, Relaxed);
-        self.bytes.fetch_add(reads.iter().map(|(_, range)| range.len() as u64).sum(), Relaxed);
-        let (delay, read) =
-            (sleep(Duration::from_millis(self.millis.load(Relaxed))), self.inner.read_many(reads));
-        Box::pin(async move {
-            delay.await;
-            read.await
-        })
-    }
-    fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>> {
-        self.inner.put(put, data)
-    }
-    fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>> {
-        self.inner.replace(put, data)
-    }
-    fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {
-        self.inner.fence(group, epoch)
-    }
-    fn has_failed(&self) -> bool {
-        self.inner.has_failed()
-    }
-    fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {
-        self.inner.check(id)
-    }
-    fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {
-        self.inner.have(ids)
-    }
-    fn list(
-        &self,
-        group: GroupId,
-        after: Option<FragmentId>,
-        max: usize,
-    ) -> StoreFuture<Result<Vec<FragmentInfo>, ListError>> {
-        self.inner.list(group, after, max)
-    }
-    fn delete(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<(), DeleteError>> {
-        self.inner.delete(ids)
-    }
-    fn delete_strays(
-        &self,
-        group: GroupId,
-        epoch: Epoch,
-        ids: Vec<FragmentId>,
-    ) -> StoreFuture<Result<(), DeleteError>> {
-        self.inner.delete_strays(group, epoch, ids)
-    }
-    fn space(&self) -> Space {
-        self.inner.space()
+impl Disk {
+    fn new() -> Arc<Disk> {
+        let inner = Arc::new(MemoryStore::new(64 << 20));
+        let disk = Arc::new(Disk { inner, millis: 1.into(), calls: 0.into(), bytes: 0.into() });
+        let counted = Arc::downgrade(&disk);
+        disk.inner.before_reads(move |bytes| {
+            let disk = counted.upgrade().expect("the cluster has it");
+            disk.calls.fetch_add(1, Relaxed);
+            disk.bytes.fetch_add(bytes, Relaxed);
+            Box::pin(sleep(Duration::from_millis(disk.millis.load(Relaxed))))
+        });
+        disk
     }
 }
 
@@ -125,12 +76,8 @@ impl Cluster {
     /// `near` is the disk on the reader's node, if there is one.
     async fn new(redundancy: &str, near: Option<usize>) -> Cluster {
         let redundancy: types::Redundancy = redundancy.parse().expect("a redundancy");
-        let disk = |_| {
-            let inner = MemoryStore::new(64 << 20);
-            Arc::new(Disk { inner, millis: 1.into(), calls: 0.into(), bytes: 0.into() })
-        };
-        let disks: Vec<Arc<Disk>> = (0..redundancy.width()).map(disk).collect();
-        let stores = disks.iter().map(|disk| Arc::clone(disk) as _).collect();
+        let disks: Vec<Arc<Disk>> = (0..redundancy.width()).map(|_| Disk::new()).collect();
+        let stores = disks.iter().map(|disk| Arc::clone(&disk.inner) as _).collect();
         let group = Group { needed: redundancy.needed() as u8, ..Group::numbered(GroupId(1), stores) };
         let selector = CopySelector::new(Handle::current());
         let locality = |at| if Some(at) == near { Locality::Node } else { Locality::Remote };
