@@ -43,12 +43,16 @@ impl Tally {
     ///
     /// The test's name is `title` in lower case, with hyphens between the words.
     pub fn test(&mut self, stage: &str, title: &str, run: impl FnOnce() -> anyhow::Result<()>) -> bool {
-        let name = name_of(title);
-        if self.selected.is_empty() || self.selected.contains(&name) {
+        if self.selects(title) {
             return self.prerequisite(stage, title, run);
         }
-        self.offered.push(name);
+        self.offered.push(name_of(title));
         true
+    }
+
+    /// Whether [`Tally::test`] would run the test with this title.
+    pub fn selects(&self, title: &str) -> bool {
+        self.selected.is_empty() || self.selected.contains(&name_of(title))
     }
 
     /// Like [`Tally::test`], for a test that later tests build on: it runs even if it is not selected.
