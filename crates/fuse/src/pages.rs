@@ -270,6 +270,10 @@ impl Filesystem for PageCoherence {
         self.inner.answered(unique);
     }
 
+    fn replied(&self, ctx: Ctx) {
+        self.inner.replied(ctx);
+    }
+
     fn resends_ended(&self, running: &[u64]) {
         self.inner.resends_ended(running);
     }

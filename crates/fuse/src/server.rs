@@ -184,6 +184,7 @@ impl Shared {
                 Err(error)
             }
         };
+        self.filesystem.replied(running.ctx);
         if running.is_non_idempotent {
             self.filesystem.answered(running.ctx.unique);
         }

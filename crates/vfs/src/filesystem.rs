@@ -28,6 +28,10 @@ pub trait Filesystem: Send + Sync + 'static {
     /// [non-idempotent](Op::is_non_idempotent) operations. Must not block.
     fn answered(&self, _unique: u64) {}
 
+    /// Reports that the reply to a request of any kind has been written, so its caller no longer sleeps for it. Must not
+    /// block.
+    fn replied(&self, _ctx: Ctx) {}
+
     /// Reports that the kernel has resent all requests that the previous server left unanswered. `running` lists those
     /// that are still in progress. Called once, and only after a failover. Must not block.
     fn resends_ended(&self, _running: &[u64]) {}
