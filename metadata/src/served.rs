@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use lease_server::Waiters;
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
 use namespace::replication::{ReplicationAnswer, ReplicationQuery};
@@ -60,6 +61,8 @@ struct Inner {
     polls: Polls,
     /// Polls for flush requests, apart so that they leave room for those of locks and leases.
     flush_polls: Polls,
+    /// Requests that wait for the leases of other mounts.
+    waiters: Waiters,
     refused: [AtomicU64; Refusal::ALL.len()],
 }
 
@@ -80,7 +83,7 @@ impl Served {
     ) -> Served {
         let (out_of_room, redirect) = (Box::new(out_of_room), Box::new(redirect));
         let (reads, refused) = (Arc::new(Semaphore::new(READS_MAX)), Default::default());
-        let (owners, readers, clone_readers, late, polls, flush_polls) = Default::default();
+        let (owners, readers, clone_readers, late, polls, flush_polls, waiters) = Default::default();
         Served(Arc::new(Inner {
             service,
             out_of_room,
@@ -92,6 +95,7 @@ impl Served {
             late,
             polls,
             flush_polls,
+            waiters,
             refused,
         }))
     }
@@ -169,7 +173,8 @@ impl Inner {
     async fn read_now(self: Arc<Inner>, caller: Caller, query: Query) -> Result<Vec<u8>, Refused> {
         let right = rights::of_query(&caller, &query)?;
         let inner = Arc::clone(&self);
-        self.start_blocking(async move { inner.read_here(caller, right, query).await }).await
+        let read = async move { inner.read_here(caller, right, query).await };
+        self.start_blocking(self.waiters.on_behalf_of(caller.node, read)).await
     }
 
     /// Runs a read on a thread that may block, until it first waits. A read that waits for a lease must not keep one of those threads.
@@ -248,9 +253,10 @@ impl Inner {
                     self.late.lock().unwrap_or_else(PoisonError::into_inner).find(&caller, ticket, call);
                 let late =
                     || Refused(Refusal::Late, "a later command from this client has already arrived".into());
-                once.ok_or_else(late)?.reply(call).await
+                let once = once.ok_or_else(late)?;
+                self.waiters.on_behalf_of(caller.node, once.reply(call)).await
             }
-            None => self.service.call_promised(envelope).await,
+            None => self.waiters.on_behalf_of(caller.node, self.service.call_promised(envelope)).await,
         };
         self.polls.note(may_free);
         match reply {

@@ -10,6 +10,7 @@
 //! | `volume` | one volume's lease table with the tasks that wait on it; fencing of silent writers |
 //! | `changes`, `reads` | commands and queries, with the recalls that precede them |
 //! | `requests` | the lease requests of mounts: polls, joins, grants and releases |
+//! | `waiters`, `make_way` | the limit on the waiting requests of one node; recalls ahead of an operation |
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `figures` | counters, and the report of what is contended |
@@ -22,7 +23,9 @@ mod reads;
 mod requests;
 mod server;
 mod volume;
+mod waiters;
 
 pub use figures::{LeaseFigures, SessionLeases, VolumeLeases};
 pub use leases::Contended;
 pub use server::LeaseServer;
+pub use waiters::{WAITERS_PER_NODE, Waiters};

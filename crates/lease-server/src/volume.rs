@@ -15,9 +15,10 @@ use crate::blocked::Rota;
 use crate::figures::{SessionLeases, VolumeLeases};
 use crate::flushes::Flushes;
 use crate::server::Common;
+use crate::waiters;
 
-/// After this time a request that waits is sent back to be retried. A connection carries a limited number of calls, and the
-/// release that they wait for may need one of them. The longest recall, that of a name, takes 1.1 s.
+/// After this time a request that waits is sent back to be retried, because its caller may have gone. The longest recall, that of
+/// a name, takes 1.1 s.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
 
 /// The pause before a session that could not be closed is tried again.
@@ -79,27 +80,29 @@ impl Volume {
     /// Waits until a request may proceed.
     ///
     /// # Errors
-    /// [`CallError::Lost`], which makes the caller retry, if that takes long. Its recalls remain in effect.
+    /// [`CallError::Lost`], which makes the caller retry, if that takes long or its node has too many waiting requests. Its recalls
+    /// remain in effect.
     pub(crate) async fn admit(self: &Arc<Self>, request: Request) -> Result<(Verdict, Admission), CallError> {
-        let (waiter, mut verdict) = oneshot::channel();
-        let admission = {
-            let mut state = self.state();
-            let ticket = state.table.begin(request, self.common.now());
-            state.waiters.insert(ticket, waiter);
-            self.dispatch(&mut state);
-            Admission { volume: Arc::clone(self), ticket }
-        };
+        let (mut verdict, admission) = self.begin(request);
         if let Ok(verdict) = verdict.try_recv() {
             return Ok((verdict, admission));
         }
         let began = Instant::now();
-        let verdict = timeout(WAIT_MAX, verdict).await;
+        let verdict = timeout(WAIT_MAX, waiters::wait(verdict)).await;
         self.common.counters.waits.add(1);
         self.common.counters.waited_micros.add(began.elapsed().as_micros() as u64);
         match verdict {
-            Ok(Ok(verdict)) => Ok((verdict, admission)),
+            Ok(Some(Ok(verdict))) => Ok((verdict, admission)),
             _ => Err(CallError::Lost("another mount has not returned its lease yet".into())),
         }
+    }
+
+    fn begin(self: &Arc<Self>, request: Request) -> (oneshot::Receiver<Verdict>, Admission) {
+        let ((waiter, verdict), mut state) = (oneshot::channel(), self.state());
+        let ticket = state.table.begin(request, self.common.now());
+        state.waiters.insert(ticket, waiter);
+        self.dispatch(&mut state);
+        (verdict, Admission { volume: Arc::clone(self), ticket })
     }
 
     /// How many silent writers were fenced.

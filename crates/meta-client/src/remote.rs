@@ -69,14 +69,16 @@ struct Inner {
     last: [Turns<u64>; PARTITIONS_MAX as usize],
     /// A partition that refuses changes, and why, by its last response.
     read_only: Mutex<Option<(u8, String)>>,
+    /// Each request that is being retried holds a clone.
+    retried: Arc<()>,
 }
 
 impl Remote {
     /// The service at the other end of `wire`. `clock` times the backoff while it starts.
     pub fn new(wire: Arc<dyn Wire>, clock: Arc<dyn Clock>) -> Remote {
-        let (last, read_only) = Default::default();
+        let (last, read_only, retried) = Default::default();
         let partitions = Mutex::new(Partitions::ONE);
-        Remote(Arc::new(Inner { wire, clock, client: draw(), partitions, last, read_only }))
+        Remote(Arc::new(Inner { wire, clock, client: draw(), partitions, last, read_only, retried }))
     }
 }
 
@@ -238,7 +240,7 @@ impl Inner {
     /// Sends a request to a partition again and again until there is a response with an answer.
     async fn ask_in(&self, partition: u8, request: &Request) -> Result<Response, CallError> {
         let (request, mut backoff) = (request.to_bytes(), Backoff::new());
-        let request_id = RequestId::current_or_new();
+        let (request_id, mut retried) = (RequestId::current_or_new(), None);
         loop {
             let send = || match partition {
                 0 => self.wire.ask(request.clone()),
@@ -260,7 +262,8 @@ impl Inner {
                     return Err(CallError::Refused(format!("cannot decode the response: {error}")));
                 }
             }
-            backoff.next(self.clock.as_ref()).await;
+            let requests = Arc::strong_count(retried.get_or_insert_with(|| Arc::clone(&self.retried)));
+            backoff.next_among(self.clock.as_ref(), requests).await;
         }
     }
 

@@ -13,6 +13,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The longest pause: a caller waits not much longer than the service is away.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// While many requests are being retried, the longest pause grows by this much for each, up to [`CROWDED_PAUSE_MAX`]. Their retries
+/// then cost the service 2,000 calls a second, whether 200 or 2,000 requests wait for an unresponsive lease holder.
+const PAUSE_PER_REQUEST: Duration = Duration::from_micros(500);
+const CROWDED_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// The backoff between sendings of one thing.
 pub(crate) struct Backoff(Duration);
 
@@ -22,8 +27,19 @@ impl Backoff {
     }
 
     pub(crate) async fn next(&mut self, clock: &dyn Clock) {
-        clock.sleep(self.0).await;
-        self.0 = PAUSE_MAX.min(self.0 * 2);
+        self.next_among(clock, 1).await;
+    }
+
+    /// As [`Backoff::next`], for one of `requests` that are being retried over the same connection.
+    pub(crate) async fn next_among(&mut self, clock: &dyn Clock, requests: usize) {
+        clock.sleep(self.take_pause(requests)).await;
+    }
+
+    fn take_pause(&mut self, requests: usize) -> Duration {
+        let longest = PAUSE_PER_REQUEST.saturating_mul(requests.try_into().unwrap_or(u32::MAX));
+        let pause = self.0.min(longest.clamp(PAUSE_MAX, CROWDED_PAUSE_MAX));
+        self.0 = pause * 2;
+        pause
     }
 }
 
@@ -56,4 +72,19 @@ pub(crate) async fn until_answered<T>(
 /// A random number, different in each process.
 pub(crate) fn draw() -> u64 {
     RandomState::new().hash_one(std::process::id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Backoff;
+
+    #[test]
+    fn the_longest_pause_grows_with_the_requests_that_are_retried() {
+        let mut backoff = Backoff::new();
+        assert_eq!([(); 3].map(|()| backoff.take_pause(1_000).as_millis()), [1, 2, 4]);
+        for (requests, longest) in [(1, 100), (1_000, 500), (100_000, 1_000), (200, 100)] {
+            let pauses = (0..12).map(|_| backoff.take_pause(requests).as_millis());
+            assert_eq!(pauses.max(), Some(longest), "{requests} requests");
+        }
+    }
 }

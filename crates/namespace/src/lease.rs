@@ -112,6 +112,34 @@ pub enum LeaseAction {
     FlushMounts,
 }
 
+/// An inode that an operation reads or changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InodeUse {
+    /// The inode, or the directory of `name`.
+    pub ino: Ino,
+    /// The name of the inode; empty if `ino` itself is meant.
+    pub name: Vec<u8>,
+    /// Whether the operation changes the inode, or removes the name.
+    pub changes: bool,
+}
+
+impl InodeUse {
+    /// A read of an inode.
+    pub fn read(ino: Ino) -> InodeUse {
+        InodeUse { ino, name: Vec::new(), changes: false }
+    }
+
+    /// A change of an inode.
+    pub fn change(ino: Ino) -> InodeUse {
+        InodeUse { ino, name: Vec::new(), changes: true }
+    }
+
+    /// The same use of the inode that has `name` in this directory.
+    pub fn of_entry(self, name: &[u8]) -> InodeUse {
+        InodeUse { name: name.to_vec(), ..self }
+    }
+}
+
 /// The response to a [`LeaseRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaseResponse {
@@ -145,6 +173,8 @@ pub enum LeaseResponse {
     Flush(u64),
     /// The result of `FlushMounts`.
     Flushed(Flushed),
+    /// Another session has not returned its lease yet. The recall remains in effect.
+    Busy,
 }
 
 /// Whether the mounts of a volume have flushed.
@@ -161,6 +191,7 @@ pub enum Flushed {
 wire_enum!(Lease { 0 => None, 1 => Name, 2 => Read, 3 => Write });
 wire_enum!(Flushed { 0 => All, 1 => Unresponsive, 2 => Late });
 wire_struct!(Downgrade { ino, keeps, serial });
+wire_struct!(InodeUse { ino, name, changes });
 wire_struct!(LeaseRequest { volume, session, generation, action });
 wire_enum!(LeaseAction {
     1 => Poll { after, waits },
@@ -181,6 +212,7 @@ wire_enum!(LeaseResponse {
         6 => Answer(answer),
     7 => Flush(number),
     8 => Flushed(result),
+    12 => Busy,
 });
 
 /// Records the highest lease that a shared session may hold.

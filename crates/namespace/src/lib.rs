@@ -165,8 +165,8 @@ pub use journal::{
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
 pub use lease::{
-    Downgrade, Flushed, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, REPLAY_WANTED,
-    WHOLE_VOLUME,
+    Downgrade, Flushed, InodeUse, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse,
+    REPLAY_WANTED, WHOLE_VOLUME,
 };
 pub use level::{FEATURE_LEVEL, feature_level, row_of_level};
 pub use located::{live_extent, row_of_extent, volume_of_extent_query};

@@ -49,7 +49,7 @@ impl Inner {
             *waits &= _permit.is_some();
         }
         let reads_files = matches!(request.action, LeaseAction::Read { .. });
-        let response = self.service.lease(request);
+        let response = self.waiters.on_behalf_of(caller.node, self.service.lease(request));
         let response =
             async { response.await.map_or_else(answer_none, |response| bounded(&Response::Lease(response))) };
         if reads_files { self.start_blocking(response).await } else { response.await }
