@@ -185,8 +185,9 @@ pub(crate) fn serve(
                 None => Reader::Application,
             };
             let read = gateway.read(extent, at, call.start..call.end, reader);
+            let len = call.end.saturating_sub(call.start) as usize;
             Box::pin(async move {
-                let bytes = read.await?;
+                let bytes = rpc::with_answer_room(len, read).await?;
                 Ok((
                     Done::default(),
                     (!bytes.is_empty()).then(|| IoBuf::from_bytes(&bytes)).into_iter().collect(),

@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::server::TlsStream;
 
+use crate::answer_room::{self, AnswerRoom};
 use crate::call_log::CallLog;
 use crate::fabric::Fabric;
 use crate::frame::{SHORT_HEAD_MAX, What, code_to_wire};
@@ -39,11 +40,11 @@ pub(crate) struct Shared {
 }
 
 /// What the calls of one connection need.
-struct Caller {
-    shared: Arc<Shared>,
+pub(crate) struct Caller {
+    pub shared: Arc<Shared>,
     what: Arc<dyn Serve>,
     peer: Arc<Name>,
-    room: Room,
+    pub room: Room,
     small: mpsc::Sender<Outgoing>,
     large: mpsc::Sender<Outgoing>,
 }
@@ -54,7 +55,7 @@ struct Outgoing {
     call: u64,
     message: Message,
     bytes: usize,
-    _held: [Held; 2],
+    _held: AnswerRoom,
     _place: OwnedSemaphorePermit,
 }
 
@@ -166,9 +167,9 @@ impl Caller {
         place: OwnedSemaphorePermit,
     ) {
         let handling = log.request_id.during(|| self.what.call(&self.peer, message));
-        let answer = log.request_id.scope(handling).await;
+        let (answer, reserved) =
+            answer_room::handle(Arc::clone(&self), held, log.request_id.scope(handling)).await;
         log.served(&self.peer, &answer);
-        drop(held);
         if let Some(why) = answer.as_ref().err().and_then(|refused| Rejection::of_call(refused.code)) {
             self.what.rejected(why);
         }
@@ -188,7 +189,13 @@ impl Caller {
         };
         let to = if bytes <= SMALL_MAX { &self.small } else { &self.large };
         if !to.is_closed() {
-            let held = self.hold(bytes).await;
+            let held = match reserved {
+                Some(reserved) => reserved,
+                None => {
+                    let [of_connection, of_all] = self.hold(bytes).await;
+                    (Some(of_connection), of_all)
+                }
+            };
             let _ = to.send(Outgoing { what, call, message, bytes, _held: held, _place: place }).await;
         }
     }

@@ -24,11 +24,13 @@
 //! | `server`, `connection` | the server: admission by certificate (mutual TLS); a connection of a peer |
 //! | `listen` | listening sockets for IPv4, IPv6 and both |
 //! | `limits`, `room` | limits of connections and calls; backpressure while the memory for messages is used up |
+//! | `answer_room` | memory that is reserved for an answer before it is produced |
 //! | `call_log` | the log lines of calls, with their request IDs |
 //! | `liveness` | keepalive |
 //! | `rejected` | why a connection or a call was refused |
 //! | `frame`, `wire`, `socket` | frame encoding; reading frames with deadlines, and writing them in batches; the read buffer under TLS |
 
+mod answer_room;
 mod call_log;
 mod calls;
 mod connection;
@@ -53,6 +55,7 @@ mod transports;
 mod upgrade;
 mod wire;
 
+pub use answer_room::with_answer_room;
 pub use fabric::disable_rdma;
 pub use lanes::ExtraLanes;
 pub use limits::Limits;

@@ -14,7 +14,7 @@ pub struct Limits {
     /// The most calls in flight on one connection. Those that wait for something long count too.
     pub calls: usize,
     /// The most bytes of calls and answers that a server holds for one connection. A quarter of them is for small messages
-    /// alone. The answers of calls that run count once there is room for them: until then each is one more message.
+    /// alone. An answer counts once there is room for it, unless its handler uses [`with_answer_room`](crate::with_answer_room).
     pub bytes: usize,
     /// The same for all connections of a server together.
     pub bytes_of_all: usize,

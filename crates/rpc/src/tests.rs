@@ -1,5 +1,6 @@
 //! Real connections over loopback. What the tests share is here.
 
+mod answer_room;
 mod calling;
 mod certificates;
 mod fallback;

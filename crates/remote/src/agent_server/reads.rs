@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use identity::{Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
-use rpc::{Refused, Share};
+use rpc::{Refused, Share, with_answer_room};
 use store::{FragmentStore, Verified};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use types::VolumeId;
@@ -37,6 +37,11 @@ impl ReadRoom {
             large: Semaphore::new(Share::BYTES),
             background: Semaphore::new(Share::BYTES / 2),
         }
+    }
+
+    /// Runs a read of `bytes`. Its buffer counts here until it counts as an answer of the server.
+    async fn run<T>(&self, bytes: usize, is_background: bool, read: impl Future<Output = T>) -> T {
+        with_answer_room(bytes, async { (self.take(bytes, is_background).await, read.await) }).await.1
     }
 
     /// Waits in turn until a read of `bytes` fits.
@@ -84,11 +89,14 @@ impl AgentServer {
         }
         // Agents read only to rebuild, and those of release 0.2 do not say so.
         let is_background = is_background || peer.role == Role::Agent;
-        let _held = room.take(answer_bytes(&range), is_background).await;
-        let Verified { blocks, range, content_crc } = match is_background {
-            true => disk.read_background(id, range).await?,
-            false => disk.read(id, range).await?,
+        let bytes = answer_bytes(&range);
+        let read = async {
+            match is_background {
+                true => disk.read_background(id, range).await,
+                false => disk.read(id, range).await,
+            }
         };
+        let Verified { blocks, range, content_crc } = room.run(bytes, is_background, read).await?;
         let done =
             ReadDone { start: range.start as u32, end: range.end as u32, content_crc, results: Vec::new() };
         Ok((done.encode_to_vec(), blocks))
@@ -113,8 +121,9 @@ impl AgentServer {
             fragments.into_iter().for_each(|id| disk.note_read(id));
         }
         let bytes: usize = allowed.iter().map(|(_, range)| answer_bytes(range)).sum();
-        let _held = room.take(bytes, false).await;
-        let mut outcomes = disk.read_many(allowed).await.into_iter();
+        // In a block, so that the disk allocates nothing before there is room.
+        let read = async { disk.read_many(allowed).await };
+        let mut outcomes = room.run(bytes, false, read).await.into_iter();
 
         let (mut results, mut bulk, mut bulk_bytes) = (Vec::with_capacity(reads.len()), IoVec::new(), 0);
         for read in &reads {
