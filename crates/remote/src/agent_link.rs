@@ -16,7 +16,7 @@ use crate::remote_store::SILENCE;
 const IDLE: Duration = Duration::from_secs(20);
 
 /// The expected size of an answer that is large or slow, but otherwise unknown. It selects the lanes for large calls.
-const LARGE: usize = 68 << 10;
+pub(crate) const LARGE: usize = 68 << 10;
 
 /// What all users of one disk share on a link.
 pub(crate) struct DiskShare {

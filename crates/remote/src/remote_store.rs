@@ -19,7 +19,7 @@ use store::{
 use types::{Epoch, FragmentId, GroupId};
 
 use self::calls::{DiskLink, Wrong};
-use crate::agent_link::AgentLink;
+use crate::agent_link::{AgentLink, LARGE};
 use crate::free_space::Observed;
 use crate::gateway::RemoteGateway;
 use crate::kind;
@@ -132,6 +132,8 @@ fn ids_call(disk: DiskId, ids: &[FragmentId]) -> IdsCall {
 
 impl RemoteStore {
     /// Has the agent make the fragment `id`. Errors of its sources name `from`.
+    ///
+    /// A rebuild has many such calls in flight for each disk. They go with the large calls, so that fences and deletions pass them.
     fn ask_to_fetch(
         &self,
         kind: u16,
@@ -139,7 +141,7 @@ impl RemoteStore {
         id: FragmentId,
         from: FragmentId,
     ) -> StoreFuture<Result<(), FetchError>> {
-        let asked = self.ask::<FetchDone>(kind, call);
+        let asked = self.to.send::<FetchDone>(Message { kind, head: call, bulk: IoVec::new() }, LARGE);
         Box::pin(async move {
             let (done, _) = asked.await.map_err(|wrong| FetchError::Put(wrong.put(id)))?;
             match done {
