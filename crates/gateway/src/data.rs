@@ -1,4 +1,6 @@
 //! Reads and writes. The public functions need no open file, and check permissions at each call.
+//!
+//! A removed file is `ESTALE` unless it is open here. Only a pNFS data server, which does not know what is open, ignores that.
 
 use namespace::{Attr, FileKind};
 use shared_mount::SharedMount;
@@ -48,7 +50,7 @@ pub(crate) fn check_regular(attr: &Attr) -> Result<(), Errno> {
 impl Volume {
     /// pread(2), by the permission rules of NFS.
     pub async fn read(&self, who: &Caller, ino: Ino, offset: u64, len: u32) -> Result<Data, Errno> {
-        self.check_io(who, ino, Access::READ).await?;
+        self.check_io(who, &self.getattr(ino).await?, Access::READ).await?;
         self.read_unchecked(ino, offset, len).await
     }
 
@@ -61,21 +63,43 @@ impl Volume {
         data: Vec<u8>,
         stability: Stability,
     ) -> Result<Attr, Errno> {
-        self.check_io(who, ino, Access::WRITE).await?;
+        self.check_io(who, &self.getattr(ino).await?, Access::WRITE).await?;
         self.write_unchecked(who, ino, offset, data, stability).await
     }
 
     /// Makes this process's earlier writes to a file durable.
     pub async fn commit(&self, ino: Ino) -> Result<Attr, Errno> {
+        let attr = self.commit_even_if_removed(ino).await?;
+        if attr.nlink > 0 { Ok(attr) } else { self.getattr(ino).await }
+    }
+
+    /// [`Volume::read`] as root, also from a removed file.
+    pub async fn read_even_if_removed(&self, ino: Ino, offset: u64, len: u32) -> Result<Data, Errno> {
+        self.check_io(&Caller::ROOT, &self.attr_even_if_removed(ino).await?, Access::READ).await?;
+        self.read_unchecked(ino, offset, len).await
+    }
+
+    /// [`Volume::write`] as root, also to a removed file.
+    pub async fn write_even_if_removed(
+        &self,
+        ino: Ino,
+        offset: u64,
+        data: Vec<u8>,
+        stability: Stability,
+    ) -> Result<Attr, Errno> {
+        self.check_io(&Caller::ROOT, &self.attr_even_if_removed(ino).await?, Access::WRITE).await?;
+        self.write_unchecked(&Caller::ROOT, ino, offset, data, stability).await
+    }
+
+    /// [`Volume::commit`], also of a removed file.
+    pub async fn commit_even_if_removed(&self, ino: Ino) -> Result<Attr, Errno> {
         self.run(Op::Fsync { ino: check_ino(ino)?, handle: handle(), data_only: false }).await?;
         self.attr_even_if_removed(ino).await
     }
 
-    /// A removed file passes, because a pNFS data server does not know which files are open.
-    async fn check_io(&self, who: &Caller, ino: Ino, wanted: Access) -> Result<(), Errno> {
-        let attr = self.attr_even_if_removed(ino).await?;
-        check_regular(&attr)?;
-        self.require_unless_owner(who, &attr, wanted).await
+    async fn check_io(&self, who: &Caller, attr: &Attr, wanted: Access) -> Result<(), Errno> {
+        check_regular(attr)?;
+        self.require_unless_owner(who, attr, wanted).await
     }
 
     pub(crate) async fn read_unchecked(&self, ino: Ino, offset: u64, len: u32) -> Result<Data, Errno> {

@@ -93,7 +93,7 @@ impl File {
     pub async fn sync(&self) -> Result<Attr, Errno> {
         let ino = self.ino();
         self.0.volume.finish(move |mount| async move { mount.vfs().flush_files(&[ino]).await }).await?;
-        self.0.volume.commit(self.ino()).await
+        self.0.volume.commit_even_if_removed(self.ino()).await
     }
 
     /// copy_file_range(2), which shares extents where it can. The copy is unstable, and short only at the end of the source.

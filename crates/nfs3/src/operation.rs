@@ -52,7 +52,8 @@ impl Operation<'_> {
                 out.post_op(volume, Some(&attr)).u32(wanted & access_bits(granted, attr.kind));
             }
             Request::ReadLink => {
-                out.post_op(volume, None).opaque(&volume.readlink(ino).await?);
+                let attr = volume.getattr(ino).await?;
+                out.post_op(volume, Some(&attr)).opaque(&volume.readlink(ino).await?);
             }
             Request::Read { offset, count } => {
                 let data = volume.read(caller, ino, offset, count).await?;
@@ -142,10 +143,11 @@ impl Operation<'_> {
     }
 
     async fn fsstat(&self, out: &mut Encoder) -> Result<(), Status> {
+        let attr = self.volume.getattr(self.ino).await?;
         let stat = self.volume.statfs(self.ino).await?;
         let (total, free, seconds_valid) =
             (stat.blocks.saturating_mul(BLOCK), stat.free.saturating_mul(BLOCK), 0);
-        out.post_op(self.volume, None).u64(total).u64(free).u64(free);
+        out.post_op(self.volume, Some(&attr)).u64(total).u64(free).u64(free);
         out.u64(stat.files).u64(stat.files_free).u64(stat.files_free).u32(seconds_valid);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Files and directories, also across a restart.
 
+use gateway::{Access, Caller, Ino};
 use nfs::Status;
 
 use super::{Client, mode, named, on, start};
@@ -29,6 +30,28 @@ async fn the_handle_of_a_removed_file_is_stale() {
     client.call(Procedure::Remove, &named(&root, "f")).await.unwrap();
     assert_ne!(client.create(&root, "f").await.unwrap(), file);
     assert_eq!(client.call(Procedure::GetAttr, &on(&file)).await, Err(Status::STALE));
+}
+
+#[tokio::test]
+async fn no_call_succeeds_on_a_file_that_a_pod_has_removed() {
+    let (fixture, mut client, root) = start().await;
+    let file = client.create(&root, "f").await.unwrap();
+    client.write(&file, b"old", UNSTABLE).await.unwrap();
+    let other = fixture.other().await;
+    let pod = other.volume("a").unwrap();
+    // The pod keeps the file open, so its inode stays.
+    let ino = pod.lookup(&Caller::ROOT, Ino::ROOT, b"f").await.unwrap().ino;
+    let _open = pod.open(&Caller::ROOT, ino, Access::READ).await.unwrap();
+    pod.unlink(&Caller::ROOT, Ino::ROOT, b"f").await.unwrap();
+
+    for stable in [UNSTABLE, FILE_SYNC] {
+        assert_eq!(client.write(&file, b"new", stable).await, Err(Status::STALE));
+    }
+    assert_eq!(client.read(&file).await, Err(Status::STALE));
+    for procedure in [Procedure::Commit, Procedure::ReadLink, Procedure::FsStat] {
+        let outcome = client.call(procedure, on(&file).u64(0).u32(0)).await;
+        assert_eq!(outcome, Err(Status::STALE), "{}", procedure.name());
+    }
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use gateway::{Caller, Gateway, Stability, Volume};
+use gateway::{Gateway, Stability, Volume};
 use nfs::Status;
 use nfs4_state::{DeviceId, Fence};
 use onc_rpc::{Call, PAYLOAD_MAX, Program, Rejection, ReplyFuture};
@@ -99,27 +99,26 @@ fn decode(call: &Call) -> Result<(&'static str, &[u8], Io<'_>), Rejection> {
     })
 }
 
-/// Runs as root, because the gateway checked the permissions when it signed the grant.
+/// Runs as root, because the gateway checked the permissions when it signed the grant. The gateway may keep a removed file open.
 async fn execute(volume: &Volume, grant: &Grant, io: Io<'_>) -> Result<Encoder, Status> {
     let (ino, mut out) = (grant.file.ino, Encoder::new());
     match io {
         Io::Read { offset, count } => {
-            let data = volume.read(&Caller::ROOT, ino, offset, count).await?;
+            let data = volume.read_even_if_removed(ino, offset, count).await?;
             out.length(data.bytes.len()).bool(data.eof).attach(data.bytes);
         }
         Io::Write { offset, stability, data } => {
-            // Unlike `getattr`, this also works for a removed file that the gateway keeps open.
-            let mode = volume.read(&Caller::ROOT, ino, 0, 0).await?.attr.mode;
+            let mode = volume.read_even_if_removed(ino, 0, 0).await?.attr.mode;
             // Root's write would keep set-ID bits. The client repeats it through the gateway, which knows the user.
             if !grant.may_write || mode & SET_ID_BITS != 0 {
                 return Err(Status::ACCES);
             }
             let verifier = volume.write_verifier();
-            volume.write(&Caller::ROOT, ino, offset, data.to_vec(), stability).await?;
+            volume.write_even_if_removed(ino, offset, data.to_vec(), stability).await?;
             out.length(data.len()).put(&stability).fixed(&verifier);
         }
         Io::Commit => {
-            volume.commit(ino).await?;
+            volume.commit_even_if_removed(ino).await?;
             out.fixed(&volume.write_verifier());
         }
     }

@@ -67,6 +67,17 @@ async fn a_data_server_writes_only_with_a_valid_layout() {
 }
 
 #[tokio::test]
+async fn a_data_server_writes_to_a_removed_file_that_is_open() {
+    let fixture = Fixture::new(&["data"]).await;
+    let (server, data) = (start(fixture.gateway()).await, DataServer::new(fixture.other().await));
+    let (registry, mut client) = (Registry(server.clone()), Client::mount(&server).await);
+    register(&data, &registry).await.unwrap();
+    let args = write_args(&mut client, true, b"kept").await;
+    server.gateway().volumes()[0].unlink(&Caller::ROOT, Ino::ROOT, b"file").await.unwrap();
+    assert_eq!(write(&data, &args).await, Status::OK);
+}
+
+#[tokio::test]
 async fn a_data_server_with_other_volumes_cannot_register() {
     let (ours, theirs) = (Fixture::new(&["data"]).await, Fixture::new(&["data", "more"]).await);
     let registry = Registry(start(ours.gateway()).await);
