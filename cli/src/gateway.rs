@@ -70,10 +70,7 @@ pub fn run(what: &GatewayWhat) -> anyhow::Result<ExitCode> {
     match what {
         GatewayWhat::S3(args) => run_with(Protocol { name: "s3", fails_over: false }, args, s3::start),
         GatewayWhat::Nfs(args) => {
-            // A process that cannot serve must not fence one that does.
-            let at = args.protocol.listen;
-            rpc::listen(at)
-                .with_context(|| format!("cannot listen on {at}; choose another address with --listen"))?;
+            nfs::check_addresses(&args.protocol)?;
             run_with(Protocol { name: "nfs", fails_over: true }, args, nfs::start)
         }
         GatewayWhat::NfsData(args) => {

@@ -12,9 +12,11 @@
 //! | `attributes` | the encoding of attributes and times |
 //! | `reply_cache` | the recognition of retransmitted calls |
 //! | `mount` | the MOUNT program, which turns a path into a file handle |
+//! | `lock_manager` | the NLM program, which refuses every lock |
 
 mod attributes;
 mod listing;
+mod lock_manager;
 mod mount;
 mod operation;
 mod procedure;
@@ -27,15 +29,21 @@ use std::sync::Arc;
 use nfs::Exports;
 use onc_rpc::Program;
 
-/// The version of both programs.
+pub use self::lock_manager::LOCK_MANAGER;
+
+/// The version of NFS and of MOUNT.
 const VERSION: u32 = 3;
 
 /// The value of the label `protocol` in metrics.
 const PROTOCOL: &str = "nfs3";
 
-/// The RPC programs that a version 3 client needs: NFS and MOUNT.
+/// The RPC programs that a version 3 client needs: NFS, MOUNT and the lock manager.
 pub fn programs(exports: &Arc<Exports>) -> Vec<Arc<dyn Program>> {
-    vec![Arc::new(server::Nfs::new(exports.clone())), Arc::new(mount::Mount(exports.clone()))]
+    vec![
+        Arc::new(server::Nfs::new(exports.clone())),
+        Arc::new(mount::Mount(exports.clone())),
+        Arc::new(lock_manager::LockManager),
+    ]
 }
 
 #[cfg(test)]

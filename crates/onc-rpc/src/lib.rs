@@ -1,7 +1,7 @@
 //! ONC RPC version 2 (RFC 5531) over TCP, the transport of NFS.
 //!
 //! A [`Server`] offers several [`Program`]s on one port. The calls of a connection run concurrently and complete in any
-//! order. There is no UDP, no portmapper, and no authentication but `AUTH_SYS`.
+//! order. Only the portmapper uses UDP, and there is no authentication but `AUTH_SYS`.
 //!
 //! | module | has |
 //! |---|---|
@@ -10,12 +10,14 @@
 //! | `program` | the interface of a service, and the choice of one for a call |
 //! | `server`, `connection` | admission by network and port; the calls of one client |
 //! | `limits` | limits on connections, calls and memory |
+//! | `portmap` | the portmapper, which tells clients the port of a program |
 //! | `client` | a blocking client for heartbeats and tests |
 
 mod client;
 mod connection;
 mod limits;
 mod message;
+pub mod portmap;
 mod program;
 mod record;
 mod server;

@@ -14,6 +14,15 @@ pub struct NfsArgs {
     /// The TCP address for NFS 3, MOUNT and NFS 4.1.
     #[arg(long, value_name = "ADDR", default_value_t = rpc::all_addresses(nfs::PORT))]
     pub listen: SocketAddr,
+    /// The TCP and UDP address of the portmapper, which NFS 3 clients expect on port 111.
+    ///
+    /// By default, a gateway on port 2049 serves it on port 111, or registers with the machine's rpcbind if it cannot.
+    /// A gateway on another port has none.
+    #[arg(long, value_name = "ADDR")]
+    pub portmapper: Option<SocketAddr>,
+    /// Serve no portmapper, and do not register with rpcbind.
+    #[arg(long, conflicts_with = "portmapper")]
+    pub no_portmapper: bool,
     /// Which machines may connect.
     #[command(flatten)]
     pub clients: NfsClientArgs,

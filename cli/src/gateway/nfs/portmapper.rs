@@ -1,0 +1,110 @@
+//! Makes an NFS gateway's port known to clients: with its own portmapper, or through the machine's `rpcbind`.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use nfs::Exports;
+use onc_rpc::portmap::{self, RPCBIND_SOCKET, Registration, Table};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use tokio::net::{TcpListener, UdpSocket};
+
+use crate::args::NfsArgs;
+use crate::gateway::Stop;
+
+/// How often the entries are added again, because `rpcbind` may have restarted without them.
+const REGISTRATION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Fails if the address of `--portmapper` cannot be used.
+pub(super) fn check(args: &NfsArgs) -> anyhow::Result<()> {
+    args.portmapper.map_or(Ok(()), |at| bind(at).map(drop).with_context(|| cannot_listen(at)))
+}
+
+/// Returns the task that runs until `stop` resolves. Without `--portmapper`, the gateway serves even if this fails.
+pub(super) async fn start(
+    args: &NfsArgs,
+    table: Table,
+    exports: Arc<Exports>,
+    stop: Stop,
+) -> anyhow::Result<BoxFuture<'static, ()>> {
+    // A portmapper has room for one NFS server, so gateways on other ports leave it to the one on the standard port.
+    let is_default = !args.no_portmapper && table.server.port() == nfs::PORT;
+    let default = is_default.then(|| SocketAddr::new(table.server.ip(), portmap::PORT));
+    let Some(at) = args.portmapper.or(default) else { return Ok(async {}.boxed()) };
+    match bind(at) {
+        Ok((listener, socket)) => {
+            let sockets = (TcpListener::from_std(listener)?, UdpSocket::from_std(socket)?);
+            tracing::info!(address = %sockets.0.local_addr()?, "serving the portmapper");
+            Ok(portmap::serve(table, exports, sockets, stop).boxed())
+        }
+        Err(error) if args.portmapper.is_some() => Err(error).with_context(|| cannot_listen(at)),
+        Err(error) => {
+            let registration = Registration { socket: RPCBIND_SOCKET.into(), table };
+            let mut registrar = Registrar { registration, at, cause: error.kind(), last: None };
+            registrar.register().await;
+            Ok(registrar.maintain(stop).boxed())
+        }
+    }
+}
+
+fn cannot_listen(at: SocketAddr) -> String {
+    format!("cannot listen on {at}; choose another address with --portmapper")
+}
+
+/// Binds the same address for TCP and UDP.
+fn bind(at: SocketAddr) -> io::Result<(std::net::TcpListener, std::net::UdpSocket)> {
+    let listener = rpc::listen(at)?;
+    let at = listener.local_addr()?;
+    let family = if at.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(family, SocketType::DGRAM, flags, None)?;
+    if at.is_ipv6() && at.ip().is_unspecified() {
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    rustix::net::bind(&socket, &at)?;
+    Ok((listener, socket.into()))
+}
+
+/// Keeps the gateway in the table of `rpcbind`.
+struct Registrar {
+    registration: Registration,
+    /// The address on which the gateway cannot listen itself, and why.
+    at: SocketAddr,
+    cause: ErrorKind,
+    /// The problem of the last attempt, once there was an attempt. Only changes are logged.
+    last: Option<Option<String>>,
+}
+
+impl Registrar {
+    async fn maintain(mut self, mut stop: Stop) {
+        while tokio::time::timeout(REGISTRATION_INTERVAL, &mut stop).await.is_err() {
+            self.register().await;
+        }
+        if let Err(error) = self.registration.remove().await {
+            tracing::debug!(%error, "cannot remove the entries from rpcbind");
+        }
+    }
+
+    async fn register(&mut self) {
+        let problem = match self.registration.add().await {
+            // A machine that is an NFS client has a lock manager of its own, which also refuses locks.
+            Ok(taken) => taken.iter().find(|program| **program != nfs3::LOCK_MANAGER).map(|program| {
+                format!("rpcbind lists another server for program {program}; stop that server")
+            }),
+            Err(error) => Some(format!("cannot listen on {} ({}), and {error}", self.at, self.cause)),
+        };
+        if self.last.as_ref() != Some(&problem) {
+            match &problem {
+                None => tracing::info!("registered with rpcbind"),
+                Some(problem) => tracing::warn!(
+                    "NFS 3 clients must be given the ports, because there is no portmapper for this gateway: {problem}"
+                ),
+            }
+        }
+        self.last = Some(problem);
+    }
+}
