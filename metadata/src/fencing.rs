@@ -112,7 +112,15 @@ impl Fencing {
 
 impl Inner {
     async fn close(&self, volume: VolumeId, session: SessionId) -> Result<(), CallError> {
-        let command = Command::CloseSession { volume, session };
+        self.end(Command::CloseSession { volume, session }).await
+    }
+
+    /// Closes a session whose mount may resume when its node returns.
+    async fn suspend(&self, volume: VolumeId, session: SessionId) -> Result<(), CallError> {
+        self.end(meta_client::fence_command(self.service.as_ref(), volume, session).await?).await
+    }
+
+    async fn end(&self, command: Command) -> Result<(), CallError> {
         self.service.call_promised(Envelope { slot: None, command }).await?;
         self.fenced.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -137,7 +145,7 @@ impl Inner {
             let Some(&LockInfo { session, node, .. }) = found.first() else { return Ok(answer) };
             let Some(silent) = self.silence_of_obstacle(volume, session).await? else { return Ok(answer) };
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node: another node requested its lock");
-            self.close(volume, session).await?;
+            self.suspend(volume, session).await?;
         }
     }
 
@@ -171,7 +179,12 @@ impl Inner {
                 continue;
             }
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node to release the space that it holds");
-            self.close(volume, session).await?;
+            // Otherwise the volume is about to be deleted or replaced.
+            if keepers {
+                self.suspend(volume, session).await?
+            } else {
+                self.close(volume, session).await?
+            }
             ended += 1;
         }
         Ok(ended)
@@ -271,6 +284,18 @@ impl Fencing {
             | Command::OpenShared { .. }
             | Command::JoinShared { .. } => {
                 return Box::pin(async move { inner.open(envelope).await });
+            }
+            Command::Reopen { .. } => {
+                let called = send(inner.service.as_ref(), envelope);
+                // Its sender would take a refusal for a fence. Its start stops the logging, so a later try succeeds.
+                return Box::pin(async move {
+                    match called.await? {
+                        Reply::Failed(Errno::EOPNOTSUPP) => {
+                            Err(CallError::Lost("other mounts have not committed their intents yet".into()))
+                        }
+                        reply => Ok(reply),
+                    }
+                });
             }
             Command::DeleteVolume { volume } => {
                 let send: SendBy = |service, envelope| service.call_promised(envelope);

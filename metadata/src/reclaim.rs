@@ -43,6 +43,7 @@ impl Deleted {
             }
             (
                 Command::CloseSession { volume, .. }
+                | Command::FenceSession { volume, .. }
                 | Command::Settle { volume, .. }
                 | Command::TwoWay(volume, _)
                 | Command::DeleteVolume { volume },
@@ -59,7 +60,10 @@ impl Deleted {
         self.add(volume);
         matches!(
             envelope.command,
-            Command::CloseSession { .. } | Command::RegisterNode { .. } | Command::TwoWay(..)
+            Command::CloseSession { .. }
+                | Command::FenceSession { .. }
+                | Command::RegisterNode { .. }
+                | Command::TwoWay(..)
         )
     }
 

@@ -25,7 +25,7 @@ impl SessionEnds {
 
     fn run(&self, envelope: Envelope, send: impl FnOnce(Envelope) -> MetaFuture<Reply>) -> MetaFuture<Reply> {
         let volume = match envelope.command {
-            Command::CloseSession { volume, .. } => Some(volume),
+            Command::CloseSession { volume, .. } | Command::FenceSession { volume, .. } => Some(volume),
             // A node that starts again ends the sessions of its last start.
             Command::RegisterNode { .. } => None,
             _ => return send(envelope),

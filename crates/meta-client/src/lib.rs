@@ -14,12 +14,14 @@
 //! | `exclusive` | metadata write-back: caches of rows and file maps, command log, batches, failover; `exclusive.rs` has a table of its modules |
 //! | `leasing` | the leases of a shared mount, and its requests about them |
 //! | `session`, `slots` | sessions, exclusive and shared; idempotence: a command slot applies each command once |
+//! | `fenced` | fencing from which a shared mount resumes |
 //! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client for a service in another process |
 //! | `retry`, `run_to_end` | retries with backoff; calls that finish even if their caller is cancelled |
 //! | `watch` | the volumes that have changed, for background tasks |
 //! | `memory` | a metadata service in memory, for tests |
 
 mod exclusive;
+mod fenced;
 mod leasing;
 pub mod memory;
 pub mod protocol;
@@ -32,6 +34,7 @@ mod slots;
 mod watch;
 
 pub use exclusive::{LogPosition, Precondition, Prefetch, ResumeError, WriteBackClient, WriteBackOptions};
+pub use fenced::{fence_command, find_fence_record};
 pub use leasing::{Leases, Polled, Returning};
 pub use remote::{Remote, Wire, WireError, WireFuture};
 pub use run_to_end::RunToEnd;

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
+pub(crate) use namespace::JOURNAL_SLOT;
+
 /// How many commands of one session can be in flight.
 pub(crate) const SLOTS: usize = 256;
-
-/// The slot that a shared session keeps for its journal.
-pub(crate) const JOURNAL_SLOT: u8 = u8::MAX;
 
 /// Slots that no command is using, and every slot's last sequence.
 ///

@@ -114,7 +114,13 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             sessions::open_shared(tx, *node, *incarnation, *session, *nonce, true)
         }),
         Command::Reopen { volume, session, epoch, nonce } => {
-            with(over, now, *volume, |tx| sessions::reopen(tx, *session, *epoch, *nonce))
+            with(over, now, *volume, |tx| sessions::reopen(tx, *session, *epoch, *nonce, false))
+        }
+        Command::ReopenBeside { volume, session, epoch, nonce } => {
+            with(over, now, *volume, |tx| sessions::reopen(tx, *session, *epoch, *nonce, true))
+        }
+        Command::FenceSession { volume, session } => {
+            with(over, now, *volume, |tx| crate::fenced::fence(tx, *session))
         }
         Command::Policy(volume, session, change) => crate::policy::apply(over, *volume, *session, change),
         Command::RecordLeases { volume, session, highest } => {
@@ -278,6 +284,8 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::OpenShared { .. }
         | Command::JoinShared { .. }
         | Command::Reopen { .. }
+        | Command::ReopenBeside { .. }
+        | Command::FenceSession { .. }
         | Command::RecordLeases { .. }
         | Command::Policy(..)
         | Command::TwoWay(..)

@@ -407,6 +407,7 @@ impl Check<'_> {
             kind::SYMLINK,
             kind::SESSION,
             kind::SLOT,
+            kind::FENCED,
             kind::WRITER,
             kind::PINNED,
             kind::RECLAIM,

@@ -230,6 +230,13 @@ pub enum Command {
         /// Drawn by the process that goes on with it.
         nonce: u64,
     },
+    /// As `Reopen`, from a mount that leaves the intents of other sessions alone. While open sessions have such intents, `Reopen`
+    /// fails with `EOPNOTSUPP`. From feature level 2 on.
+    #[allow(missing_docs)] // the fields are those of `Reopen`
+    ReopenBeside { volume: VolumeId, session: SessionId, epoch: Epoch, nonce: u64 },
+    /// As `CloseSession`, but leaves a [record](crate::FenceRecord) with which a shared mount resumes. From feature level 2 on.
+    #[allow(missing_docs)] // the fields are those of `CloseSession`
+    FenceSession { volume: VolumeId, session: SessionId },
     /// Changes what mounts keep for their volume's storage policy. Idempotent.
     Policy(VolumeId, SessionId, crate::PolicyChange),
     /// Records the highest lease that a shared session may hold, so that the next leader waits for it. From feature level 1 on.

@@ -116,6 +116,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::SYMLINK => with::<Target>(value, |row| format!("\"{}\"", row.path.escape_ascii())),
         kind::SESSION => body::<Session>(value),
         kind::SLOT => body::<Slot>(value),
+        kind::FENCED => body::<crate::FenceRecord>(value),
         kind::WRITER => body::<Writer>(value),
         kind::PINNED => body::<Pinned>(value),
         kind::PROJECT => body::<Project>(value),
@@ -216,6 +217,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::SYMLINK => format!("symlink ino {}", rest.u64()?),
         kind::SESSION => format!("session {}", SessionId(rest.u64()?)),
         kind::SLOT => format!("slot session {} slot {}", SessionId(rest.u64()?), rest.byte()?),
+        kind::FENCED => format!("fenced node {} session {}", rest.u64()?, SessionId(rest.u64()?)),
         kind::WRITER => format!("writer ino {}", rest.u64()?),
         kind::PINNED => format!("pinned ino {}", rest.u64()?),
         kind::ACCOUNT => {

@@ -160,6 +160,7 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 fn version_of(commands: &[Envelope]) -> u8 {
     let is_extended = |command: &Command| match command {
         Command::Intent(intent) => intent.cipher.is_some(),
+        Command::FenceSession { .. } | Command::ReopenBeside { .. } => true,
         command => matches!(command, Command::JoinShared { .. } | Command::Replay(_)),
     };
     let version = |envelope: &Envelope| match envelope.command {
@@ -348,6 +349,8 @@ wire_enum!(Command {
     27 => Snapshot(change),
     28 => Policy(volume, session, change),
     29 => JoinShared { volume, node, incarnation, session, nonce },
+    30 => FenceSession { volume, session },
+    31 => ReopenBeside { volume, session, epoch, nonce },
     32 => Create { parent, name, kind, mode, umask, cred },
     33 => Link { ino, parent, name },
     34 => Unlink { parent, name, pinned, cred },

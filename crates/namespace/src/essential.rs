@@ -33,6 +33,8 @@ impl Command {
             | Command::OpenShared { .. }
             | Command::JoinShared { .. }
             | Command::Reopen { .. }
+            | Command::ReopenBeside { .. }
+            | Command::FenceSession { .. }
             | Command::RecordLeases { .. }
             | Command::SetSessionKind(_)
             | Command::Policy(_, _, crate::PolicyChange::SetKey { .. })

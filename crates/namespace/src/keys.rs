@@ -65,6 +65,7 @@ pub(crate) mod kind {
     pub(crate) const LEDGER: u8 = b'm';
     pub(crate) const ACCOUNT: u8 = b'q';
     pub(crate) const SUSPENDED_QUOTA: u8 = b's';
+    pub(crate) const FENCED: u8 = b'j';
 }
 
 /// What a reclaim row is about; the first byte of its key behind the kind.

@@ -29,6 +29,14 @@ pub fn row_of_level() -> Query {
     Query::RowsAt { keys: vec![keys::level()] }
 }
 
+/// The level in an answer to [`row_of_level`].
+///
+/// # Errors
+/// If the row is damaged.
+pub fn level_in(rows: &[(alloc::vec::Vec<u8>, alloc::vec::Vec<u8>)]) -> Result<u32, RowsError> {
+    rows.first().map_or(Ok(0), |(key, value)| Ok(row::parse::<Level>(key, value)?.level))
+}
+
 pub(crate) fn raise(over: &mut Overlay<'_>, level: u32) -> Outcome<Reply> {
     if level > FEATURE_LEVEL {
         let why = format!(

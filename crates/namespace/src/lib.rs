@@ -10,6 +10,7 @@
 //! | `time` | the time of a change, and what happens when a clock steps back |
 //! | `located`, `orphans` | for mounts: the current row of an extent; the space of removed files that are still kept |
 //! | `slots`, `sessions`, `opened` | exactly-once commands; opening, closing and fencing sessions; the open sessions |
+//! | `fenced` | the record of a fenced session, with which its mount resumes |
 //! | `names`, `remove`, `rename` | directories: lookup, create, link; unlink, rmdir; renameat2 |
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
@@ -60,6 +61,7 @@ mod describe;
 mod encoding;
 mod essential;
 mod fallocate;
+mod fenced;
 mod files;
 mod fingerprints;
 mod footprint;
@@ -148,6 +150,9 @@ pub use encoding::{
     decode_lease_response, decode_query, decode_reply, digest, encode_answer, encode_entry, encode_envelope,
     encode_journaled, encode_lease_request, encode_lease_response, encode_query, encode_reply,
 };
+pub use fenced::{
+    FenceRecord, JOURNAL_SLOT, LostLock, fence_record, node_of_fence_query, row_of_fence_record,
+};
 pub use files::maps;
 pub use fingerprints::{FINGERPRINTS_MAX, Fingerprint, fingerprinted, rows_of_fingerprints};
 pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_size_of};
@@ -168,7 +173,7 @@ pub use lease::{
     Downgrade, Flushed, InodeUse, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse,
     REPLAY_WANTED, WHOLE_VOLUME,
 };
-pub use level::{FEATURE_LEVEL, feature_level, row_of_level};
+pub use level::{FEATURE_LEVEL, feature_level, level_in, row_of_level};
 pub use located::{live_extent, row_of_extent, volume_of_extent_query};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 pub use locks::answer::{

@@ -103,8 +103,14 @@ pub(crate) fn open_shared(
     }
 }
 
-/// A shared session gets its next fencing number, once for each nonce.
-pub(crate) fn reopen(tx: &mut Tx<'_, '_>, session: SessionId, epoch: Epoch, nonce: u64) -> Outcome<Reply> {
+/// A shared session gets its next fencing number, once for each nonce. `joins` is as for [`open_shared`].
+pub(crate) fn reopen(
+    tx: &mut Tx<'_, '_>,
+    session: SessionId,
+    epoch: Epoch,
+    nonce: u64,
+    joins: bool,
+) -> Outcome<Reply> {
     let key = keys::session(tx.id, session);
     let row: Session = tx.get(&key)?.ok_or(Fail::Fenced)?;
     if !row.is_shared {
@@ -115,6 +121,10 @@ pub(crate) fn reopen(tx: &mut Tx<'_, '_>, session: SessionId, epoch: Epoch, nonc
     }
     if row.epoch != epoch {
         return Err(Errno::EAGAIN.into());
+    }
+    // An engine of release 0.2 would take those intents for its own.
+    if !joins && crate::feature_level(tx.over)? >= 2 && intent::abandoned::others_have_intents(tx, session)? {
+        return Err(Errno::EOPNOTSUPP.into());
     }
     let row = Session { epoch: next_epoch(tx)?, nonce: Some(nonce), ..row };
     tx.put(key, &row);

@@ -87,6 +87,7 @@ fn owner_of(command: &Command) -> Owner {
         Command::CloseSession { volume, session }
         | Command::Settle { volume, session, .. }
         | Command::Policy(volume, session, _)
+        | Command::ReopenBeside { volume, session, .. }
         | Command::Reopen { volume, session, .. } => Owner::Session(*volume, *session),
         Command::DropExtents { .. } => Owner::Agent,
         Command::AddDisk { .. }
@@ -105,6 +106,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::Reclaim { .. } => Owner::Operator,
         // A second one is EBUSY by the first, and ends all sessions that were opened since.
         Command::OpenSession { .. } | Command::Restored { .. } => Owner::Service,
+        Command::FenceSession { .. } => Owner::Service,
         Command::Placement(_) | Command::Snapshot(_) | Command::RecordLeases { .. } => Owner::Service,
         Command::Create { .. }
         | Command::CreateNameless { .. }
@@ -282,6 +284,8 @@ pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused>
         (About::Driver, _) => {
             Err(Refused(Refusal::NotAllowed, "only the metadata service itself may send this query".into()))
         }
+        // A fenced node may have no session of the volume.
+        (_, Role::Client) if namespace::node_of_fence_query(query) == Some(caller.node) => Ok(Right::Granted),
         (_, Role::Operator)
         | (About::Both, _)
         | (About::Mounting, Role::Client)

@@ -11,6 +11,7 @@ use namespace::{Answer, Command, Envelope, Plain, Query, Reply, SlotUse, slots_o
 use types::{Errno, SessionId, VolumeId};
 
 use super::{OpenSessionError, Session, SessionError};
+use crate::fenced::is_level_2;
 use crate::retry::{draw, until_answered};
 use crate::slots::{JOURNAL_SLOT, SlotTable};
 use crate::{CallError, MetaService};
@@ -65,7 +66,11 @@ impl SharedSession {
             let ask = || service.read(Query::Sessions { volume });
             let Answer::Sessions(open) = until_answered(&clock, || false, ask).await? else { break };
             let Some(known) = open.into_iter().find(|info| info.session == session) else { break };
-            let command = Command::Reopen { volume, session, epoch: known.epoch, nonce };
+            let (epoch, ask) = (known.epoch, || service.read(namespace::row_of_level()));
+            let command = match is_level_2(&until_answered(&clock, || false, ask).await?) {
+                true => Command::ReopenBeside { volume, session, epoch, nonce },
+                false => Command::Reopen { volume, session, epoch, nonce },
+            };
             // What this session has answered has to stay within reach.
             let reopen = || service.call_promised(Envelope { slot: None, command: command.clone() });
             let info = match until_answered(&clock, || false, reopen).await? {
@@ -81,6 +86,11 @@ impl SharedSession {
             return Ok(SharedSession { session, requests: Mutex::new(requests) });
         }
         Err(SessionError::Fenced)
+    }
+
+    /// Takes over the results of requests that were run in the mount's previous session, so that they are not run again.
+    pub fn inherit_replies(&self, replies: impl IntoIterator<Item = (u64, Reply)>) {
+        self.requests().found.extend(replies);
     }
 
     /// The session itself, for commands that belong to no request, and for reads.

@@ -24,6 +24,7 @@ impl Check<'_> {
             }
             sessions.insert(id);
         })?;
+        self.each(kind::FENCED, |_, _, _: crate::FenceRecord| {})?;
         let mut lost = None;
         self.each(kind::RECLAIM, |check, key, _: AnyBody| {
             let id = keys::last_u64(key);

@@ -48,6 +48,22 @@ fn is_abandoned(tx: &Tx<'_, '_>, ino: Ino) -> Result<bool, RowsError> {
     })
 }
 
+/// Whether an open session other than `session` has intents.
+pub(crate) fn others_have_intents(tx: &Tx<'_, '_>, session: SessionId) -> Result<bool, RowsError> {
+    let (prefix, mut loggers) =
+        (keys::prefix(tx.id, keys::kind::LOGGED), alloc::collections::BTreeSet::new());
+    row::scan(&*tx.over, &prefix, &keys::after(&prefix), false, &mut |_, marker: Marker| {
+        loggers.extend(marker.0.filter(|logger| *logger != session));
+        true
+    })?;
+    for logger in loggers {
+        if tx.over.get(&keys::session(tx.id, logger))?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// The files in an answer to [`rows_of_logged_files`](super::rows_of_logged_files), each with the shared session that logged it.
 ///
 /// # Errors

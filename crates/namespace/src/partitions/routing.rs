@@ -23,6 +23,8 @@ impl Envelope {
             | Command::OpenShared { volume, .. }
             | Command::JoinShared { volume, .. }
             | Command::Reopen { volume, .. }
+            | Command::ReopenBeside { volume, .. }
+            | Command::FenceSession { volume, .. }
             | Command::Policy(volume, ..)
             | Command::RecordLeases { volume, .. }
             | Command::CloseSession { volume, .. }

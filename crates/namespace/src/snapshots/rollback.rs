@@ -39,6 +39,7 @@ pub(super) fn begin(over: &mut Overlay<'_>, now: Nanos, to: SnapshotId, saved_as
     if snapshot.volume.used > volume.limit && snapshot.volume.limit > volume.limit {
         return Err(Errno::ENOSPC.into());
     }
+    crate::fenced::forget_all(over, to.volume)?;
     let mut lineage = change::take(over, now, to.volume, saved_as, true)?;
     lineage.rollback = Some(Rollback { to: to.number, from: lineage.newest, cursor: Vec::new() });
     catalog::put_lineage(over, to.volume, &lineage);
@@ -49,6 +50,7 @@ pub(super) fn begin(over: &mut Overlay<'_>, now: Nanos, to: SnapshotId, saved_as
 pub(crate) fn discard_present(over: &mut Overlay<'_>, to: SnapshotId) -> Outcome<()> {
     let mut lineage = catalog::known_lineage(over, to.volume)?;
     if lineage.rollback.is_none() {
+        crate::fenced::forget_all(over, to.volume)?;
         lineage.rollback = Some(Rollback { to: to.number, from: lineage.next, cursor: Vec::new() });
         lineage.next += 1;
         catalog::put_lineage(over, to.volume, &lineage);

@@ -245,6 +245,11 @@ fn version_13_as_it_was_written() {
             Command::JoinShared { volume: VOLUME, node, incarnation, session, nonce: 1 },
             "1d 01000000 0700000000000000 0200000000000000 0300000000000000 0100000000000000",
         ),
+        (Command::FenceSession { volume: VOLUME, session }, "1e 01000000 0300000000000000"),
+        (
+            Command::ReopenBeside { volume: VOLUME, session, epoch: types::Epoch(2), nonce: 1 },
+            "1f 01000000 0300000000000000 02000000 0100000000000000",
+        ),
     ];
     for (command, bytes) in written {
         let envelope = crate::Envelope { slot: None, command };
@@ -252,6 +257,29 @@ fn version_13_as_it_was_written() {
         assert_eq!(crate::describe::key_text(&encoded), alloc::format!("0d00{bytes}").replace(' ', ""));
         assert_eq!(decode_envelope(&encoded), Ok(envelope));
     }
+}
+
+#[test]
+fn an_old_engine_does_not_resume_beside_the_intents_of_a_live_mount() {
+    let mut world = World::new();
+    world.service(Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
+    let (ino, volume) = (world.file("f"), VOLUME);
+    let join = |incarnation, session| Command::JoinShared { volume, node: 7, incarnation, session, nonce: 1 };
+    let Reply::Session(logger) = world.reopen_with(2, join) else { panic!() };
+    assert_eq!(world.journal(intent(ino, &[1, 2])), Reply::Done);
+    let Reply::Session(other) = world.reopen_with(2, join) else { panic!() };
+    let reopen = |of: crate::SessionInfo, nonce| Command::Reopen {
+        volume,
+        session: of.session,
+        epoch: of.epoch,
+        nonce,
+    };
+    assert_eq!(world.service(reopen(other, 2)), Reply::Failed(Errno::EOPNOTSUPP));
+    assert!(matches!(world.service(reopen(logger, 2)), Reply::Session(_)), "the intents are its own");
+    let beside = Command::ReopenBeside { volume, session: other.session, epoch: other.epoch, nonce: 3 };
+    let Reply::Session(other) = world.service(beside) else { panic!() };
+    world.service(Command::CloseSession { volume, session: logger.session });
+    assert!(matches!(world.service(reopen(other, 4)), Reply::Session(_)), "their file is blocked now");
 }
 
 #[test]

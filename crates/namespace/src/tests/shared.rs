@@ -141,6 +141,45 @@ fn a_reopened_session_hears_no_more_of_the_process_before() {
 }
 
 #[test]
+fn only_a_fenced_session_leaves_a_record_and_a_node_keeps_four() {
+    let (mut world, [mut fenced, evicted]) = two();
+    let record = |world: &World, mount: &SessionInfo| match world.ask(crate::row_of_fence_record(mount)) {
+        Answer::Rows(rows) => crate::fence_record(&rows).unwrap(),
+        other => panic!("{other:?}"),
+    };
+    let (name, kind) = (b"f".to_vec(), crate::NewKind::File);
+    let create = Command::Create { parent: Ino::ROOT, name, kind, mode: 0o644, umask: 0, cred: ROOT };
+    let Reply::Attr(file) = fenced.run(&mut world, create) else { panic!() };
+    let owner = crate::LockOwner { kind: crate::LockKind::Record, id: 5 };
+    let range = crate::LockRange { start: 1, last: 9, exclusive: true };
+    let lock = crate::Lock { owner, handle: 6, pid: 7, range };
+    assert_eq!(
+        fenced.run(&mut world, Command::Lock { ino: file.ino, lock, request: 0, waits: false }),
+        Reply::Done
+    );
+    let command =
+        Plain(Box::new(Command::Unlink { parent: Ino::ROOT, name: b"x".to_vec(), pinned: true, cred: ROOT }));
+    let reply = fenced.run(&mut world, Command::ForRequest { request: 44, command });
+
+    world.service(Command::CloseSession { volume: VOLUME, session: evicted.session.session });
+    for mount in [&fenced, &evicted, &fenced] {
+        world.service(Command::FenceSession { volume: VOLUME, session: mount.session.session });
+    }
+    let locks = vec![crate::LostLock { ino: file.ino, owner, handle: 6, pid: 7, ranges: vec![range] }];
+    let expected = crate::FenceRecord { journal_seq: 0, replies: vec![(44, reply)], locks };
+    assert_eq!((record(&world, &fenced.session), record(&world, &evicted.session)), (Some(expected), None));
+    assert_eq!(fenced.run(&mut world, Command::ReserveInodes), Reply::Fenced);
+    world.assert_sound();
+
+    for nonce in 10..14 {
+        assert!(record(&world, &fenced.session).is_some());
+        let session = Mount::open(&mut world, nonce).session.session;
+        world.service(Command::FenceSession { volume: VOLUME, session });
+    }
+    assert_eq!(record(&world, &fenced.session), None);
+}
+
+#[test]
 fn a_slot_keeps_the_number_of_its_request() {
     let (mut world, [mut one, mut other]) = two();
     let touch = Command::Touch { ino: Ino::ROOT, at: types::Nanos(0) };

@@ -44,6 +44,8 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::OpenShared { volume, node: NODE, incarnation: 1, session, nonce: 1 }, NODES),
         (Command::JoinShared { volume, node: NODE, incarnation: 1, session, nonce: 1 }, NODES),
         (Command::Reopen { volume, session, epoch: Epoch(1), nonce: 1 }, [IF_ITS_SESSION, NONE, YES]),
+        (Command::ReopenBeside { volume, session, epoch: Epoch(1), nonce: 1 }, [IF_ITS_SESSION, NONE, YES]),
+        (Command::FenceSession { volume, session }, NO_ROLE),
         (Command::OpenSession { volume, node: NODE, incarnation: 1 }, NO_ROLE),
         (Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }), NO_ROLE),
         (Command::RecordLeases { volume, session, highest: namespace::Lease::Read }, NO_ROLE),
@@ -301,6 +303,7 @@ fn a_replicator_reaches_only_replicated_volumes_and_changes_no_role() {
         let expected = match command {
             Command::OpenShared { .. } | Command::JoinShared { .. } => Ok(Right::OfReplicated(VOLUME)),
             Command::OpenNumbered { .. } | Command::OpenAdopting { .. } | Command::Reopen { .. } => NONE,
+            Command::ReopenBeside { .. } => NONE,
             _ => of_client,
         };
         assert_eq!(may(&command, false), expected, "{command:?}");

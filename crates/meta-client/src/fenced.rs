@@ -1,0 +1,41 @@
+//! Fencing that a shared mount can recover from: the service's command, and the mount's query.
+
+use clock::SystemClock;
+use namespace::{Answer, Command, FenceRecord, SessionInfo};
+use types::{SessionId, VolumeId};
+
+use crate::retry::until_answered;
+use crate::{CallError, MetaService};
+
+/// The command that closes a session which is in the way, but lets its mount resume in a new one. Below feature level 2 it only
+/// closes the session.
+///
+/// # Errors
+/// If the service does not answer.
+pub async fn fence_command(
+    service: &dyn MetaService,
+    volume: VolumeId,
+    session: SessionId,
+) -> Result<Command, CallError> {
+    Ok(match is_level_2(&service.read(namespace::row_of_level()).await?) {
+        true => Command::FenceSession { volume, session },
+        false => Command::CloseSession { volume, session },
+    })
+}
+
+/// Whether the answer to [`namespace::row_of_level`] shows at least that level.
+pub(crate) fn is_level_2(answer: &Answer) -> bool {
+    matches!(answer, Answer::Rows(rows) if namespace::level_in(rows).is_ok_and(|level| level >= 2))
+}
+
+/// The record of a session that has ended; `None` if its mount may not resume. Waits until the service answers.
+pub async fn find_fence_record(service: &dyn MetaService, session: SessionInfo) -> Option<FenceRecord> {
+    let ask = || service.read(namespace::row_of_fence_record(&session));
+    // A service of release 0.2 refuses the query.
+    let Ok(Answer::Rows(rows)) = until_answered(&SystemClock::new(), || false, ask).await else {
+        return None;
+    };
+    namespace::fence_record(&rows)
+        .inspect_err(|error| tracing::error!(%error, "cannot read the record of a fenced session"))
+        .ok()?
+}

@@ -1,0 +1,143 @@
+//! Fence records: what a shared mount must know of its fenced session in order to resume in a new one.
+//!
+//! The record is also the permission to resume. A session that is closed in any other way, such as by an eviction, leaves none.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use types::{Ino, SessionId, VolumeId};
+
+use crate::command::Reply;
+use crate::gateway::SessionKind;
+use crate::keys::{self, KeyReader, kind};
+use crate::lock::{LockOwner, LockRange};
+use crate::locks::keys::{self as lock_keys, LockKey, class};
+use crate::overlay::Overlay;
+use crate::query::{Query, SessionInfo};
+use crate::row::lock::{Held, Owned};
+use crate::row::session::{Session, Slot};
+use crate::rows::RowsError;
+use crate::tx::{Outcome, Tx};
+use crate::wire::wire_struct;
+use crate::{row, sessions};
+
+/// The command slot that a shared session keeps for its journal.
+pub const JOURNAL_SLOT: u8 = u8::MAX;
+
+/// How many records of one node a volume keeps. A mount needs only that of its last session.
+const RECORDS_PER_NODE: usize = 4;
+
+/// The most locked ranges in a record. A session with more leaves no record, because its mount could not report their loss.
+const RANGES_MAX: usize = 8_192;
+
+/// `j`, by node and session: the state of a session when it was fenced.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct FenceRecord {
+    /// The sequence of the last batch of its journal that was applied; 0 if none was.
+    pub journal_seq: u64,
+    /// The last request of each slot, and its result.
+    pub replies: Vec<(u64, Reply)>,
+    /// The locks that it held.
+    pub locks: Vec<LostLock>,
+}
+
+/// The locks that one owner had on one file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LostLock {
+    /// The file.
+    pub ino: Ino,
+    /// The owner.
+    pub owner: LockOwner,
+    /// The open file through which it asked last.
+    pub handle: u64,
+    /// The process that asked last, or 0.
+    pub pid: u32,
+    /// What it had locked.
+    pub ranges: Vec<LockRange>,
+}
+
+wire_struct!(FenceRecord { journal_seq, replies, locks });
+wire_struct!(LostLock { ino, owner, handle, pid, ranges });
+
+/// Closes a session. That of a shared mount leaves a record.
+pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
+    let open: Option<Session> = tx.get(&keys::session(tx.id, session))?;
+    if let Some(open) = open.filter(|open| open.is_shared && open.kind() == SessionKind::Mount)
+        && let Some(locks) = locks_of(tx, session)?
+    {
+        let of_node = keys::with(tx.id, kind::FENCED, &[&open.node.to_be_bytes()]);
+        let older = keys::numbers_under(&*tx.over, &of_node, usize::MAX)?;
+        for oldest in older.iter().rev().skip(RECORDS_PER_NODE - 1) {
+            tx.over.delete(key(tx.id, open.node, SessionId(*oldest)));
+        }
+        let mut record = FenceRecord { locks, ..FenceRecord::default() };
+        let slots = keys::slots(tx.id, session);
+        row::scan(&*tx.over, &slots, &keys::after(&slots), false, &mut |key, slot: Slot| {
+            if key.last() == Some(&JOURNAL_SLOT) {
+                record.journal_seq = slot.seq;
+            }
+            record.replies.extend(slot.request.0.map(|request| (request, slot.reply)));
+            true
+        })?;
+        tx.put(key(tx.id, open.node, session), &record);
+    }
+    sessions::close(tx, session)
+}
+
+/// `None` if there are too many.
+fn locks_of(tx: &Tx<'_, '_>, session: SessionId) -> Result<Option<Vec<LostLock>>, RowsError> {
+    let (prefix, mut locks) = (lock_keys::of_session(tx.id, class::OWNED, session), Vec::new());
+    row::scan(&*tx.over, &prefix, &keys::after(&prefix), false, &mut |key, Owned { handle }| {
+        if let Some(LockKey::Owned { ino, owner, .. }) = LockKey::of(key) {
+            locks.push(LostLock { ino, owner, handle, pid: 0, ranges: Vec::new() });
+        }
+        locks.len() <= RANGES_MAX
+    })?;
+    let mut ranges = 0;
+    for lock in &mut locks {
+        if let Some(held) = tx.get::<Held>(&lock_keys::held(tx.id, lock.ino, session, lock.owner))? {
+            (lock.pid, lock.ranges) = (held.pid, held.ranges);
+        }
+        ranges += lock.ranges.len().max(1);
+        if ranges > RANGES_MAX {
+            return Ok(None);
+        }
+    }
+    Ok(Some(locks))
+}
+
+/// Deletes all records of a volume whose files are about to be replaced, so that no mount resumes with the old ones open.
+pub(crate) fn forget_all(over: &mut Overlay<'_>, volume: VolumeId) -> Result<(), RowsError> {
+    use crate::rows::Rows;
+    let (prefix, mut found) = (keys::prefix(volume, kind::FENCED), Vec::new());
+    over.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
+        found.push(key.to_vec());
+        true
+    })?;
+    found.into_iter().for_each(|key| over.delete(key));
+    Ok(())
+}
+
+fn key(volume: VolumeId, node: u64, session: SessionId) -> Vec<u8> {
+    keys::with(volume, kind::FENCED, &[&node.to_be_bytes(), &session.0.to_be_bytes()])
+}
+
+/// Asks for the record of a session; [`fence_record`] reads the answer.
+pub fn row_of_fence_record(session: &SessionInfo) -> Query {
+    Query::RowsAt { keys: vec![key(session.volume, session.node, session.session)] }
+}
+
+/// The record in an answer to [`row_of_fence_record`].
+///
+/// # Errors
+/// If the row is damaged.
+pub fn fence_record(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Option<FenceRecord>, RowsError> {
+    rows.first().map(|(key, value)| row::parse(key, value)).transpose()
+}
+
+/// The node whose record a query asks for, if it is a [`row_of_fence_record`].
+pub fn node_of_fence_query(query: &Query) -> Option<u64> {
+    let Query::RowsAt { keys } = query else { return None };
+    let [key] = &keys[..] else { return None };
+    let (_, kind::FENCED, mut rest) = KeyReader::open(key)? else { return None };
+    rest.u64()
+}
