@@ -104,11 +104,13 @@ pub enum Bug {
     FenceWithoutGrace = 47,
     /// A mount that resumes after a fence does not report the writes that it has lost.
     LostWriteUnreported = 48,
+    /// A mount assumes that a caller has woken up, and started the lifetime of a name, soon after the reply.
+    WakeUpAssumed = 49,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 48] = [
+    pub const ALL: [Bug; 49] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -157,6 +159,7 @@ impl Bug {
         Bug::HolderBlocksVolume,
         Bug::FenceWithoutGrace,
         Bug::LostWriteUnreported,
+        Bug::WakeUpAssumed,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -177,7 +180,7 @@ impl Bug {
     /// Whether it takes several shared mounts to show.
     pub fn is_in_leases(self) -> bool {
         self.is_in_lease_protocol()
-            || (Bug::MapOutlivesLease as u8..=Bug::LostWriteUnreported as u8).contains(&(self as u8))
+            || (Bug::MapOutlivesLease as u8..=Bug::WakeUpAssumed as u8).contains(&(self as u8))
     }
 
     /// Whether it is in the lease protocol itself. The crate `lease-model` catches those too.
