@@ -123,6 +123,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("nfs::protocol", Gate, system::nfs::protocol::run),
         suite("nfs::locks", Full, system::nfs::locks::run),
         suite("nfs::pnfs", Full, system::nfs::pnfs::run),
+        suite("nfs::portmapper", Full, system::nfs::portmapper::run),
         suite("nfs::pynfs", Full, system::nfs::pynfs::run),
         suite("nfs::linux-3", Full, |run, tally| {
             system::nfs::linux::run(run, tally, &system::nfs::linux::V3)

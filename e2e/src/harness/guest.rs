@@ -14,7 +14,7 @@ mod job;
 mod network;
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -43,6 +43,7 @@ pub struct Guest {
     qemu: Child,
     /// Jobs connect from here, because the guest's address could belong to another machine in any other namespace.
     namespace: File,
+    packages: PathBuf,
 }
 
 impl Guest {
@@ -65,6 +66,11 @@ impl Guest {
     /// Like [`Guest::run`], without waiting for the script.
     pub fn spawn(&self, script: &str) -> anyhow::Result<Job> {
         network::run_in(&self.namespace, || Job::start(script))
+    }
+
+    /// The directory with the unpacked packages that the guest has in addition to the host's.
+    pub fn packages(&self) -> &Path {
+        &self.packages
     }
 
     fn start(
@@ -93,8 +99,11 @@ impl Guest {
             ));
         }
         qemu.stdin(Stdio::null()).stderr(console.try_clone()?).stdout(console);
-        let mut guest =
-            Guest { namespace: network.namespace.try_clone()?, qemu: qemu.spawn().context("start QEMU")? };
+        let mut guest = Guest {
+            packages: image.packages(),
+            namespace: network.namespace.try_clone()?,
+            qemu: qemu.spawn().context("start QEMU")?,
+        };
         guest.wait_for(log, "guest: started", accelerator.start_timeout)?;
         Ok(guest)
     }

@@ -7,6 +7,7 @@
 //! | `kills` | fsx and other writers in the guest while the gateway is killed |
 //! | `locks`, `lockers` | locks of the guest against a pod, across restarts and a lost node |
 //! | `pnfs` | the guest with data servers: their share of the bytes, kills and revoked layouts |
+//! | `portmapper` | clients that are given no ports, with and without the machine's `rpcbind` |
 //! | `pynfs` | the conformance tests for version 4.1 |
 
 mod kills;
@@ -14,6 +15,7 @@ pub mod linux;
 mod lockers;
 pub mod locks;
 pub mod pnfs;
+pub mod portmapper;
 pub mod protocol;
 pub mod pynfs;
 

@@ -67,6 +67,10 @@ fn with_linux(lab: &Lab, steps: &Steps<'_>) -> anyhow::Result<()> {
         smb.replace("USER", "alice")
     ))?;
     steps.run("pod_has from-nfs; pod_has from-smb")?;
+    guest.run(
+        "showmount -e 198.51.100.2 | grep /data; mkdir /mnt/3
+         mount -t nfs -o vers=3,nolock 198.51.100.2:/data /mnt/3; cmp /mnt/{3,nfs}/from-pod; umount /mnt/3",
+    )?;
     let port = steps.run("field service/nfs-pnfs .spec.ports[0].nodePort")?;
     ensure!(
         guest.run("ss -tn state established")?.contains(&format!(":{port}")),
