@@ -8,14 +8,15 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
-use tokio::sync::mpsc::{self, Receiver, Sender};
-use tokio::time::timeout;
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::time::{sleep, timeout};
 use xdr::Encoder;
 
-use crate::limits::{Reservation, SMALL};
+use crate::limits::SMALL;
+use crate::limits::pool::{Account, Memory, Place, Places, Reservation};
 use crate::message::{self, Call, Peer, Rejection};
 use crate::program::{self, NULL};
-use crate::record::{self, Mark};
+use crate::record::{self, Mark, Progress};
 use crate::server::{Refusal, Server};
 
 /// Only root can bind a port below this one.
@@ -30,12 +31,13 @@ const OUTSIDER_RECORD_MAX: usize = 64 << 10;
 /// How long a stopping server waits for a client to close its side.
 const LINGER: Duration = Duration::from_secs(1);
 
-type Reply = (Encoder, Reservation);
+/// A reply, and what its call holds until the reply is sent.
+type Reply = (Encoder, Reservation, Place);
 
 /// Returns when the connection is closed and all of its calls have ended.
 pub(crate) async fn serve(server: &Arc<Server>, mut stream: TcpStream, peer: Peer) {
-    // A call reserves its place in this queue before it is read, which limits the calls in flight.
-    let (sender, mut replies) = mpsc::channel(server.limits.calls_per_connection);
+    // The places of the calls bound this queue.
+    let (sender, mut replies) = mpsc::unbounded_channel();
     let ended = async {
         stream.set_nodelay(true)?;
         let (input, output) = stream.split();
@@ -59,14 +61,17 @@ pub(crate) async fn serve(server: &Arc<Server>, mut stream: TcpStream, peer: Pee
 ///
 /// The rejection is sent because mount(8) would retry for minutes if the connection were just closed.
 pub(crate) async fn serve_outsider(server: &Server, mut stream: TcpStream, peer: Peer) -> io::Result<()> {
+    let progress = &Progress::default();
     loop {
         let mark = Mark(timeout(OUTSIDER_TIMEOUT, stream.read_u32()).await??);
         let record =
-            timeout(OUTSIDER_TIMEOUT, record::read(&mut stream, mark, OUTSIDER_RECORD_MAX)).await??;
+            timeout(OUTSIDER_TIMEOUT, record::read(&mut stream, mark, OUTSIDER_RECORD_MAX, progress))
+                .await??;
         let xid = xid_of(&record)?;
         let outcome = run_for_outsider(server, record, peer).await;
         let is_rejected = outcome.is_err();
-        timeout(OUTSIDER_TIMEOUT, record::write(&mut stream, message::encode_reply(xid, outcome))).await??;
+        timeout(OUTSIDER_TIMEOUT, record::write(&mut stream, message::encode_reply(xid, outcome), progress))
+            .await??;
         if is_rejected {
             return Ok(());
         }
@@ -90,25 +95,57 @@ async fn read_calls(
     server: &Arc<Server>,
     input: ReadHalf<'_>,
     peer: Peer,
-    replies: Sender<Reply>,
+    replies: UnboundedSender<Reply>,
 ) -> io::Result<()> {
-    let mut input = BufReader::new(input);
-    while let Ok(place) = replies.clone().reserve_owned().await {
+    let (mut input, progress) = (BufReader::new(input), Progress::default());
+    let places = Places::new(&server.limits, &server.shared_calls);
+    let (call_account, reply_account) =
+        (server.call_memory.account(), Arc::new(server.reply_memory.account()));
+    loop {
+        let place = places.take().await;
         let mark = Mark(timeout(server.limits.idle_timeout, input.read_u32()).await??);
         let size = mark.record_max();
-        let memory = server.call_memory.reserve(size).await;
-        let record = timeout(server.limits.transfer_timeout, record::read(&mut input, mark, size)).await??;
+        let memory = call_account.reserve(size).await;
+        let reading = record::read(&mut input, mark, size, &progress);
+        let record = transfer(server, &server.call_memory, &progress, reading).await?;
         let (xid, server) = (xid_of(&record)?, server.clone());
+        let (replies, reply_account) = (replies.clone(), reply_account.clone());
         start(async move {
-            let (outcome, reply_memory) = match run(&server, record, peer).await {
+            let (outcome, reply_memory) = match run(&server, record, peer, reply_account).await {
                 Ok((results, reply_memory)) => (Ok(results), reply_memory),
                 Err(rejection) => (Err(rejection), None),
             };
             drop(memory);
-            place.send((message::encode_reply(xid, outcome), reply_memory));
+            // This fails only if the server was dropped.
+            let _ = replies.send((message::encode_reply(xid, outcome), reply_memory, place));
         });
     }
-    Ok(())
+}
+
+/// Reads or writes one message. It fails if that takes too long, or stalls while `memory` is short. The client then reconnects,
+/// and sends its calls again.
+async fn transfer<T>(
+    server: &Server,
+    memory: &Memory,
+    progress: &Progress,
+    io: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let stalled = async {
+        loop {
+            sleep(server.limits.stall_timeout).await;
+            if !progress.take() && memory.is_short() {
+                return io::Error::new(
+                    ErrorKind::TimedOut,
+                    "the client has stalled, and its memory is needed",
+                );
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = timeout(server.limits.transfer_timeout, io) => outcome?,
+        error = stalled => Err(error),
+    }
 }
 
 /// Runs a call until it has to wait, and only then gives it a task. Calls thus start in the order of their arrival,
@@ -125,31 +162,40 @@ fn xid_of(record: &[u8]) -> io::Result<u32> {
         .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "a message is not an RPC call"))
 }
 
-async fn run(server: &Server, record: Vec<u8>, peer: Peer) -> Result<Reply, Rejection> {
-    let call = Call::parse(record, peer)?;
+async fn run(
+    server: &Server,
+    record: Vec<u8>,
+    peer: Peer,
+    reply_account: Arc<Account>,
+) -> Result<(Encoder, Reservation), Rejection> {
+    let mut call = Call::parse(record, peer)?;
+    call.reply_account = Some(reply_account);
     let program = program::find(&server.programs, &call.header)?;
     // Before the check of the port, because mount(8) probes from any port.
     if call.header.procedure == NULL {
         return Ok((Encoder::new(), None));
     }
     let is_privileged = peer.address.port() < FIRST_UNPRIVILEGED_PORT;
-    if !(is_privileged || server.admission.allows_unprivileged_ports() || program.authenticates_calls()) {
+    let ignores_port = program.authenticates_calls() || program.allows_any_port(&call);
+    if !(is_privileged || ignores_port || server.admission.allows_unprivileged_ports()) {
         server.note_refusal(peer, Refusal::Port);
         return Err(Rejection::Denied);
     }
-    let reserved = server.reply_memory.reserve(program.reply_max(&call)).await;
+    call.reserve_reply(program.reply_max(&call)).await;
     let results = program.call(&call).await?;
-    let needed = reserved.filter(|_| results.len() > SMALL);
+    let needed = call.into_reply_memory().filter(|_| results.len() > SMALL);
     Ok((results, needed))
 }
 
 async fn write_replies(
     server: &Server,
     mut output: WriteHalf<'_>,
-    replies: &mut Receiver<Reply>,
+    replies: &mut UnboundedReceiver<Reply>,
 ) -> io::Result<()> {
-    while let Some((message, _memory)) = replies.recv().await {
-        timeout(server.limits.transfer_timeout, record::write(&mut output, message)).await??;
+    let progress = Progress::default();
+    while let Some((message, _memory, _place)) = replies.recv().await {
+        transfer(server, &server.reply_memory, &progress, record::write(&mut output, message, &progress))
+            .await?;
     }
     Ok(())
 }

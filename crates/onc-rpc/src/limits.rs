@@ -1,9 +1,8 @@
 //! Limits on connections, calls and memory.
 
-use std::sync::Arc;
-use std::time::Duration;
+pub(crate) mod pool;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use std::time::Duration;
 
 /// The most file data in one message, in bytes. Linux uses no more than this.
 pub const PAYLOAD_MAX: usize = 1 << 20;
@@ -20,12 +19,16 @@ pub const SMALL: usize = 1 << 10;
 pub struct Limits {
     /// The most connections. Further ones are closed.
     pub connections: usize,
-    /// The most unanswered calls of one connection. Further ones stay in the socket.
+    /// The unanswered calls that each connection may always have.
     pub calls_per_connection: usize,
-    /// The bytes for all large calls. Large replies get the same amount. At least [`RECORD_MAX`].
+    /// The further calls of all connections together; one connection may have a quarter. Calls beyond that stay in the socket.
+    pub shared_calls: usize,
+    /// The bytes for all large calls. Large replies get the same amount. At least twice [`RECORD_MAX`].
     pub memory: usize,
     /// How long one message may take to arrive or to be sent.
     pub transfer_timeout: Duration,
+    /// While memory is short, a connection is closed after a whole period of this length in which its message has not advanced.
+    pub stall_timeout: Duration,
     /// How long a connection may stay without a call.
     pub idle_timeout: Duration,
 }
@@ -35,30 +38,12 @@ impl Default for Limits {
         Limits {
             connections: 2048,
             calls_per_connection: 32,
+            shared_calls: 8192,
             memory: 128 << 20,
             transfer_timeout: Duration::from_secs(60),
+            stall_timeout: Duration::from_secs(3),
             // Linux clients close their idle connections after five minutes.
             idle_timeout: Duration::from_secs(6 * 60),
         }
-    }
-}
-
-/// Memory that is reserved until this value is dropped.
-pub(crate) type Reservation = Option<OwnedSemaphorePermit>;
-
-/// The memory for the messages of one direction.
-pub(crate) struct Budget(Arc<Semaphore>);
-
-impl Budget {
-    pub fn new(bytes: usize) -> Budget {
-        Budget(Arc::new(Semaphore::new(bytes.max(RECORD_MAX))))
-    }
-
-    /// Waits for the memory of one message.
-    pub async fn reserve(&self, bytes: usize) -> Reservation {
-        if bytes <= SMALL {
-            return None;
-        }
-        self.0.clone().acquire_many_owned(bytes.min(RECORD_MAX) as u32).await.ok()
     }
 }

@@ -1,8 +1,13 @@
 //! The headers of calls and replies (RFC 5531, section 9), and `AUTH_SYS` credentials (appendix A).
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use tokio::sync::OnceCell;
 use xdr::{DecodeError, Decoder, Encoder};
+
+use crate::limits::SMALL;
+use crate::limits::pool::{Account, Reservation};
 
 /// The security flavor without credentials.
 pub const AUTH_NONE: u32 = 0;
@@ -120,6 +125,9 @@ pub struct Call {
     pub peer: Peer,
     record: Vec<u8>,
     args_at: usize,
+    /// Where the memory for the reply comes from. Without an account there is no limit.
+    pub(crate) reply_account: Option<Arc<Account>>,
+    reply_memory: OnceCell<(usize, Reservation)>,
 }
 
 impl Call {
@@ -128,7 +136,7 @@ impl Call {
         let mut input = Decoder::new(&record);
         let header = Header::decode(&mut input)?;
         let args_at = record.len() - input.rest().len();
-        Ok(Call { header, peer, record, args_at })
+        Ok(Call { header, peer, record, args_at, reply_account: None, reply_memory: OnceCell::new() })
     }
 
     /// The procedure's arguments.
@@ -139,6 +147,29 @@ impl Call {
     /// The size of the call in bytes, including its header.
     pub fn size(&self) -> usize {
         self.record.len()
+    }
+
+    /// Waits for the memory for `bytes` of results. Only the first reservation of more than [`SMALL`] counts, because calls that
+    /// keep some memory while they wait for more could block each other.
+    pub async fn reserve_reply(&self, bytes: usize) {
+        let reserve = || async {
+            match &self.reply_account {
+                Some(account) => (bytes, account.reserve(bytes).await),
+                None => (bytes, None),
+            }
+        };
+        if bytes > SMALL {
+            self.reply_memory.get_or_init(reserve).await;
+        }
+    }
+
+    /// The size of the results for which there is memory.
+    pub fn reserved_reply(&self) -> usize {
+        self.reply_memory.get().map_or(SMALL, |(bytes, _)| *bytes)
+    }
+
+    pub(crate) fn into_reply_memory(self) -> Reservation {
+        self.reply_memory.into_inner().and_then(|(_, memory)| memory)
     }
 }
 

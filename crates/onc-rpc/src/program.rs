@@ -20,6 +20,8 @@ pub trait Program: Send + Sync + 'static {
     fn id(&self) -> (u32, u32);
 
     /// An upper bound for the size of the results. The server reserves that much memory before it runs the call.
+    ///
+    /// A program whose calls can wait for long returns 0, and uses [`Call::reserve_reply`] after the wait.
     fn reply_max(&self, _call: &Call) -> usize {
         RECORD_MAX
     }
@@ -29,6 +31,11 @@ pub trait Program: Send + Sync + 'static {
     /// Outside the allowed networks, a connection carries one call of at most 64 KiB at a time. It is closed after a
     /// rejected call, or after 10 seconds without a call.
     fn authenticates_calls(&self) -> bool {
+        false
+    }
+
+    /// Whether a call may come from any source port, because its results do not depend on the user that it names.
+    fn allows_any_port(&self, _call: &Call) -> bool {
         false
     }
 

@@ -1,6 +1,7 @@
 //! Record marking (RFC 5531, section 11): a message is a series of fragments, each preceded by its length.
 
 use std::io::{self, ErrorKind, IoSlice};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use xdr::Encoder;
@@ -28,6 +29,21 @@ impl Mark {
     }
 }
 
+/// Shows whether a transfer is advancing.
+#[derive(Default)]
+pub(crate) struct Progress(AtomicBool);
+
+impl Progress {
+    fn note(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether any bytes have moved since the last call.
+    pub fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
 /// Turns a message into a record of one fragment.
 pub(crate) fn frame(message: Encoder) -> Encoder {
     let mut record = Encoder::new();
@@ -40,6 +56,7 @@ pub(crate) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     mut mark: Mark,
     max: usize,
+    progress: &Progress,
 ) -> io::Result<Vec<u8>> {
     let mut record = Vec::with_capacity(max);
     loop {
@@ -52,6 +69,7 @@ pub(crate) async fn read(
             if fragment.read_buf(&mut record).await? == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
+            progress.note();
         }
         if mark.is_last() {
             return Ok(record);
@@ -61,7 +79,11 @@ pub(crate) async fn read(
 }
 
 /// Writes a message as one record.
-pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), message: Encoder) -> io::Result<()> {
+pub(crate) async fn write(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: Encoder,
+    progress: &Progress,
+) -> io::Result<()> {
     let record = frame(message);
     let mut slices: Vec<_> = record.slices().into_iter().map(IoSlice::new).collect();
     let mut left = slices.as_mut_slice();
@@ -70,6 +92,7 @@ pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), message: Encod
             0 => return Err(ErrorKind::WriteZero.into()),
             written => IoSlice::advance_slices(&mut left, written),
         }
+        progress.note();
     }
     Ok(())
 }

@@ -10,7 +10,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::connection;
-use crate::limits::{Budget, Limits};
+use crate::limits::Limits;
+use crate::limits::pool::Memory;
 use crate::message::Peer;
 use crate::program::Program;
 
@@ -57,9 +58,10 @@ pub struct Server {
     pub(crate) programs: Vec<Arc<dyn Program>>,
     pub(crate) admission: Arc<dyn Admission>,
     pub(crate) limits: Limits,
-    pub(crate) call_memory: Budget,
+    pub(crate) call_memory: Memory,
     /// Separate from `call_memory`, so that calls which wait for it cannot use it up.
-    pub(crate) reply_memory: Budget,
+    pub(crate) reply_memory: Memory,
+    pub(crate) shared_calls: Arc<Semaphore>,
     clients: Semaphore,
     outsiders: Semaphore,
     is_stopping: watch::Sender<bool>,
@@ -77,8 +79,9 @@ impl Server {
             programs,
             admission,
             limits,
-            call_memory: Budget::new(limits.memory),
-            reply_memory: Budget::new(limits.memory),
+            call_memory: Memory::new(limits.memory),
+            reply_memory: Memory::new(limits.memory),
+            shared_calls: Arc::new(Semaphore::new(limits.shared_calls)),
             clients: Semaphore::new(limits.connections),
             outsiders: Semaphore::new(OUTSIDERS_MAX),
             is_stopping: watch::Sender::new(false),

@@ -1,3 +1,5 @@
+mod hung;
+
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -9,7 +11,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore};
 use xdr::{Encoder, fuzz};
 
-use crate::record::{self, Mark};
+use crate::record::{self, Mark, Progress};
 use crate::{
     Admission, AuthSys, Call, Client, ClientError, Header, Limits, PAYLOAD_MAX, Peer, Program, RECORD_MAX,
     Refusal, Rejection, ReplyFuture, Server,
@@ -20,6 +22,9 @@ const VERSION: u32 = 3;
 const ECHO: u32 = 1;
 /// Like `ECHO`, but waits for a permit first.
 const WAIT: u32 = 2;
+/// Returns the largest payload.
+const READ: u32 = 3;
+const WAIT_AND_READ: u32 = 4;
 
 struct Echo {
     allows_network: bool,
@@ -27,6 +32,9 @@ struct Echo {
     authenticates: bool,
     permits: Semaphore,
     waiting: AtomicUsize,
+    /// The reads that have asked for memory, and those that have got it.
+    reads_asked: AtomicUsize,
+    reads: AtomicUsize,
     refusals: Mutex<Vec<Refusal>>,
 }
 
@@ -37,6 +45,8 @@ fn echo() -> Echo {
         authenticates: false,
         permits: Semaphore::new(0),
         waiting: AtomicUsize::new(0),
+        reads_asked: AtomicUsize::new(0),
+        reads: AtomicUsize::new(0),
         refusals: Mutex::default(),
     }
 }
@@ -56,9 +66,15 @@ impl Program for Echo {
 
     fn call<'a>(&'a self, call: &'a Call) -> ReplyFuture<'a> {
         Box::pin(async move {
-            if call.header.procedure == WAIT {
+            if matches!(call.header.procedure, WAIT | WAIT_AND_READ) {
                 self.waiting.fetch_add(1, SeqCst);
                 self.permits.acquire().await.unwrap().forget();
+            }
+            if matches!(call.header.procedure, READ | WAIT_AND_READ) {
+                self.reads_asked.fetch_add(1, SeqCst);
+                call.reserve_reply(PAYLOAD_MAX + xdr::UNIT).await;
+                self.reads.fetch_add(1, SeqCst);
+                return Ok(Encoder::new().attach(vec![0; PAYLOAD_MAX]).clone());
             }
             Ok(data(call.args().opaque(PAYLOAD_MAX)?))
         })
@@ -85,6 +101,7 @@ impl Admission for Echo {
 
 struct Rig {
     echo: Arc<Echo>,
+    server: Arc<Server>,
     address: SocketAddr,
     stop: Arc<Notify>,
     _runtime: Runtime,
@@ -96,11 +113,9 @@ impl Rig {
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
         let stop = Arc::new(Notify::new());
-        runtime.spawn(
-            Server::new(vec![echo.clone()], echo.clone(), limits)
-                .serve(listener, stop.clone().notified_owned()),
-        );
-        Rig { echo, address, stop, _runtime: runtime }
+        let server = Server::new(vec![echo.clone()], echo.clone(), limits);
+        runtime.spawn(server.clone().serve(listener, stop.clone().notified_owned()));
+        Rig { echo, server, address, stop, _runtime: runtime }
     }
 
     fn client(&self) -> Client {
@@ -223,12 +238,12 @@ fn other_networks_and_ports_reach_only_programs_that_authenticate() {
 
 #[test]
 fn calls_wait_for_their_turn_and_for_memory_without_blocking_small_calls_of_others() {
-    let few_calls = Limits { calls_per_connection: 2, ..Limits::default() };
-    let little_memory = Limits { memory: RECORD_MAX, ..Limits::default() };
+    let few_calls = Limits { calls_per_connection: 2, shared_calls: 0, ..Limits::default() };
+    let little_memory = Limits { memory: 2 * RECORD_MAX, ..Limits::default() };
     for limits in [few_calls, little_memory] {
         let rig = Rig::start(echo(), limits);
         let mut client = rig.client();
-        for size in [PAYLOAD_MAX, 10 << 10, 10 << 10] {
+        for size in [PAYLOAD_MAX, PAYLOAD_MAX, 20 << 10] {
             client.send(WAIT, &data(&vec![0; size])).unwrap();
         }
         rig.expect_waiting(2);
@@ -249,7 +264,7 @@ fn a_closed_connection_counts_until_its_calls_have_ended() {
 
 #[test]
 fn a_stop_answers_the_running_calls_and_starts_no_others() {
-    let rig = Rig::start(echo(), Limits { calls_per_connection: 1, ..Limits::default() });
+    let rig = Rig::start(echo(), Limits { calls_per_connection: 1, shared_calls: 0, ..Limits::default() });
     let (mut busy, mut idle) = (rig.client(), rig.client());
     let running = busy.send(WAIT, &data(b"")).unwrap();
     busy.send(ECHO, &data(&[0; 20_000])).unwrap();
@@ -269,7 +284,9 @@ async fn fuzzed_records_are_parsed_or_rejected() {
     for stream in fuzz::mutations(&valid, 1).take(50_000) {
         let Some((mark, mut rest)) = stream.split_first_chunk() else { continue };
         let mark = Mark(u32::from_be_bytes(*mark));
-        let Ok(record) = record::read(&mut rest, mark, mark.record_max()).await else { continue };
+        let Ok(record) = record::read(&mut rest, mark, mark.record_max(), &Progress::default()).await else {
+            continue;
+        };
         assert!(record.capacity() <= mark.record_max(), "{stream:?}");
         parsed += usize::from(Call::parse(record, peer).is_ok());
     }
