@@ -83,6 +83,11 @@ impl Program for Mount {
         (PROGRAM, VERSION)
     }
 
+    /// Any user may run `showmount`. Only a handle gives access.
+    fn allows_any_port(&self, call: &Call) -> bool {
+        matches!(call.header.procedure, EXPORT | DUMP)
+    }
+
     fn call<'a>(&'a self, call: &'a Call) -> ReplyFuture<'a> {
         Box::pin(self.answer(call))
     }
