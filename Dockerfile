@@ -16,7 +16,8 @@ RUN cargo xtask image --arch "$TARGETARCH" --files /image
 
 # The optional image of SMB gateways: docker build --target samba --tag holdfast.test/holdfast-samba:0.3.0 .
 FROM docker.io/library/debian:bookworm-slim AS samba
-RUN apt-get update && apt-get install --yes --no-install-recommends samba libnss-wrapper && rm -r /var/lib/apt/lists
+RUN apt-get update && apt-get install --yes --no-install-recommends samba samba-vfs-modules libnss-wrapper && \
+    rm -r /var/lib/apt/lists
 COPY --from=build /image/bin/holdfast /usr/local/bin/holdfast
 
 FROM scratch

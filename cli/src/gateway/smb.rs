@@ -24,6 +24,7 @@ pub(super) fn run(args: &SmbArgs) -> anyhow::Result<ExitCode> {
         networks: args.allow.iter().map(|network| network.0).collect(),
         listen: args.listen,
         is_read_only: args.read_only,
+        options: args.option.clone(),
     })?;
     print_line(format_args!("ready: serving SMB on {}", samba.address()))?;
     samba.run(&stop)?;

@@ -8,13 +8,16 @@ use std::str::FromStr;
 use ipnet::IpNet;
 
 use crate::users::Users;
-use crate::{SmbError, is_plain};
+use crate::{SambaOption, SmbError, is_plain};
 
 /// The sections of `smb.conf` that are not ordinary shares.
 const RESERVED: [&str; 4] = ["global", "globals", "homes", "printers"];
 
 /// The longest share name that Windows accepts.
 const NAME_MAX: usize = 80;
+
+/// Samba's modules for names that Windows forbids, for macOS, and for alternate data streams. The order matters.
+pub(crate) const MODULES: [&str; 3] = ["catia", "fruit", "streams_xattr"];
 
 /// The subdirectory that only root may enter.
 pub(crate) const PRIVATE: &str = "private";
@@ -44,6 +47,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Whether all changes are refused.
     pub is_read_only: bool,
+    /// Options that replace the defaults. Of two with the same name, the later one counts.
+    pub options: Vec<SambaOption>,
 }
 
 /// An exported directory. It is written as `NAME=DIR`.
@@ -72,11 +77,15 @@ impl FromStr for Share {
 }
 
 impl Config {
-    /// The text of `smb.conf`.
-    pub(crate) fn render(&self, users: &Users) -> Result<String, SmbError> {
+    /// The text of `smb.conf`. `has_modules` says whether the [`MODULES`] are installed.
+    pub(crate) fn render(&self, users: &Users, has_modules: bool) -> Result<String, SmbError> {
         let data = literal(&self.data)?;
         let networks: Vec<String> = self.networks.iter().map(|network| network.trunc().to_string()).collect();
         let mut text = include_str!("global.conf").to_owned();
+        if has_modules {
+            text += &format!("vfs objects = {}\n", MODULES.join(" "));
+        }
+        text.extend(self.options.iter().map(|option| format!("{option}\n")));
         text.extend(DIRECTORIES.map(|(parameter, name)| format!("{parameter} = {data}/{name}\n")));
         text += &format!("passdb backend = smbpasswd\nsmb passwd file = {data}/{PRIVATE}/smbpasswd\n");
         text += &format!("log file = {data}/state/log\n");
@@ -134,8 +143,9 @@ mod tests {
             networks: vec!["10.1.2.3/16".parse().expect("a network")],
             listen: ([0, 0, 0, 0], 445).into(),
             is_read_only,
+            options: vec!["create mask = 0600".parse()?],
         };
-        config.render(&users("gid", 5.into()).expect("valid"))
+        config.render(&users("gid", 5.into()).expect("valid"), true)
     }
 
     #[test]
@@ -145,6 +155,14 @@ mod tests {
         assert!(text.contains("[b]\npath = /b\navailable = false\n"), "{text}");
         assert!(text.contains("hosts allow = 10.1.0.0/16\n"), "{text}");
         assert!(render(&["a=/a"], true).expect("valid").ends_with("write list = \n"));
+    }
+
+    #[test]
+    fn an_option_follows_the_default_that_it_replaces() {
+        let text = render(&["a=/a"], false).expect("valid");
+        let places =
+            ["create mask = 0664", "create mask=0600", "[a]"].map(|line| text.find(line).expect(line));
+        assert!(places.is_sorted(), "{text}");
     }
 
     #[test]

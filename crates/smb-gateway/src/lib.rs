@@ -5,18 +5,21 @@
 //! | module | has |
 //! |---|---|
 //! | `config` | shares, and the generated `smb.conf` |
+//! | `options` | the Samba options that users may add |
 //! | `users` | the users file, and the account databases that are generated from it |
 //! | `nt_hash` | the password hash of NTLM |
 //! | `server` | starts and supervises `smbd`, and reloads the users |
 
 mod config;
 mod nt_hash;
+mod options;
 mod server;
 mod users;
 
 use std::path::PathBuf;
 
 pub use self::config::{Config, Share};
+pub use self::options::SambaOption;
 pub use self::server::Samba;
 
 /// Why Samba cannot be started, or has stopped.
@@ -39,7 +42,7 @@ pub enum SmbError {
     #[error("cannot listen on {0}: {1}; stop the other SMB server, or choose another --listen")]
     Listen(std::net::SocketAddr, std::io::Error),
     /// Samba or nss_wrapper is not installed.
-    #[error("cannot run smbd: {0}; install the packages samba and libnss-wrapper")]
+    #[error("cannot run smbd: {0}; install the packages samba, samba-vfs-modules and libnss-wrapper")]
     NotInstalled(String),
     /// `smbd` has ended without being asked to, or does not start to listen.
     #[error("smbd has failed; its messages are above")]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions};
 
-use crate::config::{DIRECTORIES, PRIVATE};
+use crate::config::{DIRECTORIES, MODULES, PRIVATE};
 use crate::users::Users;
 use crate::{Config, SmbError};
 
@@ -36,6 +36,7 @@ pub struct Samba {
     smbd: Child,
     /// The content of the users file that is in effect.
     users: Vec<u8>,
+    has_modules: bool,
     _lock: File,
 }
 
@@ -52,8 +53,9 @@ impl Samba {
         let lock = prepare(&mut config.data)?;
         let free = TcpListener::bind(config.listen).and_then(|listener| listener.local_addr());
         config.listen = free.map_err(|cause| SmbError::Listen(config.listen, cause))?;
-        generate(&config, &users)?;
-        let samba = Samba { smbd: spawn(&config.data)?, config, users, _lock: lock };
+        let has_modules = has_modules()?;
+        generate(&config, &users, has_modules)?;
+        let samba = Samba { smbd: spawn(&config.data)?, config, users, has_modules, _lock: lock };
         let deadline = Instant::now() + TIMEOUT;
         while TcpStream::connect_timeout(&samba.address(), POLL_INTERVAL).is_err() {
             if samba.has_ended() || Instant::now() > deadline {
@@ -96,7 +98,7 @@ impl Samba {
     fn reload(&mut self) -> Result<(), SmbError> {
         let users = fs::read(&self.config.users).map_err(failed("read", &self.config.users))?;
         if users != self.users {
-            generate(&self.config, &users)?;
+            generate(&self.config, &users, self.has_modules)?;
             self.users = users;
             self.signal(Signal::HUP);
             tracing::info!("reloaded the users");
@@ -140,13 +142,13 @@ fn prepare(data: &mut PathBuf) -> Result<File, SmbError> {
 }
 
 /// Writes all generated files. Each is replaced atomically, and the passwords come last.
-fn generate(config: &Config, users: &[u8]) -> Result<(), SmbError> {
+fn generate(config: &Config, users: &[u8], has_modules: bool) -> Result<(), SmbError> {
     let invalid = |why| SmbError::Invalid(format!("invalid users file {}: {why}", config.users.display()));
     let (users, private) = (Users::parse(users).map_err(invalid)?, config.data.join(PRIVATE));
     for (path, text, mode) in [
         (config.data.join("smb-users"), users.passwd(), 0o644),
         (config.data.join("smb-groups"), users.group(), 0o644),
-        (config.data.join("smb.conf"), config.render(&users)?, 0o644),
+        (config.data.join("smb.conf"), config.render(&users, has_modules)?, 0o644),
         (private.join("smbpasswd"), users.smbpasswd(), 0o600),
     ] {
         let new = private.join("new");
@@ -154,6 +156,25 @@ fn generate(config: &Config, users: &[u8]) -> Result<(), SmbError> {
         written.and_then(|()| fs::rename(&new, &path)).map_err(failed("write", &path))?;
     }
     Ok(())
+}
+
+/// Whether the [`MODULES`] are installed. Samba would start without them, and then refuse every share.
+fn has_modules() -> Result<bool, SmbError> {
+    let build = Command::new("smbd").arg("-b").output().map_err(not_installed)?;
+    let build = String::from_utf8_lossy(&build.stdout);
+    let dir = build.lines().find_map(|line| line.trim().strip_prefix("MODULESDIR: ")).unwrap_or_default();
+    let has_all = MODULES.iter().all(|name| Path::new(&format!("{dir}/vfs/{name}.so")).exists());
+    if !has_all {
+        tracing::warn!(
+            "Samba's modules are missing, so streams are refused and some names are mangled; install the package \
+             samba-vfs-modules"
+        );
+    }
+    Ok(has_all)
+}
+
+fn not_installed(error: io::Error) -> SmbError {
+    SmbError::NotInstalled(error.to_string())
 }
 
 fn spawn(data: &Path) -> Result<Child, SmbError> {
@@ -165,7 +186,6 @@ fn spawn(data: &Path) -> Result<Child, SmbError> {
             .env("NSS_WRAPPER_GROUP", data.join("smb-groups"));
         command
     };
-    let not_installed = |error: io::Error| SmbError::NotInstalled(error.to_string());
     // The dynamic linker only warns about a missing library, and Samba would then use the machine's accounts.
     let version = smbd().arg("--version").output().map_err(not_installed)?;
     if String::from_utf8_lossy(&version.stderr).contains(NSS_WRAPPER) {

@@ -80,8 +80,11 @@ pub const S3_CLIENTS: &[Package] =
     &[("awscli", &["/usr/bin/aws"]), ("openssl", &["/usr/bin/openssl"]), ("rclone", &["/usr/bin/rclone"])];
 
 /// What the SMB gateway runs.
-pub const SAMBA: &[Package] =
-    &[("samba", &["/usr/sbin/smbd"]), ("libnss-wrapper", &["/usr/share/doc/libnss-wrapper/copyright"])];
+pub const SAMBA: &[Package] = &[
+    ("samba", &["/usr/sbin/smbd"]),
+    ("samba-vfs-modules", &["/usr/share/doc/samba-vfs-modules"]),
+    ("libnss-wrapper", &["/usr/share/doc/libnss-wrapper/copyright"]),
+];
 
 /// Debian packages that the Kubernetes lab needs.
 pub const KUBERNETES: &[Package] = &[

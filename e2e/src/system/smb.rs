@@ -22,6 +22,8 @@ const STAGE: &str = "smb";
 const MANUAL: &str = "docs/use/smb.md";
 const DEADLINE: Duration = Duration::from_secs(90);
 
+const OPTION: &str = "--option=directory mask=0770";
+
 /// Keeps a file open in the guest, and runs one command for each line.
 const CLIENT: &str = r#"exec python3 -uc '
 import fcntl, os, sys
@@ -48,6 +50,9 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let served = up.start()?;
     let mut gateway = Gateway::by_manual(&dir, &up.mount)?;
     tally.test(STAGE, "files have the same bytes and owner as in a pod", || same_files(&gateway, &pod));
+    tally.test(STAGE, "names that Windows forbids are kept", || names(&gateway, &pod));
+    tally.test(STAGE, "streams follow their file", || streams(&gateway, &pod));
+    tally.test(STAGE, "an option replaces a default", || option(&gateway, &pod));
     tally.test(STAGE, "only listed users and networks get in", || access(&gateway, &pod));
     tally.test(STAGE, "locks exclude a pod, and Linux resumes after a kill", || {
         with_linux(&Guest::boot(&network, &dir)?, &mut gateway, &pod)
@@ -83,7 +88,7 @@ impl Gateway {
     fn spawn(dir: &Path, line: &str) -> anyhow::Result<Child> {
         let log = File::options().append(true).create(true).open(dir.join("smb.log"))?;
         let mut command = Command::new(tree::holdfast());
-        command.args(line.split_whitespace().skip(1)).arg("--run=samba").current_dir(dir);
+        command.args(line.split_whitespace().skip(1)).args(["--run=samba", OPTION]).current_dir(dir);
         Ok(command.stdout(log.try_clone()?).stderr(log).spawn()?)
     }
 
@@ -95,6 +100,10 @@ impl Gateway {
 
     fn password(&self) -> &str {
         self.alice["password"].as_str().unwrap_or_default()
+    }
+
+    fn as_alice(&self, commands: &str) -> anyhow::Result<String> {
+        self.client(HOST, &format!("alice%{}", self.password()), commands)
     }
 
     /// Runs commands of `smbclient` on the share. `login` is `USER%PASSWORD`.
@@ -116,13 +125,68 @@ impl Drop for Gateway {
 fn same_files(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
     let bytes: Vec<u8> = (0..2_000_000_u32).flat_map(u32::to_le_bytes).collect();
     fs::write(pod.join("from pod"), &bytes)?;
-    gateway.client(
-        HOST,
-        &format!("alice%{}", gateway.password()),
-        r#"get "from pod" copy; put copy "grüße 日本""#,
-    )?;
+    gateway.as_alice(r#"get "from pod" copy; put copy "grüße 日本""#)?;
     let copy = pod.join("grüße 日本");
     ensure!(fs::read(&copy)? == bytes && copy.metadata()?.uid() == 1000, "the copy differs");
+    Ok(())
+}
+
+/// Names in a pod, and as clients send them.
+const NAMES: [(&str, &str); 4] = [
+    ("12:30.log", "12\u{f022}30.log"),
+    ("what?", "what\u{f025}"),
+    (r#"<"*|\>"#, "\u{f023}\u{f020}\u{f021}\u{f027}\u{f026}\u{f024}"),
+    ("._archived", "._archived"),
+];
+
+fn names(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
+    for (name, sent) in NAMES {
+        fs::write(pod.join(name), name)?;
+        let listing = gateway.as_alice(&format!("ls; get {sent} copy; put copy {sent}2"))?;
+        ensure!(listing.contains(sent), "{name} is not in the listing:\n{listing}");
+        ensure!(fs::read_to_string(pod.join(format!("{name}2")))? == name, "the copy of {name} differs");
+    }
+    Ok(())
+}
+
+fn streams(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
+    let zone = b"[ZoneTransfer]\r\nZoneId=3\r\n".to_vec();
+    let finder = [&b"AFP\0\0\0\x01\0\0\0\0\0\x80\0\0\0TEXTttxt"[..], &[0; 36]].concat();
+    let streams = [
+        ("Zone.Identifier", zone.clone()),
+        ("AFP_AfpInfo", finder),
+        ("AFP_Resource", random::content(1, 3 << 20)),
+        ("com.apple.metadata\u{f022}_kMDItemUserTags", b"tags".to_vec()),
+        ("largest", random::content(2, 65_535)),
+    ];
+    let (local, copy) = (gateway.dir.join("stream"), gateway.dir.join("copy"));
+    fs::write(&local, "data")?;
+    gateway.as_alice("put stream download")?;
+    for (name, bytes) in &streams {
+        fs::write(&local, bytes)?;
+        gateway.as_alice(&format!("put stream download:{name}"))?;
+    }
+    fs::write(&local, random::content(3, 65_536))?;
+    ensure!(gateway.as_alice("put stream download:large").is_err(), "a stream above the limit was accepted");
+    gateway.as_alice("rename download renamed")?;
+    for (name, bytes) in &streams {
+        gateway.as_alice(&format!("get renamed:{name} copy"))?;
+        ensure!(fs::read(&copy)? == *bytes, "the stream {name} differs");
+    }
+
+    let (file, fork, mut value) = (pod.join("renamed"), pod.join("._renamed"), [0; 64]);
+    let len = rustix::fs::getxattr(&file, "user.DosStream.Zone.Identifier:$DATA", &mut value)?;
+    ensure!(value[..len].starts_with(&zone), "the pod sees the attribute {value:?}");
+    ensure!(fs::read(&file)? == b"data" && fork.exists(), "the pod sees other files");
+    gateway.as_alice("del renamed")?;
+    ensure!(!file.exists() && !fork.exists(), "the file or its resource fork was not removed");
+    Ok(())
+}
+
+fn option(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
+    gateway.as_alice("mkdir team")?;
+    let mode = pod.join("team").metadata()?.mode() & 0o7777;
+    ensure!(mode == 0o770, "a new directory has the mode {mode:o}");
     Ok(())
 }
 
@@ -157,6 +221,9 @@ fn access(gateway: &Gateway, pod: &Path) -> anyhow::Result<()> {
 
 fn with_linux(guest: &Guest, gateway: &mut Gateway, pod: &Path) -> anyhow::Result<()> {
     guest.run(&format!("PASSWD={} {}touch /mnt/ledger", gateway.password(), gateway.steps[2]))?;
+    fs::write(pod.join("7:45?"), "mapped")?;
+    guest.run("cp /mnt/7:4* '/mnt/8:00?'")?;
+    ensure!(fs::read(pod.join("8:00?"))? == b"mapped", "Linux has changed a name");
     let (file, mut client) = (File::options().write(true).open(pod.join("ledger"))?, guest.spawn(CLIENT)?);
     let mut expect = |command: &str, expected: &str| {
         client.send(command)?;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use gateway::Network;
-use smb_gateway::Share;
+use smb_gateway::{SambaOption, Share};
 
 /// Arguments of `gateway smb`.
 #[derive(clap::Args, Debug)]
@@ -24,6 +24,11 @@ pub struct SmbArgs {
     /// Refuse all changes.
     #[arg(long)]
     pub read_only: bool,
+    /// Set an option of smb.conf for all shares, such as "hide dot files=no". Can be repeated.
+    ///
+    /// Options that could weaken access control or consistency with pods are refused.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub option: Vec<SambaOption>,
     /// Local directory for Samba's configuration and databases; created if missing. It need not survive a restart.
     #[arg(long, value_name = "DIR", default_value = "/run/holdfast-smb")]
     pub run: PathBuf,
