@@ -153,6 +153,7 @@ impl Context<'_> {
         let addresses = observe::addresses(&service, &pods);
         observed.address = addresses.first().cloned();
         observed.ca_bundle = tls::ensure(self, &service, &addresses).await?;
+        samba::check_options(gateway)?;
         for (secret, entries) in pods::user_secrets(gateway) {
             require_secret(operator, secret, entries).await?;
         }
@@ -185,6 +186,9 @@ impl Context<'_> {
         self.leave_out(departures.delayed(gateway), &mut exports, observed);
 
         let mut set = pods::stateful_set(gateway, installation, &exports);
+        if let Some(running) = running.as_ref().filter(|_| !installation.is_updated) {
+            pods::postpone_portmapper(&mut set, running);
+        }
         departures.record(&mut set);
         let set = workload::apply_set(operator, installation, gateway, set).await?;
         let count = observe::count(&set, pods);

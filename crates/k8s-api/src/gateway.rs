@@ -42,6 +42,7 @@ pub(crate) const DNS_NAME: &str = "^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$";
         .message("S3 and SMB need a secret with their keys or users, and NFS takes none"),
     validation = Rule::new("!has(self.s3) || self.protocol == 'S3'").message("s3 applies only to the protocol S3"),
     validation = Rule::new("!has(self.nfs) || self.protocol == 'NFS'").message("nfs applies only to the protocol NFS"),
+    validation = Rule::new("!has(self.smb) || self.protocol == 'SMB'").message("smb applies only to the protocol SMB"),
     validation = Rule::new("!has(self.s3) || !has(self.s3.tlsSecret) || !has(self.s3.noTLS) || !self.s3.noTLS")
         .message("set either s3.tlsSecret or s3.noTLS"),
 )]
@@ -73,6 +74,9 @@ pub struct GatewaySpec {
     /// Settings of NFS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nfs: Option<NfsOptions>,
+    /// Settings of SMB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub smb: Option<SmbOptions>,
     /// Labels of the nodes on which the gateway can run. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
@@ -168,6 +172,20 @@ pub struct NfsOptions {
     /// Set to true to run a pNFS data server on each storage node. Clients must be able to reach the nodes' addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pnfs: bool,
+    /// How the Service offers the portmapper on port 111, which `showmount` and NFS 3 clients use: `TCP`, `TCPAndUDP` or
+    /// `None`. Default: `TCPAndUDP` for a `ClusterIP`, `TCP` for a `LoadBalancer`, and `None` for a `NodePort`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^(TCP|TCPAndUDP|None)$"))]
+    pub portmapper: Option<String>,
+}
+
+/// The settings of an SMB gateway.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SmbOptions {
+    /// Options of `smb.conf` for all shares, such as `hide dot files: "no"`. Those that could weaken access control or
+    /// consistency with pods are refused.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, String>,
 }
 
 /// The observed state of a gateway.

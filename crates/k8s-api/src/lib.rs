@@ -33,7 +33,7 @@ pub use cluster::{
 pub use condition::{Condition, set_condition};
 pub use exposure::{Exposure, ServiceType};
 pub use gateway::{
-    Export, ExportStatus, Gateway, GatewaySpec, GatewayStatus, NfsOptions, Protocol, S3Options,
+    Export, ExportStatus, Gateway, GatewaySpec, GatewayStatus, NfsOptions, Protocol, S3Options, SmbOptions,
 };
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
 pub use object_store::ObjectStore;

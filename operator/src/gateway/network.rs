@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use k8s_api::{Exposure, Gateway, Protocol, ServiceType};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
 };
@@ -17,6 +17,9 @@ use crate::workload::objects::Workload;
 
 /// The port on which a data server listens.
 const DATA_PORT: u16 = 2050;
+
+/// The portmapper's standard port, which the Service has, and its unprivileged port in the pod.
+pub const PORTMAPPER_PORTS: (u16, u16) = (111, 2111);
 
 /// The protocol's standard port, which the Service has, and the unprivileged port of the pods.
 pub fn ports(gateway: &Gateway) -> (u16, u16) {
@@ -35,10 +38,40 @@ pub fn networks(gateway: &Gateway) -> Vec<String> {
     gateway.spec.networks.iter().map(canonical).collect()
 }
 
-/// The Service that clients connect to.
+/// The protocols over which clients reach the portmapper.
+fn portmapper_protocols(gateway: &Gateway) -> &'static [&'static str] {
+    let default = match gateway.spec.service.as_ref().map(|service| service.r#type).unwrap_or_default() {
+        ServiceType::ClusterIP => "TCPAndUDP",
+        // Some load balancers refuse a Service with both protocols.
+        ServiceType::LoadBalancer => "TCP",
+        // Clients ask only port 111, and a node port has another number.
+        ServiceType::NodePort => "None",
+    };
+    let chosen = gateway.spec.nfs.as_ref().and_then(|nfs| nfs.portmapper.as_deref()).unwrap_or(default);
+    match (gateway.spec.protocol, chosen) {
+        (Protocol::Nfs, "TCP") => &["TCP"],
+        (Protocol::Nfs, "TCPAndUDP") => &["TCP", "UDP"],
+        _ => &[],
+    }
+}
+
+/// The Service that clients connect to. The protocol's own port comes first.
 pub fn service(gateway: &Gateway) -> Service {
     let exposure = gateway.spec.service.clone().unwrap_or_default();
-    server(gateway).service(&exposure, ports(gateway), &networks(gateway))
+    let mut service = server(gateway).service(&exposure, ports(gateway), &networks(gateway));
+    let all = service.spec.get_or_insert_default().ports.get_or_insert_default();
+    for protocol in portmapper_protocols(gateway) {
+        // Several ports need names.
+        all[0].name = Some("nfs".into());
+        all.push(ServicePort {
+            name: Some(format!("portmapper-{}", protocol.to_lowercase())),
+            port: PORTMAPPER_PORTS.0.into(),
+            target_port: Some(IntOrString::Int(PORTMAPPER_PORTS.1.into())),
+            protocol: Some((*protocol).into()),
+            ..ServicePort::default()
+        });
+    }
+    service
 }
 
 /// The Service that gives each data server a port on its node. Unlike a host port, it needs no privileges and never conflicts.
@@ -47,7 +80,7 @@ pub fn data_service(gateway: &Gateway) -> Service {
     data_servers(gateway).service(&exposure, (DATA_PORT, DATA_PORT), &networks(gateway))
 }
 
-/// Admits the allowed networks and the data servers to the protocol's port.
+/// Admits the allowed networks and the data servers to the protocol's port, and to the portmapper.
 ///
 /// Policies add up, so it opens the metrics to anybody only if the chart's policies do not restrict them.
 pub fn policy(gateway: &Gateway, workload: &Workload, settings: &Settings) -> NetworkPolicy {
@@ -60,12 +93,17 @@ pub fn policy(gateway: &Gateway, workload: &Workload, settings: &Settings) -> Ne
             ..Default::default()
         });
     }
-    let port = if workload.kind == Kind::DataServer { DATA_PORT } else { ports(gateway).1 };
-    let metrics = (!settings.restricted_metrics).then(|| rule(METRICS_PORT, Vec::new()));
+    let open = if workload.kind == Kind::DataServer {
+        vec![(DATA_PORT, "TCP")]
+    } else {
+        let portmapper = portmapper_protocols(gateway).iter().map(|protocol| (PORTMAPPER_PORTS.1, *protocol));
+        [(ports(gateway).1, "TCP")].into_iter().chain(portmapper).collect()
+    };
+    let metrics = (!settings.restricted_metrics).then(|| rule(&[(METRICS_PORT, "TCP")], Vec::new()));
     let spec = NetworkPolicySpec {
         pod_selector: Some(workload.selector()),
         policy_types: Some(vec!["Ingress".into()]),
-        ingress: Some([rule(port, peers)].into_iter().chain(metrics).collect()),
+        ingress: Some([rule(&open, peers)].into_iter().chain(metrics).collect()),
         egress: None,
     };
     NetworkPolicy {
@@ -80,20 +118,49 @@ pub fn policy_name(workload: &Workload) -> String {
 }
 
 /// Without peers, it admits anybody.
-fn rule(port: u16, peers: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
-    let port = NetworkPolicyPort {
+fn rule(ports: &[(u16, &str)], peers: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
+    let port = |&(port, protocol): &(u16, &str)| NetworkPolicyPort {
         port: Some(IntOrString::Int(port.into())),
-        protocol: Some("TCP".into()),
+        protocol: Some(protocol.into()),
         end_port: None,
     };
-    NetworkPolicyIngressRule { from: Some(peers).filter(|peers| !peers.is_empty()), ports: Some(vec![port]) }
+    NetworkPolicyIngressRule {
+        from: Some(peers).filter(|peers| !peers.is_empty()),
+        ports: Some(ports.iter().map(port).collect()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::{Settings, policy, server};
+    use super::{Settings, policy, server, service};
+
+    #[test]
+    fn the_service_and_the_policy_offer_the_portmapper() {
+        for (protocol, kind, portmapper, expected) in [
+            ("NFS", "ClusterIP", None, &["TCP", "UDP"][..]),
+            ("NFS", "LoadBalancer", None, &["TCP"]),
+            ("NFS", "LoadBalancer", Some("TCPAndUDP"), &["TCP", "UDP"]),
+            ("NFS", "LoadBalancer", Some("None"), &[]),
+            ("NFS", "NodePort", None, &[]),
+            ("SMB", "ClusterIP", None, &[]),
+        ] {
+            let spec = json!({"protocol": protocol, "exports": [], "service": {"type": kind}, "nfs": {"portmapper": portmapper}});
+            let gateway = json!({"metadata": {"name": "files"}, "spec": spec});
+            let gateway = serde_json::from_value(gateway).expect("a gateway");
+            let offered = json!(service(&gateway))["spec"]["ports"].take();
+            let policy = json!(policy(&gateway, &server(&gateway), &Settings::default()));
+            let [offered, admitted] = [&offered, &policy["spec"]["ingress"][0]["ports"]]
+                .map(|ports| ports.as_array().expect("ports"));
+            assert_eq!([offered.len(), admitted.len()], [1 + expected.len(); 2], "{protocol} {kind}");
+            for ((offered, admitted), protocol) in offered.iter().zip(admitted).skip(1).zip(expected) {
+                assert_eq!((&offered["port"], &offered["protocol"]), (&json!(111), &json!(protocol)));
+                assert_eq!(*admitted, json!({"port": offered["targetPort"], "protocol": protocol}));
+            }
+            assert!(expected.is_empty() || offered.iter().all(|port| port["name"].is_string()));
+        }
+    }
 
     #[test]
     fn a_gateway_does_not_open_restricted_metrics() {

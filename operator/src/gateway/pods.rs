@@ -21,6 +21,9 @@ use crate::workload::observe::Address;
 /// The entry of `spec.secret` for S3.
 const KEYS: &str = "keys.json";
 
+/// The flag that release 0.2 does not know.
+const PORTMAPPER_FLAG: &str = "--portmapper=";
+
 /// The default number of S3 pods. With two, an update or a lost node causes no outage.
 const S3_REPLICAS: i32 = 2;
 
@@ -48,6 +51,17 @@ pub fn stateful_set(gateway: &Gateway, installation: &Installation, exports: &[E
     };
     add_node_selector(&mut pod, gateway);
     server(gateway).stateful_set(pod, replicas)
+}
+
+/// Leaves the portmapper out if the running pod has none. That pod keeps its image for now, which may refuse the flag.
+pub fn postpone_portmapper(set: &mut StatefulSet, running: &StatefulSet) {
+    let is_portmapper = |flag: &String| flag.starts_with(PORTMAPPER_FLAG);
+    let Some(running) = running.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()) else { return };
+    if !running.containers.iter().flat_map(|container| container.command.iter().flatten()).any(is_portmapper)
+        && let Some(pod) = set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())
+    {
+        pod.containers[0].command.get_or_insert_default().retain(|flag| !is_portmapper(flag));
+    }
 }
 
 /// Limits a pod to the nodes that the gateway allows.
@@ -145,6 +159,8 @@ fn s3(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> P
 fn nfs(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> PodSpec {
     let options = gateway.spec.nfs.clone().unwrap_or_default();
     let mut pod = member(gateway, installation, Kind::Gateway, "nfs", exports);
+    // Only the Service and the NetworkPolicy follow `nfs.portmapper`, so changing it restarts nothing.
+    add_flags(&mut pod, [format!("{PORTMAPPER_FLAG}{}", rpc::all_addresses(network::PORTMAPPER_PORTS.1))]);
     add_flags(&mut pod, options.pnfs.then(|| "--pnfs".to_owned()));
     add_flags(&mut pod, options.squash.map(|squash| format!("--squash={squash}")));
     add_flags(&mut pod, options.anonymous_uid.map(|uid| format!("--anonymous-uid={uid}")));

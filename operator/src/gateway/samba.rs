@@ -15,13 +15,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{ListParams, ObjectMeta};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Resource, ResourceExt};
+use smb_gateway::{SambaOption, SmbError};
 
 use super::exports::Exported;
 use super::{Context, RETRY_INTERVAL, network, pods, server};
 use crate::api::{ApiError, apply, apply_owned, delete, get, quantities};
 use crate::cluster::Installation;
-use crate::workload::Kind;
 use crate::workload::objects::{add_flags, add_secret, add_volume};
+use crate::workload::{Kind, SyncError};
 use crate::{Operator, connection};
 
 /// The entry of `spec.secret` for SMB.
@@ -60,6 +61,18 @@ pub(super) fn mount(pod: &mut PodSpec, gateway: &Gateway, export: &Exported, is_
     add_volume(pod, Volume { name, persistent_volume_claim: Some(claim), ..Volume::default() })
 }
 
+fn options(gateway: &Gateway) -> impl Iterator<Item = Result<SambaOption, SmbError>> {
+    let all = gateway.spec.smb.iter().flat_map(|smb| &smb.options);
+    all.map(|(name, value)| SambaOption::new(name, value))
+}
+
+/// Fails if the pod would refuse one of `smb.options`, so that the running pod is not replaced.
+pub(super) fn check_options(gateway: &Gateway) -> Result<(), SyncError> {
+    options(gateway)
+        .try_for_each(|option| option.map(drop))
+        .map_err(|why| SyncError::blocked("InvalidOption", why))
+}
+
 /// The pod that runs Samba.
 pub(super) fn pod(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> PodSpec {
     let (mut pod, (_, port)) =
@@ -69,6 +82,11 @@ pub(super) fn pod(gateway: &Gateway, installation: &Installation, exports: &[Exp
     add_flags(
         &mut pod,
         [format!("--users={dir}/{USERS}"), format!("--listen=0.0.0.0:{port}"), "--run=/tmp/samba".into()],
+    );
+    // Kubernetes would expand `$(NAME)`.
+    add_flags(
+        &mut pod,
+        options(gateway).flatten().map(|option| format!("--option={option}").replace('$', "$$")),
     );
     for export in exports {
         let dir = mount(&mut pod, gateway, export, gateway.spec.read_only);

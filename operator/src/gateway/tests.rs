@@ -12,6 +12,7 @@ use crate::workload::SyncError;
 use crate::workload::observe::Address;
 
 const SET: &str = "PATCH statefulsets/g-gateway";
+const PORTMAPPER: &str = "--portmapper=[::]:2111";
 
 /// A gateway that exports the claims `a` and `b`.
 fn gateway(protocol: &str) -> Gateway {
@@ -91,7 +92,8 @@ async fn only_claims_that_consent_and_own_their_volume_are_exported() {
         add_claim(&api, "b", 2, Some((pointer, value)));
         let message = sync(&gateway("NFS"), &operator).await.expect("a status").message.expect(why);
         assert!(message.contains(why), "{message}");
-        let expected = json!(["holdfast", "gateway", "nfs", "--allow=10.1.0.0/16", "--volume=aaa=volume-1"]);
+        let expected =
+            json!(["holdfast", "gateway", "nfs", "--allow=10.1.0.0/16", "--volume=aaa=volume-1", PORTMAPPER]);
         assert_eq!(container(&api)["command"], expected);
     }
 }
@@ -124,6 +126,40 @@ async fn the_image_stays_until_the_cluster_is_updated() {
     api.reply("GET statefulsets/g-gateway", json!({"spec": {"template": template}}));
     sync(&gateway("NFS"), &operator).await.expect("a status");
     assert_eq!(container(&api)["image"], "old");
+}
+
+#[tokio::test]
+async fn an_old_image_gets_no_flag_that_it_would_refuse() {
+    let (api, operator) = start().await;
+    for (flags, is_updated, expected) in
+        [(&[][..], false, false), (&[PORTMAPPER], false, true), (&[], true, true)]
+    {
+        let template =
+            json!({"spec": {"containers": [{"name": "gateway", "image": "old", "command": flags}]}});
+        api.reply("GET statefulsets/g-gateway", json!({"spec": {"template": template}}));
+        let installation = &Installation { is_updated, ..Installation::default() };
+        let context = Context { gateway: &gateway("NFS"), installation, operator: &operator };
+        context.sync(&MockService::default()).await.expect("a status");
+        assert_eq!(container(&api)["command"].to_string().contains(PORTMAPPER), expected);
+    }
+}
+
+#[tokio::test]
+async fn samba_gets_its_options_unless_one_is_refused() {
+    let (api, operator) = start().await;
+    api.reply("GET secrets/access", json!({"data": {"users.json": ""}}));
+    api.list("persistentvolumeclaims", json!([]));
+    let with = |options: Value| {
+        let mut gateway = gateway("SMB");
+        gateway.spec.smb = serde_json::from_value(json!({"options": options})).expect("options");
+        gateway
+    };
+    sync(&with(json!({"Server String": "$(HOME)"})), &operator).await.expect("a status");
+    assert!(container(&api)["command"].to_string().contains("--option=server string=$$(HOME)"));
+
+    let status = sync(&with(json!({"oplocks": "yes"})), &operator).await.expect("a status");
+    assert!(status.conditions.iter().any(|condition| condition.reason == "InvalidOption"), "{status:?}");
+    assert!(api.changes().iter().all(|change| !change.what.contains("statefulsets")));
 }
 
 #[tokio::test]
