@@ -123,6 +123,9 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             with(over, now, *volume, |tx| crate::fenced::fence(tx, *session))
         }
         Command::Policy(volume, session, change) => crate::policy::apply(over, *volume, *session, change),
+        Command::RecordScope { volume, session, highest, scope } => {
+            with(over, now, *volume, |tx| crate::lease_scope::record(tx, *session, *highest, scope))
+        }
         Command::RecordLeases { volume, session, highest } => {
             with(over, now, *volume, |tx| lease::record(tx, *session, *highest))
         }
@@ -287,6 +290,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         | Command::ReopenBeside { .. }
         | Command::FenceSession { .. }
         | Command::RecordLeases { .. }
+        | Command::RecordScope { .. }
         | Command::Policy(..)
         | Command::TwoWay(..)
         | Command::CloseSession { .. }

@@ -144,9 +144,11 @@ impl RowChange {
         match KeyReader::open(key).map(|(volume, kind, _)| (volume == keys::CLUSTER, kind)) {
             Some((true, kind::OBJECT | kind::BUCKET)) => RowChange::Objects,
             Some((true, kind::COVERED | kind::NAME)) => RowChange::Content,
-            None | Some((true, _) | (false, kind::SESSION | kind::SLOT | kind::LOCK | kind::FENCED)) => {
-                RowChange::Transient
-            }
+            None
+            | Some(
+                (true, _)
+                | (false, kind::SESSION | kind::SLOT | kind::LOCK | kind::FENCED | kind::LEASE_SCOPE),
+            ) => RowChange::Transient,
             Some((false, kind::EXTENT)) => match (keys::extent_of(key), write) {
                 (Some(id), Write::Delete) => RowChange::ExtentDropped(id),
                 (Some(id), Write::Put(value)) => row::body::<Extent>(value)

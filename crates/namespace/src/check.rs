@@ -408,6 +408,7 @@ impl Check<'_> {
             kind::SESSION,
             kind::SLOT,
             kind::FENCED,
+            kind::LEASE_SCOPE,
             kind::WRITER,
             kind::PINNED,
             kind::RECLAIM,

@@ -248,6 +248,9 @@ pub enum Command {
         /// The highest level of its leases.
         highest: Lease,
     },
+    /// As `RecordLeases`, and also records the inodes that the session may have leased. From feature level 2 on.
+    #[allow(missing_docs)] // the other fields are those of `RecordLeases`
+    RecordScope { volume: VolumeId, session: SessionId, highest: Lease, scope: crate::LeaseScope },
     /// Sets inode numbers aside, which a shared mount uses for the files that it creates in its journal.
     ReserveInodes,
     /// Sets the kind of a gateway's session.

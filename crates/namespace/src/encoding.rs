@@ -160,7 +160,7 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 fn version_of(commands: &[Envelope]) -> u8 {
     let is_extended = |command: &Command| match command {
         Command::Intent(intent) => intent.cipher.is_some(),
-        Command::FenceSession { .. } | Command::ReopenBeside { .. } => true,
+        Command::FenceSession { .. } | Command::ReopenBeside { .. } | Command::RecordScope { .. } => true,
         command => matches!(command, Command::JoinShared { .. } | Command::Replay(_)),
     };
     let version = |envelope: &Envelope| match envelope.command {
@@ -382,6 +382,7 @@ wire_enum!(Command {
     73 => OwnerQuota(owner, limits),
     74 => Publish(publish),
     75 => SetSessionKind(kind),
+    76 => RecordScope { volume, session, highest, scope },
     60 => Rewrite { ino, from, extents, to },
 });
 

@@ -36,6 +36,7 @@ impl Command {
             | Command::ReopenBeside { .. }
             | Command::FenceSession { .. }
             | Command::RecordLeases { .. }
+            | Command::RecordScope { .. }
             | Command::SetSessionKind(_)
             | Command::Policy(_, _, crate::PolicyChange::SetKey { .. })
             | Command::CloseSession { .. }

@@ -66,6 +66,7 @@ pub(crate) mod kind {
     pub(crate) const ACCOUNT: u8 = b'q';
     pub(crate) const SUSPENDED_QUOTA: u8 = b's';
     pub(crate) const FENCED: u8 = b'j';
+    pub(crate) const LEASE_SCOPE: u8 = b'e';
 }
 
 /// What a reclaim row is about; the first byte of its key behind the kind.

@@ -15,7 +15,7 @@
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
-//! | `lease`, `targets` | leases: their messages and commands; the inodes that commands and queries concern |
+//! | `lease`, `lease_scope`, `targets` | leases: their messages and commands; the durable bound on a session's leases; the inodes that commands and queries concern |
 //! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
 //! | `backups` | holds on the extents that a metadata backup names and a rewrite has left |
@@ -72,6 +72,7 @@ mod inventory;
 mod journal;
 mod keys;
 mod lease;
+mod lease_scope;
 mod leaving;
 mod level;
 pub mod limits;
@@ -173,6 +174,7 @@ pub use lease::{
     Downgrade, Flushed, InodeUse, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse,
     REPLAY_WANTED, WHOLE_VOLUME,
 };
+pub use lease_scope::{InoRanges, LeaseScope, lease_scopes, rows_of_lease_scopes};
 pub use level::{FEATURE_LEVEL, feature_level, level_in, row_of_level};
 pub use located::{live_extent, row_of_extent, volume_of_extent_query};
 pub use lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};

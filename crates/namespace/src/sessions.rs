@@ -188,6 +188,7 @@ pub(crate) fn is_mounted(rows: &dyn Rows, volume: VolumeId) -> Result<bool, Rows
 /// The session is no more; its rows are left to reclaim.
 pub(crate) fn end(over: &mut Overlay<'_>, volume: VolumeId, session: SessionId) {
     over.delete(keys::session(volume, session));
+    over.delete(crate::lease_scope::key(volume, session));
     let rest = DeadSession { phase: SessionPhase::Slots, cursor: 0 };
     over.put(keys::reclaim(volume, keys::class::SESSION, session.0), row::value(&rest));
 }

@@ -107,7 +107,10 @@ fn owner_of(command: &Command) -> Owner {
         // A second one is EBUSY by the first, and ends all sessions that were opened since.
         Command::OpenSession { .. } | Command::Restored { .. } => Owner::Service,
         Command::FenceSession { .. } => Owner::Service,
-        Command::Placement(_) | Command::Snapshot(_) | Command::RecordLeases { .. } => Owner::Service,
+        Command::Placement(_)
+        | Command::Snapshot(_)
+        | Command::RecordLeases { .. }
+        | Command::RecordScope { .. } => Owner::Service,
         Command::Create { .. }
         | Command::CreateNameless { .. }
         | Command::Link { .. }

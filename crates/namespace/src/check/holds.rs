@@ -24,6 +24,11 @@ impl Check<'_> {
             }
             sessions.insert(id);
         })?;
+        self.each(kind::LEASE_SCOPE, |check, key, _: crate::LeaseScope| {
+            if !sessions.contains(&SessionId(keys::last_u64(key))) {
+                check.problem(key, Fault::NoSession);
+            }
+        })?;
         self.each(kind::FENCED, |_, _, _: crate::FenceRecord| {})?;
         let mut lost = None;
         self.each(kind::RECLAIM, |check, key, _: AnyBody| {

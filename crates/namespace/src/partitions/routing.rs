@@ -27,6 +27,7 @@ impl Envelope {
             | Command::FenceSession { volume, .. }
             | Command::Policy(volume, ..)
             | Command::RecordLeases { volume, .. }
+            | Command::RecordScope { volume, .. }
             | Command::CloseSession { volume, .. }
             | Command::Settle { volume, .. }
             | Command::Reclaim { volume, .. }
