@@ -9,7 +9,8 @@ use std::sync::Arc;
 use leases::{Access, Request};
 use meta_client::{CallError, MetaFuture, MetaService, RunToEnd};
 use namespace::{
-    Answer, Command, Envelope, Expected, FileKind, Query, Reply, SnapshotChange, TargetName, Targets,
+    Answer, Command, Commit, Content, Envelope, Expected, FileKind, Journaled, Lease, Query, Reply,
+    SnapshotChange, TargetName, Targets,
 };
 use types::{Ino, SessionId, VolumeId};
 
@@ -21,16 +22,28 @@ pub(crate) type SendBy = fn(&dyn MetaService, Envelope) -> MetaFuture<Reply>;
 
 impl Server {
     pub(crate) fn call(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
+        if let (Command::Journal { commands }, Some(slot)) = (&envelope.command, envelope.slot) {
+            let (created, volume) = (created_by(commands), self.loaded(slot.volume));
+            if let Some(volume) = volume.as_ref().filter(|_| commands.iter().any(stores_extents)) {
+                volume.with(|table, now| table.note_progress(slot.session, now));
+            }
+            let note =
+                |volume: Arc<Volume>| volume.with(|table, _| table.note_created(slot.session, &created));
+            if !created.is_empty() && !volume.is_some_and(note) {
+                let server = Arc::clone(self);
+                return Box::pin(async move {
+                    server.volume(slot.volume).await?.lease_created(slot.session, &created).await?;
+                    server.pass(envelope, send).await
+                });
+            }
+        }
+        self.pass(envelope, send)
+    }
+
+    fn pass(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
         let server = Arc::clone(self);
         let effect = match (&envelope.command, envelope.slot) {
             (Command::Journal { commands }, Some(slot)) => {
-                let created = commands.iter().filter_map(|item| match item.expected {
-                    Expected::Ino(ino) => Some(ino),
-                    _ => None,
-                });
-                if let Some(volume) = self.loaded(slot.volume) {
-                    volume.with(|table, _| table.note_created(slot.session, created));
-                }
                 let replays = commands.iter().any(|item| matches!(item.command, Command::Replay(_)));
                 replays.then_some(Effect::ChangesBlocked(slot.volume))
             }
@@ -40,7 +53,10 @@ impl Server {
             (&Command::TwoWay(volume, _), None) => {
                 return Box::pin(async move { server.change(volume, envelope, send).await });
             }
-            (Command::CloseSession { volume, session }, _) => Some(Effect::ClosesSession(*volume, *session)),
+            (Command::ReserveInodes, Some(slot)) => Some(Effect::Reserves(slot.volume, slot.session)),
+            (Command::CloseSession { volume, session } | Command::FenceSession { volume, session }, _) => {
+                Some(Effect::ClosesSession(*volume, *session))
+            }
             (
                 Command::OpenNumbered { volume, .. }
                 | Command::OpenAdopting { volume, .. }
@@ -61,7 +77,7 @@ impl Server {
         Box::pin(RunToEnd::new(async move {
             let reply = reply.await?;
             if !matches!(reply, Reply::Failed(_)) {
-                server.follow(effect).await?;
+                server.follow(effect, &reply).await?;
             }
             Ok(reply)
         }))
@@ -80,8 +96,13 @@ impl Server {
     }
 
     /// Drops the leases of what a command has closed, and updates the blocked files.
-    async fn follow(&self, effect: Effect) -> Result<(), CallError> {
+    async fn follow(&self, effect: Effect, reply: &Reply) -> Result<(), CallError> {
         match effect {
+            Effect::Reserves(volume, session) => {
+                if let (Some(volume), Reply::Reserved { first, count }) = (self.loaded(volume), reply) {
+                    volume.with(|table, _| table.note_reserved(session, *first..=Ino(first.0 + count - 1)));
+                }
+            }
             Effect::ChangesBlocked(volume) => self.volume(volume).await?.find_blocked().await?,
             Effect::ClosesSession(volume, session) => {
                 if let Some(volume) = self.loaded(volume) {
@@ -108,8 +129,36 @@ impl Server {
     }
 }
 
+impl Volume {
+    /// Gives a session the write leases on the inodes that its journal creates, after widening its scope.
+    async fn lease_created(self: &Arc<Self>, session: SessionId, created: &[Ino]) -> Result<(), CallError> {
+        while !self.with(|table, _| table.note_created(session, created)) {
+            if !self.record(session, created, Lease::Write).await? {
+                // The session is closed, so its journal is refused.
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn created_by(commands: &[Journaled]) -> Vec<Ino> {
+    let created = |item: &Journaled| match item.expected {
+        Expected::Ino(ino) => Some(ino),
+        _ => None,
+    };
+    commands.iter().filter_map(created).collect()
+}
+
+/// Whether a command proves that its mount reaches the agents.
+fn stores_extents(item: &Journaled) -> bool {
+    matches!(&item.command, Command::Commit(Commit { content: Content::Segments { extents, .. }, .. }) if !extents.is_empty())
+}
+
 /// What a command means for the lease table.
 enum Effect {
+    /// It reserves numbers for the files that a session will create.
+    Reserves(VolumeId, SessionId),
     ClosesSession(VolumeId, SessionId),
     /// The sessions of a node's earlier start.
     ClosesAnySession,

@@ -19,9 +19,13 @@ pub struct LeaseFigures {
     pub waits: u64,
     /// The time that they waited, in all.
     pub waited: Duration,
-    /// How often the read leases of a silent session ran out.
+    /// How often a session took more than two seconds to return a lease.
+    pub late: u64,
+    /// Commits that recorded the scope of a session's leases.
+    pub scope_writes: u64,
+    /// How often the read leases of a silent or late session ran out.
     pub expired: u64,
-    /// Silent sessions that were fenced because of a write lease.
+    /// Silent or late sessions that were fenced because of a write lease.
     pub fenced: u64,
     /// Leases that are held, other than write leases.
     pub read_leases: u64,
@@ -60,6 +64,8 @@ pub(crate) struct Counters {
     pub(crate) recalls: Counter,
     pub(crate) waits: Counter,
     pub(crate) waited_micros: Counter,
+    pub(crate) late: Counter,
+    pub(crate) scope_writes: Counter,
     pub(crate) expired: Counter,
     pub(crate) fenced: Counter,
 }
@@ -86,6 +92,8 @@ impl Counters {
             recalls: self.recalls.get(),
             waits: self.waits.get(),
             waited: Duration::from_micros(self.waited_micros.get()),
+            late: self.late.get(),
+            scope_writes: self.scope_writes.get(),
             expired: self.expired.get(),
             fenced: self.fenced.get(),
             read_leases: sessions().map(|session| session.read).sum(),

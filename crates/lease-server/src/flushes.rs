@@ -3,22 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leases::{Access, Request};
+use leases::{Late, Lateness};
 use meta_client::CallError;
-use namespace::{Flushed, Lease, LeaseResponse, WHOLE_VOLUME};
+use namespace::{Flushed, LeaseResponse};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use types::SessionId;
 
 use crate::requests::POLL_WAIT;
 use crate::volume::Volume;
 
-/// How long a snapshot waits for the mounts. A silent shared mount is fenced shortly before.
+/// How long a snapshot waits for the mounts.
 const FLUSH_WAIT: Duration = Duration::from_secs(11);
 
 /// A mount that is flushing polls every second, so one that has not for this long is gone.
 const SILENT: Duration = Duration::from_secs(4);
 
-/// How often a wait checks whether the session still exists.
+/// The longest pause between two looks at the mounts.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The flush requests to the exclusive mount of a volume.
@@ -61,21 +62,43 @@ impl Volume {
     pub(crate) async fn flush_mounts(self: &Arc<Self>) -> Result<Flushed, CallError> {
         let sessions = self.common.sessions(self.id).await?;
         let deadline = Instant::now() + FLUSH_WAIT;
-        if sessions.iter().any(|open| !open.is_shared) {
-            return self.flush_exclusive(deadline).await;
+        let Some(exclusive) = sessions.iter().find(|open| !open.is_shared) else {
+            return Ok(self.flush_shared(deadline).await);
+        };
+        let flushed = self.flush_exclusive(deadline).await?;
+        if flushed != Flushed::All {
+            self.warn_unflushed(exclusive.info.session, &self.common.node_name(exclusive.info.node));
         }
-        let fenced = self.fenced();
-        while sessions.iter().any(|open| open.leases == Lease::Write) {
-            match self
-                .admit(Request { inodes: vec![(WHOLE_VOLUME, Access::Read)], ..Request::default() })
-                .await
-            {
-                Ok(_) => break,
-                Err(_) if Instant::now() >= deadline => return Ok(Flushed::Late),
-                Err(_) => {}
+        Ok(flushed)
+    }
+
+    /// Readers are not disturbed, and nobody is fenced: a scheduled snapshot must not cost a node its writes during an outage.
+    async fn flush_shared(self: &Arc<Self>, deadline: Instant) -> Flushed {
+        let (fenced, mut pause) = (self.fenced(), Duration::from_millis(1));
+        let mut writers = self.with(|table, now| table.recall_writes(now));
+        loop {
+            let mut late = self.with(|table, now| {
+                writers.retain(|session| !table.has_flushed(*session));
+                table.late(now)
+            });
+            if writers.is_empty() {
+                return if self.fenced() == fenced { Flushed::All } else { Flushed::Unresponsive };
             }
+            late.retain(|late| writers.contains(&late.session));
+            // A mount that has missed an earlier snapshot is not awaited again.
+            let is_hopeless = |late: &&Late| late.cause != Lateness::Flushing && late.waited >= FLUSH_WAIT;
+            if Instant::now() >= deadline || late.iter().filter(is_hopeless).count() == writers.len() {
+                writers.iter().for_each(|session| self.warn_unflushed(*session, &self.node_name(*session)));
+                let is_flushing = late.iter().any(|late| late.cause == Lateness::Flushing);
+                return if is_flushing { Flushed::Late } else { Flushed::Unresponsive };
+            }
+            sleep(pause).await;
+            pause = LOOK.min(pause + pause / 4);
         }
-        Ok(if self.fenced() == fenced { Flushed::All } else { Flushed::Unresponsive })
+    }
+
+    fn warn_unflushed(&self, session: SessionId, node: &str) {
+        tracing::warn!(volume = %self.id, %session, %node, "a mount has not stored its buffered writes in time for a snapshot");
     }
 
     async fn flush_exclusive(&self, deadline: Instant) -> Result<Flushed, CallError> {

@@ -7,10 +7,12 @@
 //! | module | has |
 //! |---|---|
 //! | `server` | the wrapper, and the volumes that it has seen |
-//! | `volume` | one volume's lease table with the tasks that wait on it; fencing of silent writers |
+//! | `volume` | one volume's lease table with the tasks that wait on it; fencing of late writers |
 //! | `changes`, `reads` | commands and queries, with the recalls that precede them |
 //! | `requests` | the lease requests of mounts: polls, joins, grants and releases |
 //! | `waiters`, `make_way` | the limit on the waiting requests of one node; recalls ahead of an operation |
+//! | `records` | what the next leader must know about each session's leases |
+//! | `late` | the names of the sessions that keep others waiting |
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
 //! | `figures` | counters, and the report of what is contended |
@@ -19,13 +21,16 @@ mod blocked;
 mod changes;
 mod figures;
 mod flushes;
+mod late;
 mod reads;
+mod records;
 mod requests;
 mod server;
 mod volume;
 mod waiters;
 
 pub use figures::{LeaseFigures, SessionLeases, VolumeLeases};
-pub use leases::Contended;
+pub use late::{LateHolder, Outcome};
+pub use leases::{Contended, Late, Lateness};
 pub use server::LeaseServer;
 pub use waiters::{WAITERS_PER_NODE, Waiters};

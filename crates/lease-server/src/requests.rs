@@ -4,11 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leases::{Access, Request, Verdict};
+use leases::{Access, Renewal, Request, Verdict};
 use meta_client::CallError;
 use namespace::{
-    Answer, Command, Downgrade, Envelope, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query,
-    REPLAY_WANTED, Reply, WHOLE_VOLUME,
+    Answer, Downgrade, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query, REPLAY_WANTED, WHOLE_VOLUME,
 };
 use tokio::time::{Instant, timeout_at};
 use types::{Ino, Nanos, SessionId};
@@ -37,7 +36,10 @@ impl Server {
                 volume.acquire(sender, inos, lease, for_pages).await
             }
             LeaseAction::Release(returned) => {
-                volume.with(|table, now| table.release(session, generation, &returned, now));
+                let was_late = volume.with(|table, now| table.release(session, generation, &returned, now));
+                if was_late {
+                    volume.poll_of(session).notify_waiters();
+                }
                 Ok(LeaseResponse::Done)
             }
             LeaseAction::AwaitFlush { flushed, waits } => match volume.is_open(session).await? {
@@ -66,25 +68,60 @@ impl Volume {
         Ok(!self.common.rows(namespace::row_of_session_id(self.id, session)).await?.is_empty())
     }
 
+    /// As [`Volume::is_open`], for a session that takes leases. Drops those of a closed one.
+    pub(crate) async fn check_open(self: &Arc<Self>, session: SessionId) -> Result<bool, CallError> {
+        let rows = self.common.rows(namespace::row_of_session_id(self.id, session)).await?;
+        let open = namespace::open_sessions(self.id, &rows)
+            .map_err(|error| CallError::Stopped(error.to_string()))?;
+        match open.first() {
+            Some(open) => self.late().note_node(session, open.info.node),
+            None => self.remove(session).await?,
+        }
+        Ok(!open.is_empty())
+    }
+
     async fn poll(
         self: &Arc<Self>,
         sender: Sender,
         after: u64,
         waits: bool,
     ) -> Result<LeaseResponse, CallError> {
-        let Sender { session, generation } = sender;
-        self.with(|table, now| table.renew(session, now));
+        let (Sender { session, generation }, received) = (sender, self.common.now());
+        if self.common.service.read_only().is_some() {
+            // It is not the mount's fault if its flush is refused.
+            self.with(|table, now| table.note_progress(session, now));
+        }
         self.demote_idle_writer(session);
         let (poll, until) = (self.poll_of(session), Instant::now() + POLL_WAIT);
         loop {
             let mut woken = pin!(poll.notified());
             woken.as_mut().enable();
-            if !self.is_open(session).await? {
-                self.remove(session).await?;
+            let (renewal, recalls) = self.with(|table, now| {
+                (
+                    table.renew(session, generation, after, received, now),
+                    table.recalls(session, generation, after),
+                )
+            });
+            if !self.check_open(session).await? {
                 return Ok(LeaseResponse::Fenced);
             }
-            let Some(mut recalls) = self.with(|table, _| table.recalls(session, generation, after)) else {
-                return self.reset(session).await;
+            let mut recalls = match (renewal, recalls) {
+                (Renewal::Renewed, Some(recalls)) => recalls,
+                (Renewal::NeedsRecord, _) => {
+                    self.stop_countdown(session).await?;
+                    if Instant::now() < until {
+                        continue;
+                    }
+                    return Err(CallError::Lost("the renewal of the leases is being recorded".into()));
+                }
+                (Renewal::Withheld, _) if waits && timeout_at(until, woken.as_mut()).await.is_ok() => {
+                    continue;
+                }
+                (Renewal::Withheld, _) => {
+                    let why = "this mount is late in returning a lease, so its leases are not renewed";
+                    return Err(CallError::Lost(why.into()));
+                }
+                _ => return self.reset(session).await,
             };
             if recalls.len() < namespace::LEASES_PER_MESSAGE && self.asks_for_replay(session) {
                 recalls.insert(0, Downgrade { ino: REPLAY_WANTED, keeps: Lease::None, serial: 0 });
@@ -109,10 +146,12 @@ impl Volume {
         Sender { session, generation }: Sender,
         leader: u64,
     ) -> Result<LeaseResponse, CallError> {
-        let has_joined =
-            leader == self.common.leader && self.with(|table, now| table.join(session, generation, now));
-        if !self.is_open(session).await? {
-            self.remove(session).await?;
+        let is_ours = leader == self.common.leader;
+        if is_ours && self.with(|table, _| table.is_counting_down(session)) {
+            self.stop_countdown(session).await?;
+        }
+        let has_joined = is_ours && self.with(|table, now| table.join(session, generation, now));
+        if !self.check_open(session).await? {
             return Ok(LeaseResponse::Fenced);
         }
         if has_joined { Ok(LeaseResponse::Done) } else { self.reset(session).await }
@@ -129,11 +168,14 @@ impl Volume {
         let is_valid = lease >= Lease::Read
             && !inos.contains(&WHOLE_VOLUME)
             && self.with(|table, _| table.is_current(session, generation));
-        let (inos, serial) = match inos.split_first() {
-            Some((first, others)) if is_valid && self.record(session, lease).await? => {
-                self.grant(sender, *first, others, lease, for_pages).await?
-            }
-            _ => (Vec::new(), 0),
+        let granted = match is_valid && !inos.is_empty() {
+            true => self.grant(sender, &inos, lease, for_pages).await,
+            false => Ok((Vec::new(), 0)),
+        };
+        let (inos, serial) = match granted {
+            // The grant could not be recorded.
+            Err(CallError::ReadOnly(_)) => (Vec::new(), 0),
+            granted => granted?,
         };
         let counters = &self.common.counters;
         (if lease == Lease::Write { &counters.write_grants } else { &counters.read_grants })
@@ -145,26 +187,35 @@ impl Volume {
         Ok(LeaseResponse::Granted { inos, serial, time })
     }
 
-    /// Grants `first` after the recalls that it needs, and those of the `others` that need none.
+    /// Grants the first of the inodes after the recalls that it needs, and those of the others that need none.
     async fn grant(
         self: &Arc<Self>,
         sender: Sender,
-        first: Ino,
-        others: &[Ino],
+        inos: &[Ino],
         lease: Lease,
         for_pages: bool,
     ) -> Result<(Vec<Ino>, u64), CallError> {
         let Sender { session, generation } = sender;
+        let (first, others) = (inos[0], &inos[1..]);
         let grant_free =
             |inos: &[Ino]| self.with(|table, now| table.grant_free(session, generation, inos, lease, now));
-        if lease == Lease::Write && !for_pages && self.is_alone().await? {
+        if lease == Lease::Write
+            && !for_pages
+            && self.is_alone().await?
+            && self.record(session, &[WHOLE_VOLUME], lease).await?
+        {
             let whole = grant_free(&[WHOLE_VOLUME]);
             if !whole.0.is_empty() {
                 return Ok(whole);
             }
         }
+        // A request for a contended file is repeated every 100 ms, and must not cost a commit.
+        let is_wanted = for_pages || self.with(|table, now| table.is_worth_leasing(first, now));
+        if !self.record(session, if is_wanted { inos } else { others }, lease).await? {
+            return Ok((Vec::new(), 0));
+        }
         let mut granted = None;
-        if for_pages || self.with(|table, now| table.is_worth_leasing(first, now)) {
+        if is_wanted {
             let inodes = vec![(first, Access::Lease { lease, generation })];
             if let (Verdict::Granted(serial), _) =
                 self.admit(Request { session: Some(session), inodes, ..Request::default() }).await?
@@ -180,41 +231,5 @@ impl Volume {
     async fn is_alone(self: &Arc<Self>) -> Result<bool, CallError> {
         Ok(self.with(|table, _| table.sessions().count()) == 1
             && self.common.sessions(self.id).await?.len() == 1)
-    }
-
-    /// Makes sure that the session's row allows for a lease. Returns whether it does.
-    async fn record(self: &Arc<Self>, session: SessionId, lease: Lease) -> Result<bool, CallError> {
-        let is_recorded = || self.with(|table, _| table.recorded(session)) >= lease;
-        if is_recorded() {
-            return Ok(true);
-        }
-        let _one = self.recording.lock().await;
-        if !is_recorded() && self.write_row(session, lease).await? {
-            self.with(|table, now| table.set_recorded(session, lease, now));
-        }
-        Ok(is_recorded())
-    }
-
-    /// Records in the background that a session no longer writes, if that is so.
-    fn demote_idle_writer(self: &Arc<Self>, session: SessionId) {
-        if self.with(|table, _| table.recorded(session)) < Lease::Write {
-            return;
-        }
-        let volume = Arc::clone(self);
-        tokio::spawn(async move {
-            let _one = volume.recording.lock().await;
-            if volume.with(|table, now| table.demote_idle_writer(session, now)) {
-                // If this fails, the row claims more than the session holds, which is safe.
-                let _ = volume.write_row(session, Lease::Read).await;
-            }
-        });
-    }
-
-    async fn write_row(&self, session: SessionId, highest: Lease) -> Result<bool, CallError> {
-        let command = Command::RecordLeases { volume: self.id, session, highest };
-        match self.common.service.call_promised(Envelope { slot: None, command }).await {
-            Err(CallError::ReadOnly(_)) => Ok(false),
-            reply => Ok(reply? == Reply::Done),
-        }
     }
 }

@@ -1,8 +1,9 @@
 //! The wrapper around a metadata service, and its clock.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use leases::Table;
@@ -15,12 +16,13 @@ use types::VolumeId;
 
 use crate::changes::SendBy;
 use crate::figures::{Counters, LeaseFigures, VolumeLeases};
+use crate::late::LateHolder;
 use crate::volume::Volume;
 
 /// How often the clock is read and silent sessions are looked for.
 const TICK: Duration = Duration::from_millis(250);
 
-/// After so many ticks, blocked files are checked again.
+/// After so many ticks, blocked files and the feature level are checked again.
 const TICKS_PER_RECHECK: u64 = 4;
 
 /// The most that the clock advances between two readings.
@@ -31,8 +33,11 @@ pub struct LeaseServer(Arc<Server>);
 
 pub(crate) struct Server {
     pub(crate) common: Arc<Common>,
-    volumes: Mutex<HashMap<VolumeId, Arc<Volume>>>,
+    volumes: Mutex<BTreeMap<VolumeId, Arc<Volume>>>,
 }
+
+/// Returns the name of a node, if it is known.
+type NodeNames = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
 
 /// What all volumes share.
 pub(crate) struct Common {
@@ -40,6 +45,9 @@ pub(crate) struct Common {
     /// A random number that tells this leadership from others.
     pub(crate) leader: u64,
     pub(crate) counters: Counters,
+    /// The feature level is known to allow scopes.
+    pub(crate) has_scopes: AtomicBool,
+    node_names: OnceLock<NodeNames>,
     /// The last reading of the clock, and the time that it stood for.
     clock: Mutex<(Instant, Duration)>,
 }
@@ -52,6 +60,11 @@ impl Common {
         let now = Instant::now();
         *clock = (now, clock.1 + STEP_MAX.min(now - clock.0));
         clock.1
+    }
+
+    /// The name of a node, or else its number.
+    pub(crate) fn node_name(&self, node: u64) -> String {
+        self.node_names.get().and_then(|name_of| name_of(node)).unwrap_or_else(|| format!("{node:016x}"))
     }
 
     pub(crate) async fn sessions(&self, volume: VolumeId) -> Result<Vec<OpenSession>, CallError> {
@@ -71,7 +84,8 @@ impl LeaseServer {
     /// Wraps a service that has just become the leader. Needs a tokio runtime with a timer.
     pub fn start(service: Arc<dyn MetaService>) -> Arc<LeaseServer> {
         let (leader, clock) = (RandomState::new().hash_one(0), Mutex::new((Instant::now(), Duration::ZERO)));
-        let common = Arc::new(Common { service, leader, counters: Counters::default(), clock });
+        let (counters, has_scopes, node_names) = Default::default();
+        let common = Arc::new(Common { service, leader, counters, has_scopes, node_names, clock });
         let server = Arc::new(Server { common, volumes: Mutex::default() });
         tokio::spawn(tick(Arc::downgrade(&server)));
         Arc::new(LeaseServer(server))
@@ -81,6 +95,21 @@ impl LeaseServer {
     pub fn figures(&self) -> LeaseFigures {
         let volumes: Vec<_> = self.0.all().iter().map(|volume| volume.report()).collect();
         self.0.common.counters.with_held(&volumes)
+    }
+
+    /// Lets the log show the names of nodes instead of their numbers.
+    pub fn name_nodes(&self, name_of: impl Fn(u64) -> Option<String> + Send + Sync + 'static) {
+        let _ = self.0.common.node_names.set(Box::new(name_of));
+    }
+
+    /// The name of a node, or else its number in hexadecimal digits.
+    pub fn node_name(&self, node: u64) -> String {
+        self.0.common.node_name(node)
+    }
+
+    /// The sessions of all volumes that keep others waiting, or did so in the last ten minutes.
+    pub fn late_holders(&self) -> Vec<LateHolder> {
+        self.0.all().iter().flat_map(|volume| volume.late_holders()).collect()
     }
 
     /// The leases of one volume.
@@ -94,7 +123,11 @@ async fn tick(server: Weak<Server>) {
         tokio::time::sleep(TICK).await;
         let Some(server) = server.upgrade() else { return };
         server.common.now();
-        server.all().iter().for_each(|volume| volume.with(Table::tick));
+        for volume in server.all() {
+            volume.with(Table::tick);
+            volume.watch_late();
+            volume.refresh_scopes(ticks.is_multiple_of(TICKS_PER_RECHECK));
+        }
         if ticks.is_multiple_of(TICKS_PER_RECHECK) {
             server.all().iter().for_each(Volume::recheck_blocked);
         }
@@ -102,7 +135,7 @@ async fn tick(server: Weak<Server>) {
 }
 
 impl Server {
-    pub(crate) fn volumes(&self) -> MutexGuard<'_, HashMap<VolumeId, Arc<Volume>>> {
+    pub(crate) fn volumes(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Arc<Volume>>> {
         self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -121,9 +154,14 @@ impl Server {
         }
         let open = self.common.sessions(id).await?;
         let blocked = self.common.blocked_files(id, &open).await?;
+        let scopes = namespace::lease_scopes(&self.common.rows(namespace::rows_of_lease_scopes(id)).await?);
+        let mut scopes = BTreeMap::from_iter(scopes.map_err(|error| CallError::Stopped(error.to_string()))?);
         let create = || {
-            let table = Table::new(open.iter().map(|open| (open.info.session, open.leases)), Duration::ZERO);
+            let recorded =
+                open.iter().map(|open| (open.info.session, open.leases, scopes.remove(&open.info.session)));
+            let table = Table::new(recorded, Duration::ZERO);
             let volume = Volume::new(id, table, Arc::clone(&self.common));
+            open.iter().for_each(|open| volume.late().note_node(open.info.session, open.info.node));
             volume.set_blocked(blocked);
             volume
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leases::{Event, Request, Table, Ticket, Verdict};
 use meta_client::CallError;
-use namespace::{Command, Envelope};
+use namespace::Envelope;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use types::{Ino, SessionId, VolumeId};
@@ -14,6 +14,8 @@ use types::{Ino, SessionId, VolumeId};
 use crate::blocked::Rota;
 use crate::figures::{SessionLeases, VolumeLeases};
 use crate::flushes::Flushes;
+use crate::late::{LateHolders, Outcome};
+use crate::records::Records;
 use crate::server::Common;
 use crate::waiters;
 
@@ -28,8 +30,9 @@ pub(crate) struct Volume {
     pub(crate) id: VolumeId,
     pub(crate) common: Arc<Common>,
     state: Mutex<State>,
-    /// Held while a session's highest lease is being recorded.
-    pub(crate) recording: tokio::sync::Mutex<()>,
+    pub(crate) records: Records,
+    /// Locked after `state`, if both are.
+    pub(crate) late: Mutex<LateHolders>,
     /// Held while the blocked files are read, so that an older result cannot replace a newer one.
     pub(crate) finding: tokio::sync::Mutex<()>,
     pub(crate) flushes: Flushes,
@@ -39,7 +42,7 @@ struct State {
     table: Table,
     waiters: HashMap<Ticket, oneshot::Sender<Verdict>>,
     polls: HashMap<SessionId, Arc<Notify>>,
-    /// How many silent writers were fenced.
+    /// How many writers were fenced.
     fenced: u64,
     rota: Rota,
 }
@@ -59,10 +62,10 @@ impl Drop for Admission {
 
 impl Volume {
     pub(crate) fn new(id: VolumeId, table: Table, common: Arc<Common>) -> Arc<Volume> {
-        let (waiters, polls, rota, recording, finding) = Default::default();
+        let (waiters, polls, rota, records, late, finding) = Default::default();
         let state = Mutex::new(State { table, waiters, polls, fenced: 0, rota });
         let flushes = Flushes::new(common.leader);
-        Arc::new(Volume { id, common, state, recording, finding, flushes })
+        Arc::new(Volume { id, common, state, records, late, finding, flushes })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -105,7 +108,7 @@ impl Volume {
         (verdict, Admission { volume: Arc::clone(self), ticket })
     }
 
-    /// How many silent writers were fenced.
+    /// How many writers were fenced.
     pub(crate) fn fenced(&self) -> u64 {
         self.state().fenced
     }
@@ -118,6 +121,7 @@ impl Volume {
     /// Drops the leases of a session that is closed, and lets its mount know. The files that it has logged are blocked first.
     pub(crate) async fn remove(self: &Arc<Self>, session: SessionId) -> Result<(), CallError> {
         self.find_blocked().await?;
+        self.late().note_closed(session);
         self.with(|table, now| table.remove(session, now));
         if let Some(poll) = self.state().polls.remove(&session) {
             poll.notify_waiters();
@@ -165,27 +169,36 @@ impl Volume {
                 }
                 Event::Expired(session) => {
                     self.common.counters.expired.add(1);
-                    tracing::info!(volume = %self.id, %session, "the read leases of an unresponsive mount have run out");
+                    self.late().note_loss(session, Outcome::Expired);
                 }
-                Event::Fence(session) => drop(tokio::spawn(Arc::clone(self).fence(session))),
+                Event::Fence(session) => {
+                    self.late().note_loss(session, Outcome::Fenced);
+                    tokio::spawn(Arc::clone(self).fence(session));
+                }
             }
         }
     }
 
-    /// Closes a silent session, so that none of the changes that it has buffered can be applied later.
+    /// Closes a session whose time is up, so that none of the changes that it has buffered can be applied later.
     async fn fence(self: Arc<Self>, session: SessionId) {
-        let envelope = Envelope { slot: None, command: Command::CloseSession { volume: self.id, session } };
+        let (service, node) = (self.common.service.as_ref(), self.node_name(session));
+        let volume = self.id;
+        let close = || async move {
+            let command = meta_client::fence_command(service, volume, session).await?;
+            service.call_promised(Envelope { slot: None, command }).await
+        };
+        // Counted first, because a poll may find the session closed and remove it, which ends the wait of a snapshot.
+        self.state().fenced += 1;
         loop {
-            match self.common.service.call_promised(envelope.clone()).await {
+            match close().await {
                 Ok(_) => break,
                 // The next leader decides anew.
                 Err(CallError::Stopped(_)) => return,
                 Err(_) => sleep(FENCE_RETRY).await,
             }
         }
-        tracing::warn!(volume = %self.id, %session, "fenced an unresponsive mount: another mount needs a file that it was writing");
+        tracing::warn!(volume = %self.id, %session, %node, "fenced an unresponsive mount: it did not return the lease on a file that another mount needs, and loses its unsynced writes");
         self.common.counters.fenced.add(1);
-        self.state().fenced += 1;
         while let Err(error) = self.remove(session).await {
             if matches!(error, CallError::Stopped(_)) {
                 return;

@@ -5,7 +5,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases; the order of waiting requests |
+//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases; the order of waiting requests; deadlines; durable scopes |
 //! | `contention` | inodes whose leases are recalled so often that caching them costs more than it saves |
 //! | `holdings` | the leases that one mount holds |
 
@@ -21,9 +21,9 @@ use core::time::Duration;
 
 pub use contention::Contended;
 pub use holdings::{Acquisition, Holdings};
-pub use table::{Access, Event, Request, Table, Ticket, Verdict};
+pub use table::{Access, Event, Late, Lateness, Renewal, Request, ScopeChange, Table, Ticket, Verdict};
 
-/// How long the service honors a session's leases after it has received a poll.
+/// How long the service honors a session's leases after it has received a poll that it answers.
 pub const SERVICE_TERM: Duration = Duration::from_secs(10);
 
 /// How long a mount relies on its leases after it has sent a poll. The difference allows for clocks that run at different rates.

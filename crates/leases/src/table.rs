@@ -1,16 +1,22 @@
 //! The leases of one volume, as the leader keeps them.
 
 mod admission;
+mod deadlines;
+mod scopes;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use namespace::{Downgrade, LEASES_PER_MESSAGE, Lease, WHOLE_VOLUME};
+use namespace::{Downgrade, LEASES_PER_MESSAGE, Lease, LeaseScope, WHOLE_VOLUME};
 use planted_bugs::Bug;
 use types::{Ino, SessionId};
 
 pub use self::admission::{Access, Request, Ticket, Verdict};
+use self::deadlines::{Demand, Recall};
+pub use self::deadlines::{Late, Lateness, Renewal};
+pub use self::scopes::ScopeChange;
+use self::scopes::Scoping;
 use crate::SERVICE_TERM;
 use crate::contention::{Contended, Contention};
 
@@ -27,9 +33,9 @@ pub enum Event {
     Decided(Ticket, Verdict),
     /// A lease of the session was recalled, so its poll must be answered.
     Recalled(SessionId),
-    /// The read leases of a silent session were dropped.
+    /// The read leases of a silent or late session were dropped.
     Expired(SessionId),
-    /// A silent session has a write lease that is in the way. Close the session, then call [`Table::remove`].
+    /// A silent or late session has a write lease that is in the way. Close the session, then call [`Table::remove`].
     Fence(SessionId),
 }
 
@@ -48,8 +54,14 @@ struct Holder {
     generation: u64,
     /// Whether the leases of `generation` are those in the table. If not, the session must drop all of them and join again.
     is_joined: bool,
-    /// When its leases end, unless it polls.
-    deadline: Duration,
+    /// Until when its mount may use its leases, unless they are renewed.
+    valid_until: Duration,
+    /// When it last polled this leader, and when it last made progress with a flush.
+    heard: Option<Duration>,
+    progressed: Option<Duration>,
+    /// The last leader was already waiting for it.
+    has_inherited_countdown: bool,
+    scoping: Scoping,
     /// The last serial number of a grant or a recall.
     serial: u64,
     /// The highest lease that its row allows for.
@@ -57,10 +69,10 @@ struct Holder {
     /// When it last had, or asked for, a write lease.
     wrote: Duration,
     held: BTreeSet<Ino>,
-    /// How many of them are write leases.
-    writes: usize,
+    /// Those of them that it has write leases on.
+    written: BTreeSet<Ino>,
     /// Recalls that it has not acknowledged.
-    recalls: BTreeMap<Ino, Downgrade>,
+    recalls: BTreeMap<Ino, Recall>,
     is_being_fenced: bool,
 }
 
@@ -81,21 +93,41 @@ pub struct Table {
     /// Changes that were admitted and may not be applied yet.
     running: BTreeMap<Ticket, Request>,
     last_ticket: u64,
+    /// When this leadership began.
+    began: Duration,
+    demand: Option<Demand>,
     contention: Contention,
     events: Vec<Event>,
 }
 
 impl Table {
-    /// The table of a leader that took over at `since`. Each of the `recorded` sessions counts as the holder of its lease on the
-    /// whole volume, until it joins or falls silent.
-    pub fn new(recorded: impl IntoIterator<Item = (SessionId, Lease)>, since: Duration) -> Table {
-        let mut table = Table::default();
-        for (session, recorded) in recorded.into_iter().filter(|(_, recorded)| *recorded > Lease::None) {
-            table
-                .holders
-                .insert(session, Holder { recorded, deadline: since + SERVICE_TERM, ..Holder::default() });
+    /// The table of a leader that took over at `since`. Each of the `recorded` sessions counts as the holder of its highest lease on
+    /// all inodes in its scope, until it joins or its time is up.
+    pub fn new(
+        recorded: impl IntoIterator<Item = (SessionId, Lease, Option<LeaseScope>)>,
+        since: Duration,
+    ) -> Table {
+        let mut table = Table { began: since, ..Table::default() };
+        for (session, recorded, scope) in
+            recorded.into_iter().filter(|(_, recorded, _)| *recorded > Lease::None)
+        {
+            let term_left = scope.as_ref().and_then(|scope| scope.term_left_ms);
+            let held = match &scope {
+                Some(scope) if scope.write.is_empty() && scope.read.is_empty() => Lease::None,
+                Some(scope) if scope.write.is_empty() => recorded.min(Lease::Read),
+                _ => recorded,
+            };
+            let holder = Holder {
+                recorded,
+                valid_until: since
+                    + term_left.map_or(SERVICE_TERM, |left| Duration::from_millis(left.into())),
+                has_inherited_countdown: term_left.is_some(),
+                scoping: Scoping::of(scope),
+                ..Holder::default()
+            };
+            table.holders.insert(session, holder);
             if !planted_bugs::is(Bug::LeaderForgetsLeases) {
-                table.set(session, WHOLE_VOLUME, recorded, 0);
+                table.set(session, WHOLE_VOLUME, held, 0);
             }
         }
         table
@@ -109,57 +141,72 @@ impl Table {
     /// Begins a generation of a session that holds nothing. Returns whether that generation is the current one.
     pub fn join(&mut self, session: SessionId, generation: u64, now: Duration) -> bool {
         let holder = self.holders.entry(session).or_default();
-        if generation > holder.generation && !holder.is_being_fenced {
-            (holder.generation, holder.is_joined, holder.deadline) = (generation, true, now + SERVICE_TERM);
+        if generation > holder.generation && !holder.is_being_fenced && !holder.is_counting_down() {
+            (holder.generation, holder.is_joined, holder.has_inherited_countdown) = (generation, true, false);
+            (holder.valid_until, holder.heard) = (now + SERVICE_TERM, Some(now));
+            holder.recalls.clear();
             self.lower_all(session, Lease::None, |_| true);
             self.advance(now);
         }
         self.is_current(session, generation)
     }
 
-    /// Renews a session's leases. The caller must confirm afterwards that it still leads. A session that is still dropping the
-    /// leases of an older generation is awaited for as long as it polls.
-    pub fn renew(&mut self, session: SessionId, now: Duration) {
-        if let Some(holder) = self.holders.get_mut(&session) {
-            holder.deadline = now + SERVICE_TERM;
-        }
-    }
-
     /// The recalls with serial numbers above `after`, or `None` if the session must drop all leases and join.
     pub fn recalls(&self, session: SessionId, generation: u64, after: u64) -> Option<Vec<Downgrade>> {
         let holder = self.holders.get(&session).filter(|_| self.is_current(session, generation))?;
-        let mut recalls: Vec<_> =
-            holder.recalls.values().filter(|recall| recall.serial > after).copied().collect();
+        let mut recalls: Vec<_> = holder
+            .recalls
+            .values()
+            .map(|recall| recall.downgrade)
+            .filter(|recall| recall.serial > after)
+            .collect();
         recalls.sort_unstable_by_key(|recall| recall.serial);
         recalls.truncate(LEASES_PER_MESSAGE);
         Some(recalls)
     }
 
-    /// Takes back leases that a session has returned.
-    pub fn release(&mut self, session: SessionId, generation: u64, returned: &[Downgrade], now: Duration) {
+    /// Takes back leases that a session has returned. Returns whether its polls were being withheld.
+    pub fn release(
+        &mut self,
+        session: SessionId,
+        generation: u64,
+        returned: &[Downgrade],
+        now: Duration,
+    ) -> bool {
         if !self.is_current(session, generation) {
-            return;
+            return false;
         }
+        let was_overdue = self.holders.get(&session).is_some_and(|holder| holder.is_overdue(now));
         for Downgrade { ino, keeps, serial } in returned.iter().copied() {
             match ino {
-                WHOLE_VOLUME => self.lower_all(session, keeps, |holding| holding.granted <= serial),
+                WHOLE_VOLUME => {
+                    self.lower_all(session, keeps, |holding| holding.granted <= serial);
+                    self.holders.entry(session).and_modify(|holder| holder.note_all_lowered(keeps, serial));
+                }
                 ino => self.lower(session, ino, keeps, |holding| holding.granted <= serial),
             }
         }
         self.advance(now);
+        was_overdue
     }
 
-    /// Gives a session the write leases on inodes that its journal creates.
-    pub fn note_created(&mut self, session: SessionId, inos: impl IntoIterator<Item = Ino>) {
-        if !self.holders.contains_key(&session) || self.lease(session, WHOLE_VOLUME) == Lease::Write {
-            return;
+    /// Gives a session the write leases on inodes that its journal creates. Returns `false`, and does nothing, if its scope must
+    /// be widened first.
+    pub fn note_created(&mut self, session: SessionId, inos: &[Ino]) -> bool {
+        let Some(holder) = self.holders.get_mut(&session) else { return true };
+        if inos.iter().any(|ino| holder.scoping.allows(*ino) < Lease::Write) {
+            return false;
         }
-        for ino in inos {
-            // A late copy of the journal must not undo a recall.
-            if !self.holdings.contains_key(&ino) {
-                self.set(session, ino, Lease::Write, 0);
+        inos.iter().for_each(|ino| holder.scoping.note_used(*ino));
+        if self.lease(session, WHOLE_VOLUME) < Lease::Write {
+            for ino in inos {
+                // A late copy of the journal must not undo a recall.
+                if !self.holdings.contains_key(ino) {
+                    self.set(session, *ino, Lease::Write, 0);
+                }
             }
         }
+        true
     }
 
     /// Forgets a session that is closed.
@@ -185,7 +232,7 @@ impl Table {
     /// on, and the caller should record that: a new leader then need not fence it.
     pub fn demote_idle_writer(&mut self, session: SessionId, now: Duration) -> bool {
         let Some(holder) = self.holders.get_mut(&session) else { return false };
-        if holder.writes > 0 {
+        if !holder.written.is_empty() {
             holder.wrote = now;
         }
         let is_idle = holder.recorded == Lease::Write && now >= holder.wrote + WRITER_LINGER;
@@ -215,7 +262,7 @@ impl Table {
 
     /// The sessions that take part, each with the number of its leases and of the write leases among them.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, usize, usize)> {
-        self.holders.iter().map(|(session, holder)| (*session, holder.held.len(), holder.writes))
+        self.holders.iter().map(|(session, holder)| (*session, holder.held.len(), holder.written.len()))
     }
 
     /// The inodes that sessions have competed for lately, the most contended first.
@@ -223,9 +270,10 @@ impl Table {
         self.contention.list()
     }
 
-    /// Lets time pass: ends waits for silent sessions. Call it about once a second.
+    /// Lets time pass: ends waits whose deadline has come. Call it at least once a second.
     pub fn tick(&mut self, now: Duration) {
         self.contention.prune(now);
+        self.expire_late_readers(now);
         self.advance(now);
     }
 
@@ -250,11 +298,17 @@ impl Table {
     fn set(&mut self, session: SessionId, ino: Ino, lease: Lease, granted: u64) {
         let before = self.lease(session, ino);
         let Some(holder) = self.holders.get_mut(&session) else { return };
-        for writes in [&mut holder.writes, &mut self.writes] {
-            *writes = *writes + usize::from(lease == Lease::Write) - usize::from(before == Lease::Write);
+        self.writes = self.writes + usize::from(lease == Lease::Write) - usize::from(before == Lease::Write);
+        if lease == Lease::Write {
+            holder.written.insert(ino);
+        } else {
+            holder.written.remove(&ino);
         }
-        if holder.recalls.get(&ino).is_some_and(|recall| lease <= recall.keeps) {
-            holder.recalls.remove(&ino);
+        if lease < before {
+            holder.scoping.is_tight = false;
+            // A recall of the whole volume covers the leases on single inodes too.
+            let has_writes = ino == WHOLE_VOLUME && !holder.written.is_empty();
+            holder.note_lowered(ino, if has_writes { Lease::Write } else { lease });
         }
         let holdings = self.holdings.entry(ino).or_default();
         holdings.retain(|holding| holding.session != session);

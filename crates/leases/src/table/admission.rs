@@ -8,7 +8,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use namespace::{Downgrade, Lease, WHOLE_VOLUME};
+use namespace::{Lease, WHOLE_VOLUME};
 use planted_bugs::Bug;
 use types::{Ino, SessionId};
 
@@ -104,6 +104,7 @@ impl Request {
 impl Table {
     /// Adds a request. An [`Event::Decided`] ends its wait, and [`Table::end`] must follow in any case.
     pub fn begin(&mut self, request: Request, now: Duration) -> Ticket {
+        self.continue_demand(now);
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
         self.decide(ticket, request, now);
@@ -112,11 +113,14 @@ impl Table {
 
     /// Withdraws a request that waits, or reports that an admitted change is applied.
     pub fn end(&mut self, ticket: Ticket, now: Duration) {
-        let waiting = self.waiting.len();
-        self.waiting.retain(|(other, _)| *other != ticket);
+        self.continue_demand(now);
+        let at = self.waiting.iter().position(|(other, _)| *other == ticket);
+        let withdrawn = at.and_then(|at| self.waiting.remove(at)).map(|(_, request)| request);
         let applied = self.running.remove(&ticket);
         applied.iter().flat_map(Request::changed).for_each(|ino| self.contention.note_change(ino, now));
-        if applied.is_some() || self.waiting.len() < waiting {
+        if let Some(ended) = applied.or(withdrawn)
+            && self.waiting.iter().any(|(_, request)| request.follows(&ended))
+        {
             self.advance(now);
         }
     }
@@ -140,7 +144,7 @@ impl Table {
         let wanted = self.requests().filter_map(|request| Some(request.wanted()?.0));
         let busy: BTreeSet<Ino> = self.requests().flat_map(Request::changed).chain(wanted).collect();
         let has_room = self.holders.get(&session).is_some_and(|holder| holder.held.len() < HELD_MAX);
-        if !has_room || !self.may_grant(session, generation, lease) || busy.contains(&WHOLE_VOLUME) {
+        if !has_room || !self.may_grant(session, generation, &[], lease) || busy.contains(&WHOLE_VOLUME) {
             return (Vec::new(), 0);
         }
         let tolerated = Access::Lease { lease, generation }.tolerates();
@@ -157,7 +161,10 @@ impl Table {
             };
             let conflicts =
                 |(_, holding): (Ino, Holding)| holding.session != session && holding.lease > tolerated;
-            !is_in_use && !self.is_recalled(session, *ino) && !self.covering(*ino).any(conflicts)
+            !is_in_use
+                && self.is_recorded(session, &[*ino], lease)
+                && !self.is_recalled(session, *ino)
+                && !self.covering(*ino).any(conflicts)
         };
         let free: Vec<Ino> = inos.iter().copied().filter(is_free).collect();
         let serial = self.grant(session, &free, lease, now);
@@ -166,6 +173,7 @@ impl Table {
 
     /// Looks at all waiting requests again, in their order.
     pub(super) fn advance(&mut self, now: Duration) {
+        self.continue_demand(now);
         for (ticket, request) in core::mem::take(&mut self.waiting) {
             self.decide(ticket, request, now);
         }
@@ -180,14 +188,17 @@ impl Table {
                     self.running.insert(ticket, request);
                 }
             }
-            None => self.waiting.push_back((ticket, request)),
+            None => {
+                self.note_demand(now);
+                self.waiting.push_back((ticket, request));
+            }
         }
     }
 
     fn verdict(&mut self, request: &mut Request, now: Duration) -> Option<Verdict> {
         let wanted = request.session.zip(request.wanted());
         if let Some((session, (ino, lease, generation))) = wanted {
-            if !self.may_grant(session, generation, lease) {
+            if !self.may_grant(session, generation, &[ino], lease) {
                 return Some(Verdict::Refused);
             }
             if self.is_recalled(session, ino) {
@@ -213,7 +224,7 @@ impl Table {
     /// Recalls the leases that conflict with an access. Returns whether none is left.
     fn make_way(&mut self, session: Option<SessionId>, ino: Ino, access: Access, now: Duration) -> bool {
         if ino == WHOLE_VOLUME {
-            self.widen_leases(session);
+            return self.make_way_everywhere(session, access, now);
         }
         let is_blocked = self.blocked.contains(&ino) && !planted_bugs::is(Bug::IntentsNotBlocked);
         let (mut is_free, mut has_recalled) = (!is_blocked, false);
@@ -224,9 +235,9 @@ impl Table {
                 (false, WHOLE_VOLUME) if access.tolerates() == Lease::Name => Lease::None,
                 (false, _) => access.tolerates(),
             };
-            if holding.lease > keeps && !self.expire(key, holding, now) {
+            if holding.lease > keeps && !self.expire(holding.session, holding.lease, now) {
                 is_free = false;
-                has_recalled |= self.recall(holding.session, key, keeps) && key != WHOLE_VOLUME;
+                has_recalled |= self.recall(holding.session, key, keeps, ino, now) && key != WHOLE_VOLUME;
             }
         }
         if has_recalled {
@@ -235,49 +246,19 @@ impl Table {
         is_free
     }
 
-    /// Counts each other session's leases as one on the whole volume, so that one recall covers them.
-    fn widen_leases(&mut self, except: Option<SessionId>) {
-        let others: Vec<_> =
-            self.sessions().filter(|(session, held, _)| Some(*session) != except && *held > 0).collect();
-        for (session, _, writes) in others {
+    /// As [`Table::make_way`] for the whole volume. One recall covers all leases of a session.
+    fn make_way_everywhere(&mut self, except: Option<SessionId>, access: Access, now: Duration) -> bool {
+        let keeps = if access.tolerates() == Lease::Read { Lease::Read } else { Lease::None };
+        let others = self.sessions().filter(|(session, held, _)| Some(*session) != except && *held > 0);
+        let mut is_free = true;
+        for (session, _, writes) in others.collect::<Vec<_>>() {
             let lease = if writes > 0 { Lease::Write } else { Lease::Read };
-            if self.lease(session, WHOLE_VOLUME) < lease {
-                let granted = self.holding(session, WHOLE_VOLUME).map_or(0, |holding| holding.granted);
-                self.set(session, WHOLE_VOLUME, lease, granted);
+            if lease > keeps && !self.expire(session, lease, now) {
+                is_free = false;
+                self.recall(session, WHOLE_VOLUME, keeps, WHOLE_VOLUME, now);
             }
         }
-    }
-
-    /// Ends a lease whose session is silent, if that needs no fencing. Returns whether it has ended.
-    fn expire(&mut self, key: Ino, holding: Holding, now: Duration) -> bool {
-        let Holding { session, lease, .. } = holding;
-        let Some(holder) = self.holders.get_mut(&session).filter(|holder| now >= holder.deadline) else {
-            return false;
-        };
-        holder.is_joined = false;
-        if lease == Lease::Write && !planted_bugs::is(Bug::WriterNotFenced) {
-            if !core::mem::replace(&mut holder.is_being_fenced, true) {
-                self.events.push(Event::Fence(session));
-            }
-            return false;
-        }
-        if self.lease(session, key) > Lease::None {
-            self.events.push(Event::Expired(session));
-            self.lower_all(session, Lease::None, |other| other.lease <= lease.max(Lease::Read));
-        }
-        true
-    }
-
-    /// Returns whether the recall is new.
-    fn recall(&mut self, session: SessionId, ino: Ino, keeps: Lease) -> bool {
-        let Some(holder) = self.holders.get_mut(&session) else { return false };
-        if holder.recalls.get(&ino).is_some_and(|recall| recall.keeps <= keeps) {
-            return false;
-        }
-        holder.serial += 1;
-        holder.recalls.insert(ino, Downgrade { ino, keeps, serial: holder.serial });
-        self.events.push(Event::Recalled(session));
-        true
+        is_free
     }
 
     fn grant(&mut self, session: SessionId, inos: &[Ino], lease: Lease, now: Duration) -> u64 {
@@ -291,8 +272,14 @@ impl Table {
         serial
     }
 
-    fn may_grant(&self, session: SessionId, generation: u64, lease: Lease) -> bool {
-        self.is_current(session, generation) && self.recorded(session) >= lease
+    fn may_grant(&self, session: SessionId, generation: u64, inos: &[Ino], lease: Lease) -> bool {
+        self.is_current(session, generation) && self.is_recorded(session, inos, lease)
+    }
+
+    /// The leases that a session is waiting for.
+    pub(super) fn wanted_by(&self, session: SessionId) -> Vec<(Ino, Lease)> {
+        let own = self.requests().filter(|request| request.session == Some(session));
+        own.filter_map(Request::wanted).map(|(ino, lease, _)| (ino, lease)).collect()
     }
 
     /// Whether a recall that the session has not acknowledged would take a new lease on the inode away again.
@@ -304,10 +291,16 @@ impl Table {
         })
     }
 
-    /// The leases that cover an inode, each with its key.
+    /// The leases that cover an inode, each with its key. One on the whole volume reaches only as far as its session's scope.
     fn covering(&self, ino: Ino) -> impl Iterator<Item = (Ino, Holding)> {
-        let keys = core::iter::once(WHOLE_VOLUME).chain((ino != WHOLE_VOLUME).then_some(ino));
-        keys.flat_map(|key| self.holdings(key).iter().map(move |holding| (key, *holding)))
+        let within_scope = move |holding: &Holding| {
+            let is_bounded = ino != WHOLE_VOLUME && !planted_bugs::is(Bug::HolderBlocksVolume);
+            let holder = self.holders.get(&holding.session).filter(|_| is_bounded);
+            let lease = holder.map_or(holding.lease, |holder| holding.lease.min(holder.scoping.allows(ino)));
+            (WHOLE_VOLUME, Holding { lease, ..*holding })
+        };
+        let own = self.holdings(ino).iter().filter(move |_| ino != WHOLE_VOLUME);
+        self.holdings(WHOLE_VOLUME).iter().map(within_scope).chain(own.map(move |holding| (ino, *holding)))
     }
 
     /// The changes that run, and the requests that wait.
