@@ -22,6 +22,7 @@ mod changes;
 mod figures;
 mod flushes;
 mod late;
+mod make_way;
 mod reads;
 mod records;
 mod requests;

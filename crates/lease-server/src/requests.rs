@@ -46,6 +46,7 @@ impl Server {
                 true => Ok(volume.flushes.poll(flushed, waits).await),
                 false => Ok(LeaseResponse::Fenced),
             },
+            LeaseAction::MakeWay { uses, waits } => volume.make_way(session, uses, waits).await,
             LeaseAction::FlushMounts => volume.flush_mounts().await.map(LeaseResponse::Flushed),
             LeaseAction::Read { query, is_leased } => {
                 // After a leader change it is not known who holds what, and the holders need such reads to flush.

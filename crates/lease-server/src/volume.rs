@@ -100,6 +100,12 @@ impl Volume {
         }
     }
 
+    /// Starts the recalls that a request needs, and returns whether it needs none.
+    pub(crate) fn is_admitted_at_once(self: &Arc<Self>, request: Request) -> bool {
+        let (mut verdict, _admission) = self.begin(request);
+        verdict.try_recv().is_ok()
+    }
+
     fn begin(self: &Arc<Self>, request: Request) -> (oneshot::Receiver<Verdict>, Admission) {
         let ((waiter, verdict), mut state) = (oneshot::channel(), self.state());
         let ticket = state.table.begin(request, self.common.now());

@@ -8,6 +8,7 @@ use namespace::{Answer, Command, Envelope, LeaseRequest, LeaseResponse, Query, R
 use tokio::sync::Semaphore;
 use types::{Errno, VolumeId};
 
+use self::make_way::MakeWay;
 use crate::retry::{draw, until_answered};
 use crate::run_to_end::RunToEnd;
 use crate::slots::{JOURNAL_SLOT, SLOTS, SlotTable};
@@ -92,6 +93,7 @@ struct Inner {
     /// As many permits as `slots` has free ones.
     permits: Semaphore,
     slots: Mutex<SlotTable>,
+    make_way: MakeWay,
     /// Why the session is over, once it is.
     over: Mutex<Option<SessionError>>,
     /// What is sent was answered before.
@@ -200,6 +202,7 @@ impl Session {
                 clock,
                 permits,
                 slots,
+                make_way: MakeWay::new(),
                 over,
                 promises,
                 is_closing: AtomicBool::new(false),
@@ -277,6 +280,7 @@ impl Session {
         is_promised: bool,
     ) -> Result<(Reply, u8), SessionError> {
         let inner = &self.inner;
+        let _admitted = self.admit_command(&command).await?;
         let permit = inner.permits.acquire().await.map_err(|_closed| inner.why_over())?;
         let (slot, seq) = inner.slots().take().expect("a permit is a free slot");
         permit.forget();
@@ -449,6 +453,7 @@ impl Inner {
     }
 }
 
+mod make_way;
 #[cfg(test)]
 mod once;
 pub(crate) mod shared;

@@ -110,6 +110,14 @@ pub enum LeaseAction {
     },
     /// Only within the service's process, without a session: has all mounts of the volume flush. `Flushed`.
     FlushMounts,
+    /// Recalls the leases of other sessions that would delay an operation, and changes nothing: `Done` or `Busy`. Release 0.2
+    /// refuses this request.
+    MakeWay {
+        /// What the operation does. A directory comes before its entries.
+        uses: Vec<InodeUse>,
+        /// Whether the response waits until those leases are returned.
+        waits: bool,
+    },
 }
 
 /// An inode that an operation reads or changes.
@@ -201,6 +209,7 @@ wire_enum!(LeaseAction {
         5 => Read { query, is_leased },
     6 => AwaitFlush { flushed, waits },
     7 => FlushMounts,
+    12 => MakeWay { uses, waits },
 });
 wire_enum!(LeaseResponse {
     0 => Done,

@@ -198,6 +198,7 @@ pub(super) fn check_lease(caller: &Caller, request: &LeaseRequest) -> Result<(),
         LeaseAction::Read { query, .. } => return of_query(caller, query).map(drop),
         LeaseAction::Acquire { inos, .. } => inos.len(),
         LeaseAction::Release(returned) => returned.len(),
+        LeaseAction::MakeWay { uses, .. } => uses.len(),
         LeaseAction::FlushMounts => {
             return Err(Refused(
                 Refusal::NotAllowed,

@@ -1,0 +1,43 @@
+//! Recalls ahead of an operation, for a client that must not wait while it holds a command slot or a gateway's memory.
+
+use std::sync::Arc;
+
+use leases::{Access, Request};
+use meta_client::CallError;
+use namespace::{Answer, InodeUse, LeaseResponse, Query};
+use types::{Ino, SessionId};
+
+use crate::volume::Volume;
+
+impl Volume {
+    /// Recalls the leases that conflict with each use in turn. It promises nothing: the operation itself is admitted as usual.
+    pub(crate) async fn make_way(
+        self: &Arc<Self>,
+        session: SessionId,
+        uses: Vec<InodeUse>,
+        waits: bool,
+    ) -> Result<LeaseResponse, CallError> {
+        for inode_use in uses {
+            let Some(access) = self.resolve(inode_use).await? else { continue };
+            let request = Request { session: Some(session), inodes: vec![access], ..Request::default() };
+            if waits {
+                self.admit(request).await?;
+            } else if !self.is_admitted_at_once(request) {
+                return Ok(LeaseResponse::Busy);
+            }
+        }
+        Ok(LeaseResponse::Done)
+    }
+
+    /// `None` for a name that does not exist.
+    async fn resolve(&self, inode_use: InodeUse) -> Result<Option<(Ino, Access)>, CallError> {
+        let InodeUse { ino, name, changes } = inode_use;
+        if name.is_empty() {
+            return Ok(Some((ino, if changes { Access::Change } else { Access::Read })));
+        }
+        Ok(match self.common.service.read(Query::Lookup { volume: self.id, parent: ino, name }).await? {
+            Answer::Attr(attr) => Some((attr.ino, if changes { Access::Unlink } else { Access::Read })),
+            _ => None,
+        })
+    }
+}
