@@ -99,6 +99,12 @@ impl Holdings {
         self.stamp
     }
 
+    /// Returns a stamp that is later than all that were taken so far.
+    pub fn next_stamp(&mut self) -> u64 {
+        self.stamp += 1;
+        self.stamp
+    }
+
     /// The serial number with which the mount returns leases of its own accord.
     pub fn serial(&self) -> u64 {
         self.serial

@@ -23,8 +23,14 @@ use crate::{CallError, Session, SessionError};
 /// After a refusal the mount does not ask for the same lease again for this long.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
-/// After a direct change of an inode its rows are not cached for this long: the next change would drop them again.
-const CHANGED_PAUSE: Duration = Duration::from_millis(500);
+/// Direct changes of an inode within this time of each other form a series.
+///
+/// Each change drops the inode's cached rows, and a directory's are expensive to fetch again. So within a series a few reads after
+/// each change go to the service instead. Their number starts at zero, and doubles whenever a change drops rows that were fetched
+/// since the last one.
+const SERIES_GAP: Duration = Duration::from_millis(500);
+const DIRECT_READS_MIN: u32 = 4;
+const DIRECT_READS_MAX: u32 = 64;
 
 /// A second change of an inode within this time makes a write lease worth asking for.
 const CHANGED_LATELY: Duration = Duration::from_secs(5);
@@ -53,6 +59,11 @@ struct Recent {
     changing: u32,
     /// When the last one ended.
     changed: Option<Duration>,
+    /// The stamp of that moment.
+    stamp: u64,
+    /// The reads since then that found no cached rows, and how many of them go to the service; see [`SERIES_GAP`].
+    reads: u32,
+    direct_reads: u32,
     /// The lease that the service last refused, and when.
     refused: Option<(Lease, Duration)>,
 }
@@ -85,9 +96,16 @@ struct Acquiring<'a>(&'a Leases, Acquisition);
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
         let (mut state, now) = (self.0.state(), self.0.now());
+        let stamp = state.holdings.next_stamp();
         for ino in &self.1 {
             let recent = state.recent.entry(*ino).or_default();
+            if recent.changed.is_none_or(|last| now >= last + SERIES_GAP) {
+                recent.direct_reads = 0;
+            } else if recent.reads >= recent.direct_reads {
+                recent.direct_reads = (2 * recent.direct_reads).clamp(DIRECT_READS_MIN, DIRECT_READS_MAX);
+            }
             (recent.changing, recent.changed) = (recent.changing - 1, Some(now));
+            (recent.stamp, recent.reads) = (stamp, 0);
         }
     }
 }
@@ -109,13 +127,16 @@ impl Drop for Acquiring<'_> {
 impl State {
     /// Whether this mount's own direct commands keep it from caching an inode.
     fn is_changing(&self, ino: Ino, now: Duration) -> bool {
-        let is_paused = |changed| now < changed + CHANGED_PAUSE && self.holdings.lease(ino) < Lease::Write;
-        let is_changing = |key| {
-            self.recent
-                .get(&key)
-                .is_some_and(|recent| recent.changing > 0 || recent.changed.is_some_and(is_paused))
+        let is_paused = |recent: &Recent| {
+            recent.reads < recent.direct_reads
+                && recent.changed.is_some_and(|changed| now < changed + SERIES_GAP)
+                && self.holdings.lease(ino) < Lease::Write
         };
-        is_changing(ino) || is_changing(WHOLE_VOLUME)
+        self.recent_of(ino).any(|recent| recent.changing > 0 || is_paused(recent))
+    }
+
+    fn recent_of(&self, ino: Ino) -> impl Iterator<Item = &Recent> {
+        [ino, WHOLE_VOLUME].into_iter().filter_map(|key| self.recent.get(&key))
     }
 
     /// Whether it makes sense to ask for a lease in order to cache an inode.
@@ -183,7 +204,9 @@ impl Leases {
     pub fn lifetime(&self, ino: Ino, stamp: u64) -> Duration {
         let (state, now) = (self.state(), self.now());
         let is_current = state.holdings.read_since(ino, now).is_some_and(|since| since <= stamp);
-        let is_stable = is_current && !state.holdings.is_returning(ino) && !state.is_changing(ino, now);
+        let is_changed =
+            state.is_changing(ino, now) || state.recent_of(ino).any(|recent| recent.stamp > stamp);
+        let is_stable = is_current && !state.holdings.is_returning(ino) && !is_changed;
         if is_stable { state.holdings.remaining(now) } else { Duration::ZERO }
     }
 
@@ -339,6 +362,12 @@ impl Leases {
         others: &[Ino],
         lease: Lease,
     ) -> Result<Option<Nanos>, SessionError> {
+        if lease == Lease::Read {
+            let recent = &mut self.state().recent;
+            for key in [ino, WHOLE_VOLUME] {
+                recent.entry(key).and_modify(|recent| recent.reads = recent.reads.saturating_add(1));
+            }
+        }
         let is_used = if lease == Lease::Write { self.writes_back() } else { self.caches_reads() };
         if is_used { self.acquire_if_wanted(ino, others, lease).await } else { Ok(None) }
     }
