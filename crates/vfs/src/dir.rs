@@ -14,6 +14,14 @@ const DOT_DOT: u64 = 2;
 /// More entries than that are not answered at once: they are in memory as long as the answer.
 const ENTRIES_MAX: u32 = 4096;
 
+/// The directory in a volume's root where S3 gateways keep multipart uploads. Listings leave it out, so that backups and
+/// recursive changes of pods do not reach it. It can still be looked up by name.
+pub const UPLOADS_DIR: &str = ".holdfast-s3";
+
+fn is_hidden(dir: Ino, entry: &DirEntry) -> bool {
+    dir == Ino::ROOT && entry.kind == FileKind::Directory && entry.name == UPLOADS_DIR.as_bytes()
+}
+
 impl Vfs {
     pub(crate) async fn readdir(&self, ino: Ino, after: u64, max: u32, plus: bool) -> Result<Outcome, Errno> {
         let max = max.min(ENTRIES_MAX) as usize;
@@ -36,11 +44,13 @@ impl Vfs {
             entries.push(dot(DOT_DOT, parent, b".."));
         }
         if entries.len() < max {
+            let wanted = max - entries.len();
             let query = Query::ReadDir {
                 volume: self.volume.id(),
                 ino,
                 after: after.max(DOT_DOT),
-                max: (max - entries.len()) as u32,
+                // A short listing means the end of the directory, so the hidden entry needs a substitute.
+                max: wanted as u32 + u32::from(ino == Ino::ROOT),
                 attrs: plus,
             };
             let asked = self.table.asked();
@@ -48,7 +58,7 @@ impl Vfs {
                 Answer::Entries(named) => named,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
-            for mut entry in named {
+            for mut entry in named.into_iter().filter(|entry| !is_hidden(ino, entry)).take(wanted) {
                 let mut ttl = unknown;
                 if let Some(attr) = entry.attr {
                     let node = self.refer(asked, attr).await;

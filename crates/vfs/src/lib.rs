@@ -76,6 +76,7 @@ mod xattr;
 mod tests;
 
 pub use compact::CompactionFigures;
+pub use dir::UPLOADS_DIR;
 pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
 pub use memory::Memory;
