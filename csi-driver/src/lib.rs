@@ -143,6 +143,8 @@ async fn serve(run: &Path, node: Node, endpoint: Option<PathBuf>) -> anyhow::Res
     let engine = Engine::new(run);
     let mounter = Mounter::new(engine.clone(), kubelet, node.name);
     tokio::spawn(mounter.clone().clear_up());
+    // Only this container sees the mounts that kubelet makes for a `subPath`.
+    fuse_mount::mark_bind_mounts(fuse_mount::Watched::All);
     let driver = Server::builder()
         .add_service(IdentityServer::new(Identities))
         .add_service(ControllerServer::new(Volumes { engine: engine.clone() }))

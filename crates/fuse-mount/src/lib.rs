@@ -19,9 +19,11 @@
 //! | `notifier` | the descriptor for notifications that may block in the same way |
 //! | `backing` | backing files for passthrough |
 //! | `copied` | bind mounts with their own options |
+//! | `bind_mounts` | marking the directories that others have bind-mounted |
 
 mod apart;
 mod backing;
+mod bind_mounts;
 mod control;
 mod copied;
 mod fusermount;
@@ -36,6 +38,7 @@ mod table;
 
 pub use apart::{apart, stay_apart};
 pub use backing::{close_backing, open_backing};
+pub use bind_mounts::{Watched, mark_bind_mounts};
 pub use control::BackgroundControl;
 pub use copied::copy;
 pub use init::{

@@ -17,6 +17,8 @@ pub struct Row {
     pub parent: u64,
     /// The number of its superblock.
     pub dev: (u32, u32),
+    /// The directory of the filesystem that it shows.
+    pub root: PathBuf,
     /// Where it is.
     pub dir: PathBuf,
     /// Its type, with the subtype of FUSE mounts.
@@ -43,13 +45,13 @@ fn parse(line: &[u8]) -> Option<Row> {
     let id = number(fields.next()?)?;
     let parent = number(fields.next()?)?;
     let (major, minor) = std::str::from_utf8(fields.next()?).ok()?.split_once(':')?;
-    let _root = fields.next()?;
+    let root = PathBuf::from(OsString::from_vec(unescape(fields.next()?)));
     let dir = PathBuf::from(OsString::from_vec(unescape(fields.next()?)));
     let mut rest = fields.skip_while(|field| *field != b"-").skip(1);
     let text = |field: &[u8]| OsString::from_vec(unescape(field)).to_string_lossy().into_owned();
     let fstype = text(rest.next()?);
     let source = text(rest.next()?);
-    Some(Row { id, parent, dev: (major.parse().ok()?, minor.parse().ok()?), dir, fstype, source })
+    Some(Row { id, parent, dev: (major.parse().ok()?, minor.parse().ok()?), root, dir, fstype, source })
 }
 
 fn number(field: &[u8]) -> Option<u64> {
@@ -102,6 +104,7 @@ mod tests {
             id: 36,
             parent: 35,
             dev: (98, 4),
+            root: PathBuf::from("/"),
             dir: PathBuf::from("/mnt 2"),
             fstype: "fuse.holdfast".into(),
             source: "holdfast:main".into(),

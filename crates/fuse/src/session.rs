@@ -102,6 +102,9 @@ impl Session {
         let server =
             Server::new(served, runtime, Arc::clone(&figures), background, readers.min, kept.was_served);
         let ended = channel::take_over(server, kept, readers)?;
+        if kept.agreed.is_shared() {
+            fuse_mount::mark_bind_mounts(fuse_mount::Watched::Device(kept.place.dev));
+        }
         Ok(Session { place: kept.place.clone(), figures, ended, filesystem })
     }
 

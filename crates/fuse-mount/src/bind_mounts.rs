@@ -1,0 +1,196 @@
+//! Marks the directories that are the source of a bind mount, such as a pod's `subPath`.
+//!
+//! A bind mount of a removed directory stays empty for good, so S3 gateways must not remove such a directory with its last
+//! key. FUSE does not report bind mounts. One thread therefore follows the mount table of this process, and sets an extended
+//! attribute on each new source. The attribute stays, because the directory will probably be mounted again.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, XattrFlags};
+use rustix::io::Errno;
+
+use crate::apart::apart;
+use crate::table::{Row, rows};
+
+/// The attribute of a directory that has been mounted. Its value is empty.
+const MOUNTED: &str = "trusted.holdfast.mounted";
+
+/// Marks that may be in progress. Each has its own thread, so that a hung volume does not delay the others.
+const MARKS_MAX: usize = 64;
+
+/// The shortest time between two readings of the mount table.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The filesystems whose bind mounts are marked.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Watched {
+    /// Every Holdfast filesystem.
+    All,
+    /// The filesystem with this device number.
+    Device((u32, u32)),
+}
+
+struct Watcher {
+    watched: Mutex<HashSet<Watched>>,
+    /// An eventfd that is signalled when `watched` grows.
+    wake: OwnedFd,
+}
+
+static WATCHER: Mutex<Option<Arc<Watcher>>> = Mutex::new(None);
+
+/// Marks the sources of present and future bind mounts until the process ends. A failure is logged.
+pub fn mark_bind_mounts(watched: Watched) {
+    if let Err(error) = watch(watched) {
+        tracing::warn!(%error, "cannot watch for bind mounts; an S3 gateway may remove a mounted directory");
+    }
+}
+
+fn watch(watched: Watched) -> io::Result<()> {
+    let mut running = WATCHER.lock().unwrap_or_else(PoisonError::into_inner);
+    let watcher = match &mut *running {
+        Some(watcher) => watcher,
+        none => {
+            let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+            let watcher = Arc::new(Watcher { watched: Mutex::default(), wake });
+            let (table, shared) = (File::open("/proc/self/mountinfo")?, Arc::clone(&watcher));
+            std::thread::Builder::new().name("bind-mounts".into()).spawn(move || shared.run(&table))?;
+            none.insert(watcher)
+        }
+    };
+    watcher.watched.lock().unwrap_or_else(PoisonError::into_inner).insert(watched);
+    rustix::io::write(&watcher.wake, &1_u64.to_ne_bytes())?;
+    Ok(())
+}
+
+impl Watcher {
+    fn run(&self, table: &File) {
+        let (mut marked, mut marking) = (HashSet::new(), Vec::new());
+        let mut is_behind = false;
+        loop {
+            if !is_behind {
+                // The kernel reports a change of the table as urgent data.
+                let mut events = [PollFd::new(table, PollFlags::PRI), PollFd::new(&self.wake, PollFlags::IN)];
+                let _ = poll(&mut events, None);
+                let _ = rustix::io::read(&self.wake, &mut [0_u8; 8]);
+            }
+            let sources = self.sources(&rows().unwrap_or_default());
+            marked.retain(|source| sources.contains(source));
+            marking.retain(|thread: &std::thread::JoinHandle<()>| !thread.is_finished());
+            is_behind = false;
+            for source in sources {
+                if marked.contains(&source) {
+                    continue;
+                }
+                match (marking.len() < MARKS_MAX).then(|| source.clone().mark_in_background()) {
+                    Some(Ok(thread)) => {
+                        marking.push(thread);
+                        marked.insert(source);
+                    }
+                    _ => is_behind = true,
+                }
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    fn sources(&self, table: &[Row]) -> HashSet<Source> {
+        let watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_watched = |row: &&Row| {
+            (row.is_ours() && watched.contains(&Watched::All)) || watched.contains(&Watched::Device(row.dev))
+        };
+        let (whole, parts): (Vec<_>, Vec<_>) =
+            table.iter().filter(is_watched).partition(|row| row.root == Path::new("/"));
+        let source = |part: &Row| {
+            // The first mount of a volume is the writable one; a bind mount may be read-only.
+            let volume = whole.iter().find(|row| row.dev == part.dev)?.dir.clone();
+            let path = part.root.strip_prefix("/").ok()?.to_owned();
+            Some(Source { mount: part.id, dev: part.dev, volume, path })
+        };
+        parts.into_iter().filter_map(source).collect()
+    }
+}
+
+/// What a bind mount shows.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Source {
+    mount: u64,
+    dev: (u32, u32),
+    /// Where the whole volume is mounted.
+    volume: PathBuf,
+    /// The path within the volume.
+    path: PathBuf,
+}
+
+impl Source {
+    fn mark_in_background(self) -> io::Result<std::thread::JoinHandle<()>> {
+        std::thread::Builder::new().name("bind-mount".into()).spawn(move || {
+            // This process may be the one that serves the mount.
+            let result = apart(None, || self.mark()).and_then(|marked| match marked {
+                // It is marked, gone or a file, or this mount cannot set the attribute.
+                Err(Errno::EXIST | Errno::NOENT | Errno::NOTDIR | Errno::ROFS | Errno::PERM) => Ok(()),
+                other => Ok(other?),
+            });
+            if let Err(error) = result {
+                let path = self.volume.join(&self.path);
+                tracing::warn!(path = %path.display(), %error, "cannot mark a directory as mounted");
+            }
+        })
+    }
+
+    fn mark(&self) -> Result<(), Errno> {
+        let volume = rustix::fs::openat(CWD, &self.volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        // A pod controls the path, and must not be able to lead out of its volume.
+        let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let dir = rustix::fs::openat2(&volume, &self.path, flags, Mode::empty(), inside)?;
+        let dev = rustix::fs::fstat(&dir)?.st_dev;
+        if (rustix::fs::major(dev), rustix::fs::minor(dev)) != self.dev {
+            return Err(Errno::NOENT);
+        }
+        rustix::fs::fsetxattr(&dir, MOUNTED, b"", XattrFlags::CREATE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
+
+    use super::{MOUNTED, Watched, mark_bind_mounts};
+
+    #[test]
+    fn only_the_source_of_a_bind_mount_is_marked() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: needs root");
+        }
+        let top = tempfile::tempdir().unwrap();
+        let [volume, pod] = ["volume", "pod"].map(|name| top.path().join(name));
+        for dir in [&volume, &pod] {
+            std::fs::create_dir(dir).unwrap();
+        }
+        mount("none", &volume, "tmpfs", MountFlags::NODEV, None).unwrap();
+        std::fs::create_dir_all(volume.join("a/sub path")).unwrap();
+        let dev = rustix::fs::stat(&volume).unwrap().st_dev;
+        mark_bind_mounts(Watched::Device((rustix::fs::major(dev), rustix::fs::minor(dev))));
+        mount_bind(volume.join("a/sub path"), &pod).unwrap();
+
+        let is_marked = |path| rustix::fs::getxattr(volume.join(path), MOUNTED, &mut [0_u8; 1]).is_ok();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !is_marked("a/sub path") && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let marks = ["a/sub path", "a", "."].map(is_marked);
+        for dir in [&pod, &volume] {
+            unmount(dir, UnmountFlags::DETACH).unwrap();
+        }
+        assert_eq!(marks, [true, false, false]);
+    }
+}
