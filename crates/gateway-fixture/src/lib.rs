@@ -20,7 +20,7 @@ use namespace::{
     Answer, Command, Cred, Entry, Envelope, GATEWAY_INCARNATION, MemoryRows, PlacementChange, Query, Reply,
 };
 use shared_mount::SharedMount;
-use types::{Consistency, VolumeId};
+use types::{Consistency, Ino, PathPolicy, VolumeId};
 use vfs::Vfs;
 
 /// The size of each volume.
@@ -68,6 +68,31 @@ impl Fixture {
         self.cluster.gateway(self.others.fetch_add(1, Ordering::Relaxed), true).await
     }
 
+    /// Sets a quota on a directory of the first volume.
+    pub async fn set_quota(&self, dir: Ino, bytes: u64) {
+        let node = self.others.fetch_add(1, Ordering::Relaxed);
+        let mount = Box::pin(self.cluster.mount(self.cluster.volumes[0].1, node)).await;
+        mount.vfs().call(Command::SetQuota { dir, bytes: Some(bytes), inodes: None }).await.expect("a quota");
+    }
+
+    /// Makes `ino` the only inode of the first volume that has a storage policy.
+    pub async fn set_policy(&self, ino: Ino) {
+        let policies = vec![(ino, PathPolicy { dedupe: Some(true), ..PathPolicy::INHERIT })];
+        let change = PlacementChange::SetPathPolicies { volume: self.cluster.volumes[0].1, policies };
+        let envelope = Envelope { slot: None, command: Command::Placement(change) };
+        self.cluster.service.call(envelope).await.expect("a reply");
+    }
+
+    /// The directory entries that the metadata service has returned for [`gateway::Volume::scan`].
+    pub fn entries_read(&self) -> u64 {
+        self.cluster.scans.entries.load(Ordering::Relaxed)
+    }
+
+    /// The most of those calls that were in flight together.
+    pub fn most_scans_at_once(&self) -> u64 {
+        self.cluster.scans.most_at_once.load(Ordering::Relaxed)
+    }
+
     /// Starts a successor, which fences the gateway. Locks stay, and unstable writes may be lost.
     pub async fn restart(&mut self) -> Arc<Gateway> {
         self.gateway = self.cluster.gateway(NODE, false).await;
@@ -75,7 +100,16 @@ impl Fixture {
     }
 }
 
+/// Counts the queries that list a directory.
+#[derive(Default)]
+struct Scans {
+    entries: AtomicU64,
+    in_flight: AtomicU64,
+    most_at_once: AtomicU64,
+}
+
 struct Cluster {
+    scans: Arc<Scans>,
     service: Arc<dyn MetaService>,
     placement: Arc<dyn Placement>,
     volumes: Vec<(String, VolumeId)>,
@@ -109,7 +143,13 @@ impl Cluster {
             groups,
             MetadataFeatures { level: 1, ..MetadataFeatures::default() },
         );
-        Cluster { service: LeaseServer::start(Arc::new(service)), placement, volumes, key: None }
+        Cluster {
+            scans: Arc::clone(&service.1),
+            service: LeaseServer::start(Arc::new(service)),
+            placement,
+            volumes,
+            key: None,
+        }
     }
 
     async fn gateway(&self, node: u64, is_read_only: bool) -> Arc<Gateway> {
@@ -163,7 +203,7 @@ impl Cluster {
 
 /// A metadata service with the real time. It yields before each reply, so that concurrent requests interleave.
 #[derive(Default)]
-struct Service(Mutex<MemoryRows>);
+struct Service(Mutex<MemoryRows>, Arc<Scans>);
 
 impl Service {
     fn apply(&self, envelope: Envelope) -> Reply {
@@ -182,7 +222,18 @@ impl MetaService for Service {
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
         let rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        after_yield(namespace::query(&*rows, &query).expect("sound rows"))
+        let answer = namespace::query(&*rows, &query).expect("sound rows");
+        let (Query::ReadDir { attrs: false, .. }, Answer::Entries(entries)) = (&query, &answer) else {
+            return after_yield(answer);
+        };
+        let scans = Arc::clone(&self.1);
+        scans.entries.fetch_add(entries.len() as u64, Ordering::Relaxed);
+        scans.most_at_once.fetch_max(scans.in_flight.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+            scans.in_flight.fetch_sub(1, Ordering::Relaxed);
+            Ok(answer)
+        })
     }
 }
 

@@ -134,7 +134,17 @@ impl File {
     /// # Errors
     /// If `expect` does not hold, `EEXIST`, or `ENOENT` if the name does not exist. `EISDIR` if the name is a directory's. `EXDEV`
     /// if `dir` has another quota or redundancy than the directory in which the file was created.
-    pub async fn publish(&self, dir: Ino, name: &[u8], mut expect: Expect) -> Result<Attr, Errno> {
+    pub async fn publish(&self, dir: Ino, name: &[u8], expect: Expect) -> Result<Attr, Errno> {
+        Ok(self.replace(dir, name, expect).await?.0)
+    }
+
+    /// As [`File::publish`], and also returns the attributes of the inode that had the name.
+    pub async fn replace(
+        &self,
+        dir: Ino,
+        name: &[u8],
+        mut expect: Expect,
+    ) -> Result<(Attr, Option<Attr>), Errno> {
         let Open { volume, opener, .. } = &*self.0;
         volume.directory(opener, dir, CHANGE).await?;
         check_name(name)?;
@@ -147,6 +157,7 @@ impl File {
         }
         let publish =
             Publish { ino: self.ino(), parent: dir, name: name.to_vec(), expect, cred: opener.ctx().cred };
-        volume.finish(|mount| async move { mount.publish(publish).await }).await.map(exported)
+        let (attr, replaced) = volume.finish(|mount| async move { mount.publish(publish).await }).await?;
+        Ok((exported(attr), replaced.map(exported)))
     }
 }

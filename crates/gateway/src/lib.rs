@@ -16,7 +16,7 @@
 //! | `caller`, `permissions` | who asks; the kernel's rules for access, attributes and sticky directories |
 //! | `attrs`, `xattrs` | attributes and access checks; extended attributes |
 //! | `names`, `create` | lookups, listings, links, removals and renames; new inodes |
-//! | `lookup_many` | lookups of many names in one round trip |
+//! | `lookup_many`, `directories` | lookups of many names in one round trip; listings without leases |
 //! | `data`, `file` | reads and writes; open and nameless files |
 //! | `locks` | byte-range locks |
 //! | `failover`, `replies` | the session that a successor inherits; requests that a predecessor has run |
@@ -26,6 +26,7 @@ mod attrs;
 mod caller;
 mod create;
 mod data;
+mod directories;
 mod failover;
 mod file;
 mod gateway;
@@ -42,6 +43,7 @@ mod xattrs;
 pub use caller::{Access, Caller};
 pub use create::{CreateMode, Created};
 pub use data::{Data, Stability};
+pub use directories::change_count;
 pub use failover::ExportError;
 pub use file::File;
 pub use gateway::{Ended, Gateway, Options};
@@ -53,5 +55,5 @@ pub use namespace::{
 };
 pub use networks::{Network, Networks};
 pub use types::{Errno, Ino, Nanos, VolumeId};
-pub use vfs::StatFs;
+pub use vfs::{StatFs, UPLOADS_DIR};
 pub use volume::Volume;

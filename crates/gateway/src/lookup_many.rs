@@ -1,10 +1,10 @@
 //! Lookups of many names in one round trip.
 
-use namespace::{Answer, Found, Query};
-use types::{Errno, Ino};
+use namespace::{Answer, Attr, Found, Query};
+use types::Errno;
 
 use crate::attrs::exported;
-use crate::caller::Caller;
+use crate::caller::{Access, Caller};
 use crate::volume::{Volume, unexpected};
 
 /// The names in one query.
@@ -14,20 +14,20 @@ impl Volume {
     /// Looks up names, and reads one extended attribute of each inode without checking the permission for it.
     ///
     /// The result has an item for each name, `None` if it does not exist. It includes the writes of all other mounts, but not
-    /// this gateway's own unstable writes. It takes no leases.
+    /// this gateway's own unstable writes. It takes no leases, and checks the caller's permission against `dir` as it is given.
     pub async fn lookup_many(
         &self,
         who: &Caller,
-        dir: Ino,
+        dir: &Attr,
         names: Vec<Vec<u8>>,
         xattr: &[u8],
     ) -> Result<Vec<Option<Found>>, Errno> {
-        self.searchable(who, dir).await?;
+        self.require(who, dir, Access::EXECUTE).await?;
         let mut all = Vec::with_capacity(names.len());
         while all.len() < names.len() {
             let names = names[all.len()..].iter().take(BATCH).cloned().collect();
             match self
-                .ask(Query::LookupMany { volume: self.id(), parent: dir, names, xattr: xattr.to_vec() })
+                .ask(Query::LookupMany { volume: self.id(), parent: dir.ino, names, xattr: xattr.to_vec() })
                 .await?
             {
                 Answer::Found(found) if !found.is_empty() => all.extend(found),

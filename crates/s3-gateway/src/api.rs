@@ -29,16 +29,20 @@ use s3s::{S3, S3Request, S3Response, S3Result, dto, s3_error};
 
 use crate::access_keys::AccessKey;
 use crate::bucket::Bucket;
+use crate::bucket::sorted::{SortedDirectories, WINDOW_BYTES};
+use crate::http::adapt;
 
 /// The state that all requests share.
 pub(crate) struct Api {
     gateway: Arc<Gateway>,
     listings: list::Listings,
+    sorted: Arc<SortedDirectories>,
 }
 
 impl Api {
     pub(crate) fn new(gateway: Arc<Gateway>) -> Api {
-        Api { listings: list::Listings::new(gateway.boot()), gateway }
+        let sorted = Arc::new(SortedDirectories::new(WINDOW_BYTES));
+        Api { listings: list::Listings::new(&gateway), sorted, gateway }
     }
 
     /// The only way from a request to a volume. Keys do not learn whether other buckets than their own exist.
@@ -48,7 +52,8 @@ impl Api {
             return Err(s3_error!(AccessDenied, "the access key may not use the bucket {name}"));
         }
         let missing = || s3_error!(NoSuchBucket, "this gateway exports no volume as {name}");
-        Ok(Bucket { volume: self.gateway.volume(name).ok_or_else(missing)?.clone(), caller: key.caller() })
+        let volume = self.gateway.volume(name).ok_or_else(missing)?.clone();
+        Ok(Bucket { volume, caller: key.caller(), sorted: self.sorted.clone() })
     }
 }
 
@@ -69,7 +74,7 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl S3 for Api {
             $(async fn $method(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                $function(self, request).await
+                $function(self, adapt::restore(request)).await
             })*
         }
     };

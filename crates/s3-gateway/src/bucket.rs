@@ -2,11 +2,13 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `write` | atomic writes, directory markers and deletion |
+//! | `write` | atomic writes and deletion |
+//! | `directories` | creating, keeping and removing the directories of keys |
 //! | `listing` | the walk that lists keys in order |
 //! | `sorted` | the cache of sorted directories |
 //! | `uploads` | multipart uploads and their expiry |
 
+mod directories;
 pub(crate) mod listing;
 pub(crate) mod sorted;
 #[cfg(test)]
@@ -14,9 +16,12 @@ mod tests;
 pub(crate) mod uploads;
 mod write;
 
+use std::sync::Arc;
+
 use gateway::{Access, Attr, Caller, Errno, File, FileKind, Ino, Volume};
 use s3s::{S3Result, s3_error};
 
+use self::sorted::SortedDirectories;
 use crate::errors::{changed, found, of_errno};
 use crate::key::Key;
 use crate::record::{Object, Record, XATTR};
@@ -27,11 +32,15 @@ const ATTEMPTS: usize = 32;
 /// The directory cookie that skips `.` and `..`.
 const AFTER_DOTS: u64 = 2;
 
+const STICKY: u32 = 0o1000;
+
 /// A volume, and the user whose permissions apply.
 #[derive(Clone)]
 pub(crate) struct Bucket {
     pub(crate) volume: Volume,
     pub(crate) caller: Caller,
+    /// The gateway's cache, which every change of a name must pass.
+    pub(crate) sorted: Arc<SortedDirectories>,
 }
 
 /// An object that stays readable when its key is overwritten or deleted.
@@ -51,6 +60,10 @@ impl Trail {
 }
 
 impl Bucket {
+    fn as_root(&self) -> Bucket {
+        Bucket { caller: Caller::ROOT, ..self.clone() }
+    }
+
     /// Follows `names` as far as they exist. Anything but a directory gives `ENOTDIR`, so no symbolic link is followed.
     async fn descend(&self, names: &[&str]) -> Result<Trail, Errno> {
         let mut trail = Trail(Vec::new());
@@ -98,7 +111,11 @@ impl Bucket {
     }
 
     /// Looks up many names in one round trip.
-    async fn describe(&self, dir: Ino, names: Vec<Vec<u8>>) -> S3Result<Vec<Option<(Attr, Option<Record>)>>> {
+    async fn describe(
+        &self,
+        dir: &Attr,
+        names: Vec<Vec<u8>>,
+    ) -> S3Result<Vec<Option<(Attr, Option<Record>)>>> {
         let count = names.len();
         let entries = found(self.volume.lookup_many(&self.caller, dir, names, XATTR).await)?;
         let decode = |(attr, bytes): (Attr, Option<Vec<u8>>)| (attr, self.decode(bytes));
@@ -110,15 +127,29 @@ impl Bucket {
         if granted.contains(needed) { Ok(attr) } else { Err(Errno::EACCES) }
     }
 
-    async fn is_empty(&self, dir: Ino) -> S3Result<bool> {
-        let listing = found(self.volume.readdir(&Caller::ROOT, dir, AFTER_DOTS, 1, false).await)?;
+    /// Checks that the user could remove or replace `entry` in the directory `parent`.
+    async fn check_replacement(&self, parent: Ino, entry: &Attr) -> Result<(), Errno> {
+        if self.volume.is_read_only() {
+            return Err(Errno::EROFS);
+        }
+        let parent = self.check_access(parent, Access::WRITE | Access::EXECUTE).await?;
+        let is_owner = [Caller::ROOT.uid, parent.uid, entry.uid].contains(&self.caller.uid);
+        if parent.mode & STICKY == 0 || is_owner { Ok(()) } else { Err(Errno::EPERM) }
+    }
+
+    async fn is_empty(&self, dir: &Attr) -> S3Result<bool> {
+        let listing = found(self.volume.scan(&Caller::ROOT, dir, AFTER_DOTS, 1).await)?;
         Ok(listing.is_some_and(|listing| listing.entries.is_empty()))
     }
 
-    /// A directory is an object if a client has stored it. So is an empty one, which no other key would reveal.
+    /// A directory is an object if a client has stored it. So is an empty one, unless S3 has deleted its keys.
     async fn marker(&self, attr: Attr) -> S3Result<Option<Object>> {
         let record = self.record(attr.ino).await?;
-        let is_object = matches!(record, Some(Record::Marker { .. })) || self.is_empty(attr.ino).await?;
+        let is_object = match record {
+            Some(Record::Marker { .. }) => true,
+            Some(Record::Kept) => false,
+            _ => self.is_empty(&attr).await?,
+        };
         Ok(is_object.then(|| Object::new(attr, record)))
     }
 
@@ -158,7 +189,7 @@ impl Bucket {
     }
 
     /// `None` if the file has been removed since it was looked up.
-    pub(crate) async fn open_inode(&self, ino: Ino) -> S3Result<Option<File>> {
+    async fn open_inode(&self, ino: Ino) -> S3Result<Option<File>> {
         found(self.volume.open(&self.caller, ino, Access::READ).await)
     }
 }

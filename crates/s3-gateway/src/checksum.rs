@@ -190,6 +190,11 @@ pub(crate) fn multipart_etag(hashed: &[u8], parts: usize) -> String {
     format!("{}-{parts}", etag_of_md5(Md5::checksum(hashed)))
 }
 
+/// The MD5 of some bytes, in hexadecimal.
+pub(crate) fn md5(bytes: &[u8]) -> String {
+    etag_of_md5(Md5::checksum(bytes))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Algorithm, Checksum, Hasher};

@@ -5,18 +5,25 @@
 //! | `connections` | accepting, limiting and closing connections |
 //! | `tls` | the server's certificate |
 //! | `screen` | requests that are refused before s3s sees them |
+//! | `adapt` | valid requests that s3s would refuse |
+//! | `signature`, `signed_chunks` | signing an adapted request again |
+//! | `xml` | corrections to responses |
 //! | `query` | the parameters of a URL |
 //! | `body` | limits on request bodies |
 //! | `access` | access keys for s3s, and what each may do |
 //! | `progress` | responses that keep a client waiting for a long operation |
 
 mod access;
+pub(crate) mod adapt;
 pub(crate) mod body;
 pub(crate) mod connections;
 mod progress;
 pub(crate) mod query;
 pub(crate) mod screen;
+mod signature;
+mod signed_chunks;
 pub(crate) mod tls;
+mod xml;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -40,6 +47,7 @@ use crate::reloaded::Reloaded;
 #[derive(Clone)]
 pub(crate) struct Handler {
     service: S3Service,
+    authorizer: Authorizer,
     gateway: Arc<Gateway>,
 }
 
@@ -50,11 +58,11 @@ impl Handler {
         let mut service = S3ServiceBuilder::new(Api::new(gateway.clone()));
         service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         service.set_auth(authorizer.clone());
-        service.set_access(authorizer);
+        service.set_access(authorizer.clone());
         if let Some(domain) = domain {
             service.set_host(Subdomains { suffix: format!(".{}", domain.to_ascii_lowercase()) });
         }
-        Handler { service: service.build(), gateway }
+        Handler { service: service.build(), authorizer, gateway }
     }
 
     pub(crate) async fn respond(self, request: HttpRequest, peer: SocketAddr) -> HttpResponse {
@@ -80,14 +88,15 @@ impl Handler {
         let (began, uri) = (Instant::now(), request.uri().clone());
         request.extensions_mut().insert(operation.clone());
         let response = match screen::check(&request) {
-            Ok(()) => self.service.call(body::limit(request)).await.ok(),
+            Ok(()) => self.service.call(adapt::request(body::limit(request), &self.authorizer)).await.ok(),
             Err(error) => error.to_http_response().ok(),
         };
-        let response = response.unwrap_or_else(|| {
+        let mut response = response.unwrap_or_else(|| {
             let mut unwritable = HttpResponse::default();
             *unwritable.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
             unwritable
         });
+        xml::correct(&mut response);
         let (status, op, metrics) = (response.status(), operation.name(), self.gateway.metrics());
         if op.is_none() && status == StatusCode::FORBIDDEN {
             metrics.refused("signature");
@@ -104,11 +113,7 @@ fn add_request_id(response: &mut HttpResponse, id: RequestId) {
     if let Ok(id) = HeaderValue::try_from(id.to_string()) {
         response.headers_mut().insert("x-amz-request-id", id);
     }
-    let error = response.body().bytes().filter(|_| !response.status().is_success());
-    if let Some(start) = error.as_ref().and_then(|xml| xml.strip_suffix(b"</Error>")) {
-        *response.body_mut() =
-            [start, format!("<RequestId>{id}</RequestId></Error>").as_bytes()].concat().into();
-    }
+    xml::add_to_error(response, "RequestId", &id.to_string());
 }
 
 fn status_label(status: StatusCode) -> &'static str {

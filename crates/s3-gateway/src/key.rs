@@ -1,5 +1,6 @@
 //! Object keys as paths.
 
+use gateway::UPLOADS_DIR;
 use s3s::{S3Result, s3_error};
 
 /// The longest key that S3 allows, in bytes.
@@ -7,9 +8,6 @@ pub(crate) const KEY_MAX: usize = 1024;
 
 /// The longest file name, in bytes.
 const NAME_MAX: usize = 255;
-
-/// The directory in a volume's root that contains its multipart uploads. No key leads into it.
-pub(crate) const UPLOADS_DIR: &str = ".holdfast-s3";
 
 /// A key that is a relative path without detours, so that it has one meaning and stays inside its bucket.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +32,13 @@ impl<'a> Key<'a> {
             return Err(s3_error!(InvalidArgument, "{UPLOADS_DIR} is reserved for multipart uploads"));
         }
         Ok(Key(text))
+    }
+
+    /// The same for a read, where an invalid key is simply one that does not exist.
+    pub(crate) fn parse_existing(text: &'a str) -> S3Result<Key<'a>> {
+        Key::parse(text).map_err(|invalid| {
+            s3_error!(NoSuchKey, "the key cannot exist: {}", invalid.message().unwrap_or_default())
+        })
     }
 
     pub(crate) fn as_str(self) -> &'a str {

@@ -6,12 +6,20 @@ use std::ops::Range;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use gateway::{Attr, FileKind, Volume};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::checksum::{Algorithm, Checksum, Digest, Hasher, multipart_etag};
 
 /// Unprivileged pods can neither see nor forge an attribute in the `trusted` namespace.
 pub(crate) const XATTR: &[u8] = b"trusted.holdfast.s3";
+
+/// The attribute with the [`Settings`] that a directory had when the gateway created it.
+pub(crate) const ORIGIN_XATTR: &[u8] = b"trusted.holdfast.s3.origin";
+
+/// The headers that say how an object is used. They outlive a change of its bytes, which all others may describe.
+const LASTING_HEADERS: [&str; 4] =
+    ["cache-control", "content-disposition", "content-language", "content-type"];
 
 const VERSION: u8 = b'1';
 
@@ -22,12 +30,14 @@ pub(crate) type Headers = BTreeMap<String, String>;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Record {
-    /// An object or a part. `content` is valid while the file has this size and mtime.
+    /// An object or a part. `content` and most headers are valid while the file has this size and mtime.
     File { size: u64, mtime: i64, content: Content, headers: Headers },
     /// A directory that a client has stored under a key that ends in a slash.
     Marker { headers: Headers },
     /// A directory that exists only for the keys in it, and is removed with the last one.
     Prefix,
+    /// A directory that has stayed after its last key was deleted. S3 shows it only while it has keys.
+    Kept,
     /// The directory of a multipart upload.
     Upload(UploadRecord),
 }
@@ -61,6 +71,40 @@ pub(crate) struct UploadRecord {
     pub(crate) algorithm: Option<Algorithm>,
     /// Whether the object's checksum is one of the parts' checksums instead of the bytes.
     pub(crate) composite: bool,
+    /// The user who created it. Release 0.2 relies on the directory's owner instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<u32>,
+}
+
+/// What somebody can set on a directory, besides a quota and a storage policy.
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    /// A digest of its extended attributes, which include its ACLs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) xattrs: Option<String>,
+}
+
+impl Settings {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Settings> {
+        decode(bytes)
+    }
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![VERSION];
+    serde_json::to_writer(&mut bytes, value).expect("all maps have strings as keys");
+    bytes
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
 }
 
 impl Record {
@@ -89,14 +133,12 @@ impl Record {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![VERSION];
-        serde_json::to_writer(&mut bytes, self).expect("all maps have strings as keys");
-        bytes
+        encode(self)
     }
 
     /// `None` for another version or invalid bytes: the file is then served like any file that a pod wrote.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Record> {
-        serde_json::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
+        decode(bytes)
     }
 }
 
@@ -112,8 +154,14 @@ pub(crate) struct Object {
 impl Object {
     pub(crate) fn new(attr: Attr, record: Option<Record>) -> Object {
         let (headers, content) = match record {
-            Some(Record::File { size, mtime, content, headers }) => {
-                (headers, ((size, mtime) == (attr.size, attr.mtime.0)).then_some(content))
+            Some(Record::File { size, mtime, content, headers })
+                if (size, mtime) == (attr.size, attr.mtime.0) =>
+            {
+                (headers, Some(content))
+            }
+            Some(Record::File { mut headers, .. }) => {
+                headers.retain(|name, _| LASTING_HEADERS.contains(&name.as_str()));
+                (headers, None)
             }
             Some(Record::Marker { headers }) => (headers, None),
             _ => (Headers::new(), None),
@@ -150,7 +198,7 @@ impl Object {
 
 #[cfg(test)]
 mod tests {
-    use super::Record;
+    use super::{Record, Settings};
 
     #[test]
     fn version_1_is_pinned() {
@@ -160,7 +208,10 @@ mod tests {
             r#""headers":{"content-type":"a/b"}}}"#,
         );
         let upload = r#"1{"upload":{"key":"a/b","headers":{},"algorithm":"SHA256","composite":true}}"#;
-        for text in [file, upload, r#"1{"marker":{"headers":{}}}"#, r#"1"prefix""#] {
+        let owned = r#"1{"upload":{"key":"a","headers":{},"algorithm":null,"composite":true,"owner":7}}"#;
+        let origin = br#"1{"mode":509,"uid":1,"gid":2,"xattrs":"00"}"#;
+        assert_eq!(Settings::decode(origin).unwrap().encode(), origin);
+        for text in [file, upload, owned, r#"1{"marker":{"headers":{}}}"#, r#"1"prefix""#, r#"1"kept""#] {
             assert_eq!(Record::decode(text.as_bytes()).expect(text).encode(), text.as_bytes());
         }
         assert_eq!(Record::decode(br#"2"prefix""#), None);

@@ -84,9 +84,9 @@ impl SharedMount {
     }
 
     /// See [`Vfs::publish`].
-    pub async fn publish(&self, publish: Publish) -> Result<Attr, Errno> {
-        let attr = self.vfs.publish(publish).await?;
+    pub async fn publish(&self, publish: Publish) -> Result<(Attr, Option<Attr>), Errno> {
+        let published = self.vfs.publish(publish).await?;
         self.removed.note();
-        Ok(attr)
+        Ok(published)
     }
 }

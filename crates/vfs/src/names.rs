@@ -194,7 +194,9 @@ impl Vfs {
     }
 
     /// Flushes a nameless file of a shared mount and gives it a name. Both are durable on return. Must be polled to its end.
-    pub async fn publish(&self, publish: Publish) -> Result<Attr, Errno> {
+    ///
+    /// Returns the attributes of the file, and of the inode that it has replaced.
+    pub async fn publish(&self, publish: Publish) -> Result<(Attr, Option<Attr>), Errno> {
         self.volume.check_not_broken()?;
         let Publish { ino, parent, .. } = publish;
         if !self.volume.has_same_redundancy(ino, parent).await? {
@@ -208,7 +210,7 @@ impl Vfs {
         drop(changing);
         self.renamed(asked, &reply, parent, parent)?;
         match reply {
-            Reply::Renamed { moved, .. } => Ok(moved),
+            Reply::Renamed { moved, other } => Ok((moved, other)),
             other => Err(errno::of_wrong_reply(&other)),
         }
     }

@@ -13,6 +13,12 @@ use crate::{CallError, SessionError};
 const ACQUISITIONS_MAX: u32 = 3;
 
 impl WriteBackClient {
+    /// Has the service answer a query about `ino`, without taking a lease or filling the cache. For rows that are read once.
+    pub async fn read_uncached(&self, ino: types::Ino, query: Query) -> Result<Answer, SessionError> {
+        self.check()?;
+        Box::pin(self.read_directly(ino, query)).await
+    }
+
     /// Runs a query, with the effect of every command that was answered before.
     pub async fn read(&self, query: Query) -> Result<Answer, SessionError> {
         if let Query::Map { ino, start, end, max, .. } = query {

@@ -79,7 +79,7 @@ async fn complete(
     }
     let digest = Digest { etag: etag(&parts), checksum: checksum(request, &upload, &parts)? };
     let content = Content { digest, upload: Some(upload.id), parts: runs(&parts), sealed: None };
-    let conditions = Conditions::on_etag(input.if_match.clone(), input.if_none_match.clone());
+    let conditions = Conditions::on_etag(&request.headers, "")?;
     let draft = bucket.draft(key, &conditions).await?;
     join(bucket, &parts, &draft).await?;
     bucket.publish(key, &draft, content, upload.record.headers, &conditions).await
@@ -148,7 +148,7 @@ fn runs(parts: &[Object]) -> Vec<(u16, u64)> {
 async fn join(bucket: &Bucket, parts: &[Object], draft: &File) -> S3Result {
     let mut end = 0;
     for batch in parts.chunks(OPENED_AT_ONCE) {
-        let opens: Vec<_> = batch.iter().map(|part| bucket.open_inode(part.attr.ino)).collect();
+        let opens: Vec<_> = batch.iter().map(|part| bucket.open_part(part)).collect();
         for (file, Object { attr, .. }) in try_join_all(opens).await?.into_iter().zip(batch) {
             transfer::share(&file.ok_or_else(changed)?, attr, 0..attr.size, draft, end).await?;
             end += attr.size;

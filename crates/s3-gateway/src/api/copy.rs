@@ -8,7 +8,7 @@ use s3s::{S3Request, S3Response, S3Result, dto, s3_error};
 use super::{Api, headers, multipart};
 use crate::bucket::{Bucket, Opened};
 use crate::checksum::{Algorithm, Digest, Hasher, with_checksum};
-use crate::conditions::{Conditions, timestamp};
+use crate::conditions::{COPY_SOURCE, Conditions, timestamp};
 use crate::errors::unsupported;
 use crate::http::screen::check_version;
 use crate::key::Key;
@@ -17,12 +17,11 @@ use crate::transfer;
 
 /// The inputs of both requests are two types with the same fields.
 macro_rules! source_conditions {
-    ($input:expr) => {
+    ($request:expr) => {
         Conditions {
-            matches: $input.copy_source_if_match.clone(),
-            none_match: $input.copy_source_if_none_match.clone(),
-            modified_since: $input.copy_source_if_modified_since.clone(),
-            unmodified_since: $input.copy_source_if_unmodified_since.clone(),
+            modified_since: $request.input.copy_source_if_modified_since.clone(),
+            unmodified_since: $request.input.copy_source_if_unmodified_since.clone(),
+            ..Conditions::on_etag(&$request.headers, COPY_SOURCE)?
         }
     };
 }
@@ -33,7 +32,7 @@ pub(super) async fn object(
 ) -> S3Result<S3Response<dto::CopyObjectOutput>> {
     let input = &request.input;
     let (bucket, key) = (api.bucket(&request, &input.bucket)?, Key::parse(&input.key)?);
-    let source = Source::open(api, &request, &input.copy_source, source_conditions!(input)).await?;
+    let source = Source::open(api, &request, &input.copy_source, source_conditions!(request)).await?;
     let algorithm =
         input.checksum_algorithm.as_ref().map(|name| Algorithm::parse(name.as_str())).transpose()?;
     let is_same = source.volume == bucket.volume.id() && source.key == input.key;
@@ -48,10 +47,12 @@ pub(super) async fn object(
         None | Some(dto::MetadataDirective::COPY) => source.object.headers.clone(),
         Some(_) => return Err(s3_error!(InvalidArgument, "the metadata directive must be COPY or REPLACE")),
     };
-    let conditions =
-        Conditions::on_etag(condition(&request, "if-match")?, condition(&request, "if-none-match")?);
+    let conditions = Conditions::on_etag(&request.headers, "")?;
     let object = if key.file_name().is_none() && source.object.attr.size == 0 {
         bucket.put_marker(key, headers, &conditions).await?
+    } else if is_same {
+        conditions.require(Some(&source.object))?;
+        bucket.replace_record(key, &source.object, source.content(algorithm).await?, headers).await?
     } else {
         let draft = bucket.draft(key, &conditions).await?;
         let content = source.copy_all(&bucket, &draft, algorithm).await?;
@@ -73,7 +74,7 @@ pub(super) async fn part(
     let input = &request.input;
     let (bucket, number) = (api.bucket(&request, &input.bucket)?, multipart::part_number(input.part_number)?);
     let upload = bucket.upload(Key::parse(&input.key)?, &input.upload_id).await?;
-    let source = Source::open(api, &request, &input.copy_source, source_conditions!(input)).await?;
+    let source = Source::open(api, &request, &input.copy_source, source_conditions!(request)).await?;
     let range = source_range(input.copy_source_range.as_deref(), source.object.attr.size)?;
     let draft = bucket.draft_part(&upload).await?;
     let digest = source.copy(range, &bucket, &draft, upload.record.algorithm).await?;
@@ -85,13 +86,6 @@ pub(super) async fn part(
     };
     let copy_part_result = Some(with_checksum!(result, part.checksum()));
     Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result, ..Default::default() }))
-}
-
-/// A condition on the destination, which s3s does not parse for a copy.
-fn condition<T>(request: &S3Request<T>, name: &str) -> S3Result<Option<dto::ETagCondition>> {
-    let parsed =
-        request.headers.get(name).map(|value| dto::ETagCondition::parse_http_header(value.as_bytes()));
-    parsed.transpose().map_err(|_| s3_error!(InvalidArgument, "{name} must be an ETag or *"))
 }
 
 fn source_range(header: Option<&str>, size: u64) -> S3Result<Range<u64>> {
@@ -128,6 +122,20 @@ impl<'a> Source<'a> {
         let Opened { object, file } = bucket.open(Key::parse(key)?).await?;
         conditions.require(Some(&object))?;
         Ok(Source { volume: bucket.volume.id(), key, object, file })
+    }
+
+    /// What is known about the bytes. They are read only for a checksum that the object does not have.
+    async fn content(&self, wanted: Option<Algorithm>) -> S3Result<Content> {
+        let Object { attr, content, .. } = &self.object;
+        match &self.file {
+            Some(file) if wanted.is_some() && wanted != self.object.checksum().map(|sum| sum.algorithm) => {
+                let blocks = transfer::read(file.clone(), *attr, 0..attr.size);
+                Ok(transfer::digest(blocks, wanted, None).await?.into())
+            }
+            _ => Ok(content
+                .clone()
+                .unwrap_or_else(|| Digest { etag: self.object.etag(), checksum: None }.into())),
+        }
     }
 
     /// Copies the whole object. It reads no data if the extents can be shared and the digest is known.

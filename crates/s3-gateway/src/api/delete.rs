@@ -29,8 +29,8 @@ pub(super) async fn object(
     {
         return Err(unsupported(CONDITIONAL));
     }
-    bucket.delete(key).await?;
-    bucket.prune(key).await;
+    let is_deleted = bucket.delete(key).await?;
+    bucket.prune(key, is_deleted).await;
     Ok(S3Response::new(dto::DeleteObjectOutput::default()))
 }
 
@@ -64,20 +64,21 @@ pub(super) async fn objects(
     Ok(S3Response::new(output))
 }
 
-async fn delete<'a>(bucket: &Bucket, object: &'a dto::ObjectIdentifier) -> S3Result<Key<'a>> {
+/// Returns the key, and whether it existed.
+async fn delete<'a>(bucket: &Bucket, object: &'a dto::ObjectIdentifier) -> S3Result<(Key<'a>, bool)> {
     check_version(object.version_id.as_deref())?;
     if object.e_tag.is_some() || object.size.is_some() || object.last_modified_time.is_some() {
         return Err(unsupported(CONDITIONAL));
     }
     let key = Key::parse(&object.key)?;
-    bucket.delete(key).await.map(|()| key)
+    bucket.delete(key).await.map(|is_deleted| (key, is_deleted))
 }
 
 /// Prunes each directory once.
-async fn prune(bucket: &Bucket, mut keys: Vec<Key<'_>>) {
-    keys.sort_by_cached_key(|key| key.directories());
-    keys.dedup_by_key(|key| key.directories());
-    for key in keys {
-        bucket.prune(key).await;
+async fn prune(bucket: &Bucket, mut keys: Vec<(Key<'_>, bool)>) {
+    keys.sort_by_cached_key(|(key, is_deleted)| (key.directories(), !is_deleted));
+    keys.dedup_by_key(|(key, _)| key.directories());
+    for (key, is_deleted) in keys {
+        bucket.prune(key, is_deleted).await;
     }
 }

@@ -27,17 +27,16 @@ struct Selection {
 
 /// Their inputs are two types with the same fields.
 macro_rules! selection {
-    ($input:expr) => {
+    ($request:expr) => {
         Selection {
             conditions: Conditions {
-                matches: $input.if_match.clone(),
-                none_match: $input.if_none_match.clone(),
-                modified_since: $input.if_modified_since.clone(),
-                unmodified_since: $input.if_unmodified_since.clone(),
+                modified_since: $request.input.if_modified_since.clone(),
+                unmodified_since: $request.input.if_unmodified_since.clone(),
+                ..Conditions::on_etag(&$request.headers, "")?
             },
-            range: $input.range,
-            part: $input.part_number,
-            wants_checksum: $input.checksum_mode.is_some(),
+            range: $request.input.range,
+            part: $request.input.part_number,
+            wants_checksum: $request.input.checksum_mode.is_some(),
         }
     };
 }
@@ -47,8 +46,9 @@ pub(super) async fn object(
     request: S3Request<dto::GetObjectInput>,
 ) -> S3Result<S3Response<dto::GetObjectOutput>> {
     let input = &request.input;
-    let Opened { object, file } = api.bucket(&request, &input.bucket)?.open(Key::parse(&input.key)?).await?;
-    let (range, headers) = selection!(input).apply(&request, &object)?;
+    let Opened { object, file } =
+        api.bucket(&request, &input.bucket)?.open(Key::parse_existing(&input.key)?).await?;
+    let (range, headers) = selection!(request).apply(&request, &object)?;
     let mut output = dto::GetObjectOutput::default();
     if let Some(file) = file {
         let mut blocks = transfer::read(file, object.attr, range).boxed().fuse();
@@ -65,8 +65,8 @@ pub(super) async fn head(
     request: S3Request<dto::HeadObjectInput>,
 ) -> S3Result<S3Response<dto::HeadObjectOutput>> {
     let input = &request.input;
-    let opened = api.bucket(&request, &input.bucket)?.open(Key::parse(&input.key)?).await?;
-    let (_, headers) = selection!(input).apply(&request, &opened.object)?;
+    let opened = api.bucket(&request, &input.bucket)?.open(Key::parse_existing(&input.key)?).await?;
+    let (_, headers) = selection!(request).apply(&request, &opened.object)?;
     Ok(S3Response::with_headers(dto::HeadObjectOutput::default(), headers))
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn tagging(
     api: &Api,
     request: S3Request<dto::GetObjectTaggingInput>,
 ) -> S3Result<S3Response<dto::GetObjectTaggingOutput>> {
-    api.bucket(&request, &request.input.bucket)?.open(Key::parse(&request.input.key)?).await?;
+    api.bucket(&request, &request.input.bucket)?.open(Key::parse_existing(&request.input.key)?).await?;
     Ok(S3Response::new(dto::GetObjectTaggingOutput { tag_set: Vec::new(), version_id: None }))
 }
 

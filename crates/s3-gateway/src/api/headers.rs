@@ -35,9 +35,10 @@ pub(super) fn to_store<T>(request: &S3Request<T>) -> S3Result<Headers> {
         let user = parameters.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()));
         stored.extend(user.filter(|(name, _)| name.starts_with(USER_PREFIX)));
     }
-    for (name, value) in &request.headers {
+    for name in request.headers.keys() {
         if is_stored(name.as_str()) {
-            stored.insert(name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned());
+            let values = request.headers.get_all(name).iter();
+            stored.insert(name.to_string(), values.map(text).collect::<Vec<_>>().join(","));
         }
     }
     if let Some((name, encodings)) = stored.remove_entry("content-encoding") {
@@ -49,6 +50,12 @@ pub(super) fn to_store<T>(request: &S3Request<T>) -> S3Result<Headers> {
         return Err(s3_error!(MetadataTooLarge, "an object may have {STORED_MAX} bytes of metadata"));
     }
     Ok(stored)
+}
+
+/// A value that is not UTF-8 is Latin-1, the old encoding of HTTP.
+fn text(value: &HeaderValue) -> String {
+    let bytes = value.as_bytes();
+    str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
 }
 
 /// Sets a header, unless HTTP cannot carry it.

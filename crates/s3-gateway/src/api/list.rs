@@ -1,24 +1,31 @@
 //! Both versions of `ListObjects`.
 
-use std::time::{Duration, Instant};
+mod continuation;
 
-use base64::Engine;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+
+use gateway::{Gateway, VolumeId};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{S3Error, S3Request, S3Response, S3Result, dto, s3_error};
 use tokio::sync::Semaphore;
 
+use self::continuation::{Continuations, Listing};
 use super::{Api, owner};
 use crate::bucket::Bucket;
-use crate::bucket::listing::{Item, Page, Query};
-use crate::bucket::sorted::{SortedDirectories, WINDOW_BYTES};
+use crate::bucket::listing::{Item, Listed, Page, Query};
 use crate::conditions::timestamp;
 
 /// The items on a page, as in S3.
 const PAGE_MAX: i32 = 1000;
 
-/// Pages that are put together at the same time.
+/// Pages of one bucket that are put together at the same time.
 const CONCURRENT: usize = 32;
+
+/// The same for one prefix.
+const CONCURRENT_OF_PREFIX: usize = 8;
+
+const PREFIX_CLASSES: usize = 64;
 
 /// What `encoding-type=url` escapes.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'*');
@@ -28,37 +35,38 @@ const ESCAPED_IN_V1_PREFIX: &AsciiSet = &CONTROLS.remove(b'\t').remove(b'\n').ad
 
 /// The state that listings share.
 pub(super) struct Listings {
-    sorted: SortedDirectories,
-    turns: Semaphore,
-    /// Identifies this process in continuation tokens, whose times count from `started`.
-    boot: u64,
-    started: Instant,
+    continuations: Continuations,
+    turns: HashMap<VolumeId, Turns>,
+    hasher: RandomState,
+}
+
+/// Limits the pages of a bucket that are put together at the same time. Those that wait for one directory, because a failed
+/// client holds its lease, cannot use up the turns of other prefixes or buckets.
+struct Turns {
+    of_bucket: Semaphore,
+    /// By the hash of the prefix.
+    of_prefix: [Semaphore; PREFIX_CLASSES],
 }
 
 impl Listings {
-    pub(super) fn new(boot: u64) -> Listings {
-        let sorted = SortedDirectories::new(WINDOW_BYTES);
-        Listings { sorted, turns: Semaphore::new(CONCURRENT), boot, started: Instant::now() }
+    pub(super) fn new(gateway: &Gateway) -> Listings {
+        let turns = || Turns {
+            of_bucket: Semaphore::new(CONCURRENT),
+            of_prefix: std::array::from_fn(|_| Semaphore::new(CONCURRENT_OF_PREFIX)),
+        };
+        Listings {
+            continuations: Continuations::new(gateway.boot()),
+            turns: gateway.volumes().iter().map(|volume| (volume.id(), turns())).collect(),
+            hasher: RandomState::new(),
+        }
     }
 
-    async fn page(&self, bucket: &Bucket, query: Query<'_>, began: Instant) -> S3Result<Page<Item>> {
-        let _turn = self.turns.acquire().await.map_err(S3Error::internal_error)?;
-        bucket.list(&self.sorted, query, began).await
-    }
-
-    fn token(&self, began: Instant, last_key: &str) -> String {
-        let nanos = began.duration_since(self.started).as_nanos();
-        BASE64_URL_SAFE_NO_PAD.encode(format!("{} {nanos} {last_key}", self.boot))
-    }
-
-    /// When the listing began, and its last key. A listing from another process counts as beginning now.
-    fn parse_token(&self, token: &str) -> Option<(Instant, String)> {
-        let text = String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(token).ok()?).ok()?;
-        let mut fields = text.splitn(3, ' ');
-        let (boot, nanos): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        let now = Instant::now();
-        let began = self.started.checked_add(Duration::from_nanos(nanos)).filter(|_| boot == self.boot);
-        Some((began.map_or(now, |began| began.min(now)), fields.next()?.to_owned()))
+    async fn page(&self, bucket: &Bucket, query: Query<'_>, listing: Listing) -> S3Result<Listed> {
+        let turns = &self.turns[&bucket.volume.id()];
+        let class = self.hasher.hash_one(query.prefix) as usize % PREFIX_CLASSES;
+        let _of_prefix = turns.of_prefix[class].acquire().await.map_err(S3Error::internal_error)?;
+        let _of_bucket = turns.of_bucket.acquire().await.map_err(S3Error::internal_error)?;
+        bucket.list(query, listing.began).await
     }
 }
 
@@ -112,8 +120,9 @@ pub(super) async fn v1(
     let (bucket, input) = (api.bucket(&request, &request.input.bucket)?, request.input);
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
     let query = query([&input.prefix, &input.delimiter, &input.marker], input.max_keys)?;
-    let page = api.listings.page(&bucket, query, Instant::now()).await?;
-    let (contents, prefixes) = render(&page, encoding, true);
+    let listing = api.listings.continuations.of_marker(query.after);
+    let listed = api.listings.page(&bucket, query, listing).await?;
+    let (contents, prefixes) = render(&listed.page, encoding, true);
     Ok(S3Response::new(dto::ListObjectsOutput {
         name: Some(input.bucket),
         prefix: Some(encoding.escape(query.prefix, ESCAPED_IN_V1_PREFIX)),
@@ -121,8 +130,8 @@ pub(super) async fn v1(
         marker: Some(encoding.apply(query.after)),
         max_keys: Some(query.max as i32),
         encoding_type: input.encoding_type,
-        is_truncated: Some(page.is_truncated),
-        next_marker: page.next().map(|item| encoding.apply(&item.key)),
+        is_truncated: Some(listed.page.is_truncated),
+        next_marker: listing.marker(&listed).map(|marker| encoding.apply(&marker)),
         contents: Some(contents),
         common_prefixes: Some(prefixes),
         ..Default::default()
@@ -137,12 +146,13 @@ pub(super) async fn v2(
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
     let query = query([&input.prefix, &input.delimiter, &input.start_after], input.max_keys)?;
     let invalid = || s3_error!(InvalidArgument, "the continuation token is invalid");
-    let (began, after) = match input.continuation_token.as_deref() {
-        None | Some("") => (Instant::now(), query.after.to_owned()),
-        Some(token) => api.listings.parse_token(token).ok_or_else(invalid)?,
+    let (listing, after) = match input.continuation_token.as_deref() {
+        None | Some("") => (api.listings.continuations.begin(), query.after.to_owned()),
+        Some(token) => api.listings.continuations.parse_token(token).ok_or_else(invalid)?,
     };
-    let page = api.listings.page(&bucket, Query { after: &after, ..query }, began).await?;
-    let (contents, prefixes) = render(&page, encoding, input.fetch_owner == Some(true));
+    let listed = api.listings.page(&bucket, Query { after: &after, ..query }, listing).await?;
+    let page = &listed.page;
+    let (contents, prefixes) = render(page, encoding, input.fetch_owner == Some(true));
     Ok(S3Response::new(dto::ListObjectsV2Output {
         name: Some(input.bucket),
         prefix: Some(encoding.apply(query.prefix)),
@@ -153,7 +163,7 @@ pub(super) async fn v2(
         encoding_type: input.encoding_type,
         key_count: Some(page.items.len() as i32),
         is_truncated: Some(page.is_truncated),
-        next_continuation_token: page.next().map(|item| api.listings.token(began, &item.key)),
+        next_continuation_token: listing.token(&listed),
         contents: Some(contents),
         common_prefixes: Some(prefixes),
         ..Default::default()

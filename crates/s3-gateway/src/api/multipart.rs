@@ -46,7 +46,13 @@ pub(super) async fn create(
     };
     // A client that cannot write the key should learn so before it uploads the parts.
     bucket.draft(Key::parse(&input.key)?, &Conditions::default()).await?;
-    let record = UploadRecord { key: input.key.clone(), headers, algorithm, composite };
+    let record = UploadRecord {
+        key: input.key.clone(),
+        headers,
+        algorithm,
+        composite,
+        owner: Some(bucket.caller.uid),
+    };
     let id = bucket.create_upload(record, SystemClock::new().now()).await?;
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
@@ -175,13 +181,14 @@ async fn page_of_uploads(
 ) -> S3Result<Page<(Position, Attr)>> {
     let mut first = BTreeMap::new();
     let visit = |upload: Upload| {
+        let owner = upload.owner();
         let at = match query.common_prefix(&upload.record.key) {
             Some(prefix) => Position { key: prefix.to_owned(), id: None },
             None => Position { key: upload.record.key, id: Some(upload.id) },
         };
         let is_later_id = at.key == query.after && after_id.is_some() && at.id.as_deref() > after_id;
         if at.key.starts_with(query.prefix) && (at.key.as_str() > query.after || is_later_id) {
-            first.insert(at, upload.dir);
+            first.insert(at, Attr { uid: owner, ..upload.dir });
         }
         if first.len() > query.max + 1 {
             first.pop_last();

@@ -23,7 +23,7 @@ pub(super) async fn object(
     mut request: S3Request<dto::PutObjectInput>,
 ) -> S3Result<S3Response<dto::PutObjectOutput>> {
     let payload = Payload::new(request.input.body.take(), &request)?;
-    let conditions = Conditions::on_etag(request.input.if_match.take(), request.input.if_none_match.take());
+    let conditions = Conditions::on_etag(&request.headers, "")?;
     let (bucket, key) = (api.bucket(&request, &request.input.bucket)?, Key::parse(&request.input.key)?);
     let headers = headers::to_store(&request)?;
     let object = if key.file_name().is_none() && payload.len == 0 {

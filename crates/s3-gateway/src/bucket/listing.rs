@@ -3,14 +3,17 @@
 //! A cursor is the lower bound of the next key. The walk descends to the cursor without visiting what lies before it,
 //! and jumps over common prefixes, so the cost of a page does not depend on the size of the bucket.
 
+mod ahead;
+
 use std::collections::VecDeque;
 use std::time::Instant;
 
 use gateway::{Access, Attr, Errno, FileKind, Ino};
 use s3s::{S3Result, s3_error};
 
+use self::ahead::Ahead;
 use super::Bucket;
-use super::sorted::SortedDirectories;
+use super::directories::Contents;
 use crate::errors::{found, of_errno};
 use crate::key::{KEY_MAX, Key};
 use crate::record::{Object, Record};
@@ -21,7 +24,7 @@ const AFTER_KEY: u8 = 0;
 /// Appended to a prefix, this gives a bound above all its keys: UTF-8 has no such byte.
 const AFTER_PREFIX: u8 = 0xff;
 
-/// Subdirectories that are looked up in advance. The first one may already fill the page.
+/// Subdirectories that are looked up and read in advance. The first one may already fill the page.
 const DESCENTS_AHEAD: usize = 32;
 
 /// The parameters of one page.
@@ -79,19 +82,31 @@ impl<T> Page<T> {
     }
 }
 
+/// A page of keys, and what is needed to continue after it.
+pub(crate) struct Listed {
+    pub(crate) page: Page<Item>,
+    /// The first item of the next page.
+    pub(crate) following: Option<String>,
+    /// The most names that were sorted for one of its directories.
+    pub(crate) largest_directory: usize,
+}
+
 /// A file or a directory that the walk has looked up.
 struct Entry {
     key: String,
     attr: Attr,
     etag: String,
     is_marked: bool,
+    is_kept: bool,
+    ahead: Ahead,
 }
 
 impl Entry {
     fn new(key: String, attr: Attr, record: Option<Record>) -> Entry {
-        let is_marked = matches!(record, Some(Record::Marker { .. }));
+        let (is_marked, is_kept) =
+            (matches!(record, Some(Record::Marker { .. })), record == Some(Record::Kept));
         let object = Object::new(attr, record);
-        Entry { key, attr: object.attr, etag: object.etag(), is_marked }
+        Entry { key, attr: object.attr, etag: object.etag(), is_marked, is_kept, ahead: Ahead::NotTried }
     }
 }
 
@@ -99,6 +114,8 @@ impl Entry {
 struct Level {
     dir: Entry,
     batch: VecDeque<Step>,
+    /// Whether the directory has no names after those of `batch`.
+    is_complete: bool,
 }
 
 /// What the walk does about a name.
@@ -110,27 +127,27 @@ enum Step {
 
 struct Walk<'a> {
     bucket: &'a Bucket,
-    sorted: &'a SortedDirectories,
     query: Query<'a>,
     began: Instant,
     cursor: Vec<u8>,
     items: Vec<Item>,
+    largest_directory: usize,
 }
 
 impl Bucket {
     /// Lists one page of a listing that `began` at that time. Keys that were created since may be missing.
-    pub(crate) async fn list(
-        &self,
-        sorted: &SortedDirectories,
-        query: Query<'_>,
-        began: Instant,
-    ) -> S3Result<Page<Item>> {
+    pub(crate) async fn list(&self, query: Query<'_>, began: Instant) -> S3Result<Listed> {
         let cursor = query.cursor_after(query.after).max(query.prefix.into());
-        let mut walk = Walk { bucket: self, sorted, query, began, cursor, items: Vec::new() };
+        let mut walk = Walk { bucket: self, query, began, cursor, items: Vec::new(), largest_directory: 0 };
         if let Some(top) = self.directory_of(query.prefix).await? {
             walk.run(top).await?;
         }
-        Ok(Page::first(walk.items, query.max))
+        let following = walk.items.get(query.max).map(|item| item.key.clone());
+        Ok(Listed {
+            page: Page::first(walk.items, query.max),
+            following,
+            largest_directory: walk.largest_directory,
+        })
     }
 
     /// The deepest directory that contains all keys with a prefix.
@@ -152,12 +169,13 @@ impl Walk<'_> {
         while self.items.len() <= self.query.max
             && let Some(level) = path.last_mut()
         {
-            if level.batch.is_empty() {
+            if level.batch.is_empty() && !level.is_complete {
                 level.batch = self.next_batch(&level.dir).await?;
             }
+            self.read_ahead(&mut level.batch).await;
             match level.batch.pop_front() {
                 Some(Step::Visit(dir)) if self.descends_into(&dir.key) => path.push(self.enter(*dir).await?),
-                Some(Step::Visit(entry)) => self.emit(&entry),
+                Some(Step::Visit(entry)) => self.visit(&entry).await?,
                 Some(Step::Skip(key)) => self.skip(&key),
                 None => {
                     self.skip(&level.dir.key);
@@ -172,24 +190,49 @@ impl Walk<'_> {
         key.ends_with('/') && self.query.common_prefix(key).is_none()
     }
 
+    /// The items that the walk has yet to collect.
+    fn wanted(&self) -> usize {
+        (self.query.max + 1).saturating_sub(self.items.len())
+    }
+
     /// Begins a directory, and lists its marker.
-    async fn enter(&mut self, dir: Entry) -> S3Result<Level> {
+    async fn enter(&mut self, mut dir: Entry) -> S3Result<Level> {
+        let may_be_marker = !dir.is_marked && !dir.is_kept;
+        let (batch, is_empty, is_complete) = match std::mem::replace(&mut dir.ahead, Ahead::Failed) {
+            Ahead::Read { steps, is_empty } => (steps, is_empty, true),
+            Ahead::NotTried | Ahead::Failed => {
+                self.check_access(&dir).await?;
+                let batch = self.next_batch(&dir).await?;
+                let has_names = batch.iter().any(|step| matches!(step, Step::Visit(_)));
+                (batch, may_be_marker && !has_names && self.bucket.is_empty(&dir.attr).await?, false)
+            }
+        };
+        if dir.is_marked || (may_be_marker && is_empty) {
+            self.emit(&dir);
+        }
+        Ok(Level { dir, batch, is_complete })
+    }
+
+    async fn check_access(&self, dir: &Entry) -> S3Result {
         match self.bucket.check_access(dir.attr.ino, Access::READ | Access::EXECUTE).await {
             // Leaving its keys out would make a client that mirrors the bucket delete its copies of them.
             Err(Errno::EACCES) => {
                 let path = format!("/{}", dir.key);
-                return Err(s3_error!(
-                    AccessDenied,
-                    "the access key's user may not list the directory {path:?}"
-                ));
+                Err(s3_error!(AccessDenied, "the access key's user may not list the directory {path:?}"))
             }
-            other => found(other)?,
-        };
-        let batch = self.next_batch(&dir).await?;
-        if dir.is_marked || (batch.is_empty() && self.bucket.is_empty(dir.attr.ino).await?) {
-            self.emit(&dir);
+            other => found(other).map(drop),
         }
-        Ok(Level { dir, batch })
+    }
+
+    /// Lists a file, or the common prefix of a directory.
+    async fn visit(&mut self, entry: &Entry) -> S3Result {
+        let is_due = entry.key.as_bytes() >= self.cursor.as_slice();
+        if is_due && entry.is_kept && self.bucket.contents(&entry.attr).await? != Contents::Keys {
+            self.skip(&entry.key);
+        } else {
+            self.emit(entry);
+        }
+        Ok(())
     }
 
     fn emit(&mut self, entry: &Entry) {
@@ -221,13 +264,14 @@ impl Walk<'_> {
     }
 
     /// Looks up the next names of a directory. Only names are cached, so sizes and ETags are always current.
-    async fn next_batch(&self, dir: &Entry) -> S3Result<VecDeque<Step>> {
+    async fn next_batch(&mut self, dir: &Entry) -> S3Result<VecDeque<Step>> {
         let keys = self.next_keys(dir).await?;
-        if keys.is_empty() {
-            return Ok(VecDeque::new());
-        }
+        self.look_up(dir, keys).await
+    }
+
+    async fn look_up(&self, dir: &Entry, keys: Vec<String>) -> S3Result<VecDeque<Step>> {
         let names = keys.iter().map(|key| key[dir.key.len()..].trim_end_matches('/').into()).collect();
-        let inodes = self.bucket.describe(dir.attr.ino, names).await?;
+        let inodes = self.bucket.describe(&dir.attr, names).await?;
         let steps = keys.into_iter().zip(inodes).map(|(key, inode)| {
             let kind = if key.ends_with('/') { FileKind::Directory } else { FileKind::File };
             match inode.filter(|(attr, _)| attr.kind == kind && key.len() <= KEY_MAX) {
@@ -238,11 +282,13 @@ impl Walk<'_> {
         Ok(steps.collect())
     }
 
-    async fn next_keys(&self, dir: &Entry) -> S3Result<Vec<String>> {
+    async fn next_keys(&mut self, dir: &Entry) -> S3Result<Vec<String>> {
         let Some(start) = self.start_in(&dir.key) else { return Ok(Vec::new()) };
-        let wanted = self.query.max + 1 - self.items.len();
+        let Bucket { volume, sorted, .. } = self.bucket;
+        let names = sorted.names(volume, &dir.attr, self.began, start, self.wanted()).await?;
+        self.largest_directory = self.largest_directory.max(names.cached);
         let (mut keys, mut descents) = (Vec::<String>::new(), 0);
-        for name in self.sorted.names(&self.bucket.volume, &dir.attr, self.began, start, wanted).await? {
+        for name in names.names {
             let key = [dir.key.as_str(), &name].concat();
             let previous_prefix = keys.last().and_then(|previous| self.query.common_prefix(previous));
             let is_jumped_over = previous_prefix.is_some_and(|prefix| key.starts_with(prefix));

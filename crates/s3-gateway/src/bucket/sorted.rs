@@ -1,19 +1,24 @@
 //! The cache of sorted directories.
 //!
 //! A volume lists a directory in hash order, and S3 lists keys in byte order. Without this cache, each page of a
-//! listing would read the whole directory.
+//! listing would read the whole directory. The cache may contain names that are gone, since a listing looks each one up.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+mod directory;
+mod window;
 
-use gateway::{Attr, Caller, DirEntry, FileKind, Ino, Volume, VolumeId};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use gateway::{Attr, Caller, DirEntry, FileKind, Ino, UPLOADS_DIR, Volume, VolumeId};
 use s3s::S3Result;
 use tokio::sync::Semaphore;
 
+use self::directory::Directory;
+pub(super) use self::directory::NameChange;
+use self::window::Window;
 use super::AFTER_DOTS;
 use crate::errors::found;
-use crate::key::UPLOADS_DIR;
 
 /// The memory for the names of one directory, about a million. A larger directory is read once for each such window.
 pub(crate) const WINDOW_BYTES: usize = 48 << 20;
@@ -21,79 +26,37 @@ pub(crate) const WINDOW_BYTES: usize = 48 << 20;
 /// The cache's memory, in windows of the largest size.
 const FULL_WINDOWS: usize = 2;
 
-const WINDOWS_MAX: usize = 1024;
+const DIRECTORIES_MAX: usize = 1024;
+
+/// The memory is also checked after this many uses of the cache, because own changes add names.
+const TRIM_INTERVAL: u64 = 1024;
 
 /// Directories of more than one batch that are read at the same time.
 const LARGE_SCANS: usize = 2;
 
-/// The memory for a name besides its bytes.
-const NAME_OVERHEAD: usize = 24;
-
 /// Entries that are read in one call.
 const BATCH: u32 = 4096;
 
-/// How long a listing in progress may miss names that were created after it began.
-const STALE_MAX: Duration = Duration::from_secs(60);
-
-/// All names of a directory in some range, sorted. The name of a subdirectory ends in a slash, so it sorts like its keys.
 #[derive(Default)]
-struct Window {
-    /// The inclusive start of the range.
-    start: Vec<u8>,
-    /// Its exclusive end, unless it reaches the end of the directory.
-    end: Option<Box<str>>,
-    names: Vec<Box<str>>,
-    bytes: usize,
-}
-
-impl Window {
-    fn covers(&self, name: &[u8]) -> bool {
-        self.start.as_slice() <= name && self.end.as_ref().is_none_or(|end| name < end.as_bytes())
-    }
-
-    fn add(&mut self, name: Box<str>) {
-        if self.covers(name.as_bytes()) {
-            self.bytes += name.len() + NAME_OVERHEAD;
-            self.names.push(name);
-        }
-    }
-
-    /// Narrows the range to the first names from `start` that fit in `bytes`.
-    fn narrow(&mut self, start: &[u8], bytes: usize) {
-        let mut names = std::mem::take(&mut self.names);
-        names.sort();
-        (self.start, self.bytes) = (start.to_vec(), 0);
-        for name in names {
-            if self.bytes > bytes {
-                self.end = Some(name);
-                break;
-            }
-            self.add(name);
-        }
-    }
-
-    /// Up to `count` names from `start`. `None` if the window cannot tell which name comes next.
-    fn names(&self, start: &[u8], count: usize) -> Option<Vec<String>> {
-        let rest = &self.names[self.names.partition_point(|name| name.as_bytes() < start)..];
-        let knows = self.covers(start) && (!rest.is_empty() || self.end.is_none());
-        knows.then(|| rest.iter().take(count).map(|name| name.to_string()).collect())
-    }
-}
-
-struct Cached {
-    dir: (VolumeId, Ino),
-    change: u64,
-    /// The window has all names that the directory had at this time.
-    complete_at: Instant,
-    window: Arc<Window>,
+struct Cache {
+    /// Each with the value of `uses` at its last use.
+    directories: HashMap<(VolumeId, Ino), (Arc<Directory>, u64)>,
+    uses: u64,
 }
 
 /// Sorted directories of all buckets. Callers check permissions.
 pub(crate) struct SortedDirectories {
-    /// The most recently used comes first.
-    cache: Mutex<VecDeque<Cached>>,
+    cache: Mutex<Cache>,
     large_scans: Semaphore,
     window_bytes: usize,
+}
+
+/// Some names of a directory, in order.
+#[derive(Default)]
+pub(super) struct Names {
+    pub(super) names: Vec<String>,
+    /// How many names of the directory are cached.
+    pub(super) cached: usize,
 }
 
 impl SortedDirectories {
@@ -104,72 +67,110 @@ impl SortedDirectories {
     /// The next names from `start`: at most `count`, and none only at the end.
     ///
     /// `began` is when the listing began, and `dir` must have been read since. The names may lack later changes, so
-    /// that a client that deletes what it lists does not cause a scan for each page.
-    pub(crate) async fn names(
+    /// that a directory that keeps changing is not scanned for each page.
+    pub(super) async fn names(
         &self,
         volume: &Volume,
         dir: &Attr,
         began: Instant,
         start: &[u8],
         count: usize,
-    ) -> S3Result<Vec<String>> {
-        if let Some(names) = self.get(volume, dir, began).and_then(|window| window.names(start, count)) {
-            return Ok(names);
+    ) -> S3Result<Names> {
+        let directory = self.get_or_insert((volume.id(), dir.ino));
+        let cached = || directory.names(dir.change, began, start, count);
+        let result = |names| Ok(Names { names, cached: directory.size().1 });
+        if let Some(names) = cached() {
+            return result(names);
         }
-        let complete_at = Instant::now();
-        let window = Arc::new(self.scan(volume, dir.ino, start).await?);
+        let _turn = directory.turn.lock().await;
+        if let Some(names) = cached() {
+            return result(names);
+        }
+        let Some(version) = found(directory.revalidate(volume, dir.ino).await)? else {
+            return Ok(Names::default());
+        };
+        if let Some(names) = cached() {
+            return result(names);
+        }
+        let additions = directory.begin_scan();
+        let window = self.scan(volume, dir, start).await?;
         let names = window.names(start, count).unwrap_or_default();
-        self.insert(Cached { dir: (volume.id(), dir.ino), change: dir.change, complete_at, window });
-        Ok(names)
+        directory.end_scan(window, version, additions);
+        self.trim();
+        result(names)
     }
 
-    fn cache(&self) -> MutexGuard<'_, VecDeque<Cached>> {
-        self.cache.lock().expect("a panic aborts the process")
-    }
-
-    fn get(&self, volume: &Volume, dir: &Attr, began: Instant) -> Option<Arc<Window>> {
-        let (mut cache, id) = (self.cache(), (volume.id(), dir.ino));
-        let index = cache.iter().position(|cached| cached.dir == id)?;
-        let mut cached = cache.remove(index)?;
-        if cached.change == dir.change {
-            cached.complete_at = cached.complete_at.max(began);
-        } else if cached.complete_at < began || cached.complete_at.elapsed() > STALE_MAX {
-            return None;
+    /// Announces that this gateway will add or remove a name. `None` if the directory is not cached.
+    pub(super) async fn begin_change(
+        &self,
+        volume: &Volume,
+        dir: Ino,
+        name: &str,
+        kind: FileKind,
+    ) -> Option<NameChange> {
+        let (directory, uses) = {
+            let cache = &mut *self.cache();
+            let directory = cache.directories.get(&(volume.id(), dir))?.0.clone();
+            cache.uses += 1;
+            (directory, cache.uses)
+        };
+        if uses.is_multiple_of(TRIM_INTERVAL) {
+            self.trim();
         }
-        let window = cached.window.clone();
-        cache.push_front(cached);
-        Some(window)
+        Some(NameChange::begin(directory, key_name(dir, name, kind).map(Into::into)).await)
     }
 
-    fn insert(&self, new: Cached) {
-        let mut cache = self.cache();
-        cache.retain(|cached| cached.dir != new.dir);
-        // The smallest directory is the cheapest to read again. A page may visit a thousand of them inside a large one.
-        if cache.len() == WINDOWS_MAX
-            && let Some(smallest) = (0..cache.len()).min_by_key(|&index| cache[index].window.bytes)
-        {
-            cache.remove(smallest);
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get_or_insert(&self, id: (VolumeId, Ino)) -> Arc<Directory> {
+        let Cache { directories, uses } = &mut *self.cache();
+        if directories.len() >= DIRECTORIES_MAX && !directories.contains_key(&id) {
+            // The smallest directory is the cheapest to read again. A page may visit a thousand of them inside a large one.
+            let cost = |directory: &Arc<Directory>| (Arc::strong_count(directory) > 1, directory.size().0);
+            let smallest = directories.iter().min_by_key(|(_, (directory, _))| cost(directory));
+            if let Some(smallest) = smallest.map(|(id, _)| *id) {
+                directories.remove(&smallest);
+            }
         }
-        cache.push_front(new);
-        let mut bytes = 0;
-        cache.retain(|cached| {
-            bytes += cached.window.bytes;
-            bytes <= FULL_WINDOWS * self.window_bytes
-        });
+        *uses += 1;
+        let (directory, last_use) = directories.entry(id).or_default();
+        *last_use = *uses;
+        directory.clone()
+    }
+
+    /// Evicts the directories that were listed least recently, until the rest fits in memory.
+    fn trim(&self) {
+        let (mut cache, limit) = (self.cache(), FULL_WINDOWS * self.window_bytes);
+        let mut sizes: Vec<_> = cache
+            .directories
+            .iter()
+            .map(|(id, (directory, used))| (*used, *id, directory.size().0))
+            .collect();
+        let mut bytes: usize = sizes.iter().map(|(.., size)| size).sum();
+        if bytes <= limit {
+            return;
+        }
+        sizes.sort_unstable_by_key(|(used, ..)| *used);
+        let mut evicted = Vec::new();
+        for (_, id, size) in sizes {
+            if bytes > limit && size > 0 {
+                evicted.push(cache.directories.remove(&id));
+                bytes -= size;
+            }
+        }
+        // The names are freed without the lock.
+        drop(cache);
     }
 
     /// Reads a directory, and keeps all of it or else the window from `start`.
-    async fn scan(&self, volume: &Volume, dir: Ino, start: &[u8]) -> S3Result<Window> {
-        let (mut window, mut after, mut permit) = (Window::default(), AFTER_DOTS, None);
-        while let Some(batch) = found(volume.readdir(&Caller::ROOT, dir, after, BATCH, false).await)? {
+    async fn scan(&self, volume: &Volume, dir: &Attr, start: &[u8]) -> S3Result<Window> {
+        let (mut window, mut after, mut permit) = (Window::new(self.window_bytes), AFTER_DOTS, None);
+        while let Some(batch) = found(volume.scan(&Caller::ROOT, dir, after, BATCH).await)? {
             after = batch.entries.last().map_or(after, |entry| entry.cookie);
-            batch
-                .entries
-                .into_iter()
-                .filter_map(|entry| key_name(dir, entry))
-                .for_each(|name| window.add(name));
-            if window.bytes > self.window_bytes {
-                window.narrow(start, self.window_bytes / 4 * 3);
+            for name in batch.entries.iter().filter_map(|entry| key_name_of(dir.ino, entry)) {
+                window.add(&name, start);
             }
             if batch.eof {
                 break;
@@ -178,18 +179,20 @@ impl SortedDirectories {
                 permit = self.large_scans.acquire().await.ok();
             }
         }
-        window.names.sort_unstable();
-        window.names.dedup();
         Ok(window)
     }
 }
 
 /// What an entry adds to the keys in its directory. `None` if S3 does not show it.
-fn key_name(dir: Ino, entry: DirEntry) -> Option<Box<str>> {
-    let name = String::from_utf8(entry.name).ok().filter(|name| dir != Ino::ROOT || name != UPLOADS_DIR)?;
-    match entry.kind {
-        FileKind::File => Some(name.into()),
-        FileKind::Directory => Some((name + "/").into()),
+pub(super) fn key_name_of(dir: Ino, entry: &DirEntry) -> Option<String> {
+    key_name(dir, str::from_utf8(&entry.name).ok()?, entry.kind)
+}
+
+fn key_name(dir: Ino, name: &str, kind: FileKind) -> Option<String> {
+    match kind {
+        _ if dir == Ino::ROOT && name == UPLOADS_DIR => None,
+        FileKind::File => Some(name.to_owned()),
+        FileKind::Directory => Some(format!("{name}/")),
         _ => None,
     }
 }

@@ -1,6 +1,10 @@
 //! Buckets on real volumes. The system tests cover HTTP.
 
+mod cost;
+mod pods;
+
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -23,7 +27,8 @@ use crate::transfer;
 const ALL: Query<'_> = Query { prefix: "", delimiter: "", after: "", max: 1000 };
 
 fn bucket_of(gateway: &Gateway) -> Bucket {
-    Bucket { volume: gateway.volumes()[0].clone(), caller: Caller::new(1000, 1000, Vec::new()) }
+    let sorted = Arc::new(SortedDirectories::new(WINDOW_BYTES));
+    Bucket { volume: gateway.volumes()[0].clone(), caller: Caller::new(1000, 1000, Vec::new()), sorted }
 }
 
 async fn start() -> (Fixture, Bucket) {
@@ -46,12 +51,27 @@ async fn put(bucket: &Bucket, name: &str, headers: Headers) -> S3Result<Object> 
     bucket.publish(key, &draft, digest.into(), headers, &always).await
 }
 
+async fn delete(bucket: &Bucket, name: &str) {
+    let is_deleted = bucket.delete(key(name)).await.unwrap();
+    bucket.prune(key(name), is_deleted).await;
+}
+
+fn upload_record() -> UploadRecord {
+    UploadRecord {
+        key: "a".to_owned(),
+        headers: Headers::new(),
+        algorithm: None,
+        composite: true,
+        owner: Some(1000),
+    }
+}
+
 /// Follows a listing through all its pages.
-async fn list(bucket: &Bucket, sorted: &SortedDirectories, query: Query<'_>) -> Vec<String> {
+async fn list(bucket: &Bucket, query: Query<'_>) -> Vec<String> {
     let (mut keys, began) = (Vec::new(), Instant::now());
     loop {
         let after = keys.last().map_or(query.after, String::as_str);
-        let page = bucket.list(sorted, Query { after, ..query }, began).await.unwrap();
+        let page = bucket.list(Query { after, ..query }, began).await.unwrap().page;
         assert!(!page.is_truncated || page.items.len() == query.max);
         keys.extend(page.items.into_iter().map(|item| item.key));
         if !page.is_truncated {
@@ -80,10 +100,10 @@ fn random_text(random: &mut Random, max: u64) -> String {
 #[tokio::test]
 async fn listings_match_a_flat_set_of_keys() {
     // The small windows hold three names.
-    for (seed, window_bytes) in [(1, WINDOW_BYTES), (2, 80)] {
+    for (seed, window_bytes) in [(1, WINDOW_BYTES), (2, 110)] {
         let (_fixture, bucket) = start().await;
-        let (mut random, sorted, mut keys) =
-            (Random::new(seed), SortedDirectories::new(window_bytes), BTreeSet::new());
+        let bucket = Bucket { sorted: Arc::new(SortedDirectories::new(window_bytes)), ..bucket };
+        let (mut random, mut keys) = (Random::new(seed), BTreeSet::new());
         for _ in 0..200 {
             let name = random_text(&mut random, 6);
             if put(&bucket, &name, Headers::new()).await.is_ok() {
@@ -96,18 +116,13 @@ async fn listings_match_a_flat_set_of_keys() {
                 after: &after,
                 max: random.pick(&[1, 3, 99]),
             };
-            assert_eq!(
-                list(&bucket, &sorted, query).await,
-                model_listing(&keys, query),
-                "seed {seed}: {query:?}"
-            );
+            assert_eq!(list(&bucket, query).await, model_listing(&keys, query), "seed {seed}: {query:?}");
         }
         assert!(keys.len() > 40);
         while let Some(name) = keys.pop_first() {
-            bucket.delete(key(&name)).await.unwrap();
-            bucket.prune(key(&name)).await;
+            delete(&bucket, &name).await;
             if keys.len() % 10 == 0 {
-                assert_eq!(list(&bucket, &sorted, ALL).await, model_listing(&keys, ALL), "seed {seed}");
+                assert_eq!(list(&bucket, ALL).await, model_listing(&keys, ALL), "seed {seed}");
             }
         }
     }
@@ -116,14 +131,14 @@ async fn listings_match_a_flat_set_of_keys() {
 #[tokio::test]
 async fn a_listing_sees_another_gateway_and_records_that_exceed_one_message() {
     let (fixture, bucket) = start().await;
-    let (other, sorted) = (bucket_of(&*fixture.other().await), SortedDirectories::new(WINDOW_BYTES));
-    assert!(list(&bucket, &sorted, ALL).await.is_empty());
+    let other = bucket_of(&*fixture.other().await);
+    assert!(list(&bucket, ALL).await.is_empty());
     let mut expected = Vec::new();
     for name in 10..30 {
         let headers = Headers::from([("x-amz-meta-a".to_owned(), "a".repeat(60_000))]);
         expected.push(put(&other, &name.to_string(), headers).await.unwrap().etag());
     }
-    let page = bucket.list(&sorted, ALL, Instant::now()).await.unwrap();
+    let page = bucket.list(ALL, Instant::now()).await.unwrap().page;
     assert_eq!(page.items.into_iter().map(|item| item.object.unwrap().1).collect::<Vec<_>>(), expected);
 }
 
@@ -131,7 +146,7 @@ async fn a_listing_sees_another_gateway_and_records_that_exceed_one_message() {
 async fn one_of_the_conditional_writers_on_two_gateways_wins() {
     let (fixture, bucket) = start().await;
     let buckets = [bucket, bucket_of(&*fixture.other().await)];
-    let mut conditions = Conditions::on_etag(None, Some(ETagCondition::Any));
+    let mut conditions = Conditions { none_match: Some(vec![ETagCondition::Any]), ..Conditions::default() };
     for round in 0..3 {
         let mut drafts = Vec::new();
         for bucket in buckets.iter().cycle().take(16) {
@@ -147,7 +162,8 @@ async fn one_of_the_conditional_writers_on_two_gateways_wins() {
         for error in results.into_iter().filter_map(Result::err) {
             assert_eq!(*error.code(), S3ErrorCode::PreconditionFailed);
         }
-        conditions = Conditions::on_etag(Some(ETagCondition::ETag(ETag::Strong(winners[0].clone()))), None);
+        let winner = ETagCondition::ETag(ETag::Strong(winners[0].clone()));
+        conditions = Conditions { matches: Some(vec![winner]), ..Conditions::default() };
     }
 }
 
@@ -171,9 +187,7 @@ async fn a_read_survives_a_replacement_but_not_a_change_in_place() {
 #[tokio::test]
 async fn an_upload_is_private_and_expires_after_its_last_part() {
     let (_fixture, bucket) = start().await;
-    let record =
-        UploadRecord { key: "a".to_owned(), headers: Headers::new(), algorithm: None, composite: true };
-    let id = bucket.create_upload(record, Nanos(0)).await.unwrap();
+    let id = bucket.create_upload(upload_record(), Nanos(0)).await.unwrap();
     let upload = bucket.upload(key("a"), &id).await.unwrap();
     let draft = bucket.draft_part(&upload).await.unwrap();
     bucket.publish_part(&upload, 1, &draft, Digest::default()).await.unwrap();
@@ -185,7 +199,7 @@ async fn an_upload_is_private_and_expires_after_its_last_part() {
     uploads::expire(&bucket.volume, expiry, Nanos(last_part + 99)).await.unwrap();
     assert_eq!(bucket.part_numbers(upload.dir.ino).await.unwrap(), [1]);
     uploads::expire(&bucket.volume, expiry, Nanos(last_part + 100)).await.unwrap();
-    assert!(bucket.is_empty(gateway::Ino::ROOT).await.unwrap());
+    assert!(bucket.is_empty(&bucket.volume.getattr(gateway::Ino::ROOT).await.unwrap()).await.unwrap());
 }
 
 #[tokio::test]
@@ -207,7 +221,7 @@ async fn a_volume_with_a_key_stores_no_plain_digest() {
     assert_eq!(put(&secret, "pin", headers.clone()).await.unwrap().etag(), md5);
     assert!(!stored().await.contains(&md5), "{}", stored().await);
     assert_eq!(secret.find(key("pin")).await.unwrap().unwrap().etag(), md5);
-    let page = secret.list(&SortedDirectories::new(WINDOW_BYTES), ALL, Instant::now()).await.unwrap();
+    let page = secret.list(ALL, Instant::now()).await.unwrap().page;
     assert_eq!(page.items[0].object.as_ref().unwrap().1, md5);
 
     // As on a copy of the file in another volume: only the ETag changes.

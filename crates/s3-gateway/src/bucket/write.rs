@@ -1,20 +1,19 @@
-//! Atomic writes, directory markers and deletion.
+//! Atomic writes and deletion.
 //!
 //! An object is written as a file without a name, and gets its name in one command when it is complete and durable.
 //! A request that fails or is cut off therefore leaves nothing behind.
 
-use gateway::{ACCESS_ACL, Access, Attr, Caller, Errno, Expect, File, FileKind, Ino, NewKind, SetAttr};
+use gateway::{ACCESS_ACL, Access, Attr, Caller, Errno, Expect, File, FileKind, Ino, SetAttr};
 use s3s::{S3Result, s3_error};
 
-use super::{ATTEMPTS, Bucket, Trail};
+use super::{ATTEMPTS, Bucket};
 use crate::conditions::Conditions;
 use crate::errors::{changed, found, of_errno};
 use crate::key::Key;
-use crate::record::{Content, Headers, Object, Record, XATTR};
+use crate::record::{Content, Headers, Object, Record};
 
 /// The group may write, because pods share a volume through their `fsGroup`.
 const FILE_MODE: u32 = 0o664;
-const DIRECTORY_MODE: u32 = 0o775;
 
 /// The bits that an object takes over from the file that it replaces: all but set-ID and sticky.
 const KEPT_MODE: u32 = 0o777;
@@ -90,7 +89,12 @@ impl Bucket {
         if !conditions.has_etag() {
             return Ok(Expect::Anything);
         }
-        conditions.require(self.object(key, current).await?.as_ref())?;
+        match current {
+            Some(Attr { kind: FileKind::File | FileKind::Directory, .. }) | None => {
+                conditions.require(self.object(key, current).await?.as_ref())?;
+            }
+            Some(_) => conditions.require_of_other()?,
+        }
         Ok(current.map_or(Expect::Absent, |attr| Expect::Version { ino: attr.ino, change: attr.change }))
     }
 
@@ -114,7 +118,7 @@ impl Bucket {
         let object = self.seal(draft, content, headers).await?;
         let linked = self.link(key, draft, conditions).await;
         if linked.is_err() {
-            self.prune(key).await;
+            self.prune(key, false).await;
         }
         linked.map(|()| object)
     }
@@ -125,92 +129,48 @@ impl Bucket {
             let dir = self.make_directories(&key.directories()).await?.end();
             let current = if conditions.has_etag() { self.lookup(dir, name).await? } else { None };
             let expect = self.expectation(key, current, conditions).await?;
-            match draft.publish(dir, name.as_bytes(), expect).await {
-                Err(Errno::EEXIST | Errno::ENOENT | Errno::ESTALE) => {}
-                result => return result.map(drop).map_err(of_errno),
-            }
-        }
-        Err(changed())
-    }
-
-    /// Like `mkdir -p`, while other requests create and prune the same directories.
-    async fn make_directories(&self, names: &[&str]) -> S3Result<Trail> {
-        'attempt: for _ in 0..ATTEMPTS + names.len() {
-            let mut trail = self.descend(names).await.map_err(of_errno)?;
-            for name in &names[trail.0.len()..] {
-                match self.make_prefix(trail.end(), name).await {
-                    Ok(attr) => trail.0.push(attr),
-                    Err(Errno::EEXIST | Errno::ENOENT | Errno::ESTALE) => continue 'attempt,
-                    Err(errno) => return Err(of_errno(errno)),
+            let change = self.sorted.begin_change(&self.volume, dir, name, FileKind::File).await;
+            match draft.replace(dir, name.as_bytes(), expect).await {
+                Ok((_, replaced)) => {
+                    if let Some(change) = change {
+                        change.added(replaced.is_some());
+                    }
+                    return Ok(());
                 }
+                Err(Errno::EEXIST | Errno::ENOENT | Errno::ESTALE) => {}
+                Err(errno) => return Err(of_errno(errno)),
             }
-            return Ok(trail);
         }
         Err(changed())
     }
 
-    async fn make_prefix(&self, parent: Ino, name: &str) -> Result<Attr, Errno> {
-        let set = SetAttr { mode: Some(DIRECTORY_MODE), ..SetAttr::default() };
-        let attr = self.volume.make(&self.caller, parent, name.as_bytes(), NewKind::Directory, set).await?;
-        // A marker that another request has stored meanwhile must stay.
-        match self.volume.create_xattr(&Caller::ROOT, attr.ino, XATTR, Record::Prefix.encode()).await {
-            Ok(()) | Err(Errno::EEXIST) => Ok(attr),
-            Err(errno) => Err(errno),
-        }
-    }
-
-    /// Stores the directory marker `key`, which ends in a slash.
-    pub(crate) async fn put_marker(
+    /// Replaces the record of `object`, the file at `key`. The file stays, so pods that have it open lose nothing.
+    pub(crate) async fn replace_record(
         &self,
         key: Key<'_>,
+        object: &Object,
+        content: Content,
         headers: Headers,
-        conditions: &Conditions,
     ) -> S3Result<Object> {
-        conditions.require(self.find(key).await?.as_ref())?;
-        let dir = self.make_directories(&key.directories()).await?.end();
-        let attr = self.check_access(dir, Access::WRITE).await.map_err(of_errno)?;
-        let record = Record::Marker { headers };
-        self.set_record(dir, &record).await.map_err(of_errno)?;
+        let (attr, trail) = (object.attr, self.trail(key).await?.ok_or_else(changed)?);
+        self.check_replacement(trail.end(), &attr).await.map_err(of_errno)?;
+        // If a pod has written to the file meanwhile, the record is out of date at once, as if it had been stored first.
+        let record = Record::File { size: attr.size, mtime: attr.mtime.0, content, headers };
+        self.set_record(attr.ino, &record).await.map_err(of_errno)?;
         Ok(Object::new(attr, Some(record)))
     }
 
-    /// Deletes an object, if there is one. The caller [prunes](Bucket::prune) its directories.
-    pub(crate) async fn delete(&self, key: Key<'_>) -> S3Result {
-        let Some(trail) = self.trail(key).await? else { return Ok(()) };
-        let Some(name) = key.file_name() else { return self.delete_marker(key, trail).await };
-        if self.lookup(trail.end(), name).await?.is_some_and(|attr| attr.kind == FileKind::File) {
-            found(self.volume.unlink(&self.caller, trail.end(), name.as_bytes()).await)?;
+    /// Deletes an object, and returns whether there may have been one. The caller [prunes](Bucket::prune) its directories.
+    pub(crate) async fn delete(&self, key: Key<'_>) -> S3Result<bool> {
+        let Some(trail) = self.trail(key).await? else { return Ok(false) };
+        let Some(name) = key.file_name() else {
+            let name = key.directories().pop().unwrap_or_default();
+            return self.delete_marker(name, trail).await.map(|()| true);
+        };
+        let is_file = self.lookup(trail.end(), name).await?.is_some_and(|attr| attr.kind == FileKind::File);
+        if is_file {
+            found(self.remove(trail.end(), name, FileKind::File).await)?;
         }
-        Ok(())
-    }
-
-    async fn delete_marker(&self, key: Key<'_>, mut trail: Trail) -> S3Result {
-        let (Some(dir), Some(name)) = (trail.0.pop(), key.directories().pop()) else { return Ok(()) };
-        let removed = self.volume.rmdir(&self.caller, trail.end(), name.as_bytes()).await;
-        if removed != Err(Errno::ENOTEMPTY) {
-            found(removed)?;
-        } else if let Some(Record::Marker { .. }) = self.record(dir.ino).await? {
-            found(self.set_record(dir.ino, &Record::Prefix).await)?;
-        }
-        Ok(())
-    }
-
-    /// Removes the empty directories of a key that exist only as prefixes. Those of pods stay, since pods may rely on them.
-    pub(crate) async fn prune(&self, key: Key<'_>) {
-        let names = key.directories();
-        let Ok(mut trail) = self.descend(&names).await else { return };
-        while let Some(dir) = trail.0.pop() {
-            // After an error, the directory remains as a marker that the client can delete.
-            let is_removed = matches!(self.is_empty(dir.ino).await, Ok(true))
-                && matches!(self.record(dir.ino).await, Ok(Some(Record::Prefix)))
-                && self
-                    .volume
-                    .rmdir(&self.caller, trail.end(), names[trail.0.len()].as_bytes())
-                    .await
-                    .is_ok();
-            if !is_removed {
-                return;
-            }
-        }
+        Ok(is_file)
     }
 }

@@ -19,8 +19,11 @@ use crate::reloaded::Reloaded;
 /// The longest XML body. It fits 10,000 parts with checksums, or 1,000 of the longest keys.
 pub(super) const XML_MAX: u32 = 4 << 20;
 
-/// The bytes of all XML bodies that are in memory.
+/// The bytes of all long XML bodies that are in memory.
 const XML_BUDGET: usize = 32 << 20;
+
+/// Shorter bodies bypass the budget, so that clients that stall in long ones do not block them.
+const XML_UNCOUNTED: u32 = 192 << 10;
 
 /// Where the authorizer notes the operation of a request, once it is known to be signed and supported.
 #[derive(Clone, Default)]
@@ -48,7 +51,7 @@ impl Authorizer {
         Authorizer { keys: Arc::new(keys), xml_budget: Arc::new(Semaphore::new(XML_BUDGET)) }
     }
 
-    fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
+    pub(super) fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
         self.keys
             .get()
             .get(id)
@@ -66,6 +69,9 @@ impl Authorizer {
             request.headers().get(CONTENT_LENGTH).map_or(Some(0), |len| len.to_str().ok()?.parse().ok());
         let len = (len.filter(|&len| len <= XML_MAX))
             .ok_or_else(|| s3_error!(MaxMessageLengthExceeded, "an XML body may have {XML_MAX} bytes"))?;
+        if len <= XML_UNCOUNTED {
+            return Ok(());
+        }
         let memory =
             self.xml_budget.clone().acquire_many_owned(len).await.map_err(S3Error::internal_error)?;
         request.extensions_mut().insert(Arc::new(memory));

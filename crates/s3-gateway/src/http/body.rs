@@ -126,7 +126,7 @@ impl Chunks {
     }
 }
 
-fn chunk_size(line: &[u8]) -> Option<u64> {
+pub(super) fn chunk_size(line: &[u8]) -> Option<u64> {
     let line = str::from_utf8(line.strip_suffix(LINE_END)?).ok()?;
     u64::from_str_radix(line.split(';').next()?, 16).ok()
 }

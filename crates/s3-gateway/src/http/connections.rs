@@ -24,7 +24,7 @@ use super::Handler;
 use crate::reloaded::Reloaded;
 
 /// Further connections wait in the kernel's accept queue.
-const CONNECTIONS_MAX: usize = 1024;
+const CONNECTIONS_MAX: usize = 2048;
 
 /// How long a client may take for the head of its next request, and may pause in its body.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
