@@ -1,7 +1,12 @@
 //! Gateways over a cluster in memory, for tests. The state machine, the leases and the mounts are the real ones.
 //!
 //! This crate also has the tests of the crate `gateway` that need a volume.
+//!
+//! | module | has |
+//! |---|---|
+//! | `hung` | a mount that hangs while it holds leases |
 
+mod hung;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +21,7 @@ use extents::{Extents, FixedPlacement, Group, MetadataFeatures, Placement, Volum
 use gateway::{Gateway, Options};
 use lease_server::LeaseServer;
 use meta_client::{MetaFuture, MetaService, SharedSession, WriteBackClient, WriteBackOptions};
+pub use namespace::Lease;
 use namespace::{
     Answer, Command, Cred, Entry, Envelope, GATEWAY_INCARNATION, MemoryRows, PlacementChange, Query, Reply,
 };

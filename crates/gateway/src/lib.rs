@@ -5,7 +5,7 @@
 //!
 //! - Every change except an [unstable](Stability::Unstable) write is durable when it returns.
 //! - Any inode number may be passed. `ESTALE` means that there is no such inode.
-//! - `EAGAIN` means that the process is about to stop or restart, and that the client should try again.
+//! - `EAGAIN` means that the client should try again, as a rule because the process is about to stop or restart.
 //! - Every future may be dropped or left unpolled. Its change may still take effect.
 //!
 //! The tests that need a volume are in the crate `gateway-fixture`.
@@ -18,6 +18,7 @@
 //! | `names`, `create` | lookups, listings, links, removals and renames; new inodes |
 //! | `lookup_many`, `directories` | lookups of many names in one round trip; listings without leases |
 //! | `data`, `file` | reads and writes; open and nameless files |
+//! | `waiting` | waiting for other mounts before an operation begins |
 //! | `locks` | byte-range locks |
 //! | `failover`, `replies` | the session that a successor inherits; requests that a predecessor has run |
 //! | `networks`, `metrics` | the allowed client addresses; the counters of requests and bytes |
@@ -38,6 +39,7 @@ mod networks;
 mod permissions;
 mod replies;
 mod volume;
+mod waiting;
 mod xattrs;
 
 pub use caller::{Access, Caller};
@@ -51,9 +53,11 @@ pub use locks::Conflict;
 pub use metrics::{ConnectionGuard, Metrics};
 pub use names::Listing;
 pub use namespace::{
-    ACCESS_ACL, Attr, DirEntry, Expect, FileKind, HeldLock, LockRange, NewKind, SetAttr, SetTime, XattrMode,
+    ACCESS_ACL, Attr, DirEntry, Expect, FileKind, HeldLock, InodeUse, LockRange, NewKind, SetAttr, SetTime,
+    XattrMode,
 };
 pub use networks::{Network, Networks};
 pub use types::{Errno, Ino, Nanos, VolumeId};
 pub use vfs::{StatFs, UPLOADS_DIR};
 pub use volume::Volume;
+pub use waiting::WritePermit;

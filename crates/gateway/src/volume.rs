@@ -16,6 +16,7 @@ use crate::failover::{self, ExportError, LockSession};
 use crate::gateway::Gateway;
 use crate::metrics::Traffic;
 use crate::replies::Replies;
+use crate::waiting::UncheckedWrites;
 
 /// The context from which BLAKE3 derives a volume's secret. Changing it invalidates all file handles.
 const SECRET_CONTEXT: &str = "holdfast gateway volume secret 1";
@@ -30,6 +31,7 @@ pub(crate) struct Inner {
     pub(crate) locks: Option<Arc<LockSession>>,
     pub(crate) replies: Replies,
     pub(crate) traffic: Traffic,
+    pub(crate) unchecked_writes: UncheckedWrites,
     name: String,
     secret: [u8; 32],
     boot: u64,
@@ -64,6 +66,7 @@ impl Volume {
             locks,
             replies: Replies::new(replies),
             traffic: gateway.metrics().traffic(name),
+            unchecked_writes: UncheckedWrites::default(),
             name: name.to_owned(),
             secret,
             boot: gateway.boot(),
