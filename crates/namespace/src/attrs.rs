@@ -77,10 +77,7 @@ pub(crate) fn kill_priv(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     if inode.is_dir() {
         return Ok(());
     }
-    let mut mode = inode.mode & !S_ISUID;
-    if mode & S_IXGRP != 0 {
-        mode &= !S_ISGID;
-    }
+    let mode = without_set_id(inode.mode);
     let changed = mode != inode.mode;
     if changed {
         let inode = tx.edit(ino)?;
@@ -105,4 +102,10 @@ pub(crate) fn touch(tx: &mut Tx<'_, '_>, ino: Ino, at: Nanos) -> Outcome<Reply> 
         tx.edit(ino)?.atime = at;
     }
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
+}
+
+/// A file's mode after a write by a caller who may not keep its set-ID bits.
+pub(crate) fn without_set_id(mode: u32) -> u32 {
+    let cleared = if mode & S_IXGRP != 0 { S_ISUID | S_ISGID } else { S_ISUID };
+    mode & !cleared
 }

@@ -4,14 +4,15 @@
 //! its arena. If that mount is lost, another one replays the rows before the file is used; see docs/design/intent-log.md.
 
 pub(crate) mod abandoned;
+pub(crate) mod plan;
 
 use alloc::vec::Vec;
 use planted_bugs::Bug;
-use types::{Dseq, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos, SessionId, VolumeId};
+use types::{BLOCK, Dseq, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos, SessionId, VolumeId};
 
-use crate::command::Reply;
+use crate::command::{Command, Reply};
 use crate::keys::{self, kind};
-use crate::query::{FileKind, Query};
+use crate::query::{Attr, FileKind, Query};
 use crate::row;
 use crate::row::inode::Inode;
 use crate::rows::{Rows, RowsError};
@@ -98,6 +99,24 @@ impl Intent {
         self.writes.iter().map(|write| write.data.len() as u64 + LOGGED_WRITE_OVERHEAD).sum()
     }
 
+    /// Changes a file's attributes as the commit of these writes will. The allocated bytes are an estimate.
+    pub fn foresee_commit(&self, attr: &mut Attr) {
+        let applied = attr.applied;
+        if (self.ino, self.grant) != (attr.ino, attr.grant) {
+            return;
+        }
+        for write in self.writes.iter().filter(|write| write.dseq > applied) {
+            let len = write.data.len() as u64;
+            attr.size = attr.size.max(write.offset.saturating_add(len));
+            attr.allocated =
+                (attr.allocated + len).min(attr.size).next_multiple_of(BLOCK).max(attr.allocated);
+            (attr.mtime, attr.ctime) = (attr.mtime.max(write.time), attr.ctime.max(write.time));
+            if write.kill_priv {
+                attr.mode = crate::attrs::without_set_id(attr.mode);
+            }
+        }
+    }
+
     /// The dseq of the last write; `None` if the intent is invalid.
     pub(crate) fn last(&self) -> Option<Dseq> {
         let fits = |write: &LoggedWrite| {
@@ -149,6 +168,25 @@ pub(crate) fn log(tx: &mut Tx<'_, '_>, logger: Option<SessionId>, intent: &Inten
 /// Whether the file has intents. A mount does not cache these rows, so a prediction sees none.
 pub(crate) fn has_intents(tx: &Tx<'_, '_>, ino: Ino) -> Result<bool, RowsError> {
     Ok(!tx.is_prediction && tx.over.get(&marker(tx.id, ino))?.is_some())
+}
+
+/// Whether a shared session's command uses the content of a file with abandoned intents, whose replay could undo it. The lease server
+/// lets such a command pass when the replay is overdue, so that it fails in its slot.
+pub(crate) fn uses_blocked_file(
+    rows: &dyn Rows,
+    volume: VolumeId,
+    command: &Command,
+) -> Result<bool, RowsError> {
+    let targets = command.targets();
+    if !targets.names.is_empty() || matches!(command, Command::TwoWay(..)) {
+        return Ok(false);
+    }
+    for ino in targets.changed.iter().chain(&targets.read) {
+        if abandoned::is_abandoned(rows, volume, *ino)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Deletes a file's intents up to `through`. It has none up to `applied`, and starting there spares the scan their tombstones.
@@ -280,7 +318,7 @@ pub fn intents(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<Intent>, RowsError> {
     rows.iter().map(|(key, value)| row::parse(key, value)).collect()
 }
 
-impl crate::command::Command {
+impl Command {
     /// The [cost](Intent::cost) of the intents in this command.
     pub fn intent_bytes(&self) -> u64 {
         match self {

@@ -160,6 +160,7 @@ pub use footprint::{attribute_bytes, attribute_bytes_of, volume_size, volume_siz
 pub use gateway::{Expect, GATEWAY_INCARNATION, Publish, SessionKind, row_of_secret, volume_secret};
 pub use groups::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 pub use intent::abandoned::{Replay, has_left, loggers};
+pub use intent::plan::ReplayPlan;
 pub use intent::{
     INTENT_MAX, Intent, IntentCipher, LOGGED_WRITE_OVERHEAD, LoggedWrite, intents, logged_files,
     rows_of_intents, rows_of_logged_files,

@@ -1,11 +1,12 @@
 //! Command slots: a command applies once, however often it is sent (RFC 8881 section 2.10.6).
 
 use alloc::vec::Vec;
-use types::Nanos;
+use types::{Errno, Nanos};
 
 use crate::apply::run;
 use crate::command::{Command, Envelope, Reply};
 use crate::encoding::digest;
+use crate::intent;
 use crate::keys;
 use crate::overlay::Overlay;
 use crate::query::{Query, SessionInfo};
@@ -21,9 +22,9 @@ pub(crate) fn once(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> R
         return Ok(Reply::Fenced);
     }
     let session: Option<Session> = row::get(over, &keys::session(slot.volume, slot.session))?;
-    if session.is_none_or(|session| session.epoch != slot.epoch) {
+    let Some(session) = session.filter(|session| session.epoch == slot.epoch) else {
         return Ok(Reply::Fenced);
-    }
+    };
     let key = keys::slot(slot.volume, slot.session, slot.slot);
     let last: Option<Slot> = row::get(over, &key)?;
     let last_seq = last.as_ref().map_or(0, |last| last.seq);
@@ -37,7 +38,8 @@ pub(crate) fn once(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> R
         _ if slot.seq - last_seq != 1 => return Ok(Reply::SlotMisuse),
         _ => {}
     }
-    let reply = run(over, now, envelope)?;
+    let is_blocked = session.is_shared && intent::uses_blocked_file(over, slot.volume, &envelope.command)?;
+    let reply = if is_blocked { Reply::Failed(Errno::EIO) } else { run(over, now, envelope)? };
     let request = match &envelope.command {
         Command::ForRequest { request, .. } => Some(*request),
         _ => None,

@@ -4,7 +4,7 @@
 //! [`Replay`] is a compare-and-swap on the inode.
 
 use alloc::vec::Vec;
-use types::{Dseq, Errno, Ino, SessionId};
+use types::{Dseq, Errno, Ino, SessionId, VolumeId};
 
 use super::{Marker, marker};
 use crate::command::{Commit, Reply};
@@ -32,7 +32,7 @@ pub(crate) fn replay(tx: &mut Tx<'_, '_>, session: SessionId, replay: &Replay) -
     let Replay { applied, change, ref commit } = *replay;
     let inode = tx.inode(commit.ino)?;
     let is_current = (inode.applied, inode.change) == (applied, change) && applied < commit.applied;
-    if !is_current || !is_abandoned(tx, commit.ino)? {
+    if !is_current || !is_abandoned(&*tx.over, tx.id, commit.ino)? {
         return Err(Errno::ESTALE.into());
     }
     // The mount has no lease, so its clock was not aligned with the file's times.
@@ -40,9 +40,9 @@ pub(crate) fn replay(tx: &mut Tx<'_, '_>, session: SessionId, replay: &Replay) -
     commit::commit(tx, session, commit)
 }
 
-fn is_abandoned(tx: &Tx<'_, '_>, ino: Ino) -> Result<bool, RowsError> {
-    Ok(match tx.get::<Marker>(&marker(tx.id, ino))?.map(|marker| marker.0) {
-        Some(Some(logger)) => tx.over.get(&keys::session(tx.id, logger))?.is_none(),
+pub(super) fn is_abandoned(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<bool, RowsError> {
+    Ok(match row::get::<Marker>(rows, &marker(volume, ino))?.map(|marker| marker.0) {
+        Some(Some(logger)) => rows.get(&keys::session(volume, logger))?.is_none(),
         Some(None) => true,
         None => false,
     })

@@ -1,31 +1,21 @@
 //! Replay of the intents that another shared mount has left behind.
 //!
 //! Their files stay blocked meanwhile, for this mount's applications too. So the replay takes no lease and uses neither the arena
-//! nor the cache: it stores the writes as an extent and sends a [`Replay`], which the service refuses if another mount was first.
-
-use std::ops::Range;
+//! nor the cache: it stores the writes as an extent and sends a [`namespace::Replay`], which the service refuses if another mount was first.
 
 use futures_util::{StreamExt, stream};
-use namespace::limits::INLINE_MAX;
-use namespace::{
-    Answer, Attr, Command, Commit, Content, LeaseAction, LeaseRequest, LeaseResponse, LoggedWrite, Query,
-    Replay, Segment,
-};
+use namespace::{Answer, Attr, Command, LeaseAction, LeaseRequest, LeaseResponse, Query, ReplayPlan};
 use types::{Errno, Ino, PathPolicy};
 
 use super::write_through::PART_MIN;
+use crate::errno;
 use crate::vfs::Vfs;
-use crate::{errno, layout};
 
 /// How many files are replayed at once.
 const FILES_AT_ONCE: usize = 32;
 
-/// The most logged bytes of one commit. With the inline bytes, they are too few to be stored in parts.
-const BATCH_BYTES: usize = 2 * PART_MIN - INLINE_MAX as usize - 1;
-const _: () = assert!(namespace::INTENT_MAX as usize <= BATCH_BYTES);
-
-/// The most writes of one commit, which must fit the journal.
-const BATCH_WRITES: usize = 512;
+// The extent of a plan is never stored in parts.
+const _: () = assert!(ReplayPlan::DATA_MAX < 2 * PART_MIN);
 
 impl Vfs {
     /// Commits the intents of all shared mounts whose sessions are closed. Must be polled to its end, unless the session is over.
@@ -55,21 +45,8 @@ impl Vfs {
         loop {
             let (attr, inline) = self.read_blocked(ino).await?;
             let intents = self.intents_after(ino, attr.applied).await?;
-            let (mut writes, mut through, mut bytes) = (Vec::new(), attr.applied, 0);
-            for write in intents.into_iter().filter(|one| one.grant == attr.grant).flat_map(|one| one.writes)
-            {
-                if write.dseq > through {
-                    (through, bytes) = (write.dseq, bytes + write.data.len());
-                    if bytes > BATCH_BYTES || writes.len() == BATCH_WRITES {
-                        break;
-                    }
-                    writes.push(write);
-                }
-            }
-            if writes.is_empty() {
-                return Ok(());
-            }
-            self.commit_replayed(&attr, &inline, &writes, policy).await?;
+            let Some(plan) = ReplayPlan::new(&attr, &inline, &intents) else { return Ok(()) };
+            self.commit_replayed(plan, policy).await?;
         }
     }
 
@@ -88,47 +65,18 @@ impl Vfs {
         }
     }
 
-    async fn commit_replayed(
-        &self,
-        attr: &Attr,
-        inline: &[u8],
-        writes: &[LoggedWrite],
-        policy: PathPolicy,
-    ) -> Result<(), Errno> {
-        let Some(last) = writes.last() else { return Ok(()) };
-        // An extent in the first block replaces all inline bytes.
-        let replaces_inline = !inline.is_empty() && writes.iter().any(|write| write.offset < INLINE_MAX);
-        let oldest = replaces_inline.then_some((0, inline));
-        let pieces: Vec<(u64, &[u8])> =
-            oldest.into_iter().chain(writes.iter().map(|write| (write.offset, &write.data[..]))).collect();
-        let (ranges, data) = merge(&pieces);
-        let extent = match self.seal_what_fits(policy, &data).await {
+    async fn commit_replayed(&self, plan: ReplayPlan, policy: PathPolicy) -> Result<(), Errno> {
+        let extent = match self.seal_what_fits(policy, plan.data()).await {
             // These writes are acknowledged, so like a flush they may use the margin that new writes leave free.
-            Err(Errno::ENOSPC) => {
-                self.volume.extents.seal_as(policy, &data).await.map_err(|error| errno::of_seal(&error))?
-            }
+            Err(Errno::ENOSPC) => self
+                .volume
+                .extents
+                .seal_as(policy, plan.data())
+                .await
+                .map_err(|error| errno::of_seal(&error))?,
             sealed => sealed?,
         };
-        let segment = |(range, at): &(Range<u64>, usize)| Segment {
-            start: range.start,
-            len: (range.end - range.start) as u32,
-            extent: extent.id,
-            offset: *at as u32,
-        };
-        let commit = Commit {
-            ino: attr.ino,
-            grant: attr.grant,
-            applied: last.dseq,
-            size: ranges.iter().map(|(range, _)| range.end).fold(attr.size, u64::max),
-            content: Content::Segments {
-                segments: ranges.iter().map(segment).collect(),
-                extents: vec![extent],
-            },
-            mtime: Some(last.time),
-            kill_priv: writes.iter().any(|write| write.kill_priv),
-        };
-        let replay = Replay { applied: attr.applied, change: attr.change, commit };
-        let reply = self.volume.call(Command::Replay(replay)).await;
+        let reply = self.volume.call(Command::Replay(plan.into_replay(extent))).await;
         match reply {
             Ok(_) => self.volume.extents.committed(extent.id),
             // Whether it took effect is unknown: the sweep frees the fragments if no row names them.
@@ -137,19 +85,4 @@ impl Vfs {
         }
         reply.map(drop)
     }
-}
-
-/// Lays pieces of a file over each other, the oldest first. Returns the ranges that they cover, each with its position in the data.
-fn merge(pieces: &[(u64, &[u8])]) -> (Vec<(Range<u64>, usize)>, Vec<u8>) {
-    let (mut ranges, mut data) = (Vec::new(), Vec::new());
-    for range in layout::union(pieces.iter().map(|(offset, bytes)| *offset..offset + bytes.len() as u64)) {
-        let at = data.len();
-        data.resize(at + (range.end - range.start) as usize, 0);
-        ranges.push((range, at));
-    }
-    for (offset, bytes) in pieces {
-        let (range, at) = &ranges[ranges.partition_point(|(range, _)| range.end <= *offset)];
-        data[at + (offset - range.start) as usize..][..bytes.len()].copy_from_slice(bytes);
-    }
-    (ranges, data)
 }
