@@ -5,6 +5,7 @@
 //! id-mapped only requests that make an inode name a user; for others the caller's process is looked up.
 
 mod access;
+pub(crate) mod threads;
 
 use std::fs;
 use std::time::Duration;

@@ -75,6 +75,7 @@ mod xattr;
 #[cfg(test)]
 mod tests;
 
+pub use caller::threads::{Call, ProcThreads, ThreadState, Threads};
 pub use compact::CompactionFigures;
 pub use dir::UPLOADS_DIR;
 pub use filesystem::{Filesystem, OpFuture};
