@@ -3,17 +3,26 @@
 //! The set is derived from the rows alone, so a new leader finds it again. It is read when a volume is loaded, after a session has
 //! opened, before the leases of a closed one are dropped, after each replay, and once a second while it is not empty. So a file
 //! passes from its logger's write lease into the set without a gap, and leaves it only when its intents are gone.
+//!
+//! Only the use of a blocked file's content waits, and only until its replay is overdue. Then it fails with `EIO`. Its names can be
+//! changed, and its attributes are shown as the replay will leave them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::CallError;
-use namespace::OpenSession;
-use types::{Ino, SessionId, VolumeId};
+use namespace::{Intent, OpenSession};
+use types::{Dseq, Ino, SessionId, VolumeId};
 
 use crate::server::Common;
 use crate::volume::Volume;
+
+/// How long the use of a blocked file waits, counted from when it was blocked. A replay takes milliseconds if the disks work.
+const OVERDUE: Duration = Duration::from_secs(15);
+
+/// The blocked files, each with the session that logged its intents.
+pub(crate) type Blocked = BTreeMap<Ino, Option<SessionId>>;
 
 /// While files are blocked, another mount is asked to replay them after this time.
 const ASK_NEXT: Duration = Duration::from_millis(500);
@@ -50,16 +59,14 @@ impl Common {
         &self,
         volume: VolumeId,
         open: &[OpenSession],
-    ) -> Result<BTreeSet<Ino>, CallError> {
-        let (mut blocked, mut after) = (BTreeSet::new(), Ino(0));
+    ) -> Result<Blocked, CallError> {
+        let (mut blocked, mut after) = (Blocked::new(), Ino(0));
         while open.iter().any(|open| open.is_shared) {
             let rows = self.rows(namespace::rows_of_logged_files(volume, after)).await?;
             let files = namespace::loggers(&rows).map_err(|error| CallError::Stopped(error.to_string()))?;
             let Some((last, _)) = files.last() else { break };
             after = *last;
-            blocked.extend(
-                files.iter().filter(|(_, logger)| namespace::has_left(*logger, open)).map(|(ino, _)| *ino),
-            );
+            blocked.extend(files.into_iter().filter(|(_, logger)| namespace::has_left(*logger, open)));
         }
         Ok(blocked)
     }
@@ -71,10 +78,46 @@ impl Volume {
     /// A session that opens between the two reads cannot be mistaken for one that has left: it logs nothing before its own open has
     /// passed through here.
     pub(crate) async fn find_blocked(self: &Arc<Self>) -> Result<(), CallError> {
-        let _in_order = self.finding.lock().await;
+        let mut reported = self.finding.lock().await;
         let open = self.common.sessions(self.id).await?;
-        self.set_blocked(self.common.blocked_files(self.id, &open).await?);
+        let blocked = self.common.blocked_files(self.id, &open).await?;
+        reported.retain(|ino| blocked.contains_key(ino));
+        for (ino, logger) in
+            blocked.iter().filter(|(ino, _)| self.is_overdue(**ino) && reported.insert(**ino))
+        {
+            tracing::error!(
+                volume = %self.id,
+                ino = ino.0,
+                session = logger.map(|logger| logger.0),
+                "no mount has replayed the synced writes of a lost session; reads and writes of the file fail until one does"
+            );
+        }
+        self.set_blocked(blocked);
         Ok(())
+    }
+
+    /// Whether a file has been blocked for so long that its use fails instead of waiting.
+    pub(crate) fn is_overdue(self: &Arc<Self>, ino: Ino) -> bool {
+        self.with(|table, now| table.blocked_for(ino, now)).is_some_and(|span| span >= OVERDUE)
+    }
+
+    /// The intents of those of the files that are blocked.
+    pub(crate) async fn abandoned_intents(self: &Arc<Self>, inos: &[Ino]) -> Result<Vec<Intent>, CallError> {
+        let blocked: Vec<Ino> = self.with(|table, now| {
+            inos.iter().copied().filter(|ino| table.blocked_for(*ino, now).is_some()).collect()
+        });
+        let mut intents = Vec::<Intent>::new();
+        for ino in blocked {
+            let mut after = Some(Dseq(0));
+            while let Some(dseq) = after {
+                let rows = self.common.rows(namespace::rows_of_intents(self.id, ino, dseq)).await?;
+                let page =
+                    namespace::intents(&rows).map_err(|error| CallError::Stopped(error.to_string()))?;
+                after = page.last().and_then(|intent| intent.writes.last()).map(|write| write.dseq);
+                intents.extend(page);
+            }
+        }
+        Ok(intents)
     }
 
     /// Has blocked files checked in the background, because reclaim deletes intents without passing through this server.

@@ -47,6 +47,7 @@ impl Server {
                 let replays = commands.iter().any(|item| matches!(item.command, Command::Replay(_)));
                 replays.then_some(Effect::ChangesBlocked(slot.volume))
             }
+            (Command::Replay(_), Some(slot)) => Some(Effect::ChangesBlocked(slot.volume)),
             (command, Some(slot)) if command.targets() != Targets::default() => {
                 return Box::pin(async move { server.change(slot.volume, envelope, send).await });
             }
@@ -85,7 +86,12 @@ impl Server {
 
     async fn change(&self, volume: VolumeId, envelope: Envelope, send: SendBy) -> Result<Reply, CallError> {
         let (volume, session) = (self.volume(volume).await?, envelope.slot.map(|slot| slot.session));
-        let admissions = claim(&volume, session, envelope.command.targets()).await?;
+        let targets = envelope.command.targets();
+        // A replay undoes no change of a name. Other commands fail in the state machine when it is overdue.
+        let passes_blocked = !matches!(envelope.command, Command::TwoWay(..))
+            && (!targets.names.is_empty()
+                || targets.changed.iter().chain(&targets.read).any(|ino| volume.is_overdue(*ino)));
+        let admissions = claim(&volume, session, targets, passes_blocked).await?;
         let reply = send(self.common.service.as_ref(), envelope);
         // The inodes stay marked until the command is applied, even if its caller goes away.
         RunToEnd::new(async move {
@@ -172,12 +178,14 @@ async fn claim(
     volume: &Arc<Volume>,
     session: Option<SessionId>,
     targets: Targets<'_>,
+    passes_blocked: bool,
 ) -> Result<Vec<Admission>, CallError> {
     let changed = targets.changed.iter().map(|ino| (*ino, Access::Change));
     let inodes = changed.chain(targets.read.map(|ino| (ino, Access::Read))).collect();
     let names = targets.names.iter().map(hash).collect();
-    let mut admissions =
-        vec![volume.admit(Request { session, inodes, names, is_continuation: false }).await?.1];
+    let mut admissions = vec![
+        volume.admit(Request { session, inodes, names, is_continuation: false, passes_blocked }).await?.1,
+    ];
 
     let mut inodes = Vec::new();
     for name in targets.names.iter().filter(|name| name.is_unlinked) {
@@ -185,7 +193,10 @@ async fn claim(
     }
     if !inodes.is_empty() {
         admissions.push(
-            volume.admit(Request { session, inodes, names: Vec::new(), is_continuation: true }).await?.1,
+            volume
+                .admit(Request { session, inodes, names: Vec::new(), is_continuation: true, passes_blocked })
+                .await?
+                .1,
         );
     }
     Ok(admissions)

@@ -19,7 +19,13 @@ impl Volume {
     ) -> Result<LeaseResponse, CallError> {
         for inode_use in uses {
             let Some(access) = self.resolve(inode_use).await? else { continue };
-            let request = Request { session: Some(session), inodes: vec![access], ..Request::default() };
+            let passes_blocked = access.1 != Access::Change || self.is_overdue(access.0);
+            let request = Request {
+                session: Some(session),
+                inodes: vec![access],
+                passes_blocked,
+                ..Request::default()
+            };
             if waits {
                 self.admit(request).await?;
             } else if !self.is_admitted_at_once(request) {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use leases::{Access, Request};
 use meta_client::{CallError, MetaFuture};
-use namespace::{Answer, Query};
-use types::{Ino, SessionId, VolumeId};
+use namespace::{Answer, Attr, Intent, Query};
+use types::{Errno, Ino, SessionId, VolumeId};
 
 use crate::server::Server;
 
@@ -30,18 +30,38 @@ impl Server {
         query: Query,
     ) -> Result<Answer, CallError> {
         let volume = self.volume(volume).await?;
-        let (mut cleared, mut next) = (BTreeSet::new(), vec![ino]);
+        let passes_blocked = !matches!(query, Query::Map { .. });
+        if !passes_blocked && volume.is_overdue(ino) {
+            return Ok(Answer::Failed(Errno::EIO));
+        }
+        let (mut cleared, mut next, mut abandoned) = (BTreeSet::new(), vec![ino], Vec::new());
         loop {
             let inodes = next.iter().map(|ino| (*ino, Access::Read)).collect();
-            volume.admit(Request { session, inodes, ..Request::default() }).await?;
+            volume.admit(Request { session, inodes, passes_blocked, ..Request::default() }).await?;
+            // Before the query, because a replay moves them into the inode.
+            abandoned.extend(volume.abandoned_intents(&next).await?);
             cleared.extend(next);
             let has_writers = volume.with(|table, _| table.has_writers());
-            let answer = self.common.service.read(query.clone()).await?;
+            let mut answer = self.common.service.read(query.clone()).await?;
             next = answer.inodes();
             next.retain(|ino| has_writers && !cleared.contains(ino));
             if next.is_empty() {
+                foresee_replays(&mut answer, &abandoned);
                 return Ok(answer);
             }
         }
+    }
+}
+
+/// Gives the blocked files in an answer the attributes that they will have after their replay.
+fn foresee_replays(answer: &mut Answer, abandoned: &[Intent]) {
+    let foresee = |attr: &mut Attr| abandoned.iter().for_each(|intent| intent.foresee_commit(attr));
+    match answer {
+        Answer::Attr(attr) => foresee(attr),
+        Answer::Found(found) => found.iter_mut().flatten().for_each(|(attr, _)| foresee(attr)),
+        Answer::Entries(entries) => {
+            entries.iter_mut().filter_map(|entry| entry.attr.as_mut()).for_each(foresee)
+        }
+        _ => {}
     }
 }

@@ -211,7 +211,8 @@ impl Volume {
             }
         }
         // A request for a contended file is repeated every 100 ms, and must not cost a commit.
-        let is_wanted = for_pages || self.with(|table, now| table.is_worth_leasing(first, now));
+        let is_wanted = for_pages && !self.is_overdue(first)
+            || self.with(|table, now| table.is_worth_leasing(first, lease, now));
         if !self.record(session, if is_wanted { inos } else { others }, lease).await? {
             return Ok((Vec::new(), 0));
         }

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use types::{Ino, SessionId, VolumeId};
 
-use crate::blocked::Rota;
+use crate::blocked::{Blocked, Rota};
 use crate::figures::{SessionLeases, VolumeLeases};
 use crate::flushes::Flushes;
 use crate::late::{LateHolders, Outcome};
@@ -33,8 +33,9 @@ pub(crate) struct Volume {
     pub(crate) records: Records,
     /// Locked after `state`, if both are.
     pub(crate) late: Mutex<LateHolders>,
-    /// Held while the blocked files are read, so that an older result cannot replace a newer one.
-    pub(crate) finding: tokio::sync::Mutex<()>,
+    /// Held while the blocked files are read, so that an older result cannot replace a newer one. It has those that were
+    /// reported as overdue.
+    pub(crate) finding: tokio::sync::Mutex<BTreeSet<Ino>>,
     pub(crate) flushes: Flushes,
 }
 
@@ -135,14 +136,14 @@ impl Volume {
         Ok(())
     }
 
-    pub(crate) fn set_blocked(self: &Arc<Self>, files: BTreeSet<Ino>) {
+    pub(crate) fn set_blocked(self: &Arc<Self>, files: Blocked) {
         let (mut state, count) = (self.state(), files.len());
         if count > state.table.blocked() {
             tracing::warn!(volume = %self.id, files = count, "files wait until a mount has replayed the synced writes of a lost one");
             state.rota = Rota::default();
             state.polls.values().for_each(|poll| poll.notify_waiters());
         }
-        state.table.set_blocked(files, self.common.now());
+        state.table.set_blocked(files.into_keys().collect(), self.common.now());
         self.dispatch(&mut state);
     }
 

@@ -88,7 +88,8 @@ pub struct Table {
     /// The number of write leases of all sessions.
     writes: usize,
     /// Files that nobody may use or lease, because the rows lack synced writes of a session that is closed.
-    blocked: BTreeSet<Ino>,
+    /// Each has the time since which it is blocked.
+    blocked: BTreeMap<Ino, Duration>,
     waiting: VecDeque<(Ticket, Request)>,
     /// Changes that were admitted and may not be applied yet.
     running: BTreeMap<Ticket, Request>,
@@ -249,10 +250,16 @@ impl Table {
 
     /// Sets the files that wait for the replay of their intents. Call it before [`Table::remove`] drops their logger's leases.
     pub fn set_blocked(&mut self, files: BTreeSet<Ino>, now: Duration) {
-        if files != self.blocked {
-            self.blocked = files;
+        if !files.iter().eq(self.blocked.keys()) {
+            let since = |ino| (ino, self.blocked.get(&ino).copied().unwrap_or(now));
+            self.blocked = files.into_iter().map(since).collect();
             self.advance(now);
         }
+    }
+
+    /// For how long a file has been blocked, if it is.
+    pub fn blocked_for(&self, ino: Ino, now: Duration) -> Option<Duration> {
+        self.blocked.get(&ino).map(|since| now.saturating_sub(*since))
     }
 
     /// The number of blocked files.

@@ -88,26 +88,26 @@ fn a_late_release_does_not_end_a_newer_grant() {
 fn the_pause_of_a_contended_inode_doubles_up_to_a_limit_and_then_ends() {
     let (mut contention, mut now) = (Contention::default(), START);
     for millis in [0, 100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000] {
-        contention.note(FILE, now);
+        contention.note_recall(FILE, Access::Change, Lease::Write, now);
         now += Duration::from_millis(millis);
         contention.note_change(FILE, now.saturating_sub(Duration::from_millis(50)));
-        assert!(millis == 0 || contention.is_paused(FILE, now - Duration::from_millis(1)));
-        assert!(!contention.is_paused(FILE, now));
+        assert!(millis == 0 || contention.withholds(FILE, Lease::Read, now - Duration::from_millis(1)));
+        assert!(!contention.withholds(FILE, Lease::Read, now));
     }
     assert_eq!(contention.list(), [Contended { ino: FILE, recalls: 9 }]);
     now += Duration::from_secs(1);
-    contention.note(FILE, now);
-    assert!(!contention.is_paused(FILE, now), "a quiet second ends the streak");
+    contention.note_recall(FILE, Access::Change, Lease::Write, now);
+    assert!(!contention.withholds(FILE, Lease::Read, now), "a quiet second ends the streak");
     assert_eq!(contention.list(), []);
 }
 
 #[test]
 fn a_pause_ends_when_the_changes_do() {
     let (mut contention, at) = (Contention::default(), Duration::from_millis);
-    (0..8).for_each(|_| contention.note(FILE, at(0)));
+    (0..8).for_each(|_| contention.note_recall(FILE, Access::Change, Lease::Write, at(0)));
     contention.note_change(FILE, at(90));
-    assert!(contention.is_paused(FILE, at(189)));
-    assert!(!contention.is_paused(FILE, at(190)));
+    assert!(contention.withholds(FILE, Lease::Read, at(189)));
+    assert!(!contention.withholds(FILE, Lease::Read, at(190)));
 }
 
 #[test]

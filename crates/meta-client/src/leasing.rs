@@ -32,6 +32,9 @@ const SERIES_GAP: Duration = Duration::from_millis(500);
 const DIRECT_READS_MIN: u32 = 4;
 const DIRECT_READS_MAX: u32 = 64;
 
+/// How long [`Leases::await_return`] waits. A return takes longer only if something is wrong with the disks or the service.
+const RETURN_WAIT: Duration = Duration::from_millis(500);
+
 /// A second change of an inode within this time makes a write lease worth asking for.
 const CHANGED_LATELY: Duration = Duration::from_secs(5);
 
@@ -315,6 +318,22 @@ impl Leases {
         let mut state = self.state();
         inos.iter().for_each(|ino| state.holdings.begin_return(*ino));
         Returning(self, inos)
+    }
+
+    /// Waits for a moment if a lease on the inode is being returned. Returns whether it was, and can be acquired again.
+    pub async fn await_return(&self, ino: Ino) -> bool {
+        let (until, mut was_returning) = (Instant::now() + RETURN_WAIT, false);
+        loop {
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
+            if !self.state().holdings.is_returning(ino) {
+                return was_returning;
+            }
+            was_returning = true;
+            if tokio::time::timeout_at(until, changed).await.is_err() {
+                return false;
+            }
+        }
     }
 
     /// Tells the service of leases that were lowered.

@@ -2,7 +2,7 @@
 //!
 //! A change marks its inodes from its admission until it is applied, and no lease is granted on a marked inode. Changes do not
 //! exclude each other unless they concern the same name. Changes and requests for leases on one inode take turns in the order of
-//! their arrival, so that neither starves. Reads wait only for write leases. Everything that names a blocked file waits.
+//! their arrival, so that neither starves. Reads wait only for write leases. A request waits for blocked files unless it says otherwise.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -49,6 +49,8 @@ pub struct Request {
     pub names: Vec<u64>,
     /// It continues a change that is running, for which earlier requests may be waiting.
     pub is_continuation: bool,
+    /// It does not wait for blocked files. Not for requests for leases.
+    pub passes_blocked: bool,
 }
 
 /// How a request's wait ended.
@@ -126,10 +128,10 @@ impl Table {
     }
 
     /// Whether a lease on the inode is likely to be kept long enough to pay for itself.
-    pub fn is_worth_leasing(&self, ino: Ino, now: Duration) -> bool {
+    pub fn is_worth_leasing(&self, ino: Ino, lease: Lease, now: Duration) -> bool {
         let is_marked =
             self.requests().flat_map(Request::changed).any(|other| other == ino || other == WHOLE_VOLUME);
-        !is_marked && !self.contention.is_paused(ino, now)
+        !is_marked && !self.blocked.contains_key(&ino) && !self.contention.withholds(ino, lease, now)
     }
 
     /// Grants leases on those inodes that need no recall and are not contended. Returns them and the serial number.
@@ -156,7 +158,9 @@ impl Table {
                         || self.sessions().any(|(other, held, _)| other != session && held > 0)
                 }
                 ino => {
-                    busy.contains(&ino) || self.blocked.contains(&ino) || self.contention.is_paused(ino, now)
+                    busy.contains(&ino)
+                        || self.blocked.contains_key(&ino)
+                        || self.contention.withholds(ino, lease, now)
                 }
             };
             let conflicts =
@@ -209,8 +213,10 @@ impl Table {
             return None;
         }
         let (session, mut is_clear) = (request.session, true);
+        let passes_blocked = request.passes_blocked || planted_bugs::is(Bug::IntentsNotBlocked);
         request.inodes.retain(|(ino, access)| {
-            let is_free = self.make_way(session, *ino, *access, now);
+            let is_blocked = !passes_blocked && self.blocked.contains_key(ino);
+            let is_free = self.make_way(session, *ino, *access, now) && !is_blocked;
             is_clear &= is_free;
             // A read needs only the writes that were made before it arrived.
             !is_free || *access != Access::Read
@@ -226,8 +232,7 @@ impl Table {
         if ino == WHOLE_VOLUME {
             return self.make_way_everywhere(session, access, now);
         }
-        let is_blocked = self.blocked.contains(&ino) && !planted_bugs::is(Bug::IntentsNotBlocked);
-        let (mut is_free, mut has_recalled) = (!is_blocked, false);
+        let (mut is_free, mut recalled) = (true, Lease::None);
         for (key, holding) in self.covering(ino).collect::<Vec<_>>() {
             let keeps = match (Some(holding.session) == session, key) {
                 (true, _) if access == Access::UnlinkDirectory && key == ino => Lease::Read,
@@ -237,11 +242,13 @@ impl Table {
             };
             if holding.lease > keeps && !self.expire(holding.session, holding.lease, now) {
                 is_free = false;
-                has_recalled |= self.recall(holding.session, key, keeps, ino, now) && key != WHOLE_VOLUME;
+                if self.recall(holding.session, key, keeps, ino, now) && key != WHOLE_VOLUME {
+                    recalled = recalled.max(holding.lease);
+                }
             }
         }
-        if has_recalled {
-            self.contention.note(ino, now);
+        if recalled > Lease::None {
+            self.contention.note_recall(ino, access, recalled, now);
         }
         is_free
     }

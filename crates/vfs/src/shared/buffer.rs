@@ -56,7 +56,16 @@ impl Vfs {
         let is_sync = handle.is_sync() || flags.sync;
         let fits_log = || data.len() as u64 + LOGGED_WRITE_OVERHEAD <= INTENT_MAX && self.logs_intents();
         if (!is_sync || fits_log()) && self.leases().is_some_and(|leases| leases.writes_back()) {
-            match self.buffer(ctx, node, at, data, flags.kill_priv).await {
+            let mut buffered = self.buffer(ctx, node, at, data, flags.kill_priv).await;
+            // Written through, it would add a commit to the flush for a reader. The return of a lease waits for write-backs, though.
+            if buffered == Err(Errno::EAGAIN)
+                && !flags.write_back
+                && let Some(leases) = self.leases()
+                && Box::pin(leases.await_return(node.ino)).await
+            {
+                buffered = Box::pin(self.buffer(ctx, node, at, data, flags.kill_priv)).await;
+            }
+            match buffered {
                 Err(Errno::EAGAIN) => {}
                 Err(errno) => return Err(errno),
                 Ok(()) => {
