@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use extents::ReadExtentError;
+use futures_util::future::BoxFuture;
 use namespace::{Answer, Attr, Query};
 use types::{Errno, FILE_SIZE_MAX, Ino};
 
@@ -149,7 +150,10 @@ impl Vfs {
 
     /// Fills `bytes` with the committed bytes of the file from `offset` on, and with zeros after its end.
     pub(crate) async fn read_rows(&self, ino: Ino, offset: u64, bytes: &mut [u8]) -> Result<Attr, Errno> {
-        let (chunks, attr) = self.read_mapped(ino, &(offset..offset + bytes.len() as u64), &[]).await?;
+        let range = offset..offset + bytes.len() as u64;
+        // Erased, because the compiler otherwise exceeds its recursion limit in the callers of a flush.
+        let read: BoxFuture<'_, _> = Box::pin(self.read_mapped(ino, &range, &[]));
+        let (chunks, attr) = read.await?;
         let mut filled = 0;
         for slice in chunks.slices() {
             bytes[filled..][..slice.len()].copy_from_slice(slice);
