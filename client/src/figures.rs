@@ -21,6 +21,8 @@ pub struct Figures {
     pub locks: u64,
     /// Requests that wait for a lock.
     pub lock_waits: u64,
+    /// How often it has resumed in a new session.
+    pub resumes: u64,
     /// Its files in the file cache.
     pub file_cache: file_cache::Figures,
     /// Bytes of accepted writes in the arena.

@@ -11,7 +11,8 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `start`, `mount`, `shared` | one mount: opening and resuming, flushing and stopping, a mount of a shared volume |
+//! | `start`, `serve`, `mount`, `shared` | one mount: opening and resuming, serving, flushing and stopping, a mount of a shared volume |
+//! | `recovery` | a new session for a shared mount that was fenced |
 //! | `running` | the background tasks and the stop of an open volume, which a gateway uses without a kernel |
 //! | `heartbeat`, `figures` | a mount's periodic work, and its counters |
 //! | `keys` | the key of an encrypted volume |
@@ -31,8 +32,10 @@ mod mount;
 mod mounted;
 pub mod mounts;
 pub mod quotas;
+mod recovery;
 mod report;
 mod running;
+mod serve;
 mod shared;
 mod snapshots;
 mod start;
@@ -50,6 +53,7 @@ pub use fuse::{
 pub use keys::{Keys, UnlockError, read_key_file};
 pub use mount::{FlushError, Mount};
 pub use mounted::Mounted;
+pub use recovery::KeepArena;
 pub use report::mount_report;
 pub use running::{RunningVolume, StopError};
 pub use shared::open_for_gateway;

@@ -3,24 +3,24 @@
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
-use clock::Clock;
 use file_cache::CachedMount;
 use fuse::{Ended, UnmountError, User};
 use meta_client::SessionError;
-use shared_mount::SharedMount;
+use tokio::task::JoinHandle;
 use types::Errno;
 
 use crate::figures::Figures;
-use crate::running::{RunningVolume, StopError};
-use crate::snapshots;
-use crate::start::OpenVolume;
+use crate::recovery::{Current, Recovery};
+use crate::running::StopError;
 
 /// A mounted volume.
 ///
 /// Dropping it leaves the mount served as long as the process lives; [`Mount::stop`] ends it without loss.
 pub struct Mount {
     kernel: Arc<fuse::Session>,
-    volume: RunningVolume,
+    volume: Arc<Current>,
+    /// What resumes a shared mount after a fence, and its task.
+    recovery: Option<(Arc<Recovery>, JoinHandle<()>)>,
     /// What a read-only volume may have around that.
     cached: Weak<CachedMount>,
 }
@@ -38,18 +38,14 @@ pub enum FlushError {
 
 impl Mount {
     pub(crate) fn new(
-        kernel: fuse::Session,
-        volume: OpenVolume,
-        shared: Option<Arc<SharedMount>>,
+        kernel: Arc<fuse::Session>,
+        volume: Arc<Current>,
+        recovery: Option<Arc<Recovery>>,
         cached: Weak<CachedMount>,
-        clock: Arc<dyn Clock>,
     ) -> Mount {
-        let kernel = Arc::new(kernel);
-        let poll = match shared.clone() {
-            Some(shared) => tokio::spawn(shared.run_leases()),
-            None => tokio::spawn(snapshots::flush_on_request(Arc::clone(&kernel), Arc::clone(&volume.vfs))),
-        };
-        Mount { kernel, cached, volume: RunningVolume::start(volume, shared, clock, poll) }
+        let recovery =
+            recovery.map(|recovery| (Arc::clone(&recovery), tokio::spawn(recovery.run(Arc::clone(&volume)))));
+        Mount { kernel, volume, recovery, cached }
     }
 
     /// The mount point as the mount table shows it.
@@ -84,58 +80,74 @@ impl Mount {
 
     /// Sets or removes a quota; see [`Vfs::change_quota`].
     pub async fn change_quota(&self, command: namespace::Command) -> Result<(), Errno> {
-        self.volume.vfs.change_quota(command).await
+        self.volume.get().vfs.change_quota(command).await
     }
 
     /// Wraps the key of an encrypted volume with the current master key, if the master keys have changed.
     pub async fn rewrap(&self, master: &codec::MasterKeys) -> Result<(), crate::UnlockError> {
-        self.volume.rewrap(master).await
+        self.volume.get().rewrap(master).await
     }
 
     /// What the mount has done and holds.
     pub fn figures(&self) -> Figures {
-        let kernel = self.kernel.figures();
+        let (kernel, volume) = (self.kernel.figures(), self.volume.get());
         let (operations, running) = (kernel.snapshot(), kernel.running());
-        let (mut files, (mut locks, mut lock_waits)) = (self.volume.vfs.figures(), (0, 0));
-        if let Some(shared) = &self.volume.shared {
+        let (mut files, (mut locks, mut lock_waits)) = (volume.vfs.figures(), (0, 0));
+        if let Some(shared) = &volume.shared {
             (files.nodes, (locks, lock_waits)) = (shared.nodes() as u64, shared.locks());
         }
+        let (resumes, lost_before) = self.volume.figures();
+        files.lost += lost_before;
         Figures {
+            resumes,
             operations,
             running,
             oldest_request: kernel.waiting_since().map(|since| since.elapsed()).unwrap_or_default(),
             files,
-            pending: self.volume.session.pending() as u64,
+            pending: volume.session.pending() as u64,
             locks: locks as u64,
             lock_waits: lock_waits as u64,
             file_cache: self.cached.upgrade().map(|cached| cached.figures()).unwrap_or_default(),
-            arena_used: self.volume.arena.used(),
-            arena_capacity: self.volume.arena.capacity(),
+            arena_used: volume.arena.used(),
+            arena_capacity: volume.arena.capacity(),
         }
     }
 
     /// Writes what has been accepted until now; what comes meanwhile may wait for its turn. The metadata service has all
     /// of it when this returns `Ok`.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        let flushed = self.volume.vfs.flush_accepted().await;
+        let volume = self.volume.get();
+        let flushed = volume.vfs.flush_accepted().await;
         // Names and attributes are written back too, and failed data must not keep them from being sent.
-        self.volume.session.sync().await?;
+        volume.session.sync().await?;
         Ok(flushed?)
     }
 
     /// Whether applications have made changes that exist only in this node's memory. Access times do not count.
     pub fn has_buffered_writes(&self) -> bool {
-        self.volume.has_buffered_writes()
+        self.volume.get().has_buffered_writes()
     }
 
     /// Whether the volume is out of reach for good, as after another node has opened it: what is not stored never will be.
     pub fn is_over(&self) -> bool {
-        self.volume.vfs.is_over()
+        match &self.recovery {
+            Some((recovery, _)) => recovery.filesystem.has_failed(),
+            None => self.volume.get().vfs.is_over(),
+        }
     }
 
-    /// See [`RunningVolume::stop`]. To be called when the mount has ended or is detached.
+    /// Its present session.
+    pub(crate) fn session(&self) -> namespace::SessionInfo {
+        self.volume.get().session.info()
+    }
+
+    /// See [`RunningVolume::stop`](crate::RunningVolume::stop). To be called when the mount has ended or is detached.
     pub async fn stop(&self) -> Result<(), StopError> {
-        self.volume.stop().await
+        if let Some((recovery, task)) = &self.recovery {
+            recovery.stop().await;
+            task.abort();
+        }
+        self.volume.get().stop().await
     }
 }
 

@@ -232,7 +232,9 @@ impl Mounts {
             _ => find_volume(service.as_ref(), name).await?,
         };
         if left.is_none() {
-            let ours: Vec<_> = locked(&self.sessions).values().copied().collect();
+            let mut ours: Vec<_> = locked(&self.sessions).values().copied().collect();
+            // A mount that has resumed has another session than at its start.
+            ours.extend(self.all().iter().map(|one| (one.volume, one.mount.session().session)));
             close_left(service.as_ref(), volume, *node, &ours).await?;
         }
         let keys = self.keys(number, name, volume, left.is_some()).await?;
@@ -252,7 +254,8 @@ impl Mounts {
         };
         let SessionInfo { volume, session, .. } = opened.session();
         locked(&self.sessions).insert(number, (volume, session));
-        Ok((volume, opened))
+        let link = Arc::clone(link);
+        Ok((volume, opened.keeping_arenas(Arc::new(move |arena| link.keep(number, Name::of_arena(), arena)))))
     }
 
     /// How a mount gets its key, if the volume is encrypted.
@@ -547,6 +550,7 @@ fn is_its_own(error: &anyhow::Error) -> bool {
         Some(
             StartError::Closed(_)
                 | StartError::Recover(_)
+                | StartError::Loss(_)
                 | StartError::Resume { .. }
                 | StartError::OpenFiles(_)
                 | StartError::Locked { .. }

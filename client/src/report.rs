@@ -56,6 +56,7 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
         written_bytes: figures.written_bytes(),
         operations: figures.answered(),
         oldest_request_seconds: figures.oldest_request.as_secs(),
+        resumes: figures.resumes,
         session_lost: one.mount.is_over(),
     }
 }

@@ -1,6 +1,7 @@
 //! An open volume with its background tasks, whether a kernel or a gateway uses it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arena::Arena;
@@ -32,6 +33,7 @@ pub struct RunningVolume {
     master: Mutex<Option<codec::MasterKeys>>,
     /// Until it is stopped.
     loops: Mutex<Option<Loops>>,
+    is_abandoned: AtomicBool,
 }
 
 /// The background tasks of a mount.
@@ -107,7 +109,15 @@ impl RunningVolume {
             stop_compactor,
             poll,
         }));
-        RunningVolume { shared, vfs, arena, session, master: Mutex::default(), loops }
+        RunningVolume {
+            shared,
+            vfs,
+            arena,
+            session,
+            master: Mutex::default(),
+            loops,
+            is_abandoned: AtomicBool::new(false),
+        }
     }
 
     /// The filesystem, if the volume is shared.
@@ -130,6 +140,20 @@ impl RunningVolume {
         self.vfs.has_unlogged_writes() || self.session.has_pending_changes()
     }
 
+    /// Ends the tasks of a volume whose session is over, wherever they are.
+    pub(crate) async fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+        let Some(Loops { heartbeat, flusher, counting, compactor, poll, .. }) =
+            self.loops.lock().await.take()
+        else {
+            return;
+        };
+        for task in [heartbeat, flusher, counting, compactor, poll] {
+            task.abort();
+            let _ = task.await;
+        }
+    }
+
     /// Writes all that was accepted, and closes the session. What is still open fails from then on.
     ///
     /// Everything done and written to the mount is durable when it returns `Ok`. If writes are left that only
@@ -141,7 +165,11 @@ impl RunningVolume {
         let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor, poll }) =
             loops.take()
         else {
-            return Ok(());
+            return if self.is_abandoned.load(Ordering::Relaxed) {
+                Err(SessionError::Fenced.into())
+            } else {
+                Ok(())
+            };
         };
         // Without this a write that comes between the flush and the end of the process would be acknowledged and lost.
         self.vfs.end_writes();

@@ -7,18 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arena::{Arena, FoundCommandJournal, Owner};
-use meta_client::{OpenSessionError, ResumeError, SharedSession, WriteBackClient};
-use namespace::VolumeInfo;
+use clock::Clock;
+use fuse::HeldMount;
+use meta_client::{OpenSessionError, ResumeError, SharedSession, WriteBackClient, find_fence_record};
+use namespace::{Answer, Query, SessionInfo, VolumeInfo};
 use shared_mount::{
     AskKernel, DoneLater, EntryName, InodesLater, Notify, OpenFiles, Parts, PruneKernel, SharedMount,
 };
 use types::{Consistency, Ino, VolumeOptions};
-use vfs::{Notice, Vfs};
+use vfs::{Loss, Notice, Vfs};
 
 use crate::running::RunningVolume;
 use crate::start::{
-    MountOptions, OpenVolume, SessionOptions, StartError, blocking, commit_intents, create_arena,
-    find_volume, open_session, tell_left_open,
+    OpenVolume, SessionOptions, StartError, blocking, commit_intents, create_arena, find_volume,
+    open_session, tell_left_open,
 };
 
 /// The pause before notices are sent again for which no thread could be started.
@@ -34,21 +36,61 @@ pub(crate) async fn open(
     volume: &VolumeInfo,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
 ) -> Result<OpenVolume, StartError> {
-    let session = match open_session(options, volume.id, options.patience, SharedSession::open).await {
+    let session = open_shared_session(options, volume).await?;
+    let unlocked = options.unlock(volume, session.session()).await;
+    let arena = unlocked.and_then(|()| create_arena(session.session().info(), options, keep));
+    start(options, volume, session, arena).await
+}
+
+/// Opens the next session of a mount whose session `fenced` has ended with this loss.
+pub(crate) async fn reopen(
+    options: &SessionOptions,
+    fenced: SessionInfo,
+    loss: &Loss,
+) -> Result<OpenVolume, StartError> {
+    let volume = match options.service.read(Query::Volume { volume: fenced.volume }).await? {
+        Answer::Volume(volume) => volume,
+        _ => return Err(StartError::NoVolume(options.volume.clone())),
+    };
+    let session = open_shared_session(options, &volume).await?;
+    session.inherit_replies(loss.replies());
+    // A rollback may have come in between. None can from now on.
+    let arena = match find_fence_record(options.service.as_ref(), fenced).await {
+        Some(_) => loss.next_arena(session.session().info()).map(Arc::new).map_err(StartError::Arena),
+        None => {
+            Err(StartError::Session { volume: options.volume.clone(), source: OpenSessionError::RollingBack })
+        }
+    };
+    start(options, &volume, session, arena).await
+}
+
+async fn open_shared_session(
+    options: &SessionOptions,
+    volume: &VolumeInfo,
+) -> Result<SharedSession, StartError> {
+    match open_session(options, volume.id, options.patience, SharedSession::open).await {
         Err(StartError::Session { source: OpenSessionError::HasIntents, .. }) => {
             match Box::pin(commit_intents(options, volume)).await {
                 // Another node was first, and has the volume open by now. The second try waits for it.
                 Ok(()) | Err(StartError::Session { source: OpenSessionError::Busy { .. }, .. }) => {}
                 Err(error) => return Err(error),
             }
-            open_session(options, volume.id, options.patience, SharedSession::open).await?
+            open_session(options, volume.id, options.patience, SharedSession::open).await
         }
-        session => session?,
-    };
+        session => session,
+    }
+}
+
+/// Starts a volume over a session that was just opened, which is closed after an error.
+async fn start(
+    options: &SessionOptions,
+    volume: &VolumeInfo,
+    session: SharedSession,
+    arena: Result<Arc<Arena>, StartError>,
+) -> Result<OpenVolume, StartError> {
     let opened = Arc::clone(session.session());
     let started = async {
-        options.unlock(volume, &opened).await?;
-        let arena = create_arena(opened.info(), options, keep)?;
+        let arena = arena?;
         let (clock, journal) = (Arc::clone(&options.clock), Arc::clone(arena.journal()));
         let client = WriteBackClient::new_shared(
             session,
@@ -99,25 +141,50 @@ pub(crate) async fn resume(
     WriteBackClient::resume_shared(session, consistency(options, volume), clock, options.rows(), left).await
 }
 
-/// The filesystem that the kernel's requests go to.
-pub(crate) fn around(vfs: Arc<Vfs>, options: &MountOptions) -> Result<Arc<SharedMount>, StartError> {
-    let failed = |source| fuse::ResumeError::System { call: "fcntl(2)", source };
-    let (kept, agreed) = (&options.kept, options.kept.agreed);
-    let device = Arc::new(kept.device.try_clone().map_err(failed)?);
-    let memory = options.open_files.as_ref().map(OwnedFd::try_clone).transpose().map_err(failed)?;
-    let parts = Parts {
-        vfs,
-        clock: Arc::clone(&options.session.clock),
-        before: kept.was_served.then(|| ask_kernel(Arc::clone(&device))),
-        prune_kernel: prune_kernel(Arc::clone(&device), agreed.prunes()),
-        notify: notify(device),
-        expires_names: agreed.expires(),
-        open_files: memory
-            .map(|memory| OpenFiles::open(File::from(memory), uptime()))
-            .transpose()
-            .map_err(StartError::OpenFiles)?,
-    };
-    Ok(Arc::new(SharedMount::new(parts)))
+/// The kernel's side of a shared mount, which outlasts its sessions.
+pub(crate) struct Kernel {
+    device: Arc<OwnedFd>,
+    /// The memory of the table of open files.
+    table: Option<OwnedFd>,
+    prunes: bool,
+    expires_names: bool,
+}
+
+impl Kernel {
+    pub(crate) fn of(kept: &HeldMount, table: Option<OwnedFd>) -> Result<Kernel, StartError> {
+        let failed = |source| fuse::ResumeError::System { call: "fcntl(2)", source };
+        let device = Arc::new(kept.device.try_clone().map_err(failed)?);
+        Ok(Kernel { device, table, prunes: kept.agreed.prunes(), expires_names: kept.agreed.expires() })
+    }
+
+    /// Reads the table of open files.
+    pub(crate) fn open_files(&self) -> Result<Option<OpenFiles>, StartError> {
+        let open = |memory: &OwnedFd| OpenFiles::open(File::from(memory.try_clone()?), uptime());
+        self.table.as_ref().map(open).transpose().map_err(StartError::OpenFiles)
+    }
+
+    pub(crate) fn notify(&self) -> Notify {
+        notify(Arc::clone(&self.device))
+    }
+
+    /// The mount of one session. `was_served`: the kernel may have replies from another one, or from another engine.
+    pub(crate) fn mount(
+        &self,
+        vfs: Arc<Vfs>,
+        clock: Arc<dyn Clock>,
+        was_served: bool,
+    ) -> Result<Arc<SharedMount>, StartError> {
+        let parts = Parts {
+            vfs,
+            clock,
+            before: was_served.then(|| ask_kernel(Arc::clone(&self.device))),
+            prune_kernel: prune_kernel(Arc::clone(&self.device), self.prunes),
+            notify: self.notify(),
+            expires_names: self.expires_names,
+            open_files: self.open_files()?,
+        };
+        Ok(Arc::new(SharedMount::new(parts)))
+    }
 }
 
 /// The machine's monotonic clock, by which the kernel counts the lifetimes of names and attributes.

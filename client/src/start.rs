@@ -2,25 +2,24 @@
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arena::{Arena, Owner, Recovery};
 use clock::Clock;
 use extents::{Extents, Placement};
-use file_cache::{CachedMount, FileCache};
+use file_cache::FileCache;
 use fuse::HeldMount;
 use meta_client::{
     CallError, MetaService, OpenSessionError, ResumeError, Session, SessionError, WriteBackClient,
-    WriteBackOptions,
+    WriteBackOptions, find_fence_record,
 };
 use namespace::{Answer, Query, SessionInfo, VolumeInfo};
-use tokio::runtime::Handle as Runtime;
 use types::{Consistency, Errno, VolumeId, VolumeOptions};
-use vfs::{DiskReservations, Filesystem, Memory, Parts, Vfs};
+use vfs::{DiskReservations, Loss, Memory, Parts, Vfs};
 
 use crate::keys::{Keys, UnlockError};
-use crate::mount::Mount;
+use crate::recovery::KeepArena;
 use crate::shared;
 
 /// Extents that one engine may number.
@@ -119,6 +118,9 @@ pub enum StartError {
     /// The arena of an earlier engine cannot be read.
     #[error("cannot recover the previous engine's write buffer (arena)")]
     Recover(#[from] arena::RecoverError),
+    /// The arena of a fenced session cannot be read.
+    #[error("cannot determine which writes the fenced session has lost")]
+    Loss(#[from] vfs::LossError),
     /// Everything was stored and the volume closed before the engine that did it died.
     #[error("volume '{0}' is already closed")]
     Closed(String),
@@ -179,6 +181,8 @@ impl SessionOptions {
     pub(crate) async fn unlock(&self, volume: &VolumeInfo, session: &Session) -> Result<(), StartError> {
         let unlocked = match &self.keys {
             _ if !volume.options.is_encrypted() => Ok(()),
+            // A mount that resumes has no master key.
+            Some(keys) if keys.master.is_none() && keys.kept().is_some() => Ok(()),
             Some(keys) => keys.unlock(session).await,
             None => Err(UnlockError::NoMasterKey),
         };
@@ -192,8 +196,11 @@ impl SessionOptions {
 
 /// An open volume that is not served yet.
 pub struct Opened {
-    options: MountOptions,
-    volume: OpenVolume,
+    pub(crate) options: MountOptions,
+    pub(crate) volume: OpenVolume,
+    /// What the previous engine's session has lost, if it was fenced.
+    pub(crate) loss: Option<Loss>,
+    pub(crate) keep: KeepArena,
 }
 
 /// An open volume: exclusive or shared.
@@ -229,6 +236,15 @@ impl OpenVolume {
 }
 
 impl Opened {
+    fn new(options: MountOptions, volume: OpenVolume, loss: Option<Loss>) -> Opened {
+        Opened { options, volume, loss, keep: Arc::new(|_| Ok(())) }
+    }
+
+    /// `keep` is given the arena of each session that replaces a fenced one; see [`open`].
+    pub fn keeping_arenas(self, keep: KeepArena) -> Opened {
+        Opened { keep, ..self }
+    }
+
     /// Its session.
     pub fn session(&self) -> SessionInfo {
         self.volume.session.info()
@@ -251,7 +267,7 @@ pub async fn open(
         true => shared::open(session, &volume, keep).await?,
         false => open_exclusive(session, &volume, session.patience, keep).await?,
     };
-    Ok(Opened { options, volume })
+    Ok(Opened::new(options, volume, None))
 }
 
 /// Opens an exclusive session and replays the volume's intents.
@@ -329,12 +345,38 @@ pub fn recover(arena: OwnedFd) -> Result<Left, StartError> {
 }
 
 /// Failover: resumes the session of an engine that died. When the mount is served again it has everything that was accepted, and
-/// each request in flight takes effect once.
+/// each request in flight takes effect once. A shared mount whose session was fenced gets a new one, without its unsynced writes.
 ///
 /// After an error, or a dropped future, the next engine does the same.
 pub async fn resume(mount: MountOptions, left: Left) -> Result<Opened, StartError> {
+    let (arena, options) = (Arc::new(left.arena), &mount.session);
+    let Owner { volume, session, epoch } = arena.owner();
+    let info = SessionInfo { volume, session, epoch, node: options.node };
+    let error = match resume_session(&mount, info, Arc::clone(&arena), left.recovery).await {
+        Ok(volume) => return Ok(Opened::new(mount, volume, None)),
+        Err(error) if mount.kept.agreed.is_shared() => error,
+        Err(error) => return Err(error),
+    };
+    let Some(record) = find_fence_record(options.service.as_ref(), info).await else { return Err(error) };
+    let loss = blocking(move || Loss::of_arena(arena.as_fd(), record)).await??;
+    match Box::pin(shared::reopen(options, info, &loss)).await {
+        Ok(volume) => Ok(Opened::new(mount, volume, Some(loss))),
+        // Another node has the volume, or it was replaced.
+        Err(refusal @ StartError::Session { .. }) => {
+            tracing::error!(volume = options.volume, error = ?refusal, "cannot resume a fenced mount");
+            Err(error)
+        }
+        Err(other) => Err(other),
+    }
+}
+
+async fn resume_session(
+    mount: &MountOptions,
+    info: SessionInfo,
+    arena: Arc<Arena>,
+    Recovery { records, damaged, journal }: Recovery,
+) -> Result<OpenVolume, StartError> {
     let options = &mount.session;
-    let Left { arena, recovery: Recovery { records, damaged, journal } } = left;
     for lost in damaged {
         let (ino, dseq) = lost.record.map(|(ino, dseq)| (ino.0, dseq.0)).unzip();
         tracing::error!(at = lost.at, ino, dseq, "a buffered write is corrupt and was lost");
@@ -344,12 +386,9 @@ pub async fn resume(mount: MountOptions, left: Left) -> Result<Opened, StartErro
             told.map_err(|error| StartError::Recover(error.into()))?;
         }
     }
-    let arena = Arc::new(arena);
-    let Owner { volume, session, epoch } = arena.owner();
-    let info = SessionInfo { volume, session, epoch, node: options.node };
     let commands = journal.entries.len();
     let is_acked = journal.entries.last().is_none_or(|last| last.jseq <= journal.acked);
-    let volume_options = match options.service.read(Query::Volume { volume }).await? {
+    let volume_options = match options.service.read(Query::Volume { volume: info.volume }).await? {
         Answer::Volume(stored) => stored.options,
         // The volume is deleted, so the session is closed, which the next step reports.
         Answer::Failed(Errno::ENOENT) => VolumeOptions::default(),
@@ -374,7 +413,7 @@ pub async fn resume(mount: MountOptions, left: Left) -> Result<Opened, StartErro
     let vfs = Arc::new(Vfs::resume(parts).await.map_err(StartError::Adopt)?);
     tracing::info!(volume = options.volume, records, commands, "resuming the mount from the previous engine");
     let is_read_only = volume_options.is_read_only;
-    Ok(Opened { options: mount, volume: OpenVolume { vfs, arena, session, extents, is_read_only } })
+    Ok(OpenVolume { vfs, arena, session, extents, is_read_only })
 }
 
 /// Creates the arena of a new mount, for its accepted writes and its journal.
@@ -415,57 +454,6 @@ fn parts(
         memory: Arc::clone(&options.memory),
     };
     (parts, extents)
-}
-
-impl Opened {
-    /// Serves it. When this returns the mount can be used.
-    ///
-    /// After an error the session is closed, unless another engine can go on with what is in the arena.
-    pub async fn serve(self) -> Result<Mount, StartError> {
-        let Opened { options, volume } = self;
-        let is_new = !options.kept.was_served;
-        let served = async {
-            let shared = options
-                .kept
-                .agreed
-                .is_shared()
-                .then(|| shared::around(Arc::clone(&volume.vfs), &options))
-                .transpose()?;
-            let filesystem = match &shared {
-                Some(shared) => Arc::clone(shared) as Arc<dyn Filesystem>,
-                None => Arc::clone(&volume.vfs) as Arc<dyn Filesystem>,
-            };
-            let (MountOptions { kept, threads, session, file_cache, .. }, runtime) =
-                (options, Runtime::current());
-            let cached = file_cache.filter(|_| volume.is_read_only && !volume.extents.is_encrypted()).map(
-                |(cache, table)| {
-                    let device = Box::new(kept.device.try_clone()?);
-                    CachedMount::new(Arc::clone(&filesystem), device, &cache, table.into())
-                },
-            );
-            let cached = cached.transpose().map_err(StartError::OpenFiles)?;
-            let filesystem = cached.clone().map_or(filesystem, |cached| cached);
-            // It ends with the threads that serve the mount.
-            let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
-            let readers = fuse::ReaderLimits {
-                min: threads,
-                max: budget::sizing().threads,
-                of_process: (session.memory.plan.requests / u64::from(kept.agreed.max_write.max(1))) as usize,
-            };
-            let kernel =
-                blocking(move || fuse::Session::resume(filesystem, &kept, readers, runtime)).await??;
-            Ok((kernel, shared, cached, session.clock))
-        };
-        match served.await {
-            Ok((kernel, shared, cached, clock)) => Ok(Mount::new(kernel, volume, shared, cached, clock)),
-            Err(error) => {
-                if is_new {
-                    tell_left_open(volume.session.close().await);
-                }
-                Err(error)
-            }
-        }
-    }
 }
 
 pub(crate) fn tell_left_open(closed: Result<(), SessionError>) {

@@ -124,6 +124,23 @@ impl Arena {
         Ok(Arena::from_state(state, journal))
     }
 
+    /// Makes an empty arena of the same size for the mount's next session. It counts the same engines, and has the same late errors
+    /// if it `keeps_errors`.
+    pub fn successor(&self, owner: Owner, keeps_errors: bool) -> Result<Arena, CreateError> {
+        let Geometry { capacity, chunk_bytes } = self.geometry;
+        let next = Arena::create(owner, Options { capacity, chunk_bytes })?;
+        {
+            let (old, mut new) = (self.read(), next.write());
+            let Header { init_flags, engines_before, .. } = old.header;
+            let header = Header { init_flags, engines_before, ..new.header };
+            new.set_header(header)?;
+            if keeps_errors {
+                new.errors = old.errors.copy_to(&mut new.memory)?;
+            }
+        }
+        Ok(next)
+    }
+
     pub(crate) fn from_state(state: State, journal: CommandJournal) -> Arena {
         let Header { owner, geometry, .. } = state.header;
         let fd = state.memory.fd();
@@ -427,6 +444,17 @@ impl Arena {
         let State { memory, errors, .. } = &mut *state;
         errors.raise(memory, ino, errno)?;
         Ok(errors.get(ino))
+    }
+
+    /// Changes the last late error of an inode without raising it again.
+    pub fn replace_late_error(&self, ino: Ino, errno: Errno) -> Result<(), MemoryFailed> {
+        let State { memory, errors, .. } = &mut *self.write();
+        errors.replace(memory, ino, errno)
+    }
+
+    /// The inodes whose last late error is `errno`.
+    pub fn files_with_late_error(&self, errno: Errno) -> Vec<Ino> {
+        self.read().errors.with_errno(errno)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {

@@ -41,7 +41,52 @@ impl LateErrors {
             None if next < ENTRIES => (ino, next, 0),
             None => (Ino(0), 0, self.shared.count),
         };
-        let error = LateError { count: count.wrapping_add(1), errno: Some(errno) };
+        self.store(memory, (ino, entry), count.wrapping_add(1), errno)
+    }
+
+    /// Changes the last error of an inode that has an entry, but not its count.
+    pub(crate) fn replace(
+        &mut self,
+        memory: &mut Memory,
+        ino: Ino,
+        errno: Errno,
+    ) -> Result<(), MemoryFailed> {
+        let Some((entry, error)) = self.own.get(&ino).copied() else { return Ok(()) };
+        self.store(memory, (ino, entry), error.count, errno)
+    }
+
+    /// The inodes whose last error is `errno`, in ascending order.
+    pub(crate) fn with_errno(&self, errno: Errno) -> Vec<Ino> {
+        let mut inos: Vec<Ino> = self
+            .own
+            .iter()
+            .filter(|(_, (_, error))| error.errno == Some(errno))
+            .map(|(ino, _)| *ino)
+            .collect();
+        inos.sort_unstable();
+        inos
+    }
+
+    /// Writes the table into the memory of a new arena.
+    pub(crate) fn copy_to(&self, memory: &mut Memory) -> Result<LateErrors, MemoryFailed> {
+        let mut copy = LateErrors::default();
+        let own = self.own.iter().map(|(ino, (entry, error))| ((*ino, *entry), *error));
+        for (place, error) in own.chain([((Ino(0), 0), self.shared)]) {
+            if let Some(errno) = error.errno {
+                copy.store(memory, place, error.count, errno)?;
+            }
+        }
+        Ok(copy)
+    }
+
+    fn store(
+        &mut self,
+        memory: &mut Memory,
+        (ino, entry): (Ino, u64),
+        count: u32,
+        errno: Errno,
+    ) -> Result<(), MemoryFailed> {
+        let error = LateError { count, errno: Some(errno) };
         let mut bytes = [0; ENTRY as usize];
         bytes[..8].copy_from_slice(&ino.0.to_le_bytes());
         bytes[8..12].copy_from_slice(&error.count.to_le_bytes());

@@ -452,6 +452,8 @@ fn counters(registry: &mut Registry, report: &Report) {
     counter("client_file_cache_opens", help, None, "volume", mounts(|m| m.file_cache_opens));
     let help = "Files that lost unflushed writes";
     counter("client_lost_files", help, None, "volume", mounts(|m| m.lost));
+    let help = "Times that a fenced shared mount has resumed in a new session";
+    counter("client_resumes", help, None, "volume", mounts(|m| m.resumes));
     let help = "Bytes rewritten by compaction";
     counter("client_compacted", help, Some(Unit::Bytes), "volume", mounts(|m| m.compacted_bytes));
     let passes = report.scrub.iter().map(|scrub| ("0".to_string(), scrub.passes)).collect();

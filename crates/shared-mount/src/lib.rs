@@ -11,6 +11,7 @@
 //! | `files` | opening, reading and writing files |
 //! | `direct` | the use of a mount without a kernel, by gateways |
 //! | `recalls` | the poll that renews the leases, and their return |
+//! | `resumable` | a mount that continues in a new session after a fence |
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
 //! | `stale_paths`, `dentries`, `retries` | the refusal of calls that may have followed a stale name; the names that the kernel may have; the kernel's second attempts |
 //! | `pages`, `open_files` | the kernel's pages under leases; the table of open files, which outlives the engine |
@@ -38,6 +39,7 @@ mod orphans;
 mod pages;
 mod recalls;
 mod references;
+mod resumable;
 mod retries;
 mod rollback;
 mod room;
@@ -50,3 +52,4 @@ pub use direct::Hold;
 pub use mount::{Notify, Parts, SharedMount};
 pub use open_files::OpenFiles;
 pub use orphans::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};
+pub use resumable::Resumable;

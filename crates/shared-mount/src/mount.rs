@@ -111,20 +111,29 @@ impl SharedMount {
     /// Serves one operation, as [`Vfs::handle`] does. Its effect shows to every operation that begins afterwards, on any mount of
     /// the volume that is not in the mode `close-to-open`.
     pub async fn serve(&self, mut op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
+        self.serve_in_place(&mut op, ctx).await
+    }
+
+    /// The same. An [`Op::Write`] stays with the caller, with its inode's number; any other operation is taken.
+    pub(crate) async fn serve_in_place(&self, op: &mut Op, ctx: Ctx) -> Result<Outcome, Errno> {
         if let Some((id, count)) = op.drops_references() {
             return self.forget(ctx, NodeId(id), count).await;
         }
         if self.is_over() && !matches!(op, Op::Flush { .. } | Op::Release { .. } | Op::ReleaseDir { .. }) {
             return Err(Errno::EIO);
         }
-        self.last_lookups.note_request(ctx.pid, &op);
-        self.references.note_request(ctx.pid, &op);
-        let id = nodeid::resolve(&mut op);
+        self.last_lookups.note_request(ctx.pid, op);
+        self.references.note_request(ctx.pid, op);
+        let id = nodeid::resolve(op);
         // The kernel updates what it caches of the node ID that it used. Only an inode's own number has such caches.
         let is_through_alias = op.is_non_idempotent() && !id.is_primary();
-        let is_checked = !self.is_second_attempt(ctx, id, &op) && is_retried(&op) && self.caches_names();
-        let has_two_paths = has_two_paths(&op);
+        let is_checked = !self.is_second_attempt(ctx, id, op) && is_retried(op) && self.caches_names();
+        let has_two_paths = has_two_paths(op);
+        let is_write = matches!(op, Op::Write { .. });
+        let taken = if is_write { Op::SyncFs } else { std::mem::replace(op, Op::SyncFs) };
+        let (kept, op) = (&*op, taken);
         let outcome = match op {
+            _ if is_write => self.write(ctx, id, kept).await,
             Op::Lookup { parent, name } => {
                 let place = Place::new(parent, name);
                 let found = self.lookup(ctx, &place).await;
@@ -140,7 +149,6 @@ impl SharedMount {
                 }
                 self.run(op, ctx).await
             }
-            Op::Write { .. } => self.write(ctx, id, &op).await,
             Op::Flush { ino, owner, .. } => {
                 Box::pin(self.close(ino, owner)).await;
                 self.run(op, ctx).await

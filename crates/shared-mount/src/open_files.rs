@@ -146,6 +146,17 @@ impl OpenFiles {
         std::mem::take(&mut self.found)
     }
 
+    /// The node IDs of which the kernel may have pages, according to those records.
+    pub(crate) fn files_with_pages(&self) -> Vec<NodeId> {
+        self.found.iter().filter(|(.., fact)| matches!(fact, Fact::Pages(_))).map(|(_, id, _)| *id).collect()
+    }
+
+    /// Removes the records of those pages.
+    pub(crate) fn forget_pages(&mut self) {
+        let pages: Vec<_> = self.found.extract_if(.., |(.., fact)| matches!(fact, Fact::Pages(_))).collect();
+        pages.into_iter().for_each(|(slot, ..)| self.remove(slot));
+    }
+
     /// The refusals that an earlier engine left. The second call returns nothing.
     pub(crate) fn take_refusals(&mut self) -> Vec<(Slot, Refusal)> {
         std::mem::take(&mut self.refusals)

@@ -1,8 +1,12 @@
 //! The mount's side of the lease protocol: the poll that renews its leases, and their return.
 //!
 //! Returning a lease never waits for another mount. Its steps are a flush through the journal, which the service does not hold
-//! back, and invalidations of the kernel's caches, whose waits are bounded.
+//! back, and invalidations of the kernel's caches, whose waits are bounded. A flush may wait for the disks, so each file with buffered
+//! writes is returned by itself, and `stall` gives those writes up if they cannot be stored.
 
+mod stall;
+
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Consistency, Ino};
 
+use self::stall::Stall;
 use crate::mount::SharedMount;
 
 /// The pause between checks whether the service has begun to grant leases, and between tries of a flush that has failed.
@@ -27,6 +32,9 @@ const EXPIRY_CHECK: Duration = Duration::from_millis(250);
 
 /// How often idle leases are returned, and how often a mount that is returning all of them shows that it is alive.
 const BEAT: Duration = Duration::from_secs(1);
+
+/// A return that takes longer is logged.
+const SLOW: Duration = Duration::from_secs(2);
 
 /// A write lease that was not used for this long becomes a read lease, whose holder need not be fenced if it dies.
 const WRITE_IDLE: Duration = Duration::from_secs(5);
@@ -45,10 +53,11 @@ const LEASES_MAX: usize = 1 << 16;
 impl SharedMount {
     /// Keeps the mount's leases, and returns them when they are recalled, until the session is over.
     pub async fn run_leases(self: Arc<Self>) {
-        let replay_wanted = Notify::new();
+        let (replay_wanted, stall) = (Notify::new(), Arc::new(Stall::default()));
         let error = tokio::select! {
             biased;
-            error = self.poll_leases(&replay_wanted) => error,
+            error = self.poll_leases(&replay_wanted, &stall) => error,
+            error = self.watch_write_back(&stall) => error,
             error = self.return_idle_leases() => error,
             error = self.replay_when(&replay_wanted) => error,
         };
@@ -70,7 +79,7 @@ impl SharedMount {
         }
     }
 
-    async fn poll_leases(self: &Arc<Self>, replay_wanted: &Notify) -> SessionError {
+    async fn poll_leases(self: &Arc<Self>, replay_wanted: &Notify, stall: &Arc<Stall>) -> SessionError {
         let (leases, mut returns) = (self.leases(), JoinSet::new());
         let (mut after, mut last_leader) = (0, 0);
         let mut read_by_others = (Instant::now(), 0);
@@ -111,9 +120,11 @@ impl SharedMount {
                     };
                     let (slow, quick): (Vec<_>, Vec<_>) = recalls.into_iter().partition(has_names);
                     for recalls in [quick, slow].into_iter().filter(|recalls| !recalls.is_empty()) {
-                        let mount = Arc::clone(self);
+                        let (mount, stall) = (Arc::clone(self), Arc::clone(stall));
                         // An error ends the next poll too.
-                        returns.spawn(async move { mount.answer_recalls(generation, recalls).await.is_ok() });
+                        returns.spawn(async move {
+                            mount.answer_recalls(generation, recalls, &stall).await.is_ok()
+                        });
                     }
                 }
                 Ok(Polled::Reset { leader, had_leases }) => {
@@ -147,13 +158,16 @@ impl SharedMount {
         let stay_alive = async {
             loop {
                 sleep(BEAT).await;
-                let _ = self.leases().poll(0).await;
+                // A fence must be noticed while the flush is stuck.
+                if let Err(error) = self.leases().poll(0).await {
+                    return error;
+                }
             }
         };
         tokio::select! {
             biased;
             returned = self.return_all(had_leases) => returned?,
-            () = stay_alive => {}
+            error = stay_alive => return Err(error),
         }
         self.leases().join(leader).await
     }
@@ -162,21 +176,45 @@ impl SharedMount {
     async fn return_all(&self, had_leases: bool) -> Result<(), SessionError> {
         self.leases().invalidate();
         let _returning = self.leases().begin_return(vec![WHOLE_VOLUME]);
-        self.lower(&[(WHOLE_VOLUME, Lease::None)]).await?;
+        self.lower(&[(WHOLE_VOLUME, Lease::None)], None).await?;
         if had_leases {
             self.lifetimes.outlast_inherited().await;
         }
         Ok(())
     }
 
-    async fn answer_recalls(&self, generation: u64, recalls: Vec<Downgrade>) -> Result<(), SessionError> {
+    async fn answer_recalls(
+        &self,
+        generation: u64,
+        recalls: Vec<Downgrade>,
+        stall: &Stall,
+    ) -> Result<(), SessionError> {
         if let Some(pages) = &self.pages {
             join_all(recalls.iter().map(|recall| pages.let_fills_finish(recall.ino))).await;
         }
-        self.return_leases(generation, recalls).await
+        // Their return begins before they are sorted, so that a clean file stays clean.
+        let mut clean = Vec::new();
+        let mut dirty = Vec::new();
+        for recall in recalls {
+            let returning = self.leases().begin_return(vec![recall.ino]);
+            let needs_flush = recall.ino == WHOLE_VOLUME || self.vfs.is_dirty(recall.ino);
+            if needs_flush { dirty.push(vec![(recall, returning)]) } else { clean.push((recall, returning)) }
+        }
+        let groups = [clean].into_iter().chain(dirty).filter(|group| !group.is_empty());
+        let returns = groups.map(|group| async move {
+            let (recalls, _returning): (Vec<_>, Vec<_>) = group.into_iter().unzip();
+            self.return_leases(generation, recalls, Some(stall)).await
+        });
+        join_all(returns).await.into_iter().collect()
     }
 
-    async fn return_leases(&self, generation: u64, mut returned: Vec<Downgrade>) -> Result<(), SessionError> {
+    /// `stall` is given if the leases were recalled.
+    async fn return_leases(
+        &self,
+        generation: u64,
+        mut returned: Vec<Downgrade>,
+        stall: Option<&Stall>,
+    ) -> Result<(), SessionError> {
         let leases = self.leases();
         let _returning = leases.begin_return(returned.iter().map(|one| one.ino).collect());
         for one in &mut returned {
@@ -188,24 +226,67 @@ impl SharedMount {
                 one.keeps = Lease::None;
             }
         }
-        self.lower(&returned.iter().map(|one| (one.ino, one.keeps)).collect::<Vec<_>>()).await?;
+        let lowered: Vec<_> = returned.iter().map(|one| (one.ino, one.keeps)).collect();
+        if self.lower(&lowered, stall).await? {
+            // The kernel may have the size and the pages of the discarded writes.
+            returned[0].keeps = Lease::None;
+            self.lower(&[(returned[0].ino, Lease::None)], None).await?;
+        }
         leases.release(generation, &returned).await
     }
 
     /// Gives up everything that the lowered leases do not cover. Their return must have begun.
-    async fn lower(&self, lowered: &[(Ino, Lease)]) -> Result<(), SessionError> {
-        let inos: Vec<Ino> = lowered.iter().map(|(ino, _)| *ino).collect();
-        let flush = async {
-            // Other mounts wait meanwhile: they must not see the file without its acknowledged writes.
-            while self.vfs.flush_for_recall(&inos).await.is_err() && !self.is_over() {
+    ///
+    /// With `stall`, the writes of a single file may be discarded instead of flushed. Returns whether they were.
+    async fn lower(&self, lowered: &[(Ino, Lease)], stall: Option<&Stall>) -> Result<bool, SessionError> {
+        let (vfs, inos) = (Arc::clone(&self.vfs), lowered.iter().map(|(ino, _)| *ino).collect::<Vec<_>>());
+        // Other mounts wait meanwhile: they must not see the file without its acknowledged writes.
+        let mut flush = Box::pin(async move {
+            while vfs.flush_for_recall(&inos).await.is_err() && !vfs.is_over() {
                 sleep(RETRY).await;
             }
+        });
+        let discard = async {
+            match (stall, lowered) {
+                // A recall of the whole volume may be for a snapshot, which is no reason to lose data.
+                (Some(stall), [(ino, _)]) if *ino != WHOLE_VOLUME => {
+                    self.discard_when_stalled(stall, *ino).await
+                }
+                _ => std::future::pending().await,
+            }
         };
-        tokio::join!(flush, self.recall_pages_of(lowered), self.end_lifetimes(lowered));
-        if self.is_over() {
-            return Err(SessionError::Fenced);
+        let flush_or_discard = async {
+            tokio::select! {
+                biased;
+                () = &mut flush => return false,
+                () = discard => {}
+            }
+            // It gives up the extents that it has begun to store.
+            tokio::spawn(flush);
+            true
+        };
+        let lower = async {
+            let (is_discarded, (), ()) =
+                tokio::join!(flush_or_discard, self.recall_pages_of(lowered), self.end_lifetimes(lowered));
+            if self.is_over() {
+                return Err(SessionError::Fenced);
+            }
+            self.vfs.client().lower_leases(lowered).await.map(|()| is_discarded)
+        };
+        self.log_if_slow(lowered, lower).await
+    }
+
+    async fn log_if_slow<T>(&self, lowered: &[(Ino, Lease)], work: impl Future<Output = T>) -> T {
+        let (mut work, began) = (pin!(work), Instant::now());
+        if let Ok(done) = timeout(SLOW, &mut work).await {
+            return done;
         }
-        self.vfs.client().lower_leases(lowered).await
+        let (info, ino) = (self.session().info(), lowered.first().map(|(ino, _)| ino.0));
+        let (volume, session, ino) = (info.volume, info.session, ino.filter(|ino| *ino != WHOLE_VOLUME.0));
+        tracing::warn!(%volume, %session, ino, "this mount is slow to return a lease; check its connections to the agents");
+        let done = work.await;
+        tracing::info!(%volume, %session, ino, took = ?began.elapsed(), "the slow return of a lease has ended");
+        done
     }
 
     async fn return_idle_leases(&self) -> SessionError {
@@ -220,7 +301,7 @@ impl SharedMount {
                 self.idle_leases(write_idle).into_iter().map(|(ino, keeps)| Downgrade { ino, keeps, serial });
             let idle: Vec<_> = idle.collect();
             if !idle.is_empty()
-                && let Err(error) = self.return_leases(generation, idle).await
+                && let Err(error) = self.return_leases(generation, idle, None).await
             {
                 return error;
             }

@@ -243,6 +243,9 @@ pub struct MountReport {
     /// The mount has lost its session and returns errors.
     #[serde(default)]
     pub session_lost: bool,
+    /// How often the mount has resumed in a new session since the engine started.
+    #[serde(default)]
+    pub resumes: u64,
 }
 
 /// The scrub: every stored byte is read again in a period.

@@ -87,6 +87,8 @@ pub(crate) struct Flusher {
     stuck: Mutex<Option<Errno>>,
     /// Flushes of one file that succeeded.
     pub(crate) flushes: Arc<AtomicU64>,
+    /// Commits of new extents.
+    pub(crate) stored: AtomicU64,
     /// Flushes of one file that failed.
     pub(crate) failures: AtomicU64,
     /// Files whose accepted data was lost.
@@ -307,7 +309,7 @@ impl Vfs {
     }
 
     /// Nothing can be stored any more: each open handle of a file with lost data gets the error.
-    fn give_up(&self, errno: Errno) {
+    pub(crate) fn give_up(&self, errno: Errno) {
         let accepted = self.arena.dirty(usize::MAX).into_iter();
         let accepted = accepted.filter(|dirty| !self.is_logged(dirty.ino, dirty.last)).map(|dirty| dirty.ino);
         for ino in accepted.chain(self.take_lost_commits()) {
@@ -317,6 +319,7 @@ impl Vfs {
             }
             self.flusher.lost.fetch_add(1, Ordering::Relaxed);
             tracing::error!(ino = ino.0, "written data was lost");
+            self.unreported.add(ino);
             if let Err(error) = self.arena.raise_late_error(ino, errno) {
                 tracing::error!(ino = ino.0, %error, "cannot record the write-back error for lost data");
             }

@@ -92,5 +92,6 @@ pub use read::Chunks;
 pub use read_ahead::ReadAheadFigures;
 pub use resent::StaleKernelState;
 
+pub use shared::{Backlog, LockLoss, Loss, LossError};
 pub use space::DiskReservations;
 pub use vfs::{Figures, Parts, Vfs};

@@ -7,6 +7,7 @@ use crate::handle::SAMPLE_MASK;
 use crate::names::is_directory;
 use crate::node::{Node, has_data};
 use crate::op::{Ctx, Handle, OpenFlags, Outcome};
+use crate::shared::LOCKS_LOST;
 use crate::vfs::Vfs;
 
 impl Vfs {
@@ -76,6 +77,9 @@ impl Vfs {
         }
         self.lose_if_broken(&node);
         if let Some((errno, _)) = self.untold_error(&node, handle) {
+            if handle.writes() {
+                let _ = self.take_unreported(ino);
+            }
             return Err(errno);
         }
         let failing = {
@@ -124,6 +128,16 @@ impl Vfs {
         synced.map(|()| Outcome::Done)
     }
 
+    pub(crate) async fn fsync_dir(&self, ino: Ino, handle: Handle) -> Result<Outcome, Errno> {
+        self.wait_durable().await?;
+        self.hear_of_late_error(&self.node(ino), handle).map(|()| Outcome::Done)
+    }
+
+    /// Fails once after a loss that no call has returned. If the session is over, that is left to the next one.
+    fn take_unreported(&self, ino: Ino) -> Result<(), Errno> {
+        if self.is_shared() && !self.is_over() { self.unreported.take(ino) } else { Ok(()) }
+    }
+
     async fn sync_node(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
         // The file's name and attributes too: also of one that was not written.
         let before = self.volume.session.mark();
@@ -135,7 +149,8 @@ impl Vfs {
 
     /// The late error of an inode, if this handle has not heard of it. It has from now on.
     fn hear_of_late_error(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
-        let Some((errno, count)) = self.untold_error(node, handle) else { return Ok(()) };
+        let unreported = self.take_unreported(node.ino);
+        let Some((errno, count)) = self.untold_error(node, handle) else { return unreported };
         let mut state = node.state();
         state.told.retain(|(serial, _)| *serial != handle.serial());
         state.told.push((handle.serial(), count));
@@ -149,7 +164,9 @@ impl Vfs {
         let state = node.state();
         let told = state.told.iter().find(|(serial, _)| *serial == handle.serial());
         let known = told.map_or(handle.sample(), |(_, count)| *count);
-        late.errno.filter(|_| known != count).map(|errno| (errno, count))
+        late.errno
+            .filter(|_| known != count)
+            .map(|errno| (if errno == LOCKS_LOST { Errno::EIO } else { errno }, count))
     }
 
     /// `EBADF`, `EISDIR` or `EINVAL` unless data can be read or written through the handle.

@@ -8,21 +8,29 @@
 //! | `buffer` | buffering under a write lease, and its credit of space |
 //! | `write_through` | writes that are durable when they return |
 //! | `replay` | replay of the intents that another shared mount has left behind |
+//! | `loss`, `discard`, `unreported` | what a fenced session has lost; giving up one file's writes; losses that no call has returned |
 //! | `privileges` | removal of file capabilities when data changes |
 //! | `compact` | compaction of small writes beside other writers |
 
 mod buffer;
 mod compact;
+mod discard;
+mod loss;
 mod privileges;
 mod replay;
+mod unreported;
 mod write_through;
 
 use meta_client::{Leases, SessionError, WriteBackClient};
 use namespace::{Answer, Command, Query, QuotaInfo, Reply, VolumeInfo};
-use types::{Errno, Ino};
+use types::{Dseq, Errno, Ino};
 
 pub(crate) use self::buffer::credit_for;
 pub(crate) use self::compact::Pieces;
+pub use self::discard::Backlog;
+pub(crate) use self::loss::LOCKS_LOST;
+pub use self::loss::{LockLoss, Loss, LossError};
+pub(crate) use self::unreported::Unreported;
 use crate::errno;
 use crate::node::Node;
 use crate::op::{Handle, ReadFlags, StatFs};
@@ -39,6 +47,8 @@ pub(crate) struct Leased {
     pub(crate) has_no_capability: bool,
     /// Writes that are being written through. None is buffered meanwhile.
     pub(crate) writing_through: u32,
+    /// The buffered writes up to this one were discarded, and must not be committed.
+    pub(crate) discarded: Option<Dseq>,
 }
 
 impl Vfs {
@@ -79,6 +89,14 @@ impl Vfs {
     /// The errno for an error of [`Vfs::client`]. Notes if the session is over.
     pub fn session_failed(&self, error: &SessionError) -> Errno {
         self.volume.session_failed(error)
+    }
+
+    /// Resolves when [`Vfs::is_over`]. Cancel safe.
+    pub async fn until_over(&self) {
+        let ended = self.volume.ended.notified();
+        if !self.is_over() {
+            ended.await;
+        }
     }
 
     /// Reads the volume's row, and applies its number of copies.

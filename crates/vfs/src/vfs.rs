@@ -25,7 +25,7 @@ use crate::pending_commits::PendingCommits;
 use crate::quota::Quotas;
 use crate::read_ahead::{ReadAhead, ReadAheadFigures};
 use crate::room::DiskRoom;
-use crate::shared::Pieces;
+use crate::shared::{Pieces, Unreported};
 use crate::space::{DiskReservations, Space};
 use crate::table::{NodeRef, Table};
 use crate::volume::{Volume, succeeded};
@@ -98,6 +98,7 @@ pub struct Vfs {
     pub(crate) room: DiskRoom,
     /// What a shared mount has written in pieces.
     pub(crate) pieces: Pieces,
+    pub(crate) unreported: Unreported,
     serial: AtomicU32,
     /// There was an engine before this one: what it had open may still be.
     pub(crate) resumed: bool,
@@ -135,6 +136,7 @@ impl Vfs {
             names: NameLocks::new(),
             room,
             pieces: Pieces::default(),
+            unreported: Unreported::default(),
             serial: AtomicU32::new(serial),
             resumed: false,
             found_nameless: Mutex::default(),
@@ -192,10 +194,10 @@ impl Vfs {
             Op::OpenDir { ino } => self.opendir(ino).await,
             Op::ReadDir { ino, handle: _, after, max, plus } => self.readdir(ino, after, max, plus).await,
             Op::SyncFs => match Box::pin(self.flush_accepted()).await {
-                Ok(()) => Ok(Outcome::Done),
+                Ok(()) => self.unreported.take_any().map(|()| Outcome::Done),
                 Err(failed) => Err(failed.errno),
             },
-            Op::FsyncDir { .. } => self.wait_durable().await.map(|()| Outcome::Done),
+            Op::FsyncDir { ino, handle, .. } => self.fsync_dir(ino, handle).await,
             // The rarer ones on the heap: the future is as large as its largest branch.
             Op::SetAttr { ino, set, kill_priv, by_path: _ }
                 if set.uid.or(set.gid).is_some() && self.volume.allowances.apply() =>

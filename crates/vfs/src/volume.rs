@@ -25,6 +25,8 @@ pub(crate) struct Volume {
     pub(crate) allowances: Allowances,
     /// Why nothing can be changed any more, once that is so.
     broken: OnceLock<Errno>,
+    /// `broken` has been set.
+    pub(crate) ended: Notify,
     /// The flusher has something to do.
     pub(crate) work: Notify,
     /// Something in the arena was freed, a flush failed, or the session is over.
@@ -42,6 +44,7 @@ impl Volume {
             duplicates: Default::default(),
             policies: Default::default(),
             broken,
+            ended: Notify::new(),
             work,
             freed,
         }
@@ -104,7 +107,13 @@ impl Volume {
     pub(crate) fn session_failed(&self, error: &SessionError) -> Errno {
         let errno = errno::of_session(error);
         if !errno::session_goes_on(error) && self.broken.set(errno).is_ok() {
-            tracing::error!(%error, "the mount has lost access to its volume; remount the volume");
+            match self.session.leases() {
+                Some(_) => tracing::warn!(volume = %self.id(), %error, "a shared mount has lost its session"),
+                None => {
+                    tracing::error!(%error, "the mount has lost access to its volume; remount the volume")
+                }
+            }
+            self.ended.notify_waiters();
             self.work.notify_one();
             self.freed.notify_waiters();
         }

@@ -100,6 +100,7 @@ fn full() -> Report {
         operations: 30,
         oldest_request_seconds: 40,
         session_lost: true,
+        resumes: 2,
     };
     let disk = DiskReport {
         uuid: Uuid::nil(),

@@ -35,6 +35,8 @@ pub(super) struct Shared {
     unlinking: AtomicU32,
     /// See [`WriteBackClient::keep_replies_at_service`].
     keeps_replies: AtomicBool,
+    /// See [`WriteBackClient::decline_write_leases`].
+    declines_writes: AtomicBool,
 }
 
 /// Counts a command in [`Shared::unlinking`], until it is dropped.
@@ -217,8 +219,8 @@ impl WriteBackClient {
 
     fn sharing(mut self, session: SharedSession, consistency: Consistency) -> WriteBackClient {
         let leases = Leases::new(Arc::clone(&self.session), consistency);
-        let (reserving, unlinking, keeps_replies) = Default::default();
-        self.shared = Some(Shared { session, leases, reserving, unlinking, keeps_replies });
+        let (reserving, unlinking, keeps_replies, declines_writes) = Default::default();
+        self.shared = Some(Shared { session, leases, reserving, unlinking, keeps_replies, declines_writes });
         self
     }
 
@@ -228,12 +230,20 @@ impl WriteBackClient {
         self.shared.iter().for_each(|shared| shared.keeps_replies.store(true, Ordering::Relaxed));
     }
 
+    /// Whether [`WriteBackClient::keep_replies_at_service`] was called, as it is by gateways.
+    pub fn keeps_replies_at_service(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.keeps_replies.load(Ordering::Relaxed))
+    }
+
+    /// While this is set, the mount asks for no write leases in order to buffer changes.
+    pub fn decline_write_leases(&self, declines: bool) {
+        self.shared.iter().for_each(|shared| shared.declines_writes.store(declines, Ordering::Relaxed));
+    }
+
     /// How the command of a request begins its way.
     pub(super) fn route(&self, unique: u64, command: &Command) -> Route {
-        let keeps_replies =
-            self.shared.as_ref().is_some_and(|shared| shared.keeps_replies.load(Ordering::Relaxed));
         let mut route = Route::of(command);
-        route.may_predict &= unique == 0 || !keeps_replies;
+        route.may_predict &= unique == 0 || !self.keeps_replies_at_service();
         route
     }
 
@@ -247,8 +257,10 @@ impl WriteBackClient {
     /// # Errors
     /// If the session is over.
     pub async fn lease_for_writing(&self, ino: Ino) -> Result<bool, SessionError> {
-        let Some(leases) = self.leases() else { return Ok(true) };
-        if let Some(time) = leases.acquire_for_cache(ino, &[], Lease::Write).await? {
+        let Some(Shared { leases, declines_writes, .. }) = &self.shared else { return Ok(true) };
+        if !declines_writes.load(Ordering::Relaxed)
+            && let Some(time) = leases.acquire_for_cache(ino, &[], Lease::Write).await?
+        {
             let mut state = self.lock().await;
             state.last = state.last.max(time);
         }

@@ -1,0 +1,93 @@
+//! Connects an open volume to the kernel.
+
+use std::sync::{Arc, Weak};
+
+use file_cache::CachedMount;
+use shared_mount::Resumable;
+use tokio::runtime::Handle as Runtime;
+use vfs::Filesystem;
+
+use crate::mount::Mount;
+use crate::recovery::{Current, Recovery};
+use crate::running::RunningVolume;
+use crate::shared::Kernel;
+use crate::snapshots;
+use crate::start::{MountOptions, Opened, StartError, blocking, tell_left_open};
+
+impl Opened {
+    /// Serves it. When this returns the mount can be used.
+    ///
+    /// After an error the session is closed, unless another engine can go on with what is in the arena.
+    pub async fn serve(self) -> Result<Mount, StartError> {
+        let is_new = !self.options.kept.was_served || self.loss.is_some();
+        let client = Arc::clone(&self.volume.session);
+        let served = self.connect().await;
+        if served.is_err() && is_new {
+            tell_left_open(client.close().await);
+        }
+        served
+    }
+
+    async fn connect(self) -> Result<Mount, StartError> {
+        let Opened { options, volume, loss, keep } = self;
+        let MountOptions { kept, open_files, file_cache, threads, session } = options;
+        let readers = fuse::ReaderLimits {
+            min: threads,
+            max: budget::sizing().threads,
+            of_process: (session.memory.plan.requests / u64::from(kept.agreed.max_write.max(1))) as usize,
+        };
+        let clock = Arc::clone(&session.clock);
+        let (mut shared, mut recovery) = (None, None);
+        if kept.agreed.is_shared() {
+            let kernel = Kernel::of(&kept, open_files)?;
+            if loss.is_none() {
+                shared = Some(kernel.mount(Arc::clone(&volume.vfs), Arc::clone(&clock), kept.was_served)?);
+            }
+            let filesystem = shared.clone().map_or_else(Resumable::without_session, Resumable::new);
+            recovery = Some(Arc::new(Recovery::new(filesystem, session, kernel, keep)));
+        }
+        let filesystem = match &recovery {
+            Some(recovery) => Arc::clone(&recovery.filesystem) as Arc<dyn Filesystem>,
+            None => Arc::clone(&volume.vfs) as Arc<dyn Filesystem>,
+        };
+        let cached = file_cache.filter(|_| volume.is_read_only && !volume.extents.is_encrypted()).map(
+            |(cache, table)| {
+                let device = Box::new(kept.device.try_clone()?);
+                CachedMount::new(Arc::clone(&filesystem), device, &cache, table.into())
+            },
+        );
+        let cached = cached.transpose().map_err(StartError::OpenFiles)?;
+        let filesystem = cached.clone().map_or(filesystem, |cached| cached);
+        // It ends with the threads that serve the mount.
+        let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
+        let runtime = Runtime::current();
+        let kernel =
+            Arc::new(blocking(move || fuse::Session::resume(filesystem, &kept, readers, runtime)).await??);
+
+        let current = match (&recovery, loss) {
+            // Dropping pages needs the kernel's requests to be read.
+            (Some(recovery), Some(loss)) => {
+                let lost = loss.files() as u64;
+                let resumed = async {
+                    recovery.drop_pages().await?;
+                    recovery.resume(volume, loss).await
+                };
+                let current =
+                    Current::new(resumed.await.inspect_err(|_| recovery.filesystem.stop_resuming())?);
+                current.note_resume(lost);
+                current
+            }
+            _ => {
+                let poll = match shared.clone() {
+                    Some(shared) => tokio::spawn(shared.run_leases()),
+                    None => tokio::spawn(snapshots::flush_on_request(
+                        Arc::clone(&kernel),
+                        Arc::clone(&volume.vfs),
+                    )),
+                };
+                Current::new(RunningVolume::start(volume, shared, clock, poll))
+            }
+        };
+        Ok(Mount::new(kernel, current, recovery, cached))
+    }
+}

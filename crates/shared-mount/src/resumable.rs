@@ -1,0 +1,294 @@
+//! A shared mount that outlives its sessions.
+//!
+//! A [`SharedMount`] ends with its session. If that was fenced, the owner builds another one over a new session, and
+//! [`Resumable`] puts it in the place of the first. To the kernel this is a failover: calls wait meanwhile, and those in flight are
+//! dropped and then repeated as resent requests. The owner's steps are:
+//!
+//! 1. [`Resumable::until_over`], then [`meta_client::find_fence_record`]. Without a record, [`Resumable::stop_resuming`].
+//! 2. [`Resumable::drain`], then end the tasks of the old mount, and take its [`Loss`].
+//! 3. [`Resumable::drop_pages`].
+//! 4. Open a session with [`Loss::replies`] and [`Loss::next_arena`], and build a mount that knows of an earlier engine.
+//! 5. [`Resumable::resume`].
+//!
+//! | module | has |
+//! |---|---|
+//! | `lost_locks` | errors for programs whose locks ended with the session |
+//! | `stale_pages` | the invalidation of the kernel's pages between two sessions |
+
+mod lost_locks;
+mod stale_pages;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use tokio::sync::Notify;
+use types::{Errno, Ino};
+use vfs::{Ctx, Filesystem, Loss, Op, OpFuture, Outcome};
+
+use self::lost_locks::LostLocks;
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+
+/// See the module.
+#[derive(Default)]
+pub struct Resumable {
+    current: RwLock<Current>,
+    /// Read by each call while it runs on a mount.
+    calls: tokio::sync::RwLock<()>,
+    /// Tells those calls to stop.
+    draining: Notify,
+    /// `current` has changed.
+    changed: Notify,
+    paused: Mutex<Paused>,
+    lost_locks: LostLocks,
+}
+
+#[derive(Clone, Default)]
+struct Current {
+    mount: Option<Arc<SharedMount>>,
+    /// No other mount will follow, so calls fail when its session is over.
+    is_last: bool,
+}
+
+/// The calls that wait for the next mount.
+#[derive(Default)]
+struct Paused {
+    calls: BTreeMap<u64, Waiting>,
+    next_key: u64,
+    /// The requests that may come again, and whose writes a lost session had accepted, in ascending order.
+    accepted: Vec<u64>,
+    /// Running requests that a mount has answered early. They must not be repeated.
+    interrupted: BTreeSet<u64>,
+    /// The kernel is still resending the requests of an earlier engine.
+    awaits_resends: bool,
+}
+
+struct Waiting {
+    ctx: Ctx,
+    /// The pages that the kernel has locked for it.
+    fill: Option<(NodeId, Range<u64>)>,
+    /// Its caller was killed, and told that nothing was done.
+    is_cancelled: bool,
+}
+
+/// Keeps a call among the paused ones, until it is dropped.
+struct Pause<'a>(&'a Resumable, u64);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.paused().calls.remove(&self.1);
+    }
+}
+
+impl Resumable {
+    /// Serves calls with `mount`, for as long as its session lasts.
+    pub fn new(mount: Arc<SharedMount>) -> Resumable {
+        let resumable = Resumable::default();
+        resumable.lost_locks.inherit(&mount.vfs);
+        resumable.change(|current| current.mount = Some(mount));
+        resumable
+    }
+
+    /// For an engine that finds the session of its predecessor fenced. Calls wait until [`Resumable::resume`].
+    pub fn without_session() -> Resumable {
+        let resumable = Resumable::default();
+        resumable.paused().awaits_resends = true;
+        resumable
+    }
+
+    /// The present mount, whose session may be over.
+    pub fn mount(&self) -> Option<Arc<SharedMount>> {
+        self.current().mount
+    }
+
+    /// Whether calls fail for good.
+    pub fn has_failed(&self) -> bool {
+        let Current { mount, is_last } = self.current();
+        is_last && mount.is_none_or(|mount| mount.is_over())
+    }
+
+    /// Resolves when the present session is over. Cancel safe.
+    pub async fn until_over(&self) {
+        if let Some(mount) = self.mount() {
+            mount.vfs.until_over().await;
+        }
+    }
+
+    /// Stops the calls that still run on a mount whose session is over.
+    pub async fn drain(&self) {
+        self.draining.notify_waiters();
+        drop(self.calls.write().await);
+    }
+
+    /// Serves all calls with `mount` from now on. Its arena must be the [`Loss::next_arena`].
+    pub fn resume(&self, mount: Arc<SharedMount>, mut loss: Loss) {
+        mount.vfs.inherit_loss(&loss);
+        self.lost_locks.inherit(&mount.vfs);
+        self.lost_locks.add(&mount.vfs, std::mem::take(&mut loss.locks));
+        {
+            let mut paused = self.paused();
+            loss.accepted.append(&mut paused.accepted);
+            loss.accepted.sort_unstable();
+            paused.accepted = loss.accepted;
+            paused.forget_answered();
+        }
+        self.change(|current| current.mount = Some(mount));
+    }
+
+    /// No further session will be opened. Calls fail once the present one is over.
+    pub fn stop_resuming(&self) {
+        self.change(|current| current.is_last = true);
+    }
+
+    /// Serves one operation, as [`SharedMount::serve`] does.
+    pub async fn serve(&self, mut op: Op, mut ctx: Ctx) -> Result<Outcome, Errno> {
+        let mut pause = None;
+        loop {
+            // Before the state is read, so that no change is missed.
+            let (changed, draining) = (self.changed.notified(), self.draining.notified());
+            match (self.current(), self.calls.try_read().ok()) {
+                (Current { mount: Some(mount), is_last }, running) if is_last || !mount.is_over() => {
+                    let was_accepted =
+                        ctx.resent && self.paused().accepted.binary_search(&ctx.unique).is_ok();
+                    if pause.take().is_some_and(|pause: Pause<'_>| pause.is_cancelled()) {
+                        return Err(Errno::EINTR);
+                    }
+                    if was_accepted || self.lost_locks.refuses(&mount.vfs, &op, ctx) {
+                        return Err(refuse(&mount, &op, ctx));
+                    }
+                    let is_close =
+                        matches!(op, Op::Flush { .. } | Op::Release { .. } | Op::ReleaseDir { .. });
+                    let outcome = tokio::select! {
+                        biased;
+                        outcome = attempt(&mount, &mut op, ctx) => Some(outcome),
+                        () = draining => None,
+                    };
+                    let is_interrupted =
+                        op.is_non_idempotent() && self.paused().interrupted.remove(&ctx.unique);
+                    match outcome {
+                        Some(outcome) if is_last || outcome.is_ok() && !is_close || !mount.is_over() => {
+                            return outcome;
+                        }
+                        _ if is_interrupted => return Err(Errno::EINTR),
+                        _ => ctx.resent = true,
+                    }
+                    // While `running` holds up the next mount, whose start must find this call.
+                    pause = Some(self.pause(&op, ctx)?);
+                    drop(running);
+                }
+                (Current { mount: None, is_last: true }, _) => return Err(Errno::EIO),
+                _ if pause.is_some() => {}
+                _ => pause = Some(self.pause(&op, ctx)?),
+            }
+            changed.await;
+        }
+    }
+
+    /// Lets a call wait for the next mount, or fails it.
+    fn pause(&self, op: &Op, ctx: Ctx) -> Result<Pause<'_>, Errno> {
+        let mut paused = self.paused();
+        let fill = stale_pages::admit(op, &paused)?;
+        let key = paused.next_key;
+        paused.next_key += 1;
+        paused.calls.insert(key, Waiting { ctx, fill, is_cancelled: false });
+        Ok(Pause(self, key))
+    }
+
+    fn current(&self) -> Current {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Current)) {
+        change(&mut self.current.write().unwrap_or_else(PoisonError::into_inner));
+        self.changed.notify_waiters();
+    }
+
+    fn paused(&self) -> MutexGuard<'_, Paused> {
+        self.paused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pause<'_> {
+    fn is_cancelled(&self) -> bool {
+        self.0.paused().calls.remove(&self.1).is_some_and(|call| call.is_cancelled)
+    }
+}
+
+impl Paused {
+    /// Keeps only the accepted requests that can still come again.
+    fn forget_answered(&mut self) {
+        if !self.awaits_resends {
+            let waiting = self.calls.values().map(|call| call.ctx.unique);
+            self.accepted = waiting.filter(|unique| self.accepted.binary_search(unique).is_ok()).collect();
+            self.accepted.sort_unstable();
+        }
+    }
+}
+
+/// Runs an operation, and leaves it as it was for another attempt. The data of a write is not copied.
+async fn attempt(mount: &SharedMount, op: &mut Op, ctx: Ctx) -> Result<Outcome, Errno> {
+    /// Restores the node ID, which the mount replaces with the inode's number.
+    struct Restore<'a>(&'a mut Op, Ino);
+    impl Drop for Restore<'_> {
+        fn drop(&mut self) {
+            if let Op::Write { ino, .. } = self.0 {
+                *ino = self.1;
+            }
+        }
+    }
+    let mut copy;
+    let lent = match *op {
+        Op::Write { ino, .. } => Restore(op, ino),
+        _ => {
+            copy = op.clone();
+            Restore(&mut copy, Ino::ROOT)
+        }
+    };
+    mount.serve_in_place(lent.0, ctx).await
+}
+
+/// Fails an operation that the mount has not seen.
+fn refuse(mount: &SharedMount, op: &Op, ctx: Ctx) -> Errno {
+    if let Op::Write { ino, flags, .. } = op
+        && flags.direct
+    {
+        mount.rollbacks.expect(NodeId(*ino).ino(), ctx);
+    }
+    Errno::EIO
+}
+
+impl Filesystem for Resumable {
+    fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture {
+        Box::pin(async move { self.serve(op, ctx).await })
+    }
+
+    fn answered(&self, unique: u64) {
+        self.mount().inspect(|mount| mount.answered(unique));
+    }
+
+    fn replied(&self, ctx: Ctx) {
+        self.mount().inspect(|mount| mount.replied(ctx));
+    }
+
+    fn resends_ended(&self, running: &[u64]) {
+        {
+            let mut paused = self.paused();
+            paused.awaits_resends = false;
+            paused.accepted.retain(|unique| running.contains(unique));
+        }
+        self.mount().inspect(|mount| mount.resends_ended(running));
+    }
+
+    fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
+        let mut paused = self.paused();
+        if let Some(call) = paused.calls.values_mut().find(|call| call.ctx.unique == unique) {
+            // One that was attempted may have had its effect.
+            call.is_cancelled |= is_killed && !call.ctx.resent;
+            return call.is_cancelled.then_some(Err(Errno::EINTR));
+        }
+        let reply = self.mount()?.interrupt(unique, is_killed)?;
+        paused.interrupted.insert(unique);
+        Some(reply)
+    }
+}

@@ -1,0 +1,118 @@
+//! Locks that ended with a session, and that their owners still believe they hold.
+//!
+//! They are not taken again, because another program may have held them in between. As on NFS and CephFS, I/O through the
+//! descriptors that were open on such a file fails until all its lost locks are released. A lock often guards other files too,
+//! so a process that has lost an exclusive lock cannot change anything until it releases that lock.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use namespace::{LockKind, LockOwner, LostLock, clear_lock_range};
+use types::Ino;
+use vfs::{Ctx, Handle, LockLoss, Op, Vfs};
+
+use crate::nodeid::NodeId;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct LostLocks {
+    files: Mutex<BTreeMap<Ino, LockedFile>>,
+    /// Spares calls the lock while there are none.
+    has_any: AtomicBool,
+}
+
+struct LockedFile {
+    loss: LockLoss,
+    /// Empty if an earlier engine knew them. The old descriptors then fail until they are closed.
+    owners: Vec<LostLock>,
+}
+
+impl LostLocks {
+    fn files(&self) -> MutexGuard<'_, BTreeMap<Ino, LockedFile>> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the files that an earlier engine has marked.
+    pub(super) fn inherit(&self, vfs: &Vfs) {
+        let mut files = self.files();
+        for ino in vfs.files_with_lost_locks() {
+            files.entry(ino).or_insert_with(|| LockedFile { loss: vfs.lock_loss(ino), owners: Vec::new() });
+        }
+        self.has_any.store(!files.is_empty(), Ordering::Release);
+    }
+
+    pub(super) fn add(&self, vfs: &Vfs, locks: Vec<LostLock>) {
+        let mut files = self.files();
+        for lock in locks {
+            let loss = vfs.lock_loss(lock.ino);
+            let file = files.entry(lock.ino).or_insert_with(|| LockedFile { loss, owners: Vec::new() });
+            file.loss = loss;
+            file.owners.push(lock);
+        }
+        self.has_any.store(!files.is_empty(), Ordering::Release);
+    }
+
+    /// Whether an operation must fail. One that releases lost locks is noted.
+    pub(super) fn refuses(&self, vfs: &Vfs, op: &Op, ctx: Ctx) -> bool {
+        if !self.has_any.load(Ordering::Acquire) {
+            return false;
+        }
+        let is_stale = |id: Ino, handle: Handle| {
+            self.files().get(&NodeId(id).ino()).is_some_and(|file| file.loss.concerns(handle))
+        };
+        let uses_stale_handle = match *op {
+            Op::Read { ino, handle, .. }
+            | Op::Write { ino, handle, .. }
+            | Op::Fsync { ino, handle, .. }
+            | Op::Fallocate { ino, handle, .. } => is_stale(ino, handle),
+            Op::CopyRange { ino, handle, to, to_handle, .. } => {
+                is_stale(ino, handle) || is_stale(to, to_handle)
+            }
+            Op::SetLock { ino, lock, .. } => is_stale(ino, Handle(lock.handle)),
+            _ => {
+                self.note_release(vfs, op);
+                false
+            }
+        };
+        uses_stale_handle || op.is_non_idempotent() && self.has_lost_exclusive_lock(ctx.pid)
+    }
+
+    fn note_release(&self, vfs: &Vfs, op: &Op) {
+        let (Op::Unlock { ino, .. } | Op::Flush { ino, .. } | Op::Release { ino, .. }) = *op else { return };
+        let (ino, mut files) = (NodeId(ino).ino(), self.files());
+        let Some(file) = files.get_mut(&ino).filter(|file| !file.owners.is_empty()) else { return };
+        file.owners.retain_mut(|lock| match *op {
+            Op::Unlock { owner, start, last, .. } if owner == lock.owner => {
+                clear_lock_range(&mut lock.ranges, start, last);
+                !lock.ranges.is_empty()
+            }
+            Op::Flush { owner, .. } => lock.owner != LockOwner { kind: LockKind::Record, id: owner },
+            Op::Release { handle, .. } => lock.handle != handle.0,
+            _ => true,
+        });
+        if file.owners.is_empty() {
+            files.remove(&ino);
+            vfs.release_lost_locks(ino);
+            self.has_any.store(!files.is_empty(), Ordering::Release);
+        }
+    }
+
+    /// Whether a thread belongs to a process that has lost an exclusive lock.
+    fn has_lost_exclusive_lock(&self, thread: u32) -> bool {
+        let mut processes: Vec<u32> = {
+            let files = self.files();
+            let locks = files.values().flat_map(|file| &file.owners);
+            locks
+                .filter(|lock| lock.ranges.iter().any(|range| range.exclusive))
+                .map(|lock| lock.pid)
+                .collect()
+        };
+        processes.sort_unstable();
+        processes.dedup();
+        let has_thread =
+            |pid: u32| pid == thread || Path::new(&format!("/proc/{pid}/task/{thread}")).exists();
+        thread != 0 && processes.into_iter().any(has_thread)
+    }
+}

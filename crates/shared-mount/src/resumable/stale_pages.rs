@@ -1,0 +1,85 @@
+//! Drops the kernel's pages between two sessions. Other mounts may have changed their files, and dirty ones must not be stored.
+//!
+//! The kernel's invalidation waits for each page that is being filled, and fills wait for the next session. Such pages have no
+//! content yet, so the invalidation leaves them out, and begins again if a new fill gets in its way.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use types::{Errno, FILE_SIZE_MAX};
+use vfs::{Notice, Op};
+
+use super::{Paused, Resumable};
+use crate::mount::Notify;
+use crate::nodeid::NodeId;
+use crate::open_files::OpenFiles;
+
+/// With this many fills waiting, read-ahead is refused. The kernel has 64 background requests, and writing pages needs some.
+const FILLS_MAX: usize = 32;
+
+/// The largest page that a kernel has.
+const MAX_PAGE: u64 = if cfg!(target_arch = "x86_64") { 4 << 10 } else { 64 << 10 };
+
+/// Files whose pages are dropped at once, each on a thread of its own.
+const AT_ONCE: usize = 16;
+
+/// How often an invalidation is checked for waiting for a new fill.
+const CHECK: Duration = Duration::from_millis(20);
+
+/// Checks that an operation may wait for the next session. Returns the pages that it fills.
+pub(super) fn admit(op: &Op, paused: &Paused) -> Result<Option<(NodeId, Range<u64>)>, Errno> {
+    match *op {
+        // The kernel reports this at the next msync(2), fsync(2) or close(2).
+        Op::Write { flags, .. } if flags.write_back => Err(Errno::EIO),
+        Op::Read { ino, offset, len, flags, .. } if flags.fills_pages => {
+            let fills = paused.calls.values().filter(|call| call.fill.is_some());
+            if u64::from(len) > MAX_PAGE && fills.count() >= FILLS_MAX {
+                // The kernel reads the page that it needs again, as a foreground request.
+                return Err(Errno::EAGAIN);
+            }
+            Ok(Some((NodeId(ino), offset..offset + u64::from(len))))
+        }
+        _ => Ok(None),
+    }
+}
+
+impl Resumable {
+    /// Drops the pages of all open files, and removes their leases from the table, which must have been opened after
+    /// [`Resumable::drain`]. The next mount then inherits none.
+    pub async fn drop_pages(&self, table: &mut OpenFiles, notify: &Notify) {
+        for some in table.files_with_pages().chunks(AT_ONCE) {
+            join_all(some.iter().map(|id| self.drop_pages_of(*id, notify))).await;
+        }
+        table.forget_pages();
+    }
+
+    async fn drop_pages_of(&self, id: NodeId, notify: &Notify) {
+        loop {
+            let ranges = self.outside_fills(id);
+            let mut dropped = notify(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
+            while self.outside_fills(id) == ranges {
+                if timeout(CHECK, &mut dropped).await.is_ok() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// The parts of a file for which no fill is waiting.
+    fn outside_fills(&self, id: NodeId) -> Vec<Range<u64>> {
+        let paused = self.paused();
+        let fills = paused.calls.values().filter_map(|call| call.fill.clone()).filter(|(of, _)| *of == id);
+        let mut fills: Vec<Range<u64>> = fills.map(|(_, range)| range).collect();
+        fills.sort_unstable_by_key(|range| range.start);
+        let (mut outside, mut start) = (Vec::new(), 0);
+        for fill in fills {
+            outside.push(start..fill.start);
+            start = start.max(fill.end);
+        }
+        outside.push(start..FILE_SIZE_MAX);
+        outside.retain(|range| !range.is_empty());
+        outside
+    }
+}

@@ -1,0 +1,183 @@
+//! What a shared mount has lost with its session, and what its next session takes over.
+//!
+//! Nothing of the old arena is ever sent again: another mount may have changed those files since. Its journal and records only
+//! show which files must report an error, and which requests in flight have had their effect.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+
+use arena::{Arena, CreateError, FoundEntry, MemoryFailed, Owner, RecoverError};
+use namespace::{Command, Expected, FenceRecord, Journaled, LostLock, Reply, SessionInfo};
+use planted_bugs::Bug;
+use types::{Dseq, Errno, Ino};
+
+use crate::op::Handle;
+use crate::vfs::Vfs;
+
+/// Marks the late error of a file whose locks were lost, until their owners have released them. Callers get `EIO`.
+pub(crate) const LOCKS_LOST: Errno = Errno::ENOLCK;
+
+/// See the module.
+pub struct Loss {
+    arena: Arena,
+    /// The files and directories that have lost changes, and whose late errors are raised.
+    files: BTreeSet<Ino>,
+    /// Requests whose commands were applied.
+    replies: Vec<(u64, Reply)>,
+    /// The requests whose writes were accepted, in ascending order. Whether those were stored is not known.
+    pub accepted: Vec<u64>,
+    /// The locks that the session held.
+    pub locks: Vec<LostLock>,
+}
+
+/// Why the old arena cannot be examined.
+#[derive(Debug, thiserror::Error)]
+pub enum LossError {
+    /// Its descriptor cannot be duplicated.
+    #[error("cannot duplicate the descriptor of the arena")]
+    Descriptor(#[from] io::Error),
+    /// It is damaged.
+    #[error(transparent)]
+    Recover(#[from] RecoverError),
+    /// It cannot be read or written.
+    #[error(transparent)]
+    Memory(#[from] MemoryFailed),
+    /// Its journal has an entry that this release cannot read.
+    #[error("cannot decode the command journal")]
+    Journal(#[from] namespace::DecodeError),
+}
+
+impl Loss {
+    /// The loss of a mount whose session is over. None of its operations or tasks may be running.
+    ///
+    /// # Errors
+    /// If its arena cannot be examined.
+    pub fn of_mount(vfs: &Vfs, record: FenceRecord) -> Result<Loss, LossError> {
+        vfs.give_up(Errno::EIO);
+        Loss::find(vfs.arena.as_fd(), record, Some(vfs.unreported.files()))
+    }
+
+    /// The loss of an engine that has died. It is not known which of its buffered writes were synced, so all count as lost.
+    ///
+    /// # Errors
+    /// If its arena cannot be examined.
+    pub fn of_arena(arena: BorrowedFd<'_>, record: FenceRecord) -> Result<Loss, LossError> {
+        Loss::find(arena, record, None)
+    }
+
+    /// `with_lost_data`: those files, if they are known and their errors are raised.
+    fn find(
+        arena: BorrowedFd<'_>,
+        record: FenceRecord,
+        with_lost_data: Option<BTreeSet<Ino>>,
+    ) -> Result<Loss, LossError> {
+        let (arena, arena::Recovery { journal, .. }) = Arena::recover(arena.try_clone_to_owned()?)?;
+        let FenceRecord { journal_seq, mut replies, locks } = record;
+        // The reply to the last batch may be all that was lost.
+        let applied =
+            journal.busy.filter(|_| journal_seq >= journal.seq).map_or(journal.acked, |(_, last)| last);
+        let (mut files, mut accepted) = (BTreeSet::new(), Vec::new());
+        for entry in journal.entries.iter().filter(|entry| !entry.is_withdrawn) {
+            if entry.jseq > applied {
+                files.extend(changed_by(
+                    &namespace::decode_journaled(&entry.command)?,
+                    with_lost_data.is_none(),
+                ));
+            } else if entry.unique != 0 {
+                replies.push((entry.unique, reply_to(&arena, entry)?));
+            }
+        }
+        for dirty in arena.dirty(usize::MAX) {
+            let records = arena.records(dirty.ino, Dseq(u64::MAX));
+            accepted.extend(records.iter().map(|record| record.unique).filter(|unique| *unique != 0));
+            files.extend(with_lost_data.is_none().then_some(dirty.ino));
+        }
+        accepted.sort_unstable();
+        let raised = with_lost_data.unwrap_or_default();
+        // The locks first, so that they get entries of their own. Their mark must be the last error of a file.
+        let locked: BTreeSet<Ino> = locks.iter().map(|lock| lock.ino).collect();
+        for ino in &locked {
+            arena.raise_late_error(*ino, LOCKS_LOST)?;
+        }
+        for ino in files.iter().filter(|ino| !locked.contains(ino)) {
+            arena.raise_late_error(*ino, Errno::EIO)?;
+        }
+        files.extend(raised);
+        Ok(Loss { arena, files, replies, accepted, locks })
+    }
+
+    /// How many files and directories have lost changes.
+    pub fn files(&self) -> usize {
+        self.files.len()
+    }
+
+    /// The results of requests that must not be run again; see [`meta_client::SharedSession::inherit_replies`].
+    pub fn replies(&self) -> Vec<(u64, Reply)> {
+        self.replies.clone()
+    }
+
+    /// Creates the arena of the next session. It has the late errors, and continues the numbers of handles.
+    ///
+    /// # Errors
+    /// If there is no memory for it.
+    pub fn next_arena(&self, session: SessionInfo) -> Result<Arena, CreateError> {
+        let owner = Owner { volume: session.volume, session: session.session, epoch: session.epoch };
+        self.arena.successor(owner, !planted_bugs::is(Bug::LostWriteUnreported))
+    }
+}
+
+/// The inodes on which a caller was told that a lost command had succeeded.
+fn changed_by(Journaled { expected, command, .. }: &Journaled, with_commits: bool) -> Vec<Ino> {
+    match (expected, command) {
+        (Expected::Reply, _) | (_, Command::GrantWrite { .. } | Command::Touch { .. }) => Vec::new(),
+        (_, Command::Commit(_)) if !with_commits => Vec::new(),
+        (Expected::Ino(created), _) => [command.targets().changed, vec![*created]].concat(),
+        _ => command.targets().changed,
+    }
+}
+
+/// The result of an applied command. If only the service knew it, the request fails.
+fn reply_to(arena: &Arena, entry: &FoundEntry) -> Result<Reply, LossError> {
+    match arena.journal().find_unique(entry.unique)?.and_then(|ran| ran.reply) {
+        Some(reply) => Ok(namespace::decode_reply(&reply)?),
+        None => Ok(Reply::Failed(Errno::EIO)),
+    }
+}
+
+/// The moment at which the locks on a file were lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LockLoss(u32);
+
+impl LockLoss {
+    /// Whether a handle of the file was open at that moment.
+    pub fn concerns(self, handle: Handle) -> bool {
+        handle.sample() < self.0 & crate::handle::SAMPLE_MASK
+    }
+}
+
+impl Vfs {
+    /// Takes over the errors of the previous session that no call has returned yet. The arena must be its [`Loss::next_arena`].
+    pub fn inherit_loss(&self, loss: &Loss) {
+        if !planted_bugs::is(Bug::LostWriteUnreported) {
+            loss.files.iter().for_each(|ino| self.unreported.add(*ino));
+        }
+    }
+
+    /// The files with lost locks that were not released.
+    pub fn files_with_lost_locks(&self) -> Vec<Ino> {
+        self.arena.files_with_late_error(LOCKS_LOST)
+    }
+
+    /// Marks the present moment for a file whose locks were just lost.
+    pub fn lock_loss(&self, ino: Ino) -> LockLoss {
+        LockLoss(self.arena.late_error(ino).count)
+    }
+
+    /// All lost locks on a file are released. Handles that were open still report the loss once.
+    pub fn release_lost_locks(&self, ino: Ino) {
+        if let Err(error) = self.arena.replace_late_error(ino, Errno::EIO) {
+            tracing::warn!(ino = ino.0, %error, "cannot record that lost locks were released");
+        }
+    }
+}
