@@ -183,7 +183,7 @@ impl Kernel {
             expires_names: self.expires_names,
             open_files: self.open_files()?,
         };
-        Ok(Arc::new(SharedMount::new(parts)))
+        Ok(Arc::new(SharedMount::new(parts).with_threads(Arc::new(shared_mount::ProcThreads))))
     }
 }
 

@@ -1,13 +1,15 @@
 //! The dentries that the kernel may have of each node ID, on a mount that lets it cache names.
 //!
-//! A record outlasts the name's lifetime, because the engine cannot know when that ends: the kernel starts it when the caller wakes
-//! up. It is removed when this mount removes the name, or when the kernel forgets the inode.
+//! A record outlasts the name's lifetime, because a caller may be delayed for any time between following the name and sending its
+//! request. It is removed when this mount removes the name, or when the kernel forgets the inode.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use namespace::WHOLE_VOLUME;
 use tokio::time::Instant;
+use types::Ino;
 
 use crate::nodeid::NodeId;
 use crate::references::Place;
@@ -21,6 +23,8 @@ struct Dentry {
     given: Option<Instant>,
     /// The lease stamp from before the name was last seen to refer to the inode.
     stamp: Option<u64>,
+    /// Its last lifetime was ended under the lease, so nobody has followed it while it was stale.
+    is_settled: bool,
 }
 
 #[derive(Default)]
@@ -43,7 +47,7 @@ impl Node {
                 self.is_incomplete |= self.dentries.remove(0).given.is_some();
             }
             self.dentries.reserve_exact(1);
-            self.dentries.push(Dentry { place, given: None, stamp: None });
+            self.dentries.push(Dentry { place, given: None, stamp: None, is_settled: false });
             self.dentries.len() - 1
         });
         &mut self.dentries[at]
@@ -61,7 +65,7 @@ impl Dentries {
         let dentry = nodes.entry(id).or_default().at(place);
         dentry.stamp = dentry.stamp.max(Some(stamp));
         if has_lifetime {
-            dentry.given = Some(Instant::now());
+            (dentry.given, dentry.is_settled) = (Some(Instant::now()), false);
         }
     }
 
@@ -84,11 +88,36 @@ impl Dentries {
         }
         let Some(node) = nodes.get_mut(&id) else { return };
         let Some(at) = node.dentries.iter().position(|dentry| dentry.place == *from) else { return };
-        let given = node.dentries.remove(at).given;
+        let Dentry { given, is_settled, .. } = node.dentries.remove(at);
         if let Some(to) = to {
             let moved = node.at(to.clone());
+            moved.is_settled = is_settled && (moved.is_settled || moved.given.is_none());
             moved.given = moved.given.max(given);
         }
+    }
+
+    /// Records that the kernel no longer uses the names of an inode, or of all, if it `is_leased` still.
+    pub(crate) fn settle(&self, key: Ino, is_leased: impl Fn(Ino) -> bool) {
+        let settle = |id: NodeId, node: &mut Node| {
+            if is_leased(id.ino()) {
+                node.is_incomplete = false;
+                node.dentries.iter_mut().for_each(|dentry| dentry.is_settled = true);
+            }
+        };
+        let mut nodes = self.nodes();
+        if key == WHOLE_VOLUME {
+            nodes.iter_mut().for_each(|(id, node)| settle(*id, node));
+        } else if let Some(node) = nodes.get_mut(&NodeId(key)) {
+            settle(NodeId(key), node);
+        }
+    }
+
+    /// The names of a node ID that were given a lifetime `within` this time.
+    pub(crate) fn cached(&self, id: NodeId, within: Duration) -> Vec<Place> {
+        let nodes = self.nodes();
+        let dentries = nodes.get(&id).into_iter().flat_map(|node| &node.dentries);
+        let cached = dentries.filter(|dentry| dentry.given.is_some_and(|given| given.elapsed() <= within));
+        cached.map(|dentry| dentry.place.clone()).collect()
     }
 
     /// Removes the records of a node ID if it `is_forgotten`. That is asked under the lock, because a lookup may be returning it.
@@ -135,6 +164,7 @@ impl Dentries {
         let nodes = self.nodes();
         let is_unconfirmed = |dentry: &&Dentry| {
             dentry.given.is_some_and(|given| given.elapsed() <= within)
+                && !dentry.is_settled
                 && !dentry.stamp.is_some_and(|stamp| is_protected(&dentry.place, stamp))
         };
         let dentries = nodes.get(&id).into_iter().flat_map(|node| &node.dentries);

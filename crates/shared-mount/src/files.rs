@@ -1,7 +1,7 @@
 //! Attributes and data of files.
 
 use namespace::{FileKind, Lease};
-use types::{Consistency, Errno, FILE_SIZE_MAX};
+use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Ctx, Op, OpenFlags, Outcome};
 
 use crate::lifetimes::Shown;
@@ -14,10 +14,29 @@ impl SharedMount {
         if self.leases().is_doubtful(id.ino()) {
             Box::pin(self.recall_pages(id)).await;
         }
-        let shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
+        let mut shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
+        if shown.attr.kind == FileKind::Directory && self.is_gated(id) {
+            Box::pin(self.wait_at_gate(ctx, id)).await?;
+            shown = self.shown(ctx, || Op::GetAttr { ino: id.ino() }).await?;
+        }
         self.references.note_attr(&shown.attr);
         self.announce_growth(id, &shown.attr).await;
-        Ok(Outcome::Attr { attr: shown.attr, ttl: self.attr_lifetime(id, &shown) })
+        Ok(Outcome::Attr { attr: shown.attr, ttl: self.attr_lifetime(ctx, id, &shown) })
+    }
+
+    /// The kernel keeps an ACL without a lifetime, until it looks the name up again or the attributes are invalidated. An
+    /// invalidation during the request keeps it from caching one that no lease covers.
+    pub(crate) async fn getxattr(&self, ctx: Ctx, ino: Ino, name: Vec<u8>) -> Result<Outcome, Errno> {
+        let (leases, is_acl) = (self.leases(), name.starts_with(b"system.posix_acl_"));
+        let stamp = leases.stamp();
+        let outcome = self.run(Op::GetXattr { ino, name }, ctx).await;
+        if is_acl
+            && !(leases.is_current(ino, stamp) && leases.holds(ino, Lease::Read))
+            && self.lifetimes.has_names(ino)
+        {
+            self.invalidate_attributes(vec![ino]).await;
+        }
+        outcome
     }
 
     pub(crate) async fn setattr(&self, ctx: Ctx, id: NodeId, op: Op) -> Result<Outcome, Errno> {

@@ -16,6 +16,10 @@ impl Filesystem for SharedMount {
         self.vfs.answered(unique);
     }
 
+    fn replied(&self, ctx: Ctx) {
+        self.lifetimes.wakeups.note_reply(ctx);
+    }
+
     fn resends_ended(&self, running: &[u64]) {
         self.vfs.resends_ended(running);
     }

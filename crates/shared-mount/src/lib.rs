@@ -53,3 +53,4 @@ pub use mount::{Notify, Parts, SharedMount};
 pub use open_files::OpenFiles;
 pub use orphans::{AskKernel, DoneLater, EntryName, InodesLater, PruneKernel};
 pub use resumable::Resumable;
+pub use vfs::{Call, ProcThreads, ThreadState, Threads};

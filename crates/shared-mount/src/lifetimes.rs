@@ -1,17 +1,30 @@
-//! How long the kernel caches attributes and names, and their invalidation when a lease is returned.
+//! How long the kernel caches attributes and names.
 //!
 //! Both live for at most a second, and never beyond the lease. A name is cached under the lease of the inode that it refers to,
 //! because every command that removes a name also changes that inode. Creating a file therefore invalidates no name.
+//!
+//! | module | has |
+//! |---|---|
+//! | `wakeups` | when a lifetime has begun |
+//! | `ending` | the invalidations before a lease is returned |
+//! | `gates` | what keeps callers from names that cannot be expired at once |
+
+mod ending;
+mod gates;
+mod wakeups;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use namespace::{Attr, FileKind, Lease, WHOLE_VOLUME};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use namespace::{Attr, FileKind, Lease};
+use tokio::time::{Instant, sleep_until};
 use types::{Consistency, Errno, Ino};
-use vfs::{Ctx, Notice, Op, Outcome, without_set_id};
+use vfs::{Ctx, Op, Outcome, Threads, without_set_id};
 
+use self::gates::Gates;
+use self::wakeups::{Wakeup, Wakeups};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 use crate::open_files::Expiry;
@@ -20,15 +33,18 @@ use crate::references::Place;
 /// The longest lifetime.
 const LIFETIME: Duration = Duration::from_secs(1);
 
-/// The kernel starts a lifetime when the caller wakes up, which is assumed to be within this time of the reply. A later caller
-/// can revive a removed name; `stale_paths` keeps changes from following it.
+/// A lifetime that was given within this time outlasts the work on a listing.
+const FRESH: Duration = Duration::from_millis(600);
+
+/// The kernel starts a lifetime when the caller wakes up. Where the engine cannot observe that, it assumes that this happens within
+/// this time of the reply. A later caller can revive a removed name; `stale_paths` keeps changes from following it.
 const WAKE_MAX: Duration = Duration::from_millis(100);
+
+/// How long a recall waits for an expiry before it closes a gate, and how long a caller waits at one before it is refused.
+const PATIENCE: Duration = Duration::from_millis(5);
 
 /// How far the recorded expiry runs ahead, so that it need not be written for each reply.
 const EXPIRY_STEP: Duration = Duration::from_millis(20);
-
-/// The pause before an inode that the kernel has not entered yet is invalidated again.
-const RETRY: Duration = Duration::from_millis(1);
 
 /// After the names of an inode were recalled, they are not cached for this long. Each further recall would wait for them.
 const RECALLED_PAUSE: Duration = Duration::from_secs(3);
@@ -46,35 +62,70 @@ pub(crate) struct Shown {
 /// What the kernel may still be caching.
 pub(crate) struct Lifetimes {
     given: Mutex<HashMap<Ino, Given>>,
+    pub(crate) wakeups: Arc<Wakeups>,
+    gates: Arc<Gates>,
     expires_names: bool,
     /// After a failover: when everything that the previous engine gave out has expired.
     inherited_until: Option<Instant>,
+    /// The same, if that engine may have left a gate closed.
+    inherited_gate: Option<Instant>,
     /// When this engine began.
     began: Instant,
     /// When everything that this engine gives out has expired, for the next engine. A mount of release 0.1 has no place for it.
     expiry: Option<Mutex<Expiry>>,
 }
 
-/// When an inode's attributes and names were last given a lifetime.
+/// The replies that gave an inode's attributes and names a lifetime: the last one, and earlier ones whose callers may not have woken.
 #[derive(Default)]
 struct Given {
-    attr: Option<Instant>,
-    names: Vec<(Place, Instant)>,
+    attr: Vec<Arc<Wakeup>>,
+    names: Vec<Arc<GivenName>>,
     /// When its names were last recalled.
     recalled: Option<Instant>,
+}
+
+/// The lifetime of a name from one reply.
+struct GivenName {
+    place: Place,
+    wakeup: Arc<Wakeup>,
+    is_expired: AtomicBool,
 }
 
 fn end_of(given: Instant) -> Instant {
     given + LIFETIME + WAKE_MAX
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl GivenName {
+    fn new(place: &Place, wakeup: Arc<Wakeup>) -> Arc<GivenName> {
+        Arc::new(GivenName { place: place.clone(), wakeup, is_expired: AtomicBool::new(false) })
+    }
+
+    fn is_live(&self, now: Instant) -> bool {
+        !self.is_expired.load(Ordering::Relaxed) && !self.wakeup.is_over(now)
+    }
+}
+
+impl Given {
+    fn live_names(&self, now: Instant) -> impl Iterator<Item = &Arc<GivenName>> {
+        self.names.iter().filter(move |name| name.is_live(now))
+    }
+}
+
 impl Lifetimes {
     pub(crate) fn new(expires_names: bool, is_resumed: bool, expiry: Option<Expiry>) -> Lifetimes {
         let latest = end_of(Instant::now());
+        let inherited_until = is_resumed.then(|| expiry.as_ref().map_or(latest, Expiry::at).min(latest));
         Lifetimes {
             given: Mutex::default(),
+            wakeups: Arc::default(),
+            gates: Arc::default(),
             expires_names,
-            inherited_until: is_resumed.then(|| expiry.as_ref().map_or(latest, Expiry::at).min(latest)),
+            inherited_until,
+            inherited_gate: inherited_until.filter(|_| expiry.as_ref().is_none_or(Expiry::is_gated)),
             began: Instant::now(),
             expiry: expiry.map(Mutex::new),
         }
@@ -83,21 +134,35 @@ impl Lifetimes {
     /// Makes sure that the next engine waits for a lifetime that begins now. Returns whether it will.
     fn record_expiry(&self, now: Instant) -> bool {
         let Some(expiry) = &self.expiry else { return true };
-        let mut expiry = expiry.lock().unwrap_or_else(PoisonError::into_inner);
-        end_of(now) <= expiry.at() || expiry.set(end_of(now) + EXPIRY_STEP).is_ok()
+        let mut expiry = lock(expiry);
+        let is_gated = || self.gates.is_any_closed() || self.inherited_gate.is_some_and(|until| now < until);
+        end_of(now) <= expiry.at() || expiry.set(end_of(now) + EXPIRY_STEP, is_gated()).is_ok()
+    }
+
+    /// Makes sure that the next engine knows of a gate that was just closed. Returns whether it will.
+    fn record_gate(&self) -> bool {
+        self.expiry
+            .as_ref()
+            .is_none_or(|expiry| lock(expiry).set(end_of(Instant::now()) + EXPIRY_STEP, true).is_ok())
     }
 
     fn given(&self) -> MutexGuard<'_, HashMap<Ino, Given>> {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.given)
+    }
+
+    fn names_at(&self, ino: Ino, place: &Place) -> Vec<Arc<GivenName>> {
+        let (all, now) = (self.given(), Instant::now());
+        let names = all.get(&ino).into_iter().flat_map(|given| given.live_names(now));
+        names.filter(|name| name.place == *place).cloned().collect()
     }
 
     /// A dentry keeps its lifetime when the kernel moves it.
-    pub(crate) fn note_move(&self, id: NodeId, to: &Place) {
-        if let Some(given) = self.given().get_mut(&id.ino())
-            && let Some(last) = given.names.iter().map(|(_, at)| *at).max()
-        {
-            given.names.retain(|(place, _)| place != to);
-            given.names.push((to.clone(), last));
+    pub(crate) fn note_move(&self, id: NodeId, from: &Place, to: &Place) {
+        for moved in self.names_at(id.ino(), from) {
+            let mut all = self.given();
+            let names = &mut all.entry(id.ino()).or_default().names;
+            names.retain(|name| name.place != *to || !Arc::ptr_eq(&name.wakeup, &moved.wakeup));
+            names.push(GivenName::new(to, Arc::clone(&moved.wakeup)));
         }
     }
 
@@ -107,18 +172,27 @@ impl Lifetimes {
 
     /// Whether the kernel may be caching a name of the inode.
     pub(crate) fn has_names(&self, ino: Ino) -> bool {
-        let now = Instant::now();
-        self.given().get(&ino).is_some_and(|given| given.names.iter().any(|(_, at)| now < end_of(*at)))
+        self.given().get(&ino).is_some_and(|given| given.live_names(Instant::now()).next().is_some())
+    }
+
+    /// Whether a name and its inode's attributes were given lifetimes that will last for a while yet.
+    pub(crate) fn is_fresh(&self, ino: Ino, place: &Place, now: Instant) -> bool {
+        let is_fresh = |wakeup: &Arc<Wakeup>| now < wakeup.began + FRESH;
+        self.given().get(&ino).is_some_and(|given| {
+            given.attr.iter().any(is_fresh)
+                && given.live_names(now).any(|name| name.place == *place && is_fresh(&name.wakeup))
+        })
     }
 
     /// Forgets what has expired. Call it about once a second.
     pub(crate) fn trim(&self) {
+        self.wakeups.trim();
         let now = Instant::now();
         self.given().retain(|_, given| {
-            given.attr = given.attr.filter(|at| now < end_of(*at));
-            given.names.retain(|(_, at)| now < end_of(*at));
+            given.attr.retain(|wakeup| !wakeup.is_over(now));
+            given.names.retain(|name| name.is_live(now));
             given.recalled = given.recalled.filter(|at| now < *at + RECALLED_PAUSE);
-            given.attr.is_some() || !given.names.is_empty() || given.recalled.is_some()
+            !given.attr.is_empty() || !given.names.is_empty() || given.recalled.is_some()
         });
     }
 
@@ -136,6 +210,23 @@ impl Lifetimes {
 }
 
 impl SharedMount {
+    /// Lets the mount observe its callers, so that it can expire names exactly. Its adapter must report each reply with
+    /// [`vfs::Filesystem::replied`]. Without this, or if the kernel cannot expire names, the mode `strict` caches none.
+    #[must_use]
+    pub fn with_threads(mut self, threads: Arc<dyn Threads>) -> SharedMount {
+        if self.lifetimes.expires_names
+            && matches!(self.leases().consistency(), Consistency::Strict | Consistency::Cached)
+        {
+            self.lifetimes.wakeups = Arc::new(Wakeups::new(threads));
+        }
+        self
+    }
+
+    /// Whether names are expired without relying on when their callers wake.
+    pub(crate) fn expires_exactly(&self) -> bool {
+        self.lifetimes.wakeups.threads.is_some()
+    }
+
     /// Runs a lookup or a getattr. If the lease came only with the answer, it is run once more, so that the kernel may cache it.
     pub(crate) async fn shown(&self, ctx: Ctx, op: impl Fn() -> Op) -> Result<Shown, Errno> {
         let (leases, mut is_repeat) = (self.leases(), false);
@@ -154,17 +245,22 @@ impl SharedMount {
     }
 
     /// The lifetime of attributes that are about to be sent to the kernel.
-    pub(crate) fn attr_lifetime(&self, id: NodeId, shown: &Shown) -> Duration {
+    pub(crate) fn attr_lifetime(&self, ctx: Ctx, id: NodeId, shown: &Shown) -> Duration {
         match self.leases().consistency() {
             _ if !id.is_primary() || !shown.is_stable => Duration::ZERO,
             // A write may clear the bits, and the kernel keeps the cached mode after a direct one (`fuse_write_update_attr`).
             _ if shown.attr.kind == FileKind::File && without_set_id(shown.attr.mode) != shown.attr.mode => {
                 Duration::ZERO
             }
+            _ if shown.attr.kind == FileKind::Directory && self.is_gated(id) => Duration::ZERO,
             Consistency::Uncached => Duration::ZERO,
             Consistency::CloseToOpen => LIFETIME,
             Consistency::Strict | Consistency::Cached => {
-                self.give(id.ino(), shown.stamp, |given, now| given.attr = Some(now))
+                let wakeup = self.lifetimes.wakeups.of(ctx);
+                self.give(id.ino(), shown.stamp, |given, _| {
+                    given.attr.retain(|earlier| !wakeup.outlasts(earlier));
+                    given.attr.push(wakeup);
+                })
             }
         }
     }
@@ -179,26 +275,32 @@ impl SharedMount {
         stamp: u64,
     ) -> Duration {
         let lifetime = match self.leases().consistency() {
-            Consistency::Strict | Consistency::Uncached => return Duration::ZERO,
+            _ if !self.caches_names() => return Duration::ZERO,
             _ if !id.is_primary() || !place.parent.is_primary() => Duration::ZERO,
             _ if !self.retries.allows_lifetime(ctx.pid) => Duration::ZERO,
             // No request shows that a path led through a symbolic link, so an open could not check it.
             Consistency::CloseToOpen if kind == FileKind::Symlink => Duration::ZERO,
             Consistency::CloseToOpen => LIFETIME,
-            Consistency::Cached if self.is_name_contended(id.ino(), place) => Duration::ZERO,
-            Consistency::Cached => self.give(id.ino(), stamp, |given, now| {
-                given.names.retain(|(other, at)| other != place && now < end_of(*at));
-                given.names.push((place.clone(), now));
-            }),
+            _ if self.is_name_contended(id.ino(), place, stamp) => Duration::ZERO,
+            consistency => match self.lifetimes.wakeups.of(ctx) {
+                wakeup if consistency == Consistency::Strict && !wakeup.is_observed => Duration::ZERO,
+                wakeup => self.give(id.ino(), stamp, |given, now| {
+                    given.names.retain(|name| {
+                        name.is_live(now) && !(name.place == *place && wakeup.outlasts(&name.wakeup))
+                    });
+                    given.names.push(GivenName::new(place, wakeup));
+                }),
+            },
         };
         self.dentries.note(id, place.clone(), stamp, !lifetime.is_zero());
         lifetime
     }
 
     /// Whether a recall of the name is likely, and would be slow: callers keep the lock of a directory that several mounts change.
-    fn is_name_contended(&self, ino: Ino, place: &Place) -> bool {
-        let leases = self.leases();
-        leases.lifetime(place.parent.ino(), leases.stamp()).is_zero()
+    /// This also covers a name that this mount has moved since `stamp`, whose dentry would get the lifetime at its new place.
+    fn is_name_contended(&self, ino: Ino, place: &Place, stamp: u64) -> bool {
+        self.leases().lifetime(place.parent.ino(), stamp).is_zero()
+            || self.is_gated(place.parent)
             || self.lifetimes.given().get(&ino).is_some_and(|given| given.recalled.is_some())
     }
 
@@ -212,93 +314,5 @@ impl SharedMount {
         }
         note(given.entry(ino).or_default(), now);
         lifetime
-    }
-
-    /// Ends the lifetimes that the lowered leases no longer allow. Their return must have begun.
-    pub(crate) async fn end_lifetimes(&self, lowered: &[(Ino, Lease)]) {
-        let (mut attrs, mut names, now) = (Vec::new(), Vec::new(), Instant::now());
-        {
-            let all = self.lifetimes.given();
-            for (key, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
-                let covered: Vec<_> = if *key == WHOLE_VOLUME {
-                    all.iter().collect()
-                } else {
-                    all.get_key_value(key).into_iter().collect()
-                };
-                for (ino, given) in covered {
-                    attrs.extend(given.attr.filter(|at| now < end_of(*at)).map(|at| (*ino, at)));
-                    names.extend(
-                        given
-                            .names
-                            .iter()
-                            .filter(|(_, at)| *keeps == Lease::None && now < end_of(*at))
-                            .cloned(),
-                    );
-                }
-            }
-        }
-        tokio::join!(self.end_attributes(attrs), self.end_names(names));
-        let mut all = self.lifetimes.given();
-        for (ino, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
-            if let Some(given) = all.get_mut(ino) {
-                given.attr = None;
-                given.names.retain(|_| *keeps == Lease::Name);
-            }
-        }
-    }
-
-    async fn end_attributes(&self, attrs: Vec<(Ino, Instant)>) {
-        let Some(last) = attrs.iter().map(|(_, at)| *at).max() else { return };
-        let mut inos: Vec<Ino> = attrs.into_iter().map(|(ino, _)| ino).collect();
-        let invalidate = async {
-            loop {
-                inos = self.invalidate_attributes(inos).await;
-                // The reply that gives the kernel such an inode is still on its way.
-                inos.retain(|ino| self.references.ids_of(*ino).contains(&NodeId(*ino)));
-                if inos.is_empty() {
-                    return;
-                }
-                sleep(RETRY).await;
-            }
-        };
-        let _ = timeout_at(end_of(last), invalidate).await;
-    }
-
-    /// An expiry waits for the directory's lock. A local caller may hold that while it waits for the very mount that waits for
-    /// this, so the wait ends with the name's lifetime at the latest.
-    async fn end_names(&self, names: Vec<(Place, Instant)>) {
-        let Some(last) = names.iter().map(|(_, at)| *at).max() else { return };
-        if !self.lifetimes.expires_names {
-            return sleep_until(end_of(last)).await;
-        }
-        sleep_until(last + WAKE_MAX).await;
-        let notices = names.into_iter().map(|(place, _)| Notice::Name(place.parent.0, place.name));
-        let _ = timeout_at(end_of(last), (self.notify)(notices.collect())).await;
-    }
-
-    /// Returns those of the inodes that the kernel does not have.
-    pub(crate) async fn invalidate_attributes(&self, inos: Vec<Ino>) -> Vec<Ino> {
-        (self.notify)(inos.into_iter().map(Notice::Attributes).collect()).await
-    }
-
-    /// This mount has changed an inode through an alias, which the kernel takes for another inode.
-    pub(crate) async fn invalidate_primary(&self, ino: Ino) {
-        self.invalidate_attributes(vec![ino]).await;
-        self.drop_primary_pages(ino).await;
-    }
-
-    /// This mount has changed a name, possibly through aliases of its directory or of its inode.
-    pub(crate) async fn invalidate_beside_alias(&self, place: &Place) {
-        let named = self.references.at(place).filter(|id| !id.is_primary() || !place.parent.is_primary());
-        let parent = Some(place.parent).filter(|parent| !parent.is_primary());
-        if named.is_none() && parent.is_none() {
-            return;
-        }
-        self.invalidate_attributes(named.into_iter().chain(parent).map(NodeId::ino).collect()).await;
-        let twin = Place { parent: NodeId(place.parent.ino()), name: place.name.clone() };
-        let given = parent.and(self.references.at(&twin)).and_then(|id| {
-            self.lifetimes.given().get(&id.ino())?.names.iter().find(|(place, _)| *place == twin).cloned()
-        });
-        self.end_names(given.into_iter().collect()).await;
     }
 }

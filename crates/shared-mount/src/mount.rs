@@ -122,6 +122,7 @@ impl SharedMount {
         if self.is_over() && !matches!(op, Op::Flush { .. } | Op::Release { .. } | Op::ReleaseDir { .. }) {
             return Err(Errno::EIO);
         }
+        self.lifetimes.wakeups.note_request(ctx, op);
         self.last_lookups.note_request(ctx.pid, op);
         self.references.note_request(ctx.pid, op);
         let id = nodeid::resolve(op);
@@ -141,6 +142,7 @@ impl SharedMount {
                 found
             }
             Op::GetAttr { .. } => self.getattr(ctx, id).await,
+            Op::GetXattr { ino, name } => self.getxattr(ctx, ino, name).await,
             Op::Open { flags, .. } if is_checked => Box::pin(self.open_checked(ctx, id, flags)).await,
             Op::Open { flags, .. } => Box::pin(self.open(ctx, id, flags)).await,
             Op::Read { offset, len, flags, .. } => {

@@ -1,6 +1,7 @@
 //! Names: lookups, listings, links, unlinks and renames.
 
 use namespace::{Answer, Attr, FileKind, Lease, Query};
+use tokio::time::Instant;
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Listed, Op, Outcome, RenameFlags, TimeToLive, errno};
 
@@ -9,29 +10,32 @@ use crate::mount::{NO_TIME, SharedMount};
 use crate::nodeid::NodeId;
 use crate::references::{Lookup, Place};
 
+/// The kernel drops the pages of a file of up to this size within microseconds.
+const SMALL_FILE: u64 = 1 << 20;
+
 impl SharedMount {
     pub(crate) async fn lookup(&self, ctx: Ctx, place: &Place) -> Result<Outcome, Errno> {
-        let (id, shown) = match self.refer_to(ctx, place).await {
+        let (id, shown, may_cache) = match self.refer_to(ctx, place).await {
             Ok(found) => found,
             // A cached absence could only be invalidated under the directory's lock.
             Err(Errno::ENOENT) => return Ok(Outcome::NoEntry { ttl: NO_TIME.entry }),
             Err(error) => return Err(error),
         };
         self.announce_growth(id, &shown.attr).await;
-        let entry = if is_dot(&place.name) {
-            NO_TIME.entry
-        } else {
+        let entry = if may_cache {
             self.name_lifetime(ctx, id, shown.attr.kind, place, shown.stamp)
+        } else {
+            NO_TIME.entry
         };
         Ok(Outcome::Entry {
             nodeid: id.0,
             attr: shown.attr,
-            ttl: TimeToLive { entry, attr: self.attr_lifetime(id, &shown) },
+            ttl: TimeToLive { entry, attr: self.attr_lifetime(ctx, id, &shown) },
         })
     }
 
-    /// Looks a name up for the kernel, and counts the reference.
-    async fn refer_to(&self, ctx: Ctx, place: &Place) -> Result<(NodeId, Shown), Errno> {
+    /// Looks a name up for the kernel, and counts the reference. Also returns whether the name may get a lifetime.
+    async fn refer_to(&self, ctx: Ctx, place: &Place) -> Result<(NodeId, Shown, bool), Errno> {
         let mut entering = self.entering.begin();
         let mut shown = self.find_shown(ctx, place).await?;
         match place.name.as_slice() {
@@ -42,8 +46,8 @@ impl SharedMount {
             {
                 return Err(Errno::ESTALE);
             }
-            b"." => return Ok((self.references.add_as(place.parent, &shown.attr), shown)),
-            b".." => return Ok((self.references.add(&shown.attr, None), shown)),
+            b"." => return Ok((self.references.add_as(place.parent, &shown.attr), shown, false)),
+            b".." => return Ok((self.references.add(&shown.attr, None), shown, false)),
             _ => {}
         }
         let mut may_move = false;
@@ -59,10 +63,24 @@ impl SharedMount {
         Box::pin(self.retire_if_moved(ctx, place, &shown.attr)).await?;
         let given_before = self.given_before(&shown.attr).await;
         let lookup = Lookup { pid: ctx.pid, time: self.clock.elapsed(), may_move, given_before };
+        let is_slow =
+            self.leases().consistency() == Consistency::Strict && self.may_drop_pages_slowly(&shown.attr);
         let id = self.references.add_found(&shown.attr, place.clone(), lookup);
+        if is_slow && self.caches_names() {
+            self.dentries.note(id, place.clone(), shown.stamp, false);
+        }
         drop(entering);
         self.last_lookups.note(ctx.pid, place.clone(), id);
-        Ok((id, shown))
+        Ok((id, shown, !is_slow))
+    }
+
+    /// Whether these attributes may make the caller drop a file's pages, and compute or sleep for that. It does so before it starts
+    /// the name's lifetime, and would look as if it had finished with the reply.
+    fn may_drop_pages_slowly(&self, attr: &Attr) -> bool {
+        attr.kind == FileKind::File
+            && self.references.last_change(attr.ino).is_some_and(|told| told != attr.change)
+            && (attr.size > SMALL_FILE
+                || self.pages.as_ref().is_some_and(|pages| pages.is_open(NodeId(attr.ino))))
     }
 
     /// The node ID that the kernel has of a directory from an earlier process. With another one it would drop the dentry, and working
@@ -93,7 +111,7 @@ impl SharedMount {
 
     pub(crate) async fn readdir(&self, ctx: Ctx, dir: NodeId, op: Op) -> Result<Outcome, Errno> {
         let (_entering, leases) = (self.entering.begin(), self.leases());
-        if !matches!(leases.consistency(), Consistency::Cached | Consistency::CloseToOpen) {
+        if !self.caches_names() {
             return self.list_names(ctx, op).await;
         }
         let mut stamp = leases.stamp();
@@ -108,6 +126,7 @@ impl SharedMount {
             outcome = self.run(op, ctx).await?;
         }
         let Outcome::Entries(mut entries) = outcome else { return Ok(outcome) };
+        let now = Instant::now();
         for Listed { entry, ttl } in &mut entries {
             let is_stable = !std::mem::replace(ttl, NO_TIME).attr.is_zero();
             let Some(attr) = entry.attr else { continue };
@@ -117,10 +136,13 @@ impl SharedMount {
                 && self.before.is_some()
                 && self.references.ids_of(attr.ino).is_empty()
                 || self.pages.as_ref().is_some_and(|pages| pages.is_open(id));
-            if !needs_lookup && self.references.add_listed(&attr, place.clone()) {
+            // New attributes would make the kernel drop the inode's ACL, which `ls -l` then asks for again.
+            let is_cached =
+                self.lifetimes.is_fresh(attr.ino, &place, now) && self.references.at(&place) == Some(id);
+            if !needs_lookup && !is_cached && self.references.add_listed(&attr, place.clone()) {
                 *ttl = TimeToLive {
                     entry: self.name_lifetime(ctx, id, attr.kind, &place, stamp),
-                    attr: self.attr_lifetime(id, &Shown { attr, is_stable, stamp }),
+                    attr: self.attr_lifetime(ctx, id, &Shown { attr, is_stable, stamp }),
                 };
             } else {
                 entry.attr = None;
@@ -172,12 +194,17 @@ impl SharedMount {
         let (parent, name) = (old.parent.ino(), old.name.clone());
         let (new_parent, new_name) = (new.parent.ino(), new.name.clone());
         let _renaming = self.renaming.begin();
+        let moves = [(&old, &new), (&new, &old)].into_iter().take(if flags.exchange { 2 } else { 1 });
+        let moves: Vec<_> =
+            moves.filter_map(|(from, to)| Some((self.references.at(from)?, from, to))).collect();
+        let stamp = self.leases().stamp();
         // Before the rename: a recall that comes right after it must find the dentries under their new names.
-        for (from, to) in [(&old, &new), (&new, &old)].into_iter().take(if flags.exchange { 2 } else { 1 }) {
-            self.references.at(from).into_iter().for_each(|id| self.lifetimes.note_move(id, to));
-        }
+        moves.iter().for_each(|(id, from, to)| self.lifetimes.note_move(*id, from, to));
         let outcome =
             self.run_with_room(Op::Rename { parent, name, new_parent, new_name, flags }, ctx).await?;
+        for (id, from, to) in moves {
+            self.end_moved_name(id, from, to, stamp).await;
+        }
         self.invalidate_beside_alias(&old).await;
         self.invalidate_beside_alias(&new).await;
         self.relocate_dentry(&new, flags.exchange.then_some(&old));
@@ -191,8 +218,4 @@ impl SharedMount {
     fn relocate_dentry(&self, from: &Place, to: Option<&Place>) {
         self.references.at(from).into_iter().for_each(|id| self.dentries.relocate(id, from, to));
     }
-}
-
-fn is_dot(name: &[u8]) -> bool {
-    matches!(name, b"." | b"..")
 }

@@ -22,6 +22,9 @@ const RECORD: usize = 16;
 /// The first half of the first record. The second half is the [`Expiry`].
 const MAGIC: [u8; 8] = *b"HFOPENS\x01";
 
+/// The bit of the expiry for [`Expiry::is_gated`]. An engine of release 0.2 reads a late time, and waits for its longest lifetime.
+const GATED: u64 = 1 << 63;
+
 /// What a record says of a node ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fact {
@@ -67,6 +70,7 @@ pub(crate) struct Expiry {
     /// One moment, by this process's clock and by the machine's.
     origin: (Instant, Duration),
     at: Instant,
+    is_gated: bool,
 }
 
 impl Expiry {
@@ -74,10 +78,16 @@ impl Expiry {
         self.at
     }
 
-    pub(crate) fn set(&mut self, at: Instant) -> io::Result<()> {
+    /// Whether some of those names may have outlived their leases, behind a closed gate.
+    pub(crate) fn is_gated(&self) -> bool {
+        self.is_gated
+    }
+
+    pub(crate) fn set(&mut self, at: Instant, is_gated: bool) -> io::Result<()> {
         let uptime = self.origin.1 + at.saturating_duration_since(self.origin.0);
-        self.memory.write_all_at(&(uptime.as_nanos() as u64).to_le_bytes(), MAGIC.len() as u64)?;
-        self.at = at;
+        let word = uptime.as_nanos() as u64 | if is_gated { GATED } else { 0 };
+        self.memory.write_all_at(&word.to_le_bytes(), MAGIC.len() as u64)?;
+        (self.at, self.is_gated) = (at, is_gated);
         Ok(())
     }
 }
@@ -121,8 +131,9 @@ impl OpenFiles {
         let Some(expiry) = bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first_chunk) else {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported format version"));
         };
-        let at = origin.0 + Duration::from_nanos(u64::from_le_bytes(*expiry)).saturating_sub(uptime);
-        let expiry = Some(Expiry { memory: memory.try_clone()?, origin, at });
+        let word = u64::from_le_bytes(*expiry);
+        let at = origin.0 + Duration::from_nanos(word & !GATED).saturating_sub(uptime);
+        let expiry = Some(Expiry { memory: memory.try_clone()?, origin, at, is_gated: word & GATED != 0 });
         let (free, found, refusals) = Default::default();
         let mut table = OpenFiles { memory, free, count: 1, found, refusals, expiry };
         for record in bytes.as_chunks::<RECORD>().0.iter().skip(1) {
@@ -215,7 +226,7 @@ mod tests {
         let mut table = open(&memory, 100).expect("a new table");
         let mut expiry = table.take_expiry().expect("the header");
         assert_eq!(expiry.at(), Instant::now());
-        expiry.set(Instant::now() + Duration::from_nanos(50)).expect("room");
+        expiry.set(Instant::now() + Duration::from_nanos(50), true).expect("room");
         let closed = table.add(id, handle).expect("room");
         let kept =
             [handle, Fact::Pages(Lease::Write)].map(|fact| (table.add(id, fact).expect("room"), id, fact));
@@ -225,12 +236,12 @@ mod tests {
 
         let mut bytes = Vec::new();
         memory.rewind().and_then(|()| memory.read_to_end(&mut bytes)).expect("its bytes");
-        let words = [150, 0, 0, 7, 3 << 60 | 9, 7, 3, 0, 6 << 32 | 5].map(u64::to_le_bytes);
+        let words = [1 << 63 | 150, 0, 0, 7, 3 << 60 | 9, 7, 3, 0, 6 << 32 | 5].map(u64::to_le_bytes);
         assert_eq!(bytes, [&b"HFOPENS\x01"[..], words.as_flattened()].concat());
         let mut next = open(&memory, 120).expect("the table");
         assert_eq!(
-            next.take_expiry().map(|expiry| expiry.at()),
-            Some(Instant::now() + Duration::from_nanos(30))
+            next.take_expiry().map(|expiry| (expiry.at(), expiry.is_gated())),
+            Some((Instant::now() + Duration::from_nanos(30), true))
         );
         assert_eq!(next.take_found(), kept);
         assert_eq!(next.take_refusals(), [(refused, refusal)]);

@@ -121,6 +121,11 @@ impl Retries {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether a thread may be making its second attempt.
+    pub(crate) fn follows(&self, pid: u32) -> bool {
+        self.state().0.contains_key(&pid)
+    }
+
     /// Whether a name that this thread has just found may get a lifetime, which makes the calls that use it subject to refusal.
     ///
     /// Not if the second attempt of such a call would go unrecognized: all threads that are not visible have the ID 0, and a name

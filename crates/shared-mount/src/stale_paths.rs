@@ -1,10 +1,10 @@
 //! Refuses calls that may have followed a stale name in the kernel's cache.
 //!
-//! No invalidation rules such a name out. The mode `close-to-open` sends none, and in the mode `cached` a caller that wakes up late
-//! starts the name's lifetime after it. A request does not say which path led to its inode either. So before a call opens a file or
-//! changes a directory, the engine checks every name by which the kernel may have reached it. A name needs no query while the inode
-//! has been leased since the name was looked up, because removing it recalls that lease. The name of a directory may rely on
-//! its parent's lease instead, so that another mount can keep changing the directory.
+//! The mode `close-to-open` invalidates no names. In the other modes a caller that wakes up late can start a name's lifetime after
+//! its lease has ended, if the engine could not observe the caller, was stopped, or was replaced. A request does not say which path
+//! led to its inode. So before a call opens a file or changes a directory, the engine checks every name by which the kernel may have
+//! reached it. A name needs no query while the inode has been leased since the name was looked up, because removing it recalls that
+//! lease. The name of a directory may rely on its parent's lease instead, so that another mount can keep changing the directory.
 //!
 //! If one of the names is gone, the reply is `ESTALE`. The kernel then repeats the system call once, and looks up every name again
 //! (`LOOKUP_REVAL` in fs/namei.c). That attempt is accepted unchecked, since all that it found was current during the call. This also
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use namespace::{Attr, NewKind};
+use planted_bugs::Bug;
 use types::{Consistency, Errno};
 use vfs::{Ctx, Op, OpenFlags, Outcome};
 
@@ -50,7 +51,11 @@ pub(crate) fn is_retried(op: &Op) -> bool {
 impl SharedMount {
     /// Whether the mode lets the kernel cache names.
     pub(crate) fn caches_names(&self) -> bool {
-        matches!(self.leases().consistency(), Consistency::Cached | Consistency::CloseToOpen)
+        match self.leases().consistency() {
+            Consistency::Cached | Consistency::CloseToOpen => true,
+            Consistency::Strict => self.expires_exactly(),
+            Consistency::Uncached => false,
+        }
     }
 
     /// The first attempt of open(2). `ESTALE` if its path may be stale.
@@ -165,5 +170,9 @@ impl SharedMount {
 
 /// A thread of the kernel, such as its NFS server, follows no path and would not try again.
 fn refuse_if(ctx: Ctx, is_stale: bool) -> Result<(), Errno> {
-    if is_stale && !ctx.is_kernel_thread() { Err(Errno::ESTALE) } else { Ok(()) }
+    if is_stale && !ctx.is_kernel_thread() && !planted_bugs::is(Bug::StalePathUnchecked) {
+        Err(Errno::ESTALE)
+    } else {
+        Ok(())
+    }
 }

@@ -6,6 +6,7 @@ mod files;
 mod intents;
 mod leases;
 mod locks;
+mod names;
 mod pages;
 mod privileges;
 mod races;

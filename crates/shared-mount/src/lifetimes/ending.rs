@@ -1,0 +1,197 @@
+//! Ends lifetimes before their leases are returned.
+//!
+//! A name is expired after its caller has woken up (`wakeups`), and that takes the directory's lock. Either can take long: the caller
+//! may be starved, and a local unlink(2) may have the lock while it waits for the very mount that waits for this one. The lease is then
+//! returned anyway, behind a closed gate (`gates`).
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use namespace::{Lease, WHOLE_VOLUME};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use types::{Consistency, Ino};
+use vfs::Notice;
+
+use super::wakeups::Wakeups;
+use super::{GivenName, PATIENCE, end_of};
+use crate::mount::{Notify, SharedMount};
+use crate::nodeid::NodeId;
+use crate::references::Place;
+
+/// The pause before an inode that the kernel has not entered yet is invalidated again, and before the second look at a caller.
+const RETRY: Duration = Duration::from_millis(1);
+
+/// The longest pause between two looks at a caller that has not woken up.
+const LOOK_MAX: Duration = Duration::from_millis(20);
+
+type Names = Vec<Arc<GivenName>>;
+
+/// Returns when the kernel no longer uses these names. Without `notify` they are left to run out.
+async fn expire(names: Names, wakeups: Arc<Wakeups>, notify: Option<Notify>) {
+    let (mut woken, mut end) = (Instant::now(), Instant::now());
+    for name in &names {
+        let mut pause = RETRY;
+        let at = loop {
+            match wakeups.look(&name.wakeup) {
+                Some(at) => break at,
+                None => sleep(pause).await,
+            }
+            pause = LOOK_MAX.min(2 * pause);
+        };
+        (woken, end) = (woken.max(at), end.max(name.wakeup.end(at)));
+    }
+    match notify {
+        _ if names.is_empty() => {}
+        Some(notify) => {
+            if woken > Instant::now() {
+                sleep_until(woken).await;
+            }
+            let notices = names.iter().map(|name| Notice::Name(name.place.parent.0, name.place.name.clone()));
+            let _ = timeout_at(end, notify(notices.collect())).await;
+        }
+        None => sleep_until(end).await,
+    }
+    names.iter().for_each(|name| name.is_expired.store(true, Ordering::Relaxed));
+}
+
+impl SharedMount {
+    /// Ends the lifetimes that the lowered leases no longer allow. Their return must have begun.
+    pub(crate) async fn end_lifetimes(&self, lowered: &[(Ino, Lease)]) {
+        let (mut attrs, mut names, now) = (Vec::new(), Vec::new(), Instant::now());
+        {
+            let all = self.lifetimes.given();
+            for (key, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
+                let covered: Vec<_> = if *key == WHOLE_VOLUME {
+                    all.iter().collect()
+                } else {
+                    all.get_key_value(key).into_iter().collect()
+                };
+                for (ino, given) in covered {
+                    // The kernel keeps an inode's ACL for as long as its name; see `getxattr`.
+                    let wakeups = given.attr.iter().chain(given.live_names(now).map(|name| &name.wakeup));
+                    let last = wakeups.filter(|wakeup| !wakeup.is_over(now)).map(|wakeup| wakeup.began).max();
+                    attrs.extend(last.map(|at| (*ino, at)));
+                    names.extend(given.live_names(now).filter(|_| *keeps == Lease::None).cloned());
+                }
+            }
+        }
+        tokio::join!(self.end_attributes(attrs), self.end_names(names));
+        for (ino, keeps) in lowered.iter().filter(|(_, keeps)| *keeps < Lease::Read) {
+            if let Some(given) = self.lifetimes.given().get_mut(ino) {
+                given.attr.clear();
+            }
+            // No caller can follow these names any more, unless the lease had run out before they were ended.
+            if *keeps == Lease::None && self.leases().consistency() == Consistency::Strict {
+                self.dentries.settle(*ino, |ino| !self.leases().is_doubtful(ino));
+            }
+        }
+    }
+
+    async fn end_attributes(&self, attrs: Vec<(Ino, Instant)>) {
+        let Some(last) = attrs.iter().map(|(_, at)| *at).max() else { return };
+        let mut inos = self.invalidate_attributes(attrs.into_iter().map(|(ino, _)| ino).collect()).await;
+        loop {
+            // The reply that gives the kernel such an inode is still on its way.
+            inos.retain(|ino| self.references.ids_of(*ino).contains(&NodeId(*ino)));
+            if inos.is_empty() || Instant::now() >= end_of(last) {
+                return;
+            }
+            sleep(RETRY).await;
+            inos = self.invalidate_attributes(inos).await;
+        }
+    }
+
+    /// Returns when no new call can follow these names.
+    async fn end_names(&self, names: Names) {
+        // A caller that is late holds up only its own names.
+        let (mut groups, now) = (BTreeMap::<Option<u32>, Names>::new(), Instant::now());
+        for name in names {
+            let tid = Some(name.wakeup.tid);
+            let woken =
+                if groups.contains_key(&tid) { None } else { self.lifetimes.wakeups.look(&name.wakeup) };
+            let is_late = woken.is_none_or(|at| !name.wakeup.is_observed && at > now);
+            groups.entry(tid.filter(|_| is_late)).or_default().push(name);
+        }
+        join_all(groups.into_values().map(|names| self.end_or_gate(names))).await;
+    }
+
+    async fn end_or_gate(&self, names: Names) {
+        let dirs: HashSet<NodeId> = names.iter().map(|name| name.place.parent).collect();
+        let (wakeups, notify) =
+            (&self.lifetimes.wakeups, self.lifetimes.expires_names.then_some(&self.notify));
+        let mut expired = Box::pin(expire(names, Arc::clone(wakeups), notify.cloned()));
+        if !self.expires_exactly() {
+            return expired.await;
+        }
+        if timeout(PATIENCE, &mut expired).await.is_ok() {
+            return;
+        }
+        let closed = self.lifetimes.gates.close(dirs.iter().copied().collect());
+        if !self.lifetimes.record_gate() {
+            return expired.await;
+        }
+        // Otherwise each further removal in a contended directory would close its gate again.
+        let others = expire(self.names_in_contended(&dirs), Arc::clone(wakeups), notify.cloned());
+        self.invalidate_attributes(dirs.iter().map(|dir| dir.0).collect()).await;
+        tokio::spawn(async move {
+            tokio::join!(expired, others);
+            drop(closed);
+        });
+    }
+
+    /// The names whose callers have woken, in those of the directories that are being changed.
+    fn names_in_contended(&self, dirs: &HashSet<NodeId>) -> Names {
+        let (leases, now) = (self.leases(), Instant::now());
+        let is_contended = |dir: &&NodeId| leases.lifetime(dir.ino(), leases.stamp()).is_zero();
+        let dirs: HashSet<&NodeId> = dirs.iter().filter(is_contended).collect();
+        if dirs.is_empty() {
+            return Names::new();
+        }
+        let all = self.lifetimes.given();
+        let names = all.values().flat_map(|given| given.live_names(now));
+        names
+            .filter(|name| dirs.contains(&name.place.parent) && name.wakeup.woken().is_some())
+            .cloned()
+            .collect()
+    }
+
+    /// This mount has renamed an inode, and the kernel is about to move its dentry. If the inode's lease has not been held since
+    /// `stamp`, an expiry that waits for the rename's lock would miss the new name.
+    pub(crate) async fn end_moved_name(&self, id: NodeId, from: &Place, to: &Place, stamp: u64) {
+        self.lifetimes.note_move(id, from, to);
+        let is_covered = self.leases().is_current(id.ino(), stamp)
+            && self.leases().holds(id.ino(), Lease::Name)
+            && !self.lifetimes.gates.is_closed(from.parent);
+        if !is_covered && self.expires_exactly() {
+            self.end_names(self.lifetimes.names_at(id.ino(), to)).await;
+        }
+    }
+
+    /// Returns those of the inodes that the kernel does not have.
+    pub(crate) async fn invalidate_attributes(&self, inos: Vec<Ino>) -> Vec<Ino> {
+        (self.notify)(inos.into_iter().map(Notice::Attributes).collect()).await
+    }
+
+    /// This mount has changed an inode through an alias, which the kernel takes for another inode.
+    pub(crate) async fn invalidate_primary(&self, ino: Ino) {
+        self.invalidate_attributes(vec![ino]).await;
+        self.drop_primary_pages(ino).await;
+    }
+
+    /// This mount has changed a name, possibly through aliases of its directory or of its inode.
+    pub(crate) async fn invalidate_beside_alias(&self, place: &Place) {
+        let named = self.references.at(place).filter(|id| !id.is_primary() || !place.parent.is_primary());
+        let parent = Some(place.parent).filter(|parent| !parent.is_primary());
+        if named.is_none() && parent.is_none() {
+            return;
+        }
+        self.invalidate_attributes(named.into_iter().chain(parent).map(NodeId::ino).collect()).await;
+        let twin = Place { parent: NodeId(place.parent.ino()), name: place.name.clone() };
+        if let Some(id) = parent.and(self.references.at(&twin)) {
+            self.end_names(self.lifetimes.names_at(id.ino(), &twin)).await;
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Gates, which keep callers from the names in a directory that could not be expired yet.
+//!
+//! Before the kernel uses a cached name, it checks the caller's permission on the directory, and for that it needs valid attributes
+//! (`fuse_permission` in fs/fuse/dir.c). Invalidating attributes takes no lock, and no late caller undoes it. So after that each walk
+//! through the directory sends a GETATTR, and the engine holds it back until the names are expired. Their leases can be returned
+//! meanwhile.
+//!
+//! A call that changes the directory checks the permission again after it has taken the lock, which the expiry needs. Such a caller
+//! gets `ESTALE` instead of a long wait. It then drops the lock and starts again, and waits at the gate without it.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout};
+use types::Errno;
+use vfs::{Call, Ctx};
+
+use super::{PATIENCE, lock};
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+
+/// The longest pause between two looks at a caller that waits.
+const LOOK_MAX: Duration = Duration::from_millis(200);
+
+/// The directories whose gates are closed, each with the number of reasons.
+#[derive(Default)]
+pub(super) struct Gates {
+    closed: Mutex<HashMap<NodeId, u32>>,
+    opened: Notify,
+}
+
+/// Keeps gates closed until it is dropped.
+pub(super) struct Closed(Arc<Gates>, Vec<NodeId>);
+
+impl Drop for Closed {
+    fn drop(&mut self) {
+        let mut closed = lock(&self.0.closed);
+        for dir in &self.1 {
+            match closed.get_mut(dir) {
+                Some(reasons) if *reasons > 1 => *reasons -= 1,
+                _ => _ = closed.remove(dir),
+            }
+        }
+        self.0.opened.notify_waiters();
+    }
+}
+
+impl Gates {
+    /// The caller must invalidate the directories' attributes next.
+    pub(super) fn close(self: &Arc<Self>, dirs: Vec<NodeId>) -> Closed {
+        let mut closed = lock(&self.closed);
+        dirs.iter().for_each(|dir| *closed.entry(*dir).or_default() += 1);
+        Closed(Arc::clone(self), dirs)
+    }
+
+    pub(super) fn is_closed(&self, dir: NodeId) -> bool {
+        lock(&self.closed).contains_key(&dir)
+    }
+
+    pub(super) fn is_any_closed(&self) -> bool {
+        !lock(&self.closed).is_empty()
+    }
+
+    async fn wait(&self, dir: NodeId) {
+        loop {
+            // Created before the check, or an opening in between would be missed.
+            let opened = self.opened.notified();
+            if !self.is_closed(dir) {
+                return;
+            }
+            opened.await;
+        }
+    }
+}
+
+impl SharedMount {
+    /// Whether the kernel may have a stale name in a directory.
+    pub(crate) fn is_gated(&self, dir: NodeId) -> bool {
+        self.inherited_gate().is_some() || self.lifetimes.gates.is_closed(dir)
+    }
+
+    /// If an earlier engine has left gates closed: when its names have run out. Until then all gates count as closed.
+    fn inherited_gate(&self) -> Option<Instant> {
+        self.lifetimes.inherited_gate.filter(|until| Instant::now() < *until && self.expires_exactly())
+    }
+
+    /// Holds the caller of a GETATTR until the directory's gate is open. `ESTALE` if it may have the directory's lock.
+    pub(crate) async fn wait_at_gate(&self, ctx: Ctx, dir: NodeId) -> Result<(), Errno> {
+        if let Some(until) = self.inherited_gate() {
+            sleep_until(until).await;
+        }
+        let mut pause = PATIENCE;
+        while timeout(pause, self.lifetimes.gates.wait(dir)).await.is_err() {
+            if self.is_over() {
+                return Err(Errno::EIO);
+            }
+            // A second `ESTALE` would reach the program.
+            let threads = self.lifetimes.wakeups.threads.as_ref().filter(|_| !self.retries.follows(ctx.pid));
+            if let Some(call @ (Call::Rename | Call::Link | Call::OnePath)) =
+                threads.and_then(|threads| threads.call(ctx.pid))
+            {
+                self.expect_retry(ctx, dir, call != Call::OnePath);
+                return Err(Errno::ESTALE);
+            }
+            pause = LOOK_MAX.min(2 * pause);
+        }
+        Ok(())
+    }
+}
