@@ -7,9 +7,10 @@ use anyhow::{Context, bail};
 use daemon::admin_client::OldServer;
 use daemon::routes::{EVICT, SESSIONS, V1};
 use daemon::runtime::on_this_thread;
-use status::SessionReport;
 use status::admin::AdminAnswer;
 use status::api::Eviction;
+use status::text::span;
+use status::{LateCause, SessionReport};
 
 use crate::args::{SessionArgs, SessionWhat};
 use crate::output::{print, print_line};
@@ -30,6 +31,10 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
                 runtime
                     .block_on(server.with_claims(table(&sessions), sessions.iter().map(|one| &one.volume)))?,
             )?;
+            if sessions.iter().any(|session| !session.late.is_empty()) {
+                print_line("\nMounts that have kept others waiting in the last 10 minutes:")?;
+                print(late(&sessions))?;
+            }
             if sessions.iter().any(|session| !session.contended.is_empty()) {
                 print_line("\nContended in the last seconds, and therefore not cached:")?;
                 print(contended(&sessions))?;
@@ -80,6 +85,32 @@ fn table(sessions: &[SessionReport]) -> Table {
             session.silent_seconds.map_or("-".to_string(), |seconds| format!("{seconds} s ago")),
             session.read_leases.to_string(),
             session.write_leases.to_string(),
+        ]);
+    }
+    table
+}
+
+fn late(sessions: &[SessionReport]) -> Table {
+    let mut table = Table::new(&["SESSION", "NODE", "WAITED", "CAUSE", "STATE", "FILE"]);
+    for holder in sessions.chunk_by(|a, b| a.volume == b.volume).flat_map(|of_volume| &of_volume[0].late) {
+        let cause = match holder.cause {
+            LateCause::Silent => "no response",
+            LateCause::Stuck => "cannot flush",
+            LateCause::Flushing => "slow flush",
+        };
+        let ago = holder.ended_seconds_ago.map(|seconds| format!(" {} ago", span(seconds)));
+        let file = match (&holder.path, holder.ino) {
+            (Some(path), _) => path.clone(),
+            (None, 0) => "(any)".to_string(),
+            (None, ino) => format!("(removed, inode {ino})"),
+        };
+        table.row([
+            holder.session.clone(),
+            holder.node.clone(),
+            span(holder.seconds),
+            cause.to_string(),
+            format!("{}{}", holder.state(), ago.unwrap_or_default()),
+            file,
         ]);
     }
     table

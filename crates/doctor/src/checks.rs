@@ -10,6 +10,7 @@
 //! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, certificates, versions, clocks, kernels |
 //! | `claims` | mounts, full claims, pending claims |
+//! | `leases` | mounts of shared volumes that keep others waiting |
 //! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
 
@@ -17,6 +18,7 @@ mod background;
 mod claims;
 mod data;
 mod gateways;
+mod leases;
 mod memory;
 mod metadata;
 mod nodes;
@@ -65,6 +67,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("nodes", nodes::silent),
     everywhere("space", data::space),
     everywhere("corruption", data::corruption),
+    everywhere(leases::NAME, leases::holders),
     everywhere("mounts", claims::mounts),
     everywhere("full-claims", claims::full),
     everywhere("certificates", nodes::certificates),

@@ -19,6 +19,8 @@ pub struct LeaseFigures {
     pub waits: u64,
     /// The time that they waited, in all.
     pub waited: Duration,
+    /// Queries about files, and requests for leases, that no cache has answered.
+    pub reads: u64,
     /// How often a session took more than two seconds to return a lease.
     pub late: u64,
     /// Commits that recorded the scope of a session's leases.
@@ -64,6 +66,7 @@ pub(crate) struct Counters {
     pub(crate) recalls: Counter,
     pub(crate) waits: Counter,
     pub(crate) waited_micros: Counter,
+    pub(crate) reads: Counter,
     pub(crate) late: Counter,
     pub(crate) scope_writes: Counter,
     pub(crate) expired: Counter,
@@ -92,6 +95,7 @@ impl Counters {
             recalls: self.recalls.get(),
             waits: self.waits.get(),
             waited: Duration::from_micros(self.waited_micros.get()),
+            reads: self.reads.get(),
             late: self.late.get(),
             scope_writes: self.scope_writes.get(),
             expired: self.expired.get(),

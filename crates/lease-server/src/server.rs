@@ -9,7 +9,8 @@ use std::time::Duration;
 use leases::Table;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
-    Answer, Envelope, LeaseRequest, LeaseResponse, OpenSession, Query, Reply, open_sessions, sessions_of,
+    Answer, Envelope, LeaseAction, LeaseRequest, LeaseResponse, OpenSession, Query, Reply, open_sessions,
+    sessions_of,
 };
 use tokio::time::Instant;
 use types::VolumeId;
@@ -185,10 +186,15 @@ impl MetaService for LeaseServer {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
+        let is_of_files =
+            query.target().is_some() || matches!(query, Query::Rows { .. } | Query::RowsAt { .. });
+        self.0.common.counters.reads.add(is_of_files.into());
         self.0.read(None, query)
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
+        let is_read = matches!(request.action, LeaseAction::Acquire { .. } | LeaseAction::Read { .. });
+        self.0.common.counters.reads.add(is_read.into());
         let server = Arc::clone(&self.0);
         Box::pin(async move { server.answer(request).await })
     }

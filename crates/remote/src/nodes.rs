@@ -1,6 +1,7 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
 mod devices;
+mod outage;
 mod own_disks;
 mod publishing;
 mod restarts;
@@ -63,6 +64,8 @@ const FORGET_BEAT: Duration = Duration::from_secs(60);
 struct Client {
     name: String,
     heard: Instant,
+    /// When the first client returned from an outage that this one shares. Its silence counts from then.
+    excused: Option<Instant>,
     /// The highest feature level that it supports; `None` until it has asked for the map, which the operator never does.
     level: Option<u32>,
     /// It has not written recently. A client of release 0.1 never says so.
@@ -323,10 +326,15 @@ impl Nodes {
         let known = clients.entry(node_number(client)).or_insert_with(|| Client {
             name: client.node.clone(),
             heard: now,
+            excused: None,
             level: None,
             is_idle: true,
         });
-        known.heard = now;
+        known.excused = None;
+        let last = std::mem::replace(&mut known.heard, now);
+        if known.level.is_some() {
+            outage::note_return(clients.values_mut(), last, now);
+        }
     }
 
     /// Notes the feature level that a client supports, after [`Nodes::hears`].
@@ -368,13 +376,16 @@ impl Nodes {
         let now = Instant::now();
         let last = std::mem::replace(&mut *locked(&self.contact), now);
         if now.duration_since(last) >= SILENT {
-            locked(&self.clients).values_mut().for_each(|client| client.heard = now);
+            locked(&self.clients)
+                .values_mut()
+                .for_each(|client| (client.heard, client.excused) = (now, None));
         }
     }
 
-    /// The time since a client's node was last heard. At the start of this service every node counts as heard.
+    /// The time since a client's node was last heard. At the start of this service every node counts as heard, and so it
+    /// does at the end of an outage that it shared with others.
     pub fn silent(&self, node: u64) -> Duration {
-        let last = locked(&self.clients).get(&node).map(|client| client.heard);
+        let last = locked(&self.clients).get(&node).map(|client| client.excused.unwrap_or(client.heard));
         last.unwrap_or(self.began).elapsed()
     }
 

@@ -60,7 +60,7 @@ pub mod token;
 pub mod volume;
 
 pub use certificate::CertificateReport;
-pub use leases::{ContendedReport, LeaseReport};
+pub use leases::{ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport};
 pub use locks::LockReport;
 pub use report::{
     BadCopyReport, DataReport, DiskReport, DiskState, MemoryReport, MetadataReport, MountReport, QuotaReport,

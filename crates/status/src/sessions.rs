@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ContendedReport;
+use crate::{ContendedReport, LateHolderReport};
 
 /// A mount that has a volume open.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -30,4 +30,7 @@ pub struct SessionReport {
     /// The most contended files of its volume.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contended: Vec<ContendedReport>,
+    /// The mounts of its volume that keep others waiting, or did so in the last ten minutes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub late: Vec<LateHolderReport>,
 }

@@ -41,6 +41,7 @@ pub async fn list(
                 read_leases: 0,
                 write_leases: 0,
                 contended: Vec::new(),
+                late: Vec::new(),
             });
         }
     }

@@ -1,12 +1,13 @@
 //! The lease server's part of the status document and of the session list.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lease_server::{Contended, LeaseFigures, LeaseServer};
+use lease_server::{Contended, LateHolder, Lateness, LeaseServer, Outcome};
 use meta_client::MetaService;
-use namespace::{Answer, Query};
-use status::{ContendedReport, LeaseReport, SessionReport};
-use types::VolumeId;
+use namespace::{Answer, Query, WHOLE_VOLUME};
+use status::{ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport, SessionReport};
+use types::{Ino, VolumeId};
 
 use super::Backend;
 use crate::partitions::Access;
@@ -14,8 +15,10 @@ use crate::partitions::Access;
 /// The most contended files that are listed for a volume.
 const CONTENDED_MAX: usize = 10;
 
-/// The figures of leases, and the number of sessions that were fenced because of one.
-pub(crate) fn lease_report(figures: LeaseFigures) -> (LeaseReport, u64) {
+/// The figures of leases, and the number of sessions that were fenced because of one. Late holders have the numbers of their
+/// volumes and nodes instead of names, which only partition 0 knows.
+pub(crate) fn lease_report(server: &LeaseServer) -> (LeaseReport, u64) {
+    let figures = server.figures();
     let report = LeaseReport {
         read: figures.read_leases,
         write: figures.write_leases,
@@ -24,10 +27,37 @@ pub(crate) fn lease_report(figures: LeaseFigures) -> (LeaseReport, u64) {
         recalls: figures.recalls,
         waits: figures.waits,
         wait_microseconds: figures.waited.as_micros() as u64,
+        reads: figures.reads,
+        scope_writes: figures.scope_writes,
+        late: figures.late,
+        late_holders: server.late_holders().into_iter().map(late_report).collect(),
         expired: figures.expired,
         blocked_files: figures.blocked_files,
     };
     (report, figures.fenced)
+}
+
+fn late_report(LateHolder { volume, node, late, ended }: LateHolder) -> LateHolderReport {
+    LateHolderReport {
+        session: late.session.0.to_string(),
+        volume: volume.0.to_string(),
+        node: format!("{node:016x}"),
+        ino: late.ino.0,
+        path: None,
+        seconds: late.waited.as_secs(),
+        cause: match late.cause {
+            Lateness::Silent => LateCause::Silent,
+            Lateness::Stuck => LateCause::Stuck,
+            Lateness::Flushing => LateCause::Flushing,
+        },
+        outcome: ended.map(|(outcome, _)| match outcome {
+            Outcome::Returned => LateOutcome::Returned,
+            Outcome::Expired => LateOutcome::Expired,
+            Outcome::Closed => LateOutcome::Closed,
+            Outcome::Fenced => LateOutcome::Fenced,
+        }),
+        ended_seconds_ago: ended.map(|(_, ago)| ago.as_secs()),
+    }
 }
 
 /// The state of the disks, as it matters to the trash.
@@ -51,14 +81,39 @@ impl Backend {
         self.leases.get_or_init(start).clone()
     }
 
-    /// [`lease_report`] of partition 0.
-    pub(super) fn lease_report(&self) -> (LeaseReport, u64) {
-        lease_report(self.leases.get().map(|leases| leases.figures()).unwrap_or_default())
+    /// Gives the lease server the names of nodes, for its log and its reports.
+    pub(crate) fn name_nodes(&self, name_of: impl Fn(u64) -> Option<String> + Send + Sync + 'static) {
+        if let Some(server) = self.leases.get() {
+            server.name_nodes(name_of);
+        }
     }
 
-    /// Adds to each session its leases and the contended files of its volume.
+    /// [`lease_report`] of partition 0, with the late holders of all partitions by name.
+    pub(super) fn lease_report(&self) -> (LeaseReport, u64) {
+        let Some(server) = self.leases.get() else { return Default::default() };
+        let (mut report, fenced) = lease_report(server);
+        report.late_holders.extend(self.partitions.iter().flat_map(|partitions| partitions.late_holders()));
+        if !report.late_holders.is_empty() {
+            let volumes = self.service.volumes().unwrap_or_default();
+            let names: BTreeMap<String, &[u8]> =
+                volumes.iter().map(|volume| (volume.id.0.to_string(), &volume.name[..])).collect();
+            for holder in &mut report.late_holders {
+                if let Some(name) = names.get(&holder.volume) {
+                    holder.volume = String::from_utf8_lossy(name).into_owned();
+                }
+                if let Ok(node) = u64::from_str_radix(&holder.node, 16) {
+                    holder.node = server.node_name(node);
+                }
+                holder.session = format!("{}/{}", holder.volume, holder.session);
+            }
+        }
+        (report, fenced)
+    }
+
+    /// Adds to each session its leases, and the contended files and late holders of its volume.
     pub async fn with_leases(&self, mut sessions: Vec<SessionReport>) -> Vec<SessionReport> {
         let Some(server) = self.leases.get() else { return sessions };
+        let late_holders = self.lease_report().0.late_holders;
         let volumes = self.service.volumes().unwrap_or_default();
         for of_volume in sessions.chunk_by_mut(|a, b| a.volume == b.volume) {
             let Ok(at) =
@@ -71,7 +126,13 @@ impl Backend {
             for one in leases.contended.iter().take(CONTENDED_MAX) {
                 contended.push(self.contended_report(volumes[at].id, *one).await);
             }
+            let mut late: Vec<_> =
+                late_holders.iter().filter(|holder| holder.volume == of_volume[0].volume).cloned().collect();
+            for holder in late.iter_mut().filter(|holder| holder.ino != WHOLE_VOLUME.0) {
+                holder.path = self.path_of(volumes[at].id, Ino(holder.ino)).await;
+            }
             for report in of_volume {
+                report.late.clone_from(&late);
                 let held = leases
                     .sessions
                     .iter()
@@ -89,10 +150,13 @@ impl Backend {
         volume: VolumeId,
         Contended { ino, recalls }: Contended,
     ) -> ContendedReport {
-        let path = match self.service.read(Query::Path { volume, ino }).await {
+        ContendedReport { ino: ino.0, path: self.path_of(volume, ino).await, recalls: recalls.into() }
+    }
+
+    async fn path_of(&self, volume: VolumeId, ino: Ino) -> Option<String> {
+        match self.inspected().read(Query::Path { volume, ino }).await {
             Ok(Answer::Bytes(path)) => Some(String::from_utf8_lossy(&path).into_owned()),
             _ => None,
-        };
-        ContendedReport { ino: ino.0, path, recalls: recalls.into() }
+        }
     }
 }

@@ -179,7 +179,7 @@ impl PartitionLeader {
             let replica = Arc::clone(&self.replica);
             tokio::spawn(async move { replica.hand_over_to(&address).await });
         }
-        let (leases, fenced) = lease_report(self.leases.figures());
+        let (leases, fenced) = lease_report(&self.leases);
         let standing = Standing {
             term: self.service.term().unwrap_or(0),
             serial,

@@ -38,6 +38,16 @@ impl Coordinator {
         std::iter::once(first).chain(others).collect()
     }
 
+    /// The mounts that keep others waiting in the other partitions.
+    pub(crate) fn late_holders(&self) -> Vec<status::LateHolderReport> {
+        let links = self.routes.in_use();
+        links
+            .iter()
+            .filter_map(|link| standing(link))
+            .flat_map(|standing| standing.leases.late_holders)
+            .collect()
+    }
+
     /// Adds the other partitions to the status of partition 0.
     pub(crate) fn complete(&self, mut report: MetadataReport) -> MetadataReport {
         if self.routes.wanted().is_empty() {

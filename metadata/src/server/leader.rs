@@ -134,6 +134,8 @@ impl Leading {
         let changes = Arc::clone(nodes.access_changes());
         let asked = SessionEnds::new(asked, move |volume| changes.note(volume));
         let asked = backend.lease_to_mounts(asked);
+        let named = Arc::downgrade(&nodes);
+        backend.name_nodes(move |node| named.upgrade()?.name_of(node));
         let fence = |service| {
             let nodes = Arc::clone(&nodes);
             Fencing::new(service, move |node| nodes.silent(node))

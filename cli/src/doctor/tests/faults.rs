@@ -115,6 +115,12 @@ pub const ALL: &[Fault] = &[
     ("mounts Failure [db]", "client --field-selector spec.nodeName=n1", |w| {
         w.mount().oldest_request_seconds = 30
     }),
+    ("lease-holders Warning [db]", "session list", |w| late_holder(w, 3, None)),
+    ("lease-holders Warning [db]", "session list", |w| late_holder(w, 11, Some("fenced"))),
+    ("mounts Failure [db], lease-holders Warning [db]", "--check lease-holders", |w| {
+        late_holder(w, 11, None);
+        w.mount().oldest_request_seconds = 30;
+    }),
     ("mounts Failure [db]", "--check copies", |w| {
         (w.mount().oldest_request_seconds, w.report().data.copies_now) = (30, 0)
     }),
@@ -252,6 +258,14 @@ fn pend(world: &mut World, seconds: u64, error: Option<&str>) {
         error: error.map(String::from),
     };
     world.kubernetes.pending_claims.push(claim);
+}
+
+fn late_holder(world: &mut World, seconds: u64, outcome: Option<&str>) {
+    let volume = world.overview.claims[0].volume.clone();
+    world.metadata().leases.late_holders.push(parsed(json!({
+        "session": format!("{volume}/3"), "volume": volume, "node": "n2", "ino": 7, "seconds": seconds, "cause": "stuck",
+        "outcome": outcome,
+    })));
 }
 
 fn certificate(world: &mut World) -> &mut CertificateReport {

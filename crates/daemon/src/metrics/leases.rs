@@ -18,8 +18,9 @@ fn label(name: &str, value: &str) -> Labels {
 pub(super) fn register(registry: &mut Registry, report: &Report) {
     let (held, waited) =
         (Family::<Labels, Gauge>::default(), Family::<Labels, Counter<f64, AtomicU64>>::default());
-    let [grants, recalls, waits, expired] = std::array::from_fn(|_| Family::<Labels, Counter>::default());
-    let blocked = Family::<Labels, Gauge>::default();
+    let [grants, recalls, waits, expired, reads, scope_writes, late] =
+        std::array::from_fn(|_| Family::<Labels, Counter>::default());
+    let [blocked, late_holders] = std::array::from_fn(|_| Family::<Labels, Gauge>::default());
     if let Some(leases) = report.metadata.as_ref().map(|metadata| &metadata.leases) {
         for (kind, now, granted) in
             [("read", leases.read, leases.read_grants), ("write", leases.write, leases.write_grants)]
@@ -32,6 +33,18 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
         waits.get_or_create(&partition).inc_by(leases.waits);
         waited.get_or_create(&partition).inc_by(leases.wait_microseconds as f64 / 1e6);
         expired.get_or_create(&partition).inc_by(leases.expired);
+        reads.get_or_create(&partition).inc_by(leases.reads);
+        scope_writes.get_or_create(&partition).inc_by(leases.scope_writes);
+        late.get_or_create(&partition).inc_by(leases.late);
+        for holder in &leases.late_holders {
+            let labels = [
+                label("volume", &holder.volume),
+                label("holder", &holder.node),
+                label("state", holder.state()),
+            ];
+            let seconds = late_holders.get_or_create(&labels.concat());
+            seconds.set(seconds.get().max(holder.seconds as i64));
+        }
         blocked.get_or_create(&partition).set(leases.blocked_files as i64);
     }
     registry.register("leases", "Leases that shared mounts hold", held);
@@ -39,6 +52,23 @@ pub(super) fn register(registry: &mut Registry, report: &Report) {
     registry.register("lease_recalls", "Leases recalled because another mount needed the file", recalls);
     registry.register("lease_waits", "Requests that waited for a lease to be returned", waits);
     registry.register_with_unit("lease_wait", "Time that requests waited for leases", Unit::Seconds, waited);
+    registry.register(
+        "lease_reads",
+        "Queries about files and requests for leases that reached the leader",
+        reads,
+    );
+    registry.register(
+        "lease_scope_writes",
+        "Commits that recorded which files a mount may have leased",
+        scope_writes,
+    );
+    registry.register("lease_late_returns", "Times that a mount took more than 2 s to return a lease", late);
+    registry.register_with_unit(
+        "lease_holder_late",
+        "Time for which a node has kept others waiting; listed until 10 minutes after the wait",
+        Unit::Seconds,
+        late_holders,
+    );
     registry.register(
         "lease_expiries",
         "Times that the read leases of an unresponsive mount ran out",

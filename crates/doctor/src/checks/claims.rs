@@ -7,7 +7,7 @@ use status::text::{count, listed, shell_word, span};
 use types::ByteSize;
 
 use super::workloads::{is_about_fuse, is_about_kubelet_dir};
-use super::{Problem, failure_if, percent};
+use super::{Problem, failure_if, leases, percent};
 use crate::Facts;
 use crate::commands::kubectl;
 
@@ -59,6 +59,11 @@ fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, figures: &MountFigures
     } else if figures.oldest_request_seconds >= STALLED_SECONDS {
         let is_data_away = facts.leader().is_some_and(|report| report.data.copies_now == 0);
         let (cause, advice, command) = match is_data_away {
+            false if leases::waits_for_another(facts, claim, node) => (
+                "another node has not returned its lease on a file of this volume",
+                "look at that node, not at this one",
+                facts.holdfast(&format!("doctor --check {}", leases::NAME)),
+            ),
             true => (
                 "some data has no reachable copy",
                 "bring the disks back",
