@@ -12,6 +12,7 @@
 //! | `direct` | the use of a mount without a kernel, by gateways |
 //! | `recalls` | the poll that renews the leases, and their return |
 //! | `resumable` | a mount that continues in a new session after a fence |
+//! | `turns` | how long a recall waits for a file that one mount writes while others read it |
 //! | `lifetimes` | how long the kernel caches attributes and names, and their invalidation |
 //! | `stale_paths`, `dentries`, `retries` | the refusal of calls that may have followed a stale name; the names that the kernel may have; the kernel's second attempts |
 //! | `pages`, `open_files` | the kernel's pages under leases; the table of open files, which outlives the engine |
@@ -47,6 +48,7 @@ mod stale_paths;
 mod statfs;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 pub use direct::Hold;
 pub use mount::{Notify, Parts, SharedMount};

@@ -24,6 +24,7 @@ use crate::rollback::Rollbacks;
 use crate::room::Removed;
 use crate::stale_paths::is_retried;
 use crate::statfs::Released;
+use crate::turns::Turns;
 
 /// Neither the name nor the attributes are cached by the kernel.
 pub(crate) const NO_TIME: TimeToLive = TimeToLive { entry: Duration::ZERO, attr: Duration::ZERO };
@@ -65,6 +66,7 @@ pub struct SharedMount {
     pub(crate) dentries: Dentries,
     pub(crate) retries: Retries,
     pub(crate) pages: Option<Pages>,
+    pub(crate) turns: Turns,
     /// Another mount is reading many files that this one has written.
     pub(crate) is_scanned: tokio::sync::Notify,
     /// Operations in flight that may give the kernel a reference.
@@ -91,6 +93,7 @@ impl SharedMount {
             dentries: Dentries::default(),
             retries: Retries::new(refusals),
             pages,
+            turns: Turns::default(),
             is_scanned: tokio::sync::Notify::new(),
             vfs,
             clock,
@@ -130,6 +133,8 @@ impl SharedMount {
         let is_through_alias = op.is_non_idempotent() && !id.is_primary();
         let is_checked = !self.is_second_attempt(ctx, id, op) && is_retried(op) && self.caches_names();
         let has_two_paths = has_two_paths(op);
+        let _using = self.use_turn(id, op);
+        self.follow_stores(id, op).await?;
         let is_write = matches!(op, Op::Write { .. });
         let taken = if is_write { Op::SyncFs } else { std::mem::replace(op, Op::SyncFs) };
         let (kept, op) = (&*op, taken);
@@ -148,12 +153,16 @@ impl SharedMount {
             Op::Read { offset, len, flags, .. } => {
                 if flags.fills_pages {
                     Box::pin(self.lease_pages(id, offset..offset + u64::from(len))).await?;
+                    return self.fill(id, op, ctx).await;
                 }
                 self.run(op, ctx).await
             }
+            Op::Fsync { .. } => {
+                self.run(op, ctx).await.and_then(|done| self.take_lost_stores(id).map(|()| done))
+            }
             Op::Flush { ino, owner, .. } => {
                 Box::pin(self.close(ino, owner)).await;
-                self.run(op, ctx).await
+                self.run(op, ctx).await.and_then(|done| self.take_lost_stores(id).map(|()| done))
             }
             Op::Release { ino, handle } => {
                 Box::pin(self.release(ino, handle)).await;

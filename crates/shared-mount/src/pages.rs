@@ -1,24 +1,31 @@
 //! The kernel's page cache on a shared mount.
 //!
 //! An open file has pages only under a lease. A store to a mapping sends no request, but filling the page does, so a fill needs a
-//! write lease while the file is open for both reading and writing. Pages that may be dirty thus exist in one kernel only.
+//! write lease while the file is open for both reading and writing. Pages that may be dirty thus exist in one kernel only. The
+//! exception is a dataset that nobody changes: `sharing` decides that, and `merge` deals with stores to it all the same.
 //!
 //! The pages of a closed file need no lease: the next open keeps them only if the file has not changed.
 
+mod merge;
 mod recall;
+mod sharing;
+mod stores;
 
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use meta_client::Leases;
-use namespace::{Attr, Lease, WHOLE_VOLUME};
+use namespace::{Answer, Attr, Lease, WHOLE_VOLUME};
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Handle, Notice};
 
+use self::sharing::Sharing;
+pub(crate) use self::stores::Stores;
 use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -31,6 +38,9 @@ const ACQUIRING_MAX: u32 = 32;
 /// The largest page that a kernel has. Only read-ahead fills more than a page at once.
 const MAX_PAGE: u64 = if cfg!(target_arch = "x86_64") { 4 << 10 } else { 64 << 10 };
 
+/// A fill that has been refused its lease for this long checks whether the file can be read at all.
+const REFUSED_LONG: Duration = Duration::from_secs(1);
+
 /// The files of which the kernel may have pages.
 pub(crate) struct Pages(Mutex<State>);
 
@@ -41,6 +51,11 @@ struct State {
     is_resumed: bool,
     /// Fills that wait for a lease.
     acquiring: u32,
+    /// Without them no pages are shared.
+    stores: Option<Stores>,
+    /// Files for [`SharedMount::run_page_sharing`], and what wakes it.
+    untended: Vec<NodeId>,
+    has_untended: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -50,6 +65,8 @@ struct File {
     leased: Option<(Lease, Slot)>,
     /// When that lease was taken.
     leased_at: Option<Instant>,
+    /// The lease stamp of that time; `None` if it was an earlier engine's.
+    leased_since: Option<u64>,
     /// The kernel may have pages from before the file was opened, which no lease covers.
     has_old_pages: bool,
     /// The file's change counter when it was opened. No page is older.
@@ -63,6 +80,7 @@ struct File {
     dropping: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the fills that wait for a lease when its pages begin to be dropped, which waits for them.
     drop_begun: Arc<Notify>,
+    sharing: Sharing,
 }
 
 impl File {
@@ -86,6 +104,12 @@ impl State {
             self.table.remove(slot);
         }
         Ok(())
+    }
+
+    fn remove(&mut self, id: NodeId) {
+        if let Some((_, slot)) = self.files.remove(&id).and_then(|file| file.sharing.version) {
+            self.table.remove(slot);
+        }
     }
 
     /// Adds a handle. Returns whether it is the file's only one.
@@ -112,7 +136,17 @@ impl Pages {
             let file = files.entry(id).or_insert_with(|| File { has_old_pages: true, ..File::default() });
             match fact {
                 Fact::Open(handle) => file.handles.push((handle, slot)),
-                // There are two records for a moment when a lease changes.
+                // There are two records for a moment when a version or a lease changes.
+                Fact::Shared(version) if file.sharing.version.is_some_and(|(other, _)| other >= version) => {
+                    table.remove(slot)
+                }
+                Fact::Shared(version) => {
+                    file.sharing
+                        .version
+                        .replace((version, slot))
+                        .into_iter()
+                        .for_each(|(_, slot)| table.remove(slot));
+                }
                 Fact::Pages(lease) if file.lease() >= Some(lease) => table.remove(slot),
                 Fact::Pages(lease) => {
                     file.leased.replace((lease, slot)).into_iter().for_each(|(_, slot)| table.remove(slot));
@@ -122,7 +156,20 @@ impl Pages {
                 }
             }
         }
-        Pages(Mutex::new(State { files, table, is_resumed, acquiring: 0 }))
+        let (mut stores, (untended, has_untended)) = (table.take_stores(), Default::default());
+        let stored_to: Vec<NodeId> = stores.iter().flat_map(Stores::files).map(NodeId).collect();
+        let lost = stores.as_mut().is_some_and(Stores::clear_if_void).then_some(Errno::EIO);
+        let mut state = State { files, table, is_resumed, acquiring: 0, stores, untended, has_untended };
+        for id in stored_to {
+            state
+                .files
+                .entry(id)
+                .or_insert_with(|| File { has_old_pages: true, ..File::default() })
+                .sharing
+                .lost = lost;
+            state.tend(id);
+        }
+        Pages(Mutex::new(state))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -151,7 +198,7 @@ impl Pages {
             state.table.remove(slot);
         }
         if !file.has_old_pages && file.held_back.is_none() {
-            state.files.remove(&id);
+            state.remove(id);
         }
     }
 
@@ -160,7 +207,7 @@ impl Pages {
         let mut state = self.state();
         // After a failover the lookup count can reach zero while the kernel still has the inode.
         if state.files.get(&id).is_some_and(|file| file.handles.is_empty() && file.held_back.is_none()) {
-            state.files.remove(&id);
+            state.remove(id);
         }
     }
 
@@ -202,10 +249,23 @@ impl Pages {
         let state = self.state();
         leased.iter().any(|id| state.files.get(id).is_some_and(File::is_mappable))
     }
+
+    /// Whether other mounts may have the same pages of an inode in writable mappings.
+    pub(crate) fn are_shared(&self, ino: Ino) -> bool {
+        Pages::has_shared_pages(&self.state(), NodeId(ino))
+    }
 }
 
 /// Counts a fill as waiting for a lease, until it is dropped.
 struct Acquiring<'a>(&'a Pages, NodeId);
+
+impl<'a> Acquiring<'a> {
+    fn new(pages: &'a Pages, state: &mut State, id: NodeId) -> Acquiring<'a> {
+        state.acquiring += 1;
+        state.files.entry(id).and_modify(|file| file.acquiring += 1);
+        Acquiring(pages, id)
+    }
+}
 
 impl Drop for Acquiring<'_> {
     fn drop(&mut self) {
@@ -223,6 +283,8 @@ enum Wait {
     Invalidation(oneshot::Receiver<()>),
     /// A lease, or the beginning of an invalidation.
     Lease(Lease, OwnedNotified),
+    /// The merge of stores to pages that were shared.
+    Merge,
 }
 
 impl SharedMount {
@@ -230,6 +292,7 @@ impl SharedMount {
     fn lease_for(&self, file: &File) -> Lease {
         match self.leases() {
             leases if !leases.is_supported() => Lease::None,
+            _ if file.is_mappable() && file.sharing.is_on => Lease::Read,
             _ if file.is_mappable() => Lease::Write,
             leases if leases.consistency() == Consistency::CloseToOpen => Lease::None,
             _ => Lease::Read,
@@ -250,6 +313,7 @@ impl SharedMount {
             let mut state = pages.state();
             let is_first = state.open(id, handle, self.references.take_certain_size(ino))?;
             let file = state.files.get_mut(&id).expect("it was just opened");
+            file.sharing.is_on &= file.sharing.version.map(|(shared, _)| shared) == version;
             let lease = self.lease_for(file);
             let is_covered =
                 lease == Lease::None || leases.holds(ino, lease) && leases.is_current(ino, shown.stamp);
@@ -266,7 +330,10 @@ impl SharedMount {
                 && is_unchanged
                 && file.held_back.is_none();
             let keeps = !file.has_old_pages || revalidates && state.set_lease(id, Some(lease)).is_ok();
-            state.files.entry(id).and_modify(|file| file.has_old_pages = !keeps);
+            state.files.entry(id).and_modify(|file| {
+                file.has_old_pages = !keeps;
+                file.leased_since = if revalidates { Some(shown.stamp) } else { file.leased_since };
+            });
             (keeps, lacks_write_lease)
         };
         if lacks_write_lease {
@@ -278,32 +345,35 @@ impl SharedMount {
     /// Waits until the kernel may fill this range of its page cache.
     pub(crate) async fn lease_pages(&self, id: NodeId, range: Range<u64>) -> Result<(), Errno> {
         let Some(pages) = &self.pages else { return Ok(()) };
-        let mut acquiring = None;
+        let (mut acquiring, began) = (None, Instant::now());
         loop {
             let wait = {
                 let state = &mut *pages.state();
+                let has_stores = state.has_stores(id);
                 let Some(file) = state.files.get_mut(&id) else { return Ok(()) };
                 // Every open that could have caused this fill has dropped them.
                 file.has_old_pages = false;
                 let lease = self.lease_for(file);
+                let must_merge = file.sharing.is_merging || has_stores && file.leased.is_none();
                 if let Some(held_back) = &mut file.held_back {
                     let (sender, receiver) = oneshot::channel();
                     held_back.push((range.clone(), sender));
                     Wait::Invalidation(receiver)
-                } else if file.leased.is_some() {
+                } else if file.leased.is_some() && !must_merge {
                     return Ok(());
-                } else if lease == Lease::None || self.leases().holds(id.ino(), lease) {
-                    file.leased_at = Some(Instant::now());
+                } else if !must_merge && (lease == Lease::None || self.leases().holds(id.ino(), lease)) {
+                    (file.leased_at, file.leased_since) = (Some(Instant::now()), Some(self.leases().stamp()));
                     return state.set_lease(id, Some(lease));
-                } else if acquiring.is_some() {
-                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
-                } else if state.acquiring >= ACQUIRING_MAX && range.end - range.start > MAX_PAGE {
+                } else if acquiring.is_none()
+                    && state.acquiring >= ACQUIRING_MAX
+                    && range.end - range.start > MAX_PAGE
+                {
                     // This is read-ahead. The kernel reads the page that it needs again, as a foreground request.
                     return Err(Errno::EAGAIN);
                 } else {
-                    (state.acquiring, file.acquiring) = (state.acquiring + 1, file.acquiring + 1);
-                    acquiring = Some(Acquiring(pages, id));
-                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
+                    let drop_begun = Arc::clone(&file.drop_begun).notified_owned();
+                    acquiring.get_or_insert_with(|| Acquiring::new(pages, state, id));
+                    if must_merge { Wait::Merge } else { Wait::Lease(lease, drop_begun) }
                 }
             };
             match wait {
@@ -312,16 +382,29 @@ impl SharedMount {
                         return Ok(());
                     }
                 }
-                Wait::Lease(..) if self.is_over() => return Err(Errno::EIO),
+                Wait::Lease(..) | Wait::Merge if self.is_over() => return Err(Errno::EIO),
+                Wait::Merge => Box::pin(self.merge_next(id)).await.map(drop)?,
                 // Another fill may get a lease meanwhile, whose recall may be ahead of this request at the service.
                 Wait::Lease(lease, drop_begun) => tokio::select! {
                     biased;
-                    acquired = self.leases().acquire_for_pages(id.ino(), lease) => {
-                        acquired.map_err(|error| self.vfs.session_failed(&error))?;
-                    }
+                    acquired = self.acquire_for_pages(id.ino(), lease, began) => acquired?,
                     () = drop_begun => {}
                 },
             }
+        }
+    }
+
+    /// Asks once for a lease that has been needed since `began`.
+    async fn acquire_for_pages(&self, ino: Ino, lease: Lease, began: Instant) -> Result<(), Errno> {
+        let failed = |error| self.vfs.session_failed(&error);
+        self.leases().acquire_for_pages(ino, lease).await.map_err(failed)?;
+        if began.elapsed() < REFUSED_LONG || self.leases().holds(ino, lease) {
+            return Ok(());
+        }
+        // A blocked file whose replay is overdue gets no lease.
+        match Box::pin(self.vfs.client().read_file_head(ino)).await.map_err(failed)? {
+            Answer::Failed(Errno::EIO) => Err(Errno::EIO),
+            _ => Ok(()),
         }
     }
 
@@ -373,6 +456,10 @@ impl SharedMount {
     /// Has the kernel write the dirty pages of one file, or of all.
     pub(crate) async fn write_mapped_pages(&self, id: Option<NodeId>) {
         let Some(pages) = &self.pages else { return };
+        for id in pages.with_unseen_stores(id.map(NodeId::ino)) {
+            // An error means that the session is over, which the caller's next step reports.
+            let _ = Box::pin(self.settle(id)).await;
+        }
         let mapped = pages.leased(id.map_or(WHOLE_VOLUME, NodeId::ino), Lease::Write);
         if !mapped.is_empty() {
             (self.notify)(mapped.into_iter().map(|id| Notice::Pages(id.0, 0..FILE_SIZE_MAX)).collect()).await;

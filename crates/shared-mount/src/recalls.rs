@@ -60,6 +60,7 @@ impl SharedMount {
             error = self.watch_write_back(&stall) => error,
             error = self.return_idle_leases() => error,
             error = self.replay_when(&replay_wanted) => error,
+            error = self.run_page_sharing() => error,
         };
         if error != SessionError::Closed {
             self.vfs.session_failed(&error);
@@ -189,9 +190,7 @@ impl SharedMount {
         recalls: Vec<Downgrade>,
         stall: &Stall,
     ) -> Result<(), SessionError> {
-        if let Some(pages) = &self.pages {
-            join_all(recalls.iter().map(|recall| pages.let_fills_finish(recall.ino))).await;
-        }
+        join_all(recalls.iter().map(|recall| self.let_turn_end(*recall))).await;
         // Their return begins before they are sorted, so that a clean file stays clean.
         let mut clean = Vec::new();
         let mut dirty = Vec::new();
@@ -296,6 +295,7 @@ impl SharedMount {
                 Err(_) => WRITE_IDLE,
             };
             self.lifetimes.trim();
+            self.turns.trim();
             let (generation, serial) = self.leases().position();
             let idle =
                 self.idle_leases(write_idle).into_iter().map(|(ino, keeps)| Downgrade { ino, keeps, serial });
@@ -324,6 +324,11 @@ impl SharedMount {
                 Some((ino, Lease::None))
             }
             Lease::Write if idle >= write_idle && !may_be_stored_to(ino) => Some((ino, Lease::Read)),
+            Lease::Read
+                if self.pages.as_ref().is_some_and(|pages| idle >= WRITE_IDLE && pages.are_shared(ino)) =>
+            {
+                None
+            }
             // It was taken to check the path of a change. A mount that only reads must not delay anyone.
             Lease::Read if idle >= WRITE_IDLE && self.leases().consistency() == Consistency::CloseToOpen => {
                 Some((ino, Lease::None))

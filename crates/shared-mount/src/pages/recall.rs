@@ -58,6 +58,7 @@ impl SharedMount {
             pages.leased(*ino, if *keeps < Lease::Read { Lease::None } else { Lease::Write })
         };
         let ids: Vec<NodeId> = lowered.iter().flat_map(uncovered).collect();
+        ids.iter().for_each(|id| pages.note_recall(*id));
         for some in ids.chunks(AT_ONCE) {
             join_all(some.iter().map(|id| self.recall_pages(*id))).await;
         }

@@ -1,0 +1,128 @@
+//! Turns on a file that one mount writes while others read it.
+//!
+//! A reader's poll is several requests, and each would cost the writer a flush if it took its lease back in between. A reader in a
+//! loop would leave the writer no time at all. So a recall waits while a new lease is in use, for one turn at most. Only files that
+//! were recalled lately are followed.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use namespace::{Downgrade, Lease, WHOLE_VOLUME};
+use tokio::time::{Instant, sleep};
+use types::Ino;
+use vfs::Op;
+
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+use crate::references::Place;
+
+/// The longest turn. The service counts recalls as contention only if they come more often.
+const TURN: Duration = Duration::from_millis(40);
+
+/// A turn ends early when the file has had no request for this long.
+const IDLE: Duration = Duration::from_millis(2);
+
+/// How long a file is followed after a recall, and how many are.
+const FOLLOWED: Duration = Duration::from_secs(10);
+const FILES_MAX: usize = 4_096;
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Turns {
+    files: Mutex<HashMap<Ino, Turn>>,
+    /// Spares requests the lock on a mount without recalls.
+    has_files: AtomicBool,
+}
+
+struct Turn {
+    recalled: Instant,
+    /// When the first request under the present lease ended.
+    began: Option<Instant>,
+    /// Requests in flight, and when the last one ended.
+    requests: u32,
+    used: Instant,
+}
+
+/// A request on a followed file, until this is dropped.
+pub(crate) struct Using<'a>(&'a SharedMount, Ino, Lease);
+
+impl Drop for Using<'_> {
+    fn drop(&mut self) {
+        let Using(mount, ino, needs) = *self;
+        let (holds, now) = (mount.leases().holds(ino, needs), Instant::now());
+        if let Some(turn) = mount.turns.files().get_mut(&ino) {
+            (turn.requests, turn.used) = (turn.requests - 1, now);
+            turn.began = turn.began.or(holds.then_some(now));
+        }
+    }
+}
+
+impl Turns {
+    fn files(&self) -> MutexGuard<'_, HashMap<Ino, Turn>> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets the files that have not been recalled lately. Call it about once a second.
+    pub(crate) fn trim(&self) {
+        let mut files = self.files();
+        files.retain(|_, turn| turn.requests > 0 || turn.recalled.elapsed() < FOLLOWED);
+        self.has_files.store(!files.is_empty(), Ordering::Relaxed);
+    }
+
+    fn is_in_turn(&self, ino: Ino, now: Instant) -> bool {
+        self.files().get(&ino).is_some_and(|turn| {
+            (turn.requests > 0 || now < turn.used + IDLE) && turn.began.is_none_or(|began| now < began + TURN)
+        })
+    }
+
+    fn end(&self, ino: Ino) {
+        let (mut files, now) = (self.files(), Instant::now());
+        if files.len() < FILES_MAX || files.contains_key(&ino) {
+            let turn =
+                files.entry(ino).or_insert(Turn { recalled: now, began: None, requests: 0, used: now });
+            (turn.recalled, turn.began) = (now, None);
+            self.has_files.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl SharedMount {
+    /// Counts a request toward the turn of its file.
+    pub(crate) fn use_turn(&self, id: NodeId, op: &Op) -> Option<Using<'_>> {
+        if !self.turns.has_files.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (ino, needs) = match op {
+            Op::Write { flags, .. } if !flags.write_back && self.leases().writes_back() => {
+                (id.ino(), Lease::Write)
+            }
+            Op::GetAttr { .. } | Op::Open { .. } | Op::Read { .. } => (id.ino(), Lease::Read),
+            Op::Lookup { parent, name } => {
+                (self.references.at(&Place::new(*parent, name.clone()))?.ino(), Lease::Read)
+            }
+            _ => return None,
+        };
+        self.turns.files().get_mut(&ino)?.requests += 1;
+        Some(Using(self, ino, needs))
+    }
+
+    /// Waits until a recalled lease has had its turn.
+    pub(crate) async fn let_turn_end(&self, Downgrade { ino, keeps, .. }: Downgrade) {
+        if let Some(pages) = &self.pages {
+            pages.let_fills_finish(ino).await;
+        }
+        if ino == WHOLE_VOLUME {
+            return;
+        }
+        // A reader has recalled a writer, or the reverse. Writers that compete with each other are better off without leases.
+        let is_writer = self.leases().holds(ino, Lease::Write);
+        let takes_turns = keeps == if is_writer { Lease::Read } else { Lease::None };
+        let until = Instant::now() + TURN;
+        while takes_turns && Instant::now() < until && self.turns.is_in_turn(ino, Instant::now()) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        self.turns.end(ino);
+    }
+}
