@@ -68,6 +68,8 @@ fn suites() -> Vec<(Suite, Body)> {
         }),
         suite("shared::refused", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::REFUSED)),
         suite("shared::moving", Full, shared::moving::run),
+        suite("shared::holders", Full, shared::holders::run),
+        suite("shared::outages", Full, shared::outages::run),
         suite("shared::mounts", Gate, shared::on_one_machine),
         suite("mixed", Gate, system::mixed::run),
         suite("crash", Gate, crash::power_suite),

@@ -1,11 +1,13 @@
 //! One volume with two mounts: changes on one show on the other, across failovers too.
 
 mod fenced;
+pub mod holders;
 mod locks;
 mod mappings;
 
 pub mod moving;
 pub mod nodes;
+pub mod outages;
 mod storms;
 mod suites;
 

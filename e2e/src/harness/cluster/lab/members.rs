@@ -154,6 +154,16 @@ impl Lab {
         self.add(&name, &["up", "--data", &data, "--metadata", &service], &more)
     }
 
+    /// Starts `holdfast gateway` with these arguments. Faults address it as `client-NUMBER`.
+    pub fn add_gateway(&mut self, number: u8, args: &[&str]) -> anyhow::Result<()> {
+        let (name, node) = (format!("client-{number}"), format!("node-{number}.gateway"));
+        fs::create_dir_all(self.home(&name)).context("create the gateway's directory")?;
+        self.net.add(&name, address("client", number))?;
+        let (certs, ca) = (self.text(&format!("{name}/certs")), self.text("ca"));
+        self.holdfast(&["cert", "create", &certs, "--ca", &ca, "--role", "client", "--node", &node])?;
+        self.add(&name, &[&["gateway"], args].concat(), &[format!("--metadata={}", self.service())])
+    }
+
     /// SIGTERM, and no new start.
     pub fn shut_down(&mut self, target: &Target) -> anyhow::Result<()> {
         for at in self.find_parts(target)? {
