@@ -11,7 +11,9 @@ mod names;
 mod pages;
 mod privileges;
 mod races;
+mod resume;
 mod stale_paths;
+mod stalls;
 mod takeover;
 mod watchers;
 

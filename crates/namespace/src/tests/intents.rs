@@ -264,7 +264,13 @@ fn an_old_engine_does_not_resume_beside_the_intents_of_a_live_mount() {
     let mut world = World::new();
     world.service(Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
     let (ino, volume) = (world.file("f"), VOLUME);
-    let join = |incarnation, session| Command::JoinShared { volume, node: 7, incarnation, session, nonce: 1 };
+    let join = |incarnation, session| Command::JoinShared {
+        volume: VOLUME,
+        node: 7,
+        incarnation,
+        session,
+        nonce: 1,
+    };
     let Reply::Session(logger) = world.reopen_with(2, join) else { panic!() };
     assert_eq!(world.journal(intent(ino, &[1, 2])), Reply::Done);
     let Reply::Session(other) = world.reopen_with(2, join) else { panic!() };
