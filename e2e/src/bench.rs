@@ -99,7 +99,7 @@ pub struct Args {
     #[arg(long, requires = "data_path", conflicts_with_all = ["record", "shared"])]
     pub quick: bool,
 
-    /// Measure only this table. The first four belong to --shared, and the others to --data-path. May be repeated.
+    /// Measure only this table. The first five belong to --shared, and the others to --data-path. May be repeated.
     #[arg(long, requires = "grouped")]
     #[arg(value_parser = PossibleValuesParser::new(names::<shared::Group>().chain(names::<data_path::Group>())))]
     pub group: Vec<String>,

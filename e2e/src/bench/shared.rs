@@ -5,7 +5,9 @@
 //! | `subject` | the filesystems that are compared |
 //! | `juicefs` | two JuiceFS mounts with their Redis |
 //! | `workload` | the work of each row |
+//! | `alone` | the table of a node that works alone, in every mode |
 
+mod alone;
 pub(crate) mod juicefs;
 mod subject;
 mod workload;
@@ -37,6 +39,8 @@ pub enum Group {
     Juicefs,
     /// An exclusive volume against one of the older binary.
     Exclusive,
+    /// `stat` and `ls -lR` on a node that works alone, in every mode and on JuiceFS.
+    Alone,
 }
 
 /// Which mounts do the work of a row.
@@ -86,6 +90,8 @@ pub fn run(dir: &Path, args: &Args) -> anyhow::Result<()> {
         let name = format!("shared-{group:?}").to_lowercase();
         let table = match (group, old.as_deref(), juicefs.as_deref()) {
             (Group::Cached, ..) => cached(dir, args),
+            (Group::Alone, ..) if args.group.is_empty() && !args.only.is_empty() => continue,
+            (Group::Alone, _, juicefs) => alone::table(dir, args, juicefs),
             (Group::Strict, old, _) => strict(dir, args, old),
             (Group::Juicefs, _, Some(juicefs)) => against_juicefs(dir, args, juicefs),
             (Group::Exclusive, Some(old), _) => exclusive(dir, args, old),

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
+
 use super::juicefs::JuiceFs;
 use crate::harness::cluster::{Lab, Shape};
 
@@ -42,6 +44,13 @@ impl Subject {
     pub fn juicefs(dir: &Path, program: &Path) -> anyhow::Result<Subject> {
         let juicefs = JuiceFs::start(&dir.join("juicefs"), program, None)?;
         Ok(Subject { name: "JuiceFS", mounts: juicefs.mounts(), lab: None, _juicefs: Some(juicefs) })
+    }
+
+    /// How many queries about files and requests for leases have reached the leader. `None` for JuiceFS.
+    pub fn leader_reads(&self) -> anyhow::Result<Option<u64>> {
+        let Some(lab) = &self.lab else { return Ok(None) };
+        let reads = lab.status("metadata-1")?["metadata"]["leases"]["reads"].as_u64();
+        reads.map(Some).context("the status has no count of reads")
     }
 
     fn cluster(name: &'static str, dir: &Path, program: &Path, shape: Shape) -> anyhow::Result<Subject> {

@@ -1,5 +1,7 @@
 //! Leases under faults: a client that is frozen while it holds them, a change of the leader, and a mount that takes no read leases.
 
+mod names;
+
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -33,7 +35,8 @@ const LEN: usize = 20_000;
 
 /// The cases, on a cluster whose clients share a volume in different modes.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let cases: [(&str, Case); 4] = [
+    let cases: [(&str, Case); 5] = [
+        ("cleaners", names::cleaners),
         ("frozen reader", frozen_reader),
         ("frozen writer", frozen_writer),
         ("leader change", leader_change),
