@@ -35,3 +35,6 @@ pub use late::{LateHolder, Outcome};
 pub use leases::{Contended, Late, Lateness};
 pub use server::LeaseServer;
 pub use waiters::{WAITERS_PER_NODE, Waiters};
+
+#[cfg(test)]
+mod tests;

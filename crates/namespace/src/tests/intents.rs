@@ -245,6 +245,19 @@ fn version_13_as_it_was_written() {
             Command::JoinShared { volume: VOLUME, node, incarnation, session, nonce: 1 },
             "1d 01000000 0700000000000000 0200000000000000 0300000000000000 0100000000000000",
         ),
+        (
+            Command::RecordScope {
+                volume: VOLUME,
+                session,
+                highest: crate::Lease::Read,
+                scope: crate::LeaseScope {
+                    read: crate::InoRanges::covering([Ino(4)..=Ino(6)]),
+                    write: crate::InoRanges::default(),
+                    term_left_ms: Some(9),
+                },
+            },
+            "4c 01000000 0300000000000000 02 01000000 0400000000000000 0600000000000000 00000000 01 09000000",
+        ),
         (Command::FenceSession { volume: VOLUME, session }, "1e 01000000 0300000000000000"),
         (
             Command::ReopenBeside { volume: VOLUME, session, epoch: types::Epoch(2), nonce: 1 },

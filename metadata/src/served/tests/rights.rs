@@ -48,6 +48,15 @@ fn without_slot() -> Vec<(Command, Told)> {
         (Command::FenceSession { volume, session }, NO_ROLE),
         (Command::OpenSession { volume, node: NODE, incarnation: 1 }, NO_ROLE),
         (Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }), NO_ROLE),
+        (
+            Command::RecordScope {
+                volume,
+                session,
+                highest: namespace::Lease::Read,
+                scope: Default::default(),
+            },
+            NO_ROLE,
+        ),
         (Command::RecordLeases { volume, session, highest: namespace::Lease::Read }, NO_ROLE),
         (Command::Snapshot(namespace::SnapshotChange::Flatten(volume)), NO_ROLE),
         (Command::Restored { epoch: Epoch(1), sessions: vec![], keep_until: Nanos(0) }, NO_ROLE),
