@@ -52,7 +52,7 @@ const TESTS: &[Test] = &[
 
 /// Mounts one volume twice and runs the tests on it.
 pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let datasets = if run.count(false, true) { mappings::DATASETS } else { &[] };
+    let datasets = if run.size(false, true, true) { mappings::DATASETS } else { &[] };
     let scratch = run.scratch("shared")?;
     let mut up = Up::in_folder(&scratch, "2GiB");
     let second = scratch.join("mnt2");
