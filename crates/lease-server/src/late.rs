@@ -97,7 +97,9 @@ impl LateHolders {
         let ended: Vec<Wait> = self.current.extract_if(.., is_over).map(|(_, wait)| wait).collect();
         let is_replaced = |old: &Wait| ended.iter().any(|wait| wait.late.session == old.late.session);
         self.ended.retain(|(old, at)| now < *at + REMEMBERED && !is_replaced(old));
-        self.ended.extend(ended.iter().map(|wait| (*wait, now)));
+        // A reader that had long been silent has delayed nobody.
+        let is_notable = |wait: &&Wait| wait.outcome == Outcome::Fenced || !wait.late.waited.is_zero();
+        self.ended.extend(ended.iter().filter(is_notable).map(|wait| (*wait, now)));
         self.ended.drain(..self.ended.len().saturating_sub(ENDED_MAX));
         (begun, ended)
     }

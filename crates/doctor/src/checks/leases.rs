@@ -11,7 +11,7 @@ use crate::Facts;
 /// The name of the check.
 pub(super) const NAME: &str = "lease-holders";
 
-/// A wait that has ended is reported if it took this many seconds.
+/// A wait that the mount itself has ended is reported if it took this many seconds.
 const NOTABLE_SECONDS: u64 = 5;
 
 fn late_holders<'a>(facts: &Facts<'a>) -> &'a [LateHolderReport] {
@@ -25,8 +25,10 @@ pub(super) fn waits_for_another(facts: &Facts<'_>, claim: &Claim, node: &str) ->
 }
 
 pub(super) fn holders(facts: &Facts<'_>, found: &mut Vec<Problem>) {
-    let is_notable =
-        |holder: &&LateHolderReport| holder.outcome.is_none() || holder.seconds >= NOTABLE_SECONDS;
+    let is_notable = |holder: &&LateHolderReport| {
+        holder.seconds >= NOTABLE_SECONDS
+            || !matches!(holder.outcome, Some(LateOutcome::Returned | LateOutcome::Closed))
+    };
     found.extend(late_holders(facts).iter().filter(is_notable).map(|holder| problem(facts, holder)));
 }
 
