@@ -36,6 +36,8 @@ pub fn protocol(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             "access is checked",
             "a replacement keeps permissions",
             "bad bodies change nothing",
+            "any region works",
+            "http is followed",
             "odd requests get answers",
         ],
     );
@@ -44,6 +46,9 @@ pub fn protocol(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         rig.test(
             tally,
             &[
+                "a mounted directory stays",
+                "large directories are paged",
+                "stalled xml blocks no short xml",
                 "keys are reloaded",
                 "a changed file breaks a download",
                 "directories come and go under writers",

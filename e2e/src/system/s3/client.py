@@ -54,8 +54,8 @@ class Response:
 
 
 class Client:
-    def __init__(self, key="app", endpoint=ENDPOINTS[0], secret=SECRET):
-        self.key, self.secret, self.host = key, secret, urlsplit(endpoint).netloc
+    def __init__(self, key="app", endpoint=ENDPOINTS[0], secret=SECRET, region="us-east-1"):
+        self.key, self.secret, self.host, self.region = key, secret, urlsplit(endpoint).netloc, region
         self.date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         if endpoint.startswith("https:"):
             context = ssl.create_default_context(cafile="tls.crt")
@@ -64,7 +64,7 @@ class Client:
             self.connection = http.client.HTTPConnection(self.host, timeout=120)
 
     def scope(self):
-        return f"{self.date[:8]}/us-east-1/s3/aws4_request"
+        return f"{self.date[:8]}/{self.region}/s3/aws4_request"
 
     def signature(self, kind, *lines):
         key = f"AWS4{self.secret}".encode()
@@ -86,8 +86,17 @@ class Client:
         )
         return f"{path}?{query}".rstrip("?"), headers
 
+    def presign(self, method, path):
+        """Returns the target of a presigned URL."""
+        query = {"Algorithm": "AWS4-HMAC-SHA256", "Credential": f"{self.key}/{self.scope()}", "Date": self.date}
+        query |= {"Expires": "600", "SignedHeaders": "host"}
+        path, query = quote("/" + path), "&".join(f"X-Amz-{k}={quote(v, safe='')}" for k, v in query.items())
+        canonical = "\n".join([method, path, query, f"host:{self.host}\n", "host", "UNSIGNED-PAYLOAD"])
+        return f"{path}?{query}&X-Amz-Signature={self.signature('AWS4-HMAC-SHA256', sha256(canonical.encode()))}"
+
     def send(self, method, target, headers, body=None):
-        self.connection.request(method, target, body, headers)
+        encoded = {name: str(value).encode() for name, value in headers.items()}
+        self.connection.request(method, target, body, encoded)
         return Response(self.connection.getresponse())
 
     def __call__(self, method, path, body=None, query=(), headers=()):

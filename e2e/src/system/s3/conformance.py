@@ -58,7 +58,8 @@ def pytest_collection_modifyitems(items):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
-    for path in [path for bucket in BUCKETS for path in mount(bucket).iterdir()]:
+    uploads = [path for bucket in BUCKETS if (path := mount(bucket) / ".holdfast-s3").exists()]
+    for path in {*uploads, *(path for bucket in BUCKETS for path in mount(bucket).iterdir())}:
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     names = iter(["missing"] if "notexist" in item.name else BUCKETS)
     fixtures = sys.modules["s3tests.functional"]

@@ -7,6 +7,7 @@ import json
 import os
 import random
 import re
+import select
 import signal
 import subprocess
 import zlib
@@ -40,13 +41,14 @@ def objects_are_files():
     (mount() / "inbox/file").touch()
     for key in [name, "inbox/file"]:
         Client("root")("DELETE", f"data/{key}").ok()
-    expect((s3.keys("docs"), s3.keys("inbox")), ([], ["inbox/"]))
+    expect((s3.keys("docs"), s3.keys("inbox")), ([], []))
+    expect([(mount() / name).exists() for name in ["docs", "inbox"]], [False, True])
 
 
 def an_upload_spans_gateways():
     parts, upload = [rng.randbytes(5 * MIB + 1), b"end"], s3.create_upload("data/joined")
     etags = [client.put_part("data/joined", upload, n + 1, parts[n]) for n, client in enumerate([s3, replica])]
-    expect(s3.keys("."), [])
+    expect((s3.keys("."), ".holdfast-s3" in os.listdir(mount())), ([], False))
     s3.complete("data/joined", upload, etags[::-1]).fails("InvalidPart")
     with ThreadPoolExecutor() as pool:
         tags = list(pool.map(lambda c: c.complete("data/joined", upload, etags).ok().all("ETag"), [s3, replica]))
@@ -61,8 +63,8 @@ def keys_stay_inside():
     outside.mkdir()
     (outside / "secret").write_text("secret")
     for key in ["../other/x", "a/../../x", "./x", "/x", "a//x", "a/..", "x\0", ".holdfast-s3/x"]:
-        for method in ["GET", "PUT", "DELETE"]:
-            root(method, f"data/{key}").fails("InvalidArgument")
+        for method, code in [("GET", "NoSuchKey"), ("PUT", "InvalidArgument"), ("DELETE", "InvalidArgument")]:
+            root(method, f"data/{key}").fails(code)
         expect(root.keys(key), [])
     root("PUT", "data/x", headers={"x-amz-copy-source": "data/../other/x"}).fails("InvalidArgument")
     root("PUT", "data/" + "x" * 256).fails("KeyTooLongError")
@@ -115,13 +117,19 @@ def a_replacement_keeps_permissions():
     expect((file.stat().st_uid, file.stat().st_mode), (1001, 0o100600))
 
 
-def _put_signed_chunks(chunks, length, alter=lambda body: body):
+def _put_signed_chunks(chunks, length, alter=lambda body: body, s3=s3, crc=None):
     headers = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "x-amz-decoded-content-length": length}
+    if crc is not None:
+        headers = _with_trailer(length) | {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"}
     target, headers = s3.sign("PUT", "data/kept", headers=headers)
     body, signature = b"", headers["authorization"][-64:]
     for chunk in chunks:
         signature = s3.signature("AWS4-HMAC-SHA256-PAYLOAD", signature, sha256(b""), sha256(chunk))
         body += b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), signature.encode(), chunk)
+    if crc is not None:
+        trailer = _trailer(crc).split()[1]
+        signature = s3.signature("AWS4-HMAC-SHA256-TRAILER", signature, sha256(trailer + b"\n"))
+        body = body[:-2] + b"%b\r\nx-amz-trailer-signature:%b\r\n\r\n" % (trailer, signature.encode())
     return s3.send("PUT", target, headers, alter(body))
 
 
@@ -163,6 +171,95 @@ def bad_bodies_change_nothing():
         s3.connection.request("PUT", target, bytes(2 * MIB), headers)
         s3.cut_off()
     expect((s3.keys("kept"), (mount() / "kept").read_bytes()), (["kept"], b"kept"))
+
+
+def any_region_works():
+    odd, name = Client(region="RegionOne"), "data/region/ü +"
+    odd("PUT", name, b"x", headers={"x-amz-meta-a": "b  c"}).ok()
+    expect((odd.keys("region/ü +"), odd.send("GET", odd.presign("GET", name), {}).body), (["region/ü +"], b"x"))
+    wrong = Client(region="RegionOne", secret="wrong")
+    wrong("GET", name).fails("SignatureDoesNotMatch")
+    wrong.send("GET", wrong.presign("GET", name), {}).fails("SignatureDoesNotMatch")
+    odd.send("DELETE", odd.presign("GET", name), {}).fails("SignatureDoesNotMatch")
+    data = rng.randbytes(200_000)
+    for crc in [None, zlib.crc32(data)]:
+        _put_signed_chunks([data[:150_000], data[150_000:], b""], len(data), s3=odd, crc=crc).ok()
+    for old, new in [(b"new", b"wen"), (b"crc32:A", b"crc32:B")]:
+        changed = _put_signed_chunks([b"new", b""], 3, lambda body: body.replace(old, new), odd, crc=0)
+        changed.fails("SignatureDoesNotMatch")
+    expect((mount() / "kept").read_bytes(), data)
+    odd.date = "20200101T000000Z"
+    odd("GET", name).fails("RequestTimeTooSkewed")
+    odd.send("GET", odd.presign("GET", name), {}).fails("AccessDenied")
+
+
+def http_is_followed():
+    name, stored = "data/http/Icon\r", {"content-disposition": 'attachment; filename="résumé.pdf"', "expires": "0"}
+    etag = s3("PUT", name, b"icon", headers=stored).ok().headers["etag"]
+    for ignored in [{"range": "bytes=0-0,2-3"}, {"if-modified-since": "never"}, {"if-match": f'W/"a", "b", {etag}'}]:
+        got = s3("GET", name, headers=ignored)
+        expect((got.status, got.body), (200, b"icon"))
+    expect({header: got.headers[header].encode("latin-1").decode() for header in stored}, stored)
+    expect(s3("GET", name, headers={"if-none-match": f"a, {etag}"}).status, 304)
+    for header, value in [("If-None-Match", "*"), ("If-Match", "a, b")]:
+        expect(s3("PUT", name, b"", headers={header.lower(): value}).all("Condition"), [header])
+    s3("DELETE", name, headers={"if-match": "a, b"}).fails("InvalidArgument")
+    target, headers = s3.sign("PUT", name, headers=stored)
+    s3.send("PUT", target, headers | {"expires": "1"}, b"").fails("SignatureDoesNotMatch")
+
+    listing = s3("GET", "data", query={"prefix": "http/"})
+    expect((listing.all("Key"), listing.all("LastModified")[0][-5:]), (["http/Icon\r"], ".000Z"))
+
+    replace = {"x-amz-copy-source": s3.sign("GET", name)[0], "x-amz-metadata-directive": "REPLACE", "x-amz-meta-a": "b"}
+    with (mount() / "http/Icon\r").open("ab", buffering=0) as pod:
+        s3("PUT", name, headers=replace).ok()
+        got = replica("HEAD", name)
+        expect((got.headers["etag"], got.headers["x-amz-meta-a"]), (etag, "b"))
+        pod.write(b"s")
+    got = replica("GET", name)
+    expect((got.body, got.headers["x-amz-meta-a"]), (b"icons", None))
+
+
+def a_mounted_directory_stays():
+    source, pod = mount() / "sub-path", Path("pod")
+    s3("PUT", "data/sub-path/monday", b"x").ok()
+    pod.mkdir()
+    subprocess.run(["mount", "--bind", source, pod], check=True)
+    try:
+        until(lambda: "trusted.holdfast.mounted" in os.listxattr(source))
+        s3("DELETE", "data/sub-path/monday").ok()
+        expect(s3.keys("sub-path"), [])
+        s3("PUT", "data/sub-path/tuesday", b"x").ok()
+        expect(os.listdir(pod), ["tuesday"])
+    finally:
+        subprocess.run(["umount", "--lazy", pod], check=True)
+
+
+def large_directories_are_paged():
+    """Version 1, by way of both gateways, while the directory changes."""
+    (mount() / "large").mkdir()
+    expected = [f"large/{number:04}" for number in range(1200)]
+    for key in expected:
+        (mount() / key).touch()
+    keys, markers = [], [""]
+    while markers:
+        client = [s3, replica][len(keys) // 200 % 2]
+        page = client("GET", "data", query={"prefix": "large/", "max-keys": 200, "marker": markers[0]}).ok()
+        keys, markers = keys + page.all("Key"), page.all("NextMarker")
+        assert all(marker.startswith(keys[-1] + "!") for marker in markers), markers
+        (mount() / keys[-1]).unlink()
+    expect(keys, expected)
+
+
+def stalled_xml_blocks_no_short_xml():
+    stalled = [Client() for _ in range(8)]
+    for client in stalled:
+        announced = {"content-length": 4 * MIB, "expect": "100-continue"}
+        target, headers = client.sign("POST", "data", {"delete": ""}, announced)
+        client.connection.request("POST", target, None, headers)
+        assert b" 100 " in client.connection.sock.recv(MIB)
+    s3("POST", "data", b"<Delete><Object><Key>none</Key></Object></Delete>", {"delete": ""}).ok()
+    expect(select.select([client.connection.sock for client in stalled], [], [], 0)[0], [])
 
 
 ODD_VALUES = ["", "*", "-1", "0", "1", "9" * 20, "/", "..", "%", '"', "=?=", "bytes=-", "bytes=0-0", "data/odd", "!" * 16]

@@ -70,10 +70,8 @@ async fn a_configured_directory_stays_and_is_hidden() {
             volume.remove_xattr(root, ino, ORIGIN_XATTR).await.unwrap();
         }
         match setting {
-            "mode" | "old-mode" => drop(volume.setattr(root, ino, mode(0o700)).await.unwrap()),
-            "owner" => {
-                drop(volume.setattr(root, ino, SetAttr { gid: Some(1000), ..owner(7) }).await.unwrap())
-            }
+            "mode" | "old-mode" => _ = volume.setattr(root, ino, mode(0o700)).await.unwrap(),
+            "owner" => _ = volume.setattr(root, ino, owner(7)).await.unwrap(),
             "xattr" => volume.set_xattr(root, ino, b"trusted.holdfast.mounted", Vec::new()).await.unwrap(),
             "quota" => fixture.set_quota(ino, 1 << 20).await,
             "policy" => fixture.set_policy(ino).await,
