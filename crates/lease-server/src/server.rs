@@ -186,8 +186,12 @@ impl MetaService for LeaseServer {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let is_of_files =
-            query.target().is_some() || matches!(query, Query::Rows { .. } | Query::RowsAt { .. });
+        let is_of_inode = |key: &Vec<u8>| matches!(namespace::home(key), namespace::Home::Inode(_));
+        let is_of_files = match &query {
+            Query::Rows { from, .. } => is_of_inode(from),
+            Query::RowsAt { keys } => keys.first().is_some_and(is_of_inode),
+            query => query.target().is_some(),
+        };
         self.0.common.counters.reads.add(is_of_files.into());
         self.0.read(None, query)
     }
