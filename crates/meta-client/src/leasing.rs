@@ -353,15 +353,24 @@ impl Leases {
     /// # Errors
     /// If the session is over.
     pub async fn acquire_for_pages(&self, ino: Ino, lease: Lease) -> Result<(), SessionError> {
-        let mut changed = pin!(self.changed.notified());
-        changed.as_mut().enable();
-        let may_ask = {
-            let holdings = &self.state().holdings;
-            !holdings.remaining(self.now()).is_zero() && !holdings.is_returning(ino)
-        };
-        if !may_ask || self.acquire(vec![ino], lease, true).await?.0.is_empty() {
-            let _ = tokio::time::timeout(REFUSED_PAUSE, changed).await;
+        // A return that begins while a request is on its way voids the grant. If two mounts kept asking at once, each one's request
+        // would recall the other's void grant for ever. So after the second, this waits for its return.
+        for _ in 0..2 {
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
+            let may_ask = {
+                let holdings = &self.state().holdings;
+                !holdings.remaining(self.now()).is_zero() && !holdings.is_returning(ino)
+            };
+            if !may_ask || self.acquire(vec![ino], lease, true).await?.0.is_empty() {
+                let _ = tokio::time::timeout(REFUSED_PAUSE, changed).await;
+                return Ok(());
+            }
+            if self.state().holdings.lease(ino) >= lease {
+                return Ok(());
+            }
         }
+        let _ = tokio::time::timeout(REFUSED_PAUSE, self.changed.notified()).await;
         Ok(())
     }
 
