@@ -12,7 +12,7 @@ pub(crate) const FRESH: &str = "a read sees every write that returned before it 
 pub(crate) const FENCED: &str = "buffered writes are never applied after their lease was taken away";
 pub(crate) const ENDS: &str = "every call of a live mount ends";
 
-/// How often time must pass until the service gives up on a dead mount.
+/// How often time must pass until the service gives up on a sick mount.
 const WAITS_MAX: u8 = 2;
 
 /// The model of one scope.
@@ -34,7 +34,7 @@ pub enum Action {
     Apply(Ticket),
     /// The session of a silent writer is closed.
     Close(usize),
-    /// Time passes, because nothing else can happen while a request waits for a dead mount.
+    /// Time passes, because nothing else can happen while a request waits for a dead or stalled mount.
     Wait,
     /// A request reaches the leader, and a copy of it stays on its way.
     Duplicate(usize),
@@ -50,6 +50,8 @@ pub enum Action {
     Tick,
     /// The first mount stops for good.
     Die,
+    /// The first mount can no longer flush.
+    Stall,
 }
 
 impl Protocol {
@@ -71,8 +73,9 @@ impl Protocol {
         actions.extend((0..state.responses.len()).map(Action::Receive));
         actions.extend(state.service.logged.keys().copied().map(Action::Apply));
         actions.extend(state.service.fencing.iter().copied().map(Action::Close));
-        let waits_for_dead = state.mounts[0].is_over && !state.service.waiting.is_empty();
-        if actions.is_empty() && waits_for_dead && state.waits < WAITS_MAX {
+        let waits_for_sick =
+            (state.mounts[0].is_over || state.mounts[0].is_stalled) && !state.service.waiting.is_empty();
+        if actions.is_empty() && waits_for_sick && state.waits < WAITS_MAX {
             actions.push(Action::Wait);
         }
     }
@@ -119,6 +122,7 @@ impl Model for Protocol {
             (faults.pauses, Action::Pause),
             (faults.ticks, Action::Tick),
             (faults.deaths, Action::Die),
+            (faults.stalls, Action::Stall),
         ];
         actions.extend(others.into_iter().filter(|(left, _)| *left > 0).map(|(_, action)| action));
     }
@@ -170,6 +174,10 @@ impl Model for Protocol {
             Action::Die => {
                 state.faults.deaths -= 1;
                 state.mounts[0].stop();
+            }
+            Action::Stall => {
+                state.faults.stalls -= 1;
+                state.mounts[0].is_stalled = true;
             }
         }
         state.simplify();

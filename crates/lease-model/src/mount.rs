@@ -29,6 +29,8 @@ pub(crate) struct Mount {
     after: u64,
     /// It has died, or has learned that it is fenced.
     pub(crate) is_over: bool,
+    /// It polls, but cannot flush.
+    pub(crate) is_stalled: bool,
 }
 
 /// A call that waits for the service.
@@ -206,6 +208,7 @@ impl State {
                 asks.push(Ask::Join { generation: mount.holdings.next_generation(), leader, sent: now });
             }
         } else if (mount.rejoining.is_some() || !mount.returning.is_empty())
+            && !mount.is_stalled
             && !mount.awaited.iter().any(|ask| matches!(ask, Ask::Journal(_)))
         {
             asks.push(Ask::Journal(mount.buffered));

@@ -33,6 +33,8 @@ pub struct Faults {
     pub ticks: u8,
     /// The first mount stops for good.
     pub deaths: u8,
+    /// The first mount can no longer flush, but keeps polling.
+    pub stalls: u8,
 }
 
 /// The calls of each mount, and the faults.

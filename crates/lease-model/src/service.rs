@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leases::{Access, Event, Request, Table, Ticket, Verdict};
+use leases::{Access, Event, Renewal, Request, Table, Ticket, Verdict};
 use namespace::{Lease, WHOLE_VOLUME};
 use types::Ino;
 
@@ -38,7 +38,6 @@ impl State {
         match ask {
             _ if service.is_closed[of] => self.respond(sent, Response::Fenced),
             Ask::Poll { .. } => {
-                service.table.renew(id, now);
                 if service.table.demote_idle_writer(id, now) {
                     service.recorded[of] = Lease::Read;
                 }
@@ -109,15 +108,24 @@ impl State {
             }
         }
         for sent in self.service.polls.clone() {
-            let (of, Ask::Poll { generation, after, .. }) = sent else { continue };
-            let response = match self.service.table.recalls(session(of), generation, after) {
-                _ if self.service.is_closed[of] => Response::Fenced,
-                None => Response::Reset { leader: self.service.leader },
-                Some(recalls) if recalls.is_empty() => continue,
-                Some(recalls) => Response::Recalls(recalls),
+            let Some(response) =
+                self.answer(sent).filter(|response| *response != Response::Recalls(Vec::new()))
+            else {
+                continue;
             };
             self.service.polls.remove(&sent);
             self.respond(sent, response);
+        }
+    }
+
+    /// Renews the leases of a poll, which has arrived since time last passed. `None` if its answer is withheld.
+    fn answer(&mut self, (of, ask): Sent) -> Option<Response> {
+        let (Ask::Poll { generation, after, .. }, service) = (ask, &mut self.service) else { return None };
+        match service.table.renew(session(of), generation, after, self.now, self.now) {
+            _ if service.is_closed[of] => Some(Response::Fenced),
+            Renewal::Renewed => service.table.recalls(session(of), generation, after).map(Response::Recalls),
+            Renewal::Unknown => Some(Response::Reset { leader: service.leader }),
+            Renewal::Withheld | Renewal::NeedsRecord => None,
         }
     }
 
@@ -177,10 +185,13 @@ impl State {
         self.dispatch();
     }
 
-    /// No poll waits for as long as `span`.
+    /// No poll waits for as long as `span`. One that gets no answer is repeated.
     pub(crate) fn pass(&mut self, span: Duration) {
         for sent in std::mem::take(&mut self.service.polls) {
-            self.respond(sent, Response::Recalls(Vec::new()));
+            match self.answer(sent) {
+                Some(response) => self.respond(sent, response),
+                None => _ = self.requests.insert(sent),
+            }
         }
         self.now += span;
         self.service.table.tick(self.now);
@@ -192,8 +203,9 @@ impl State {
         let Service { file, recorded, is_closed, leader, polls, waiting, logged, .. } =
             std::mem::take(&mut self.service);
         self.requests.extend(polls.into_iter().chain(waiting.into_values()).chain(logged.into_values()));
-        let open =
-            (0..MOUNTS).filter(|mount| !is_closed[*mount]).map(|mount| (session(mount), recorded[mount]));
+        let open = (0..MOUNTS)
+            .filter(|mount| !is_closed[*mount])
+            .map(|mount| (session(mount), recorded[mount], None));
         let table = Table::new(open, self.now);
         self.service = Service { file, recorded, is_closed, leader: leader + 1, table, ..Service::default() };
     }

@@ -7,7 +7,7 @@ use planted_bugs::Bug;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::Op::{Read, ReadDirectly, Return, Write, WriteAlone, WriteDirectly};
-use crate::model::{EXCLUSIVE, FENCED, FRESH, RECALLED};
+use crate::model::{ENDS, EXCLUSIVE, FENCED, FRESH, RECALLED};
 use crate::scope::MOUNTS;
 use crate::{Faults, Op, Protocol, Scope};
 
@@ -23,8 +23,9 @@ const WRITERS: Scripts = [&[Write], &[Write]];
 const ALONE: Scripts = [&[WriteAlone, Write], &[Read]];
 const RETURNS: Scripts = [&[Read, Return, Read], &[WriteDirectly]];
 
-const NONE: Faults = Faults { messages: 0, leaders: 0, pauses: 0, ticks: 0, deaths: 0 };
+const NONE: Faults = Faults { messages: 0, leaders: 0, pauses: 0, ticks: 0, deaths: 0, stalls: 0 };
 const LEADER: Faults = Faults { leaders: 1, ..NONE };
+const STALL: Faults = Faults { stalls: 1, ..NONE };
 const PAUSE: Faults = Faults { pauses: 1, ..NONE };
 
 /// Explores every state of each of the scripts with these faults.
@@ -59,6 +60,11 @@ fn no_call_waits_forever_for_a_dead_mount() {
 }
 
 #[test]
+fn no_call_waits_forever_for_a_mount_that_polls_but_cannot_flush() {
+    all_hold(Faults { leaders: 1, ..STALL }, &[WRITER]);
+}
+
+#[test]
 fn leases_hold_when_a_writer_is_paused_across_a_leader_change() {
     all_hold(Faults { leaders: 1, ..PAUSE }, &[WRITER]);
 }
@@ -70,14 +76,15 @@ const SHOWN: &[(Bug, Scripts, Faults, &str)] = &[
     (Bug::LeaderForgetsLeases, WRITER, LEADER, RECALLED),
     (Bug::LeaseFromResponse, READER, PAUSE, FRESH),
     (Bug::WriterNotFenced, WRITER, PAUSE, FENCED),
+    (Bug::RecallWithoutDeadline, WRITER, STALL, ENDS),
 ];
 
 #[test]
 fn each_planted_bug_shows() {
     let _alone = PLANTING.write().unwrap_or_else(PoisonError::into_inner);
-    assert!(
-        Bug::ALL.into_iter().filter(|bug| bug.is_in_lease_protocol()).eq(SHOWN.iter().map(|shown| shown.0))
-    );
+    for bug in Bug::ALL.into_iter().filter(|bug| bug.is_in_lease_protocol()) {
+        assert!(SHOWN.iter().any(|shown| shown.0 == bug), "{bug:?} has no scope");
+    }
     for (bug, scripts, faults, property) in SHOWN.iter().copied() {
         planted_bugs::plant(Some(bug));
         let found = HasDiscoveries::AllOf(BTreeSet::from([property]));

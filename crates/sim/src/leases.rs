@@ -1,24 +1,31 @@
 //! Shared mounts under leases, through leader changes, pauses, partitions and engine failovers.
 //!
 //! Each seed is one world: the real lease server and state machine, and up to four real mounts under simulated kernels, in virtual
-//! time. Every call must see every change that completed before it began, and must end. No mount may diverge from the service, or
-//! be fenced unless it was silent.
+//! time. Every call must see every change that completed before it began, and must end. Nothing synced may be lost, and a lost
+//! write must be reported. No mount may diverge from the service, or be fenced unless it was sick. Every mount must serve again
+//! after its faults.
 //!
 //! | module | has |
 //! |---|---|
+//! | `scenario` | the faults of a world, and how long its calls may wait |
 //! | `service` | the rows, and the leaders that serve them in turn |
 //! | `network` | a node's connection, which delays, loses and duplicates messages; pauses and partitions |
-//! | `engine` | the real mount, and its failover |
+//! | `agents` | the storage agents, which a node may fail to reach |
+//! | `engine` | the real mount, its failover, and its new session after a fence |
 //! | `kernel`, `syscalls` | the kernel's caches and the notices that invalidate them; system calls over those caches |
+//! | `threads` | the states of the kernel's threads, as the engine sees them |
 //! | `workload` | the calls that applications make, and what each one shows or changes |
 //! | `history` | the check of all results against all changes |
 
+mod agents;
 mod engine;
 mod history;
 mod kernel;
 mod network;
+mod scenario;
 mod service;
 mod syscalls;
+mod threads;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -30,32 +37,38 @@ use extents::memory::MemoryStore;
 use random::Random;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use types::Consistency;
+use types::{Consistency, SessionId};
 
 use self::engine::Mount;
-use self::history::History;
-use self::network::Outage;
+use self::history::{History, Loss};
+use self::scenario::{BYSTANDER, Scenario};
 use self::service::Service;
 use self::workload::{Application, Habits};
 use crate::report::{Report, Violation};
 
-/// For how long applications begin calls and faults are injected.
-const DURATION: Duration = Duration::from_secs(40);
-
-/// How long the calls that are under way by then may take to end.
+/// How long the calls that are under way at the end of a scenario may take to end.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// An outage shorter than this is no reason to fence a mount.
-const SILENCE_MIN: Duration = Duration::from_secs(5);
+/// After its last fault, a mount has this long to notice that it was fenced.
+const RECOVERY: Duration = Duration::from_secs(3);
 
 /// The calls that count as one point. A point of the other components takes about as long.
 const CALLS_PER_POINT: u64 = 10;
 
 /// The events that a run of many worlds must include, or it proves little.
-pub const EVENTS: [&str; 13] = [
+pub const EVENTS: [&str; 22] = [
     "leader changes",
     "pauses",
     "partitions",
+    "partitions from the agents",
+    "calls to unreachable agents",
+    "waits for a sick holder",
+    "writers in an outage of all",
+    "waits through an outage of all",
+    "late callers",
+    "refused paths",
+    "resumed mounts",
+    "reported losses",
     "failovers",
     "read leases",
     "write leases",
@@ -82,7 +95,8 @@ pub struct Seen {
 /// Runs worlds from `seed` on until they have made the calls for `points`, or a promise was broken.
 pub fn run(seed: u64, points: u64) -> Report {
     let mut report = Report::new();
-    for seed in (0..).map(|number| seed.wrapping_add(number)) {
+    let seeds = (0..).map(|number| seed.wrapping_add(number));
+    for seed in seeds.filter(|seed| Scenario::of(*seed, &Dice::new(*seed)).suits_planted_bug()) {
         let Seen { calls, events, wrong } = one(seed);
         for (call, count) in calls {
             report.crashed(call, count.div_ceil(CALLS_PER_POINT), 0);
@@ -104,9 +118,12 @@ pub fn one(seed: u64) -> Seen {
     runtime.expect("a runtime without I/O needs nothing of the system").block_on(async {
         let world = World::new(seed);
         let ended = world.live().await;
+        let ended = lock(&world.failure).take().map_or(ended, Err);
         // A stale read explains more than the errors that follow from it.
-        let checked = lock(&world.history).check(&world.service.closed());
-        let wrong = checked.and(ended).err().map(|error| format!("{error:#}"));
+        let checked = lock(&world.history).check(&world.losses());
+        let waits = world.check_waits(&lock(&world.history));
+        let wrong =
+            checked.and(ended).and(waits).err().map(|error| format!("{:?}: {error:#}", world.scenario));
         let mut events = lock(&world.events).clone();
         events.extend(world.service.figures());
         world.service.stop();
@@ -158,6 +175,7 @@ impl Dice {
 
 /// What all mounts of a world share.
 struct World {
+    scenario: Scenario,
     dice: Dice,
     began: Instant,
     service: Arc<Service>,
@@ -165,18 +183,28 @@ struct World {
     habits: Habits,
     history: Mutex<History>,
     events: Mutex<BTreeMap<&'static str, u64>>,
+    /// Each session with its mount and the time at which it began to serve, in that order.
+    sessions: Mutex<Vec<(SessionId, u64, Instant)>>,
+    /// The times in which mounts could not flush.
+    stalls: Mutex<Vec<Loss>>,
+    /// The first error of a background task.
+    failure: Mutex<Option<anyhow::Error>>,
 }
 
 impl World {
     fn new(seed: u64) -> Arc<World> {
         let dice = Dice::new(seed);
         Arc::new(World {
+            scenario: Scenario::of(seed, &dice),
             began: Instant::now(),
             service: Service::start(dice.draw()),
             store: Arc::new(MemoryStore::new(1 << 30)),
             habits: Habits::draw(&dice),
             history: Mutex::new(History::new()),
             events: Mutex::default(),
+            sessions: Mutex::default(),
+            stalls: Mutex::default(),
+            failure: Mutex::default(),
             dice,
         })
     }
@@ -186,21 +214,36 @@ impl World {
     }
 
     fn is_ending(&self) -> bool {
-        self.began.elapsed() >= DURATION
+        self.began.elapsed() >= self.scenario.duration()
+    }
+
+    /// For each fenced session, the time until its mount had the next one.
+    fn fences(&self) -> Vec<Loss> {
+        let (sessions, closed) = (lock(&self.sessions), self.service.closed());
+        let fence = |(at, (session, mount, _)): (usize, &(SessionId, u64, Instant))| {
+            let next = sessions[at + 1..].iter().find(|(other, of, _)| of == mount && other != session);
+            Some(Loss { mount: *mount, from: *closed.get(session)?, until: next.map(|(.., began)| *began) })
+        };
+        sessions.iter().enumerate().filter_map(fence).collect()
+    }
+
+    fn losses(&self) -> Vec<Loss> {
+        [self.fences(), lock(&self.stalls).clone()].concat()
     }
 
     async fn live(self: &Arc<Self>) -> anyhow::Result<()> {
         let mut tasks = JoinSet::new();
         // A mount that begins alone gets the volume lease, and the others take it away.
-        let begins_alone = self.dice.percent(30);
-        for node in 0..3 + self.dice.below(2) {
+        let begins_alone = self.scenario.is_random() && self.dice.percent(30);
+        let has_bystander = matches!(self.scenario, Scenario::SickHolder { .. });
+        for node in 0..if has_bystander { 4 } else { 3 + self.dice.below(2) } {
             let mode = match node {
                 0 => Consistency::Cached,
-                3 => Consistency::Uncached,
+                3 if !has_bystander => Consistency::Uncached,
                 _ => self.dice.pick(&[Consistency::Strict, Consistency::Cached]),
             };
             let wait = match begins_alone && node > 0 {
-                true => DURATION / 8 + self.dice.millis(20_000),
+                true => Duration::from_secs(5) + self.dice.millis(20_000),
                 false => Duration::ZERO,
             };
             tasks.spawn(Arc::clone(self).run_node(node, mode, wait));
@@ -213,102 +256,35 @@ impl World {
             }
             anyhow::Ok(())
         };
-        let ended = timeout(DURATION + PATIENCE, all).await;
+        let ended = timeout(self.scenario.duration() + PATIENCE, all).await;
         ended.with_context(|| format!("calls never ended: {}", lock(&self.history).unfinished()))??;
         self.service.check()
     }
 
     /// Mounts the volume once more at the end, and reads every file. This mount also replays what the others cannot.
     async fn read_all_files(self: Arc<Self>) -> anyhow::Result<()> {
-        sleep(DURATION).await;
+        sleep(self.scenario.duration()).await;
         let mount = Mount::start(&self, 4, Consistency::Strict).await.context("the last mount")?;
-        Application::new(&self, &mount, 0, 0).read_all().await?;
-        tokio::spawn(async move {
-            let _mount = mount;
-            std::future::pending::<()>().await
-        });
-        Ok(())
+        Application::new(&self, &mount, 0).read_all().await
     }
 
-    async fn change_leaders(self: Arc<Self>) -> anyhow::Result<()> {
-        let most = self.dice.pick(&[8_000, 30_000, 80_000]);
-        loop {
-            sleep(self.dice.millis(most)).await;
-            if self.is_ending() {
-                return Ok(());
-            }
-            self.saw("leader changes");
-            self.service.change_leader(self.dice.millis(self.dice.pick(&[10, 1_500]))).await;
-        }
-    }
-
-    /// Mounts the volume after `wait`, and again each time the mount is fenced.
+    /// Mounts the volume after `wait`, and uses it through the node's faults.
     async fn run_node(self: Arc<Self>, node: u64, mode: Consistency, wait: Duration) -> anyhow::Result<()> {
         sleep(wait).await;
-        while !self.is_ending() {
-            let mount = Mount::start(&self, node, mode).await.context("mount")?;
-            let application = |thread| Application::new(&self, &mount, node, thread);
-            let (first, second, third) = (application(0).run(), application(1).run(), application(2).watch());
-            let (.., longest) = tokio::try_join!(biased; first, second, third, self.disturb(&mount))?;
-            mount.finish().await.with_context(|| format!("{mount} at its end"))?;
-            if mount.is_fenced() {
-                ensure!(longest >= SILENCE_MIN, "{mount} was fenced although it was not silent");
-            } else {
-                // It stays mounted, and answers recalls, until the world ends.
-                tokio::spawn(async move {
-                    let _mount = mount;
-                    std::future::pending::<()>().await
-                });
-            }
-        }
+        let mount = Mount::start(&self, node, mode).await.context("mount")?;
+        let application = |thread| Application::new(&self, &mount, thread);
+        let (first, second, third) = (application(0).run(), application(1).run(), application(2).watch());
+        let stands_by = node == BYSTANDER && matches!(self.scenario, Scenario::SickHolder { .. });
+        let ordinary = async {
+            if stands_by { Ok(()) } else { tokio::try_join!(biased; first, second, third).map(drop) }
+        };
+        let (.., was_sick) =
+            tokio::try_join!(biased; ordinary, application(3).play_part(), self.disturb(&mount))?;
+        sleep(RECOVERY).await;
+        let is_fenced = self.fences().iter().any(|fence| fence.mount == node);
+        ensure!(was_sick || !is_fenced, "{mount} was fenced although it was not sick");
+        application(4).serve_again().await.with_context(|| format!("{mount} does not serve again"))?;
+        mount.finish().await.with_context(|| format!("{mount} at its end"))?;
         Ok(())
-    }
-
-    /// Injects the faults of one mount. Returns its longest outage.
-    async fn disturb(&self, mount: &Mount) -> anyhow::Result<Duration> {
-        let mut longest = Duration::ZERO;
-        loop {
-            sleep(self.dice.millis(25_000)).await;
-            // Such a moment is short, and a fault then does the most harm.
-            let (tries, is_moment): (_, fn(&Mount) -> bool) = match self.dice.below(3) {
-                0 => (0, |_| true),
-                1 => (1_000, Mount::has_buffered_changes),
-                _ => (3_000, Mount::has_intents),
-            };
-            for _ in 0..tries {
-                if mount.mode != Consistency::Cached || self.is_ending() || is_moment(mount) {
-                    break;
-                }
-                sleep(Duration::from_millis(5)).await;
-            }
-            if self.is_ending() || mount.is_fenced() {
-                return Ok(longest);
-            }
-            let span = match self.dice.percent(50) {
-                true => self.dice.millis(3_000),
-                false => Duration::from_secs(8) + self.dice.millis(6_000),
-            };
-            let (event, outage) = match self.dice.below(3) {
-                0 => ("pauses", Outage::Pause),
-                1 => ("partitions", Outage::Partition),
-                _ => {
-                    self.saw("failovers");
-                    mount
-                        .fail_over(self.dice.millis(300))
-                        .await
-                        .with_context(|| format!("failover of {mount}"))?;
-                    continue;
-                }
-            };
-            self.saw(event);
-            mount.node.suffer(outage, span).await;
-            // A mount that wakes up without a network has only the old responses that were waiting for it.
-            let cut_off = if outage == Outage::Pause { self.dice.millis(4_000) } else { Duration::ZERO };
-            let cut_off = cut_off.saturating_sub(Duration::from_secs(1));
-            if !cut_off.is_zero() {
-                mount.node.suffer(Outage::Partition, cut_off).await;
-            }
-            longest = longest.max(span + cut_off);
-        }
     }
 }

@@ -9,13 +9,15 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use namespace::{Attr, Cred, FileKind};
-use shared_mount::SharedMount;
+use shared_mount::Resumable;
 use tokio::sync::{Notify, RwLock, mpsc};
 use tokio::time::{Instant, sleep};
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Notice, Op, Outcome};
 
 use super::network::{Link, Node};
+use super::scenario::Scenario;
+use super::threads::ThreadTable;
 use super::{World, lock};
 
 pub(super) const PAGE: u64 = 4_096;
@@ -23,21 +25,19 @@ pub(super) const PAGE: u64 = 4_096;
 /// No file has more pages.
 pub(super) const PAGES: u64 = 6;
 
-#[derive(Clone)]
-enum Connection {
-    /// Requests wait for the next engine.
-    Waiting,
-    Served(Arc<SharedMount>),
-    Aborted,
-}
-
 pub(super) struct Kernel {
     pub(super) world: Arc<World>,
     pub(super) node: Arc<Node>,
     pub(super) root: Arc<Inode>,
     /// Whether it understands [`Notice::Name`].
     pub(super) expires_names: bool,
-    connection: Mutex<Connection>,
+    pub(super) threads: Arc<ThreadTable>,
+    /// Whether the engine can see `threads`.
+    pub(super) shows_threads: bool,
+    /// When the last lifetimes end that a late caller has started: that of a name, and that of attributes.
+    pub(super) late_until: Mutex<(Instant, Instant)>,
+    /// Without an engine, requests wait for the next one.
+    connection: Mutex<Option<Arc<Resumable>>>,
     reconnected: Notify,
     inodes: Mutex<BTreeMap<Ino, Weak<Inode>>>,
     counters: Arc<Counters>,
@@ -157,7 +157,13 @@ impl Kernel {
         let root = Inode::new(Ino::ROOT, &counters);
         let kernel = Arc::new(Kernel {
             expires_names: node.dice.percent(85),
-            connection: Mutex::new(Connection::Waiting),
+            threads: Arc::default(),
+            shows_threads: match world.scenario {
+                Scenario::SlowCaller { shows_threads } => shows_threads,
+                _ => node.dice.percent(75),
+            },
+            late_until: Mutex::new((world.began, world.began)),
+            connection: Mutex::default(),
             reconnected: Notify::new(),
             inodes: Mutex::new(BTreeMap::from([(Ino::ROOT, Arc::downgrade(&root))])),
             running: Mutex::default(),
@@ -176,14 +182,8 @@ impl Kernel {
     }
 
     /// Changes the engine. The requests without a reply are resent to the next one.
-    pub(super) fn connect(&self, engine: Option<Arc<SharedMount>>) {
-        *lock(&self.connection) = engine.map_or(Connection::Waiting, Connection::Served);
-        self.reconnected.notify_waiters();
-    }
-
-    /// No engine will serve the mount again.
-    pub(super) fn abort(&self) {
-        *lock(&self.connection) = Connection::Aborted;
+    pub(super) fn connect(&self, engine: Option<Arc<Resumable>>) {
+        *lock(&self.connection) = engine;
         self.reconnected.notify_waiters();
     }
 
@@ -201,15 +201,12 @@ impl Kernel {
         let unique = 2 * self.counters.next();
         let mut ctx = Ctx { cred: Cred { uid: 0, gid: 0 }, pid, unique, resent: false };
         lock(&self.running).insert(unique);
+        let mut _waking = None;
         let reply = loop {
             let (reconnected, current) = (self.reconnected.notified(), lock(&self.connection).clone());
-            let engine = match current {
-                Connection::Served(engine) => engine,
-                Connection::Aborted => break Err(Errno::EIO),
-                Connection::Waiting => {
-                    reconnected.await;
-                    continue;
-                }
+            let Some(engine) = current else {
+                reconnected.await;
+                continue;
             };
             tokio::select! {
                 biased;
@@ -218,6 +215,8 @@ impl Kernel {
                     if op.is_non_idempotent() {
                         engine.answered(unique);
                     }
+                    _waking = Some(self.threads.wake(pid));
+                    engine.replied(ctx);
                     break reply;
                 }
             }

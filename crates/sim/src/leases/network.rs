@@ -23,8 +23,12 @@ const LOSS_PERCENT: u64 = 1;
 pub(super) enum Outage {
     /// The engine is stopped, while its kernel and the applications continue.
     Pause,
-    /// The engine cannot reach the service.
-    Partition,
+    /// The engine reaches the agents, but not the metadata service.
+    NoMetadata,
+    /// The engine reaches the metadata service, but no agent.
+    NoAgents,
+    /// The engine reaches neither.
+    NoNetwork,
 }
 
 /// The machine of a mount.
@@ -33,14 +37,17 @@ pub(super) struct Node {
     began: Instant,
     pub(super) dice: Dice,
     outage: Mutex<Option<Outage>>,
-    /// The tasks that wait for the end of a pause.
+    /// The tasks that wait for the end of an outage.
     paused: Mutex<Vec<Waker>>,
+    /// The end of the last time in which no engine ran.
+    pub(super) stopped_until: Mutex<Option<Instant>>,
 }
 
 impl Node {
     pub(super) fn new(world: &World, number: u64) -> Arc<Node> {
         let (began, dice) = (world.began, Dice::new(world.dice.draw()));
-        Arc::new(Node { number, began, dice, outage: Mutex::default(), paused: Mutex::default() })
+        let (outage, paused, stopped_until) = Default::default();
+        Arc::new(Node { number, began, dice, outage, paused, stopped_until })
     }
 
     /// Logs an event for `HOLDFAST_LOG=sim=trace`.
@@ -51,6 +58,9 @@ impl Node {
     pub(super) async fn suffer(&self, outage: Outage, span: Duration) {
         self.trace(format_args!("{outage:?} for {span:?}"));
         *lock(&self.outage) = Some(outage);
+        if outage == Outage::Pause {
+            *lock(&self.stopped_until) = Some(Instant::now() + span);
+        }
         sleep(span).await;
         *lock(&self.outage) = None;
         // A process that resumes runs its tasks in any order.
@@ -62,6 +72,21 @@ impl Node {
 
     fn has(&self, outage: Outage) -> bool {
         *lock(&self.outage) == Some(outage)
+    }
+
+    pub(super) fn reaches_agents(&self) -> bool {
+        !self.has(Outage::NoAgents) && !self.has(Outage::NoNetwork)
+    }
+
+    pub(super) async fn wait_for_agents(&self) {
+        poll_fn(|context| {
+            if self.reaches_agents() {
+                return Poll::Ready(());
+            }
+            lock(&self.paused).push(context.waker().clone());
+            Poll::Pending
+        })
+        .await
     }
 
     /// Runs work of the engine, which makes no progress during a pause. The tasks that the engine spawns itself stop at their
@@ -106,7 +131,9 @@ impl Link {
     }
 
     fn is_lost(&self) -> bool {
-        self.node.has(Outage::Partition) || self.node.dice.percent(LOSS_PERCENT)
+        self.node.has(Outage::NoMetadata)
+            || self.node.has(Outage::NoNetwork)
+            || self.node.dice.percent(LOSS_PERCENT)
     }
 
     /// Carries a request to the leader, `late` or at once, and its response back. `None` if either is lost.

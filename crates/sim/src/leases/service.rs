@@ -97,10 +97,6 @@ impl Service {
         lock(&self.state).closed.clone()
     }
 
-    pub(super) fn is_closed(&self, session: SessionId) -> bool {
-        lock(&self.state).closed.contains_key(&session)
-    }
-
     /// The counters of all leaders so far.
     pub(super) fn figures(&self) -> BTreeMap<&'static str, u64> {
         let mut all = lock(&self.state).figures.clone();
@@ -133,7 +129,9 @@ impl Service {
 
     fn apply(&self, envelope: Envelope) -> Reply {
         let state = &mut *lock(&self.state);
-        if let Command::CloseSession { session, .. } = envelope.command {
+        if let Command::CloseSession { session, .. } | Command::FenceSession { session, .. } =
+            envelope.command
+        {
             state.closed.entry(session).or_insert_with(Instant::now);
         }
         let is_replay = |item: &Journaled| matches!(item.command, Command::Replay(_));

@@ -1,10 +1,12 @@
 //! System calls: each uses the kernel's caches where it may, and holds the locks that Linux holds while it waits for the engine.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use namespace::{Attr, NewKind, SetAttr};
-use tokio::time::Instant;
+use shared_mount::Call;
+use tokio::time::{Instant, sleep};
 use types::{Errno, Ino};
 use vfs::{Handle, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, TimeToLive, WriteFlags};
 
@@ -18,13 +20,17 @@ pub(super) const NEW_MODE: u32 = 0o700;
 pub(super) struct Thread<'a> {
     pub(super) kernel: &'a Kernel,
     pub(super) pid: u32,
+    /// How long after the reply to a lookup it wakes up.
+    pub(super) lateness: Duration,
 }
 
 /// An open file.
 pub(super) struct File {
     pub(super) inode: Arc<Inode>,
     pub(super) handle: Handle,
-    is_direct: bool,
+    pub(super) is_direct: bool,
+    /// The position in the history at which it was opened, or has last reported an error.
+    pub(super) since: AtomicU64,
 }
 
 fn unexpected(outcome: &Outcome) -> ! {
@@ -32,16 +38,45 @@ fn unexpected(outcome: &Outcome) -> ! {
 }
 
 impl Thread<'_> {
-    /// Linux repeats a call once after `ESTALE`. Each call here starts from an open directory or file, so it sends the same request.
-    async fn request(&self, op: Op) -> Result<Outcome, Errno> {
-        let has_path = matches!(
-            op,
-            Op::Open { .. } | Op::Create { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }
-        );
-        match self.kernel.request(self.pid, op.clone()).await {
-            Err(Errno::ESTALE) if has_path => self.kernel.request(self.pid, op).await,
-            reply => reply,
+    fn file(&self, inode: Arc<Inode>, handle: Handle, is_direct: bool) -> File {
+        File { inode, handle, is_direct, since: lock(&self.kernel.world.history).position().into() }
+    }
+
+    /// Sends LOOKUP. The lifetimes of the reply begin when the thread wakes up.
+    async fn ask_for(&self, dir: &Inode, name: &[u8]) -> Result<Outcome, Errno> {
+        let outcome = self.request(Op::Lookup { parent: dir.id, name: name.to_vec() }).await?;
+        if let Outcome::Entry { ttl, .. } = &outcome
+            && !self.lateness.is_zero()
+        {
+            let _waking = self.kernel.threads.wake(self.pid);
+            sleep(self.lateness).await;
+            self.kernel.world.saw("late callers");
+            *lock(&self.kernel.late_until) = (Instant::now() + ttl.entry, Instant::now() + ttl.attr);
         }
+        Ok(outcome)
+    }
+
+    async fn request(&self, op: Op) -> Result<Outcome, Errno> {
+        self.kernel.request(self.pid, op).await
+    }
+
+    /// Linux repeats a system call once after `ESTALE`. The argument of `attempt` tells it to revalidate every name.
+    async fn retried<T, F: Future<Output = Result<T, Errno>>>(
+        &self,
+        call: Call,
+        attempt: impl Fn(bool) -> F,
+    ) -> Result<T, Errno> {
+        let _in_call = self.kernel.threads.enter(self.pid, call);
+        match attempt(false).await {
+            Err(Errno::ESTALE) => self.kernel.world.saw("refused paths"),
+            result => return result,
+        }
+        attempt(true).await
+    }
+
+    /// `fuse_permission`, which needs a directory's current attributes.
+    async fn check_access(&self, dir: &Inode) -> Result<(), Errno> {
+        self.stat(dir).await.map(drop)
     }
 
     /// Enters the inode of a reply, and gives its name a lifetime. The name keeps its dentry if it has that inode already.
@@ -52,7 +87,7 @@ impl Thread<'_> {
         (id, attr, ttl): (Ino, Attr, TimeToLive),
         asked: u64,
     ) -> Arc<Inode> {
-        let valid_until = Instant::now() + ttl.entry;
+        let (_waking, valid_until) = (self.kernel.threads.wake(self.pid), Instant::now() + ttl.entry);
         let inode = self.kernel.enter(id, attr, ttl.attr, asked).await;
         let mut children = lock(&dir.children);
         match children.get(name).filter(|dentry| dentry.inode.id == id) {
@@ -65,15 +100,21 @@ impl Thread<'_> {
         inode
     }
 
-    /// `fuse_dentry_revalidate`, which needs no lock. `None` if the name must be looked up.
-    async fn revalidate(&self, dir: &Inode, name: &[u8]) -> Result<Option<Arc<Inode>>, Errno> {
+    /// `fuse_dentry_revalidate`, which needs no lock. `None` if the name must be looked up. `is_forced` stands for
+    /// `LOOKUP_EXCL` and `LOOKUP_REVAL`.
+    async fn revalidate(
+        &self,
+        dir: &Inode,
+        name: &[u8],
+        is_forced: bool,
+    ) -> Result<Option<Arc<Inode>>, Errno> {
         let Some(dentry) = lock(&dir.children).get(name).cloned() else { return Ok(None) };
-        if Instant::now() < *lock(&dentry.valid_until) {
+        if !is_forced && Instant::now() < *lock(&dentry.valid_until) {
             self.kernel.world.saw("names from the kernel");
             return Ok(Some(Arc::clone(&dentry.inode)));
         }
         let asked = self.kernel.version();
-        match self.request(Op::Lookup { parent: dir.id, name: name.to_vec() }).await? {
+        match self.ask_for(dir, name).await? {
             Outcome::Entry { nodeid, attr, ttl } if nodeid == dentry.inode.id => {
                 *lock(&dentry.valid_until) = Instant::now() + ttl.entry;
                 return Ok(Some(self.kernel.enter(nodeid, attr, ttl.attr, asked).await));
@@ -86,12 +127,12 @@ impl Thread<'_> {
     }
 
     /// Finds a name in a directory that the caller has locked.
-    async fn find(&self, dir: &Inode, name: &[u8]) -> Result<Arc<Inode>, Errno> {
-        if let Some(inode) = self.revalidate(dir, name).await? {
+    async fn find(&self, dir: &Inode, name: &[u8], is_forced: bool) -> Result<Arc<Inode>, Errno> {
+        if let Some(inode) = self.revalidate(dir, name, is_forced).await? {
             return Ok(inode);
         }
         let asked = self.kernel.version();
-        match self.request(Op::Lookup { parent: dir.id, name: name.to_vec() }).await? {
+        match self.ask_for(dir, name).await? {
             Outcome::Entry { nodeid, attr, ttl } => {
                 Ok(self.link(dir, name, (nodeid, attr, ttl), asked).await)
             }
@@ -101,12 +142,18 @@ impl Thread<'_> {
     }
 
     /// One step along a path.
-    pub(super) async fn lookup(&self, dir: &Inode, name: &[u8]) -> Result<Arc<Inode>, Errno> {
-        if let Some(inode) = self.revalidate(dir, name).await? {
+    pub(super) async fn lookup(
+        &self,
+        dir: &Inode,
+        name: &[u8],
+        is_forced: bool,
+    ) -> Result<Arc<Inode>, Errno> {
+        self.check_access(dir).await?;
+        if let Some(inode) = self.revalidate(dir, name, is_forced).await? {
             return Ok(inode);
         }
         let _locked = dir.lock.read().await;
-        self.find(dir, name).await
+        self.find(dir, name, is_forced).await
     }
 
     pub(super) async fn stat(&self, inode: &Inode) -> Result<Attr, Errno> {
@@ -134,12 +181,23 @@ impl Thread<'_> {
         name: &[u8],
         kind: NewKind,
     ) -> Result<(Ino, Option<File>), Errno> {
+        self.retried(Call::OnePath, |_| self.try_create(dir, name, kind.clone())).await
+    }
+
+    async fn try_create(
+        &self,
+        dir: &Inode,
+        name: &[u8],
+        kind: NewKind,
+    ) -> Result<(Ino, Option<File>), Errno> {
+        self.check_access(dir).await?;
         let _locked = dir.lock.write().await;
-        match self.find(dir, name).await {
+        match self.find(dir, name, true).await {
             Ok(_) => return Err(Errno::EEXIST),
             Err(Errno::ENOENT) => {}
             Err(error) => return Err(error),
         }
+        self.check_access(dir).await?;
         let flags = OpenFlags { read: true, write: true, exclusive: true, ..OpenFlags::default() };
         let open = (kind == NewKind::File).then_some(flags);
         let op = Op::Create { parent: dir.id, name: name.to_vec(), kind, mode: NEW_MODE, umask: 0, open };
@@ -153,13 +211,25 @@ impl Thread<'_> {
         dir.invalidate(|size| size);
         // Such a reply is not checked against the invalidations that have overtaken it.
         let inode = self.link(dir, name, entry, u64::MAX).await;
-        Ok((entry.1.ino, opened.map(|(handle, is_direct)| File { inode, handle, is_direct })))
+        Ok((entry.1.ino, opened.map(|(handle, is_direct)| self.file(inode, handle, is_direct))))
     }
 
     /// unlink(2) or rmdir(2).
     pub(super) async fn remove(&self, dir: &Inode, name: &[u8], is_directory: bool) -> Result<(), Errno> {
+        self.retried(Call::OnePath, |is_forced| self.try_remove(dir, name, is_directory, is_forced)).await
+    }
+
+    async fn try_remove(
+        &self,
+        dir: &Inode,
+        name: &[u8],
+        is_directory: bool,
+        is_forced: bool,
+    ) -> Result<(), Errno> {
+        self.check_access(dir).await?;
         let _locked = dir.lock.write().await;
-        let inode = self.find(dir, name).await?;
+        let inode = self.find(dir, name, is_forced).await?;
+        self.check_access(dir).await?;
         let (parent, owned) = (dir.id, name.to_vec());
         let op =
             if is_directory { Op::Rmdir { parent, name: owned } } else { Op::Unlink { parent, name: owned } };
@@ -171,16 +241,29 @@ impl Thread<'_> {
 
     /// rename(2). Returns `false` if the kernel found the same inode under both names, and did nothing.
     pub(super) async fn rename(&self, from: (&Inode, &[u8]), to: (&Inode, &[u8])) -> Result<bool, Errno> {
+        self.retried(Call::Rename, |is_forced| self.try_rename(from, to, is_forced)).await
+    }
+
+    async fn try_rename(
+        &self,
+        from: (&Inode, &[u8]),
+        to: (&Inode, &[u8]),
+        is_forced: bool,
+    ) -> Result<bool, Errno> {
+        self.check_access(from.0).await?;
+        self.check_access(to.0).await?;
         let (first, second) = if from.0.id <= to.0.id { (from.0, to.0) } else { (to.0, from.0) };
         let _first = first.lock.write().await;
         let _second = if first.id == second.id { None } else { Some(second.lock.write().await) };
-        let moved = self.find(from.0, from.1).await?;
+        let moved = self.find(from.0, from.1, is_forced).await?;
         let dentry = lock(&from.0.children).get(from.1).cloned();
-        let replaced = match self.find(to.0, to.1).await {
+        let replaced = match self.find(to.0, to.1, is_forced).await {
             Ok(replaced) if replaced.id == moved.id => return Ok(false),
             Err(Errno::ENOENT) => None,
             replaced => Some(replaced?),
         };
+        self.check_access(from.0).await?;
+        self.check_access(to.0).await?;
         let (name, new_name, flags) = (from.1.to_vec(), to.1.to_vec(), RenameFlags::default());
         self.request(Op::Rename { parent: from.0.id, name, new_parent: to.0.id, new_name, flags }).await?;
         lock(&from.0.children).remove(from.1);
@@ -236,14 +319,27 @@ impl Thread<'_> {
         self.request(Op::ReleaseDir { ino: dir.id, handle }).await.and(names)
     }
 
+    /// open(2) through /proc/self/fd.
     pub(super) async fn open(&self, inode: Arc<Inode>, read: bool, write: bool) -> Result<File, Errno> {
+        self.retried(Call::OnePath, |_| self.try_open(Arc::clone(&inode), read, write)).await
+    }
+
+    /// open(2) for writing, with the last step of its path.
+    pub(super) async fn open_path(&self, dir: &Inode, name: &[u8], read: bool) -> Result<File, Errno> {
+        let attempt = |is_forced| async move {
+            self.try_open(self.lookup(dir, name, is_forced).await?, read, true).await
+        };
+        self.retried(Call::OnePath, attempt).await
+    }
+
+    async fn try_open(&self, inode: Arc<Inode>, read: bool, write: bool) -> Result<File, Errno> {
         let flags = OpenFlags { read, write, ..OpenFlags::default() };
         match self.request(Op::Open { ino: inode.id, flags }).await? {
             Outcome::Opened { handle, keep_cache, direct } => {
                 if !keep_cache {
                     inode.drop_pages(0..u64::MAX).await;
                 }
-                Ok(File { inode, handle, is_direct: direct })
+                Ok(self.file(inode, handle, direct))
             }
             other => unexpected(&other),
         }

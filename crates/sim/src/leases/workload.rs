@@ -2,16 +2,20 @@
 //!
 //! A file consists of cells, each filled with one number. Every fourth file is a log, which is only appended to.
 
+mod roles;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use namespace::{FileKind, NewKind, SetAttr};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use types::{Consistency, Errno, Ino};
 
 use super::engine::Mount;
-use super::history::{CallId, Key, Value};
+use super::history::{CallId, Key, Loss, Value};
 use super::kernel::{Inode, PAGE, PAGES};
 use super::syscalls::{File, NEW_MODE, Thread};
 use super::{Dice, World, lock};
@@ -21,9 +25,12 @@ const CELLS: u64 = 10;
 const RECORDS: usize = (PAGES * PAGE / CELL) as usize - 4;
 
 /// The directories in the root, the subdirectory that each may have, and the files that may be in either.
-const DIRECTORIES: [&str; 4] = ["d0", "d1", "d2", "d3"];
+const DIRECTORIES: [&str; 5] = ["d0", "d1", "d2", "d3", "d4"];
 const SUBDIRECTORY: &str = "sub";
 const FILES: [&str; 3] = ["a", "b", "c"];
+
+/// A late caller's lifetimes end within this time of the reply.
+const REVIVAL_MAX: Duration = Duration::from_secs(5);
 
 /// The files that an application keeps open.
 const OPEN_MAX: usize = 2;
@@ -56,7 +63,7 @@ impl Habits {
 
 /// Why a step ends early.
 enum Stop {
-    /// A call was refused for a reason that its result explains, or the mount is fenced.
+    /// A call was refused for a reason that its result explains, or because the mount has lost changes.
     Refused,
     Wrong(anyhow::Error),
 }
@@ -75,6 +82,8 @@ pub(super) struct Application<'a> {
     dice: Dice,
     home: &'static str,
     open: Vec<File>,
+    /// Whether it accepts the errors that follow from a loss of unsynced changes.
+    tolerates_losses: bool,
 }
 
 fn is_log(ino: Ino) -> bool {
@@ -91,15 +100,15 @@ fn cells_of(bytes: &[u8]) -> anyhow::Result<Vec<u64>> {
 }
 
 impl<'a> Application<'a> {
-    pub(super) fn new(world: &'a World, mount: &'a Mount, node: u64, thread: u32) -> Application<'a> {
-        let thread = Thread { kernel: &mount.kernel, pid: FIRST_PID + thread };
-        let (dice, home) = (Dice::new(mount.node.dice.draw()), DIRECTORIES[node as usize]);
-        Application { world, mount, thread, dice, home, open: Vec::new() }
+    pub(super) fn new(world: &'a World, mount: &'a Mount, thread: u32) -> Application<'a> {
+        let thread = Thread { kernel: &mount.kernel, pid: FIRST_PID + thread, lateness: Duration::ZERO };
+        let (dice, home) = (Dice::new(mount.node.dice.draw()), DIRECTORIES[mount.number as usize]);
+        Application { world, mount, thread, dice, home, open: Vec::new(), tolerates_losses: true }
     }
 
     /// Makes random calls.
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
-        while !self.is_done().await {
+        while !self.world.is_ending() {
             sleep(self.dice.millis(self.world.habits.rest)).await;
             // A burst stays in one directory, so that leases pay off.
             let top =
@@ -111,49 +120,6 @@ impl<'a> Application<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Looks at one directory again and again. These calls need no service while a lease lasts, so they continue during an outage,
-    /// when other threads soon wait.
-    pub(super) async fn watch(self) -> anyhow::Result<()> {
-        while !self.is_done().await {
-            let looks = async {
-                sleep(self.dice.millis(300)).await;
-                let dir = self.lookup(&self.mount.kernel.root, self.any_directory()).await?;
-                for _ in 0..60 {
-                    self.list(&dir, false).await?;
-                    sleep(self.dice.millis(if self.world.is_ending() { 0 } else { 600 })).await;
-                }
-                Ok(())
-            };
-            if let Err(Stop::Wrong(error)) = looks.await {
-                return Err(error);
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads every file below the root's directories.
-    pub(super) async fn read_all(self) -> anyhow::Result<()> {
-        for (top, name) in DIRECTORIES.into_iter().flat_map(|top| FILES.map(|name| (top, name))) {
-            let read = async {
-                let dir = self.lookup(&self.mount.kernel.root, top).await?;
-                let open = self.thread.open(self.lookup(&dir, name).await?, true, false);
-                let file = self.call("open", &[], open).await.1?;
-                self.read(&file).await?;
-                self.call("close", &[], self.thread.close(file)).await.1
-            };
-            if let Err(Stop::Wrong(error)) = read.await {
-                return Err(error);
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the world ends, or the mount has reported that it is fenced.
-    async fn is_done(&self) -> bool {
-        self.world.is_ending()
-            || self.mount.is_fenced() && self.thread.stat(&self.mount.kernel.root).await == Err(Errno::EIO)
     }
 
     fn any_directory(&self) -> &'static str {
@@ -187,9 +153,10 @@ impl<'a> Application<'a> {
             (false, 0..2) => return self.list(&dir, self.dice.percent(60)).await,
             (false, 2) => return self.stat(&dir).await,
             (false, 3..7) => return self.stat(&*self.lookup(&dir, name).await?).await,
+            (true, 8..10) => Some(self.open_path(&dir, name, self.dice.percent(50)).await?),
             _ => {
                 let (inode, reads) = (self.lookup(&dir, name).await?, !changes || self.dice.percent(50));
-                Some(self.call("open", &[], self.thread.open(inode, reads, changes)).await.1?)
+                Some(self.open(inode, reads, changes).await?)
             }
         };
         let Some(file) = file else { return Ok(()) };
@@ -198,7 +165,7 @@ impl<'a> Application<'a> {
         if self.open.len() > OPEN_MAX || self.dice.percent(50) {
             let file = self.open.swap_remove(self.dice.below(self.open.len() as u64) as usize);
             used?;
-            return self.call("close", &[], self.thread.close(file)).await.1;
+            return self.close(file).await;
         }
         used
     }
@@ -227,9 +194,59 @@ impl<'a> Application<'a> {
         }
     }
 
+    async fn open(&self, inode: Arc<Inode>, reads: bool, writes: bool) -> Result<File, Stop> {
+        self.call("open", &[], self.thread.open(inode, reads, writes)).await.1
+    }
+
+    /// Opens a name for writing. It must lead to the current file, whatever a late caller has done.
+    async fn open_path(&self, dir: &Inode, name: &'static str, reads: bool) -> Result<File, Stop> {
+        let key = Key::Name(dir.ino(), name);
+        let refusals = [(Errno::ENOENT, Some((key, Value::Is(0))))];
+        let work = self.thread.open_path(dir, name.as_bytes(), reads);
+        let (call, file) = self.attempt("open by path", &[], &refusals, work).await;
+        file.inspect(|file| self.found(call, [(key, file.inode.ino().0)]))
+    }
+
+    async fn close(&self, file: File) -> Result<(), Stop> {
+        self.call("close", &[], self.thread.close(file)).await.1
+    }
+
     async fn fsync(&self, file: &File) -> Result<(), Stop> {
         let (call, synced) = self.call("fsync", &[], self.thread.fsync(file)).await;
-        synced.map(|()| lock(&self.world.history).sync(call, file.inode.ino()))
+        let mut history = lock(&self.world.history);
+        match synced {
+            Ok(()) => history.sync(call, file.inode.ino(), file.since.load(Ordering::Relaxed)),
+            Err(_) => file.since.store(history.position(), Ordering::Relaxed),
+        }
+        synced
+    }
+
+    /// Whether a loss of unsynced changes explains an error: it is reported, or the inode itself was lost.
+    fn is_explained(&self, name: &str, errno: Errno) -> bool {
+        let is_report = errno == Errno::EIO && ["fsync", "close"].contains(&name);
+        let has_lost = |loss: &Loss| loss.mount == self.mount.number && loss.from <= Instant::now();
+        let is_explained = self.tolerates_losses
+            && (is_report || errno == Errno::ESTALE)
+            && self.world.losses().iter().any(has_lost);
+        if is_explained && is_report {
+            self.world.saw("reported losses");
+        }
+        is_explained
+    }
+
+    /// Whether the kernel may have answered a call that `began` then from a lifetime that a late caller has started. The promises
+    /// exclude such attributes, and such names unless a running engine could watch the caller.
+    fn may_be_revived(&self, name: &str, began: Instant) -> bool {
+        let (names, attributes) = *lock(&self.mount.kernel.late_until);
+        match name {
+            "lookup" if self.mount.kernel.shows_threads && self.mount.kernel.expires_names => {
+                let stopped_until = *lock(&self.mount.node.stopped_until);
+                began < names && stopped_until.is_some_and(|until| names < until + REVIVAL_MAX)
+            }
+            "lookup" => self.mount.mode == Consistency::Cached && began < names,
+            "stat" | "cached read" => began < attributes,
+            _ => false,
+        }
     }
 
     /// Records a call that attempts these changes, and for which no error is expected.
@@ -252,12 +269,16 @@ impl<'a> Application<'a> {
     ) -> (CallId, Result<T, Stop>) {
         let call = {
             let mut history = lock(&self.world.history);
-            let call = history.begin(name, self.mount.session, self.mount.mode == Consistency::Cached);
+            let call = history.begin(name, self.mount.number, self.mount.mode == Consistency::Cached);
             changes.iter().for_each(|(key, value)| history.change(call, *key, *value));
             call
         };
+        let began = Instant::now();
         let result = work.await;
         let mut history = lock(&self.world.history);
+        if self.may_be_revived(name, began) {
+            history.excuse(call);
+        }
         let refusal = refusals.iter().find(|(errno, _)| result.as_ref().err() == Some(errno));
         history.end(call, result.is_ok() || refusal.is_some());
         tracing::debug!(?changes, error = ?result.as_ref().err(), "{}", history.describe(call));
@@ -265,7 +286,7 @@ impl<'a> Application<'a> {
             changes.iter().for_each(|(key, _)| history.withdraw(call, *key));
             shown.iter().for_each(|(key, value)| history.result(call, *key, *value));
         }
-        let stop = |errno| match refusal.is_some() || errno == Errno::EIO && self.mount.is_fenced() {
+        let stop = |errno| match refusal.is_some() || self.is_explained(name, errno) {
             true => Stop::Refused,
             false => Stop::Wrong(anyhow::anyhow!("{} failed with {errno:?}", history.describe(call))),
         };
@@ -281,7 +302,7 @@ impl<'a> Application<'a> {
         let key = Key::Name(dir.ino(), name);
         let refusals = [(Errno::ENOENT, Some((key, Value::Is(0))))];
         let (call, inode) =
-            self.attempt("lookup", &[], &refusals, self.thread.lookup(dir, name.as_bytes())).await;
+            self.attempt("lookup", &[], &refusals, self.thread.lookup(dir, name.as_bytes(), false)).await;
         inode.inspect(|inode| self.found(call, [(key, inode.ino().0)]))
     }
 
@@ -312,7 +333,11 @@ impl<'a> Application<'a> {
     }
 
     async fn read(&self, file: &File) -> Result<(), Stop> {
-        let (call, bytes) = self.call("read", &[], self.thread.read(file)).await;
+        let name = if file.is_direct { "direct read" } else { "cached read" };
+        let (call, bytes) = self.call(name, &[], self.thread.read(file)).await;
+        if lock(&self.world.history).is_excused(call) {
+            return bytes.map(drop);
+        }
         let (cells, ino) = (cells_of(&bytes?)?, file.inode.ino());
         if is_log(ino) {
             return Ok(self.found_records(call, ino, &cells)?);
