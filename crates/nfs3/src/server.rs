@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use gateway::Caller;
 use nfs::{Exports, Status};
-use onc_rpc::{Call, Program, Rejection, ReplyFuture};
+use onc_rpc::{Call, Program, Rejection, ReplyFuture, SMALL};
 use xdr::Encoder;
 
 use crate::operation::Operation;
@@ -31,18 +31,28 @@ impl Nfs {
         let reply = match procedure.retention() {
             Some(retention) => {
                 let key = Key::of(call);
-                let execute = Box::pin(self.execute(caller.for_request(key.request_id()), handle, request));
+                let execute =
+                    Box::pin(self.execute(call, caller.for_request(key.request_id()), handle, request));
                 self.replies.once(key, retention, execute).await
             }
-            None => self.execute(caller, handle, request).await,
+            None => self.execute(call, caller, handle, request).await,
         };
         let status = reply.as_ref().err().unwrap_or(&Status::OK);
         self.exports.gateway.metrics().request(PROTOCOL, procedure.name(), status.name(), started.elapsed());
         Ok(reply.unwrap_or_else(|status| failure(procedure, status)))
     }
 
-    async fn execute(&self, caller: Caller, handle: &[u8], request: Request<'_>) -> Reply {
+    async fn execute(&self, call: &Call, caller: Caller, handle: &[u8], request: Request<'_>) -> Reply {
         let (volume, ino) = self.exports.resolve(handle)?;
+        // A call that waits for a lease holder must not keep memory from the others.
+        let _permit = match &request {
+            Request::Write { data, .. } => volume.admit_write(ino, data.len()).await?,
+            _ => None,
+        };
+        if request.results_max() > SMALL {
+            volume.wait_until_readable(ino).await;
+            call.reserve_reply(request.results_max()).await;
+        }
         let mut out = Encoder::new();
         Operation { exports: &self.exports, caller, volume, ino }.run(request, out.u32(Status::OK.0)).await?;
         Ok(out)
@@ -54,8 +64,9 @@ impl Program for Nfs {
         (nfs::PROGRAM, VERSION)
     }
 
-    fn reply_max(&self, call: &Call) -> usize {
-        decode(call).map_or(0, |(_, _, request)| request.results_max())
+    /// Calls with large results reserve their memory themselves.
+    fn reply_max(&self, _call: &Call) -> usize {
+        0
     }
 
     fn call<'a>(&'a self, call: &'a Call) -> ReplyFuture<'a> {

@@ -3,6 +3,7 @@
 mod files;
 mod guards;
 mod retransmissions;
+mod waiters;
 
 use std::sync::Arc;
 

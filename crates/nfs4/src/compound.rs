@@ -26,14 +26,6 @@ fn header<'a>(args: &mut Decoder<'a>) -> std::result::Result<(&'a [u8], u32, u32
     Ok((args.opaque(TAG_MAX)?, args.u32()?, args.u32()?))
 }
 
-/// A single operation has a small result. The renewal of a lease therefore never waits for memory.
-pub(crate) fn reply_max(call: &Call) -> usize {
-    match header(&mut call.args()) {
-        Ok((_, _, 2..)) => Channel::MAX.reply as usize,
-        _ => onc_rpc::SMALL,
-    }
-}
-
 pub(crate) async fn run(server: &Server, call: &Call) -> std::result::Result<Encoder, DecodeError> {
     let mut args = call.args();
     let (tag, minor_version, count) = header(&mut args)?;
@@ -104,7 +96,10 @@ impl Compound<'_> {
             (0, _) | (_, Op::BindConnToSession) if self.count > 1 => fail(Status::NotOnlyOp),
             (_, Op::Sequence) => fail(Status::SequencePos),
             _ if matches!(self.slot, Some((_, Admission::Uncached(_)))) => fail(Status::RetryUncachedRep),
-            _ => self.request.run(op).await,
+            _ => {
+                let _permit = self.request.prepare(op, self.reply.len()).await?;
+                self.request.run(op).await
+            }
         }?;
         ensure(self.request.out.len() <= self.room(), self.limit.1)
     }
@@ -132,6 +127,7 @@ impl Compound<'_> {
             } else {
                 (limits.reply, Status::RepTooBig)
             };
+            request.must_not_wait = sequence.slot >= limits.slots.div_ceil(2);
             let (highest_slot, flags) = (limits.slots - 1, 0);
             request.out.put(&sequence.session).u32(sequence.sequence).u32(sequence.slot);
             request.out.u32(highest_slot).u32(highest_slot).u32(flags);

@@ -8,6 +8,7 @@
 //! | `server` | the RPC program; the task that expires clients and releases their locks |
 //! | `compound` | the COMPOUND procedure: SEQUENCE, the order of operations, the limits of the reply |
 //! | `request` | what the operations of one COMPOUND share: caller, file handles and stateid |
+//! | `waiting` | memory and slots while an operation waits for a lease holder |
 //! | `ops` | the table of operations, and the operations by subject |
 //! | `attrs` | attribute bitmaps; the encoding and decoding of attributes |
 //! | `wire` | the XDR of IDs and names |
@@ -23,6 +24,7 @@ mod request;
 mod server;
 #[cfg(test)]
 mod tests;
+mod waiting;
 mod wire;
 
 pub use pnfs::DataServer;

@@ -110,6 +110,10 @@ pub(crate) struct Request<'a> {
     pub room: usize,
     /// Whether the running operation is the last.
     pub is_last: bool,
+    /// Whether the request returns DELAY instead of waiting for a recall.
+    pub must_not_wait: bool,
+    /// Whether an operation has run that does more than set a file handle.
+    pub has_done_work: bool,
 }
 
 impl<'a> Request<'a> {
@@ -125,6 +129,8 @@ impl<'a> Request<'a> {
             out: Encoder::new(),
             room: 0,
             is_last: false,
+            must_not_wait: false,
+            has_done_work: false,
         }
     }
 

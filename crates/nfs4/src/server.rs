@@ -133,8 +133,9 @@ impl Program for Server {
         (nfs::PROGRAM, VERSION)
     }
 
-    fn reply_max(&self, call: &Call) -> usize {
-        compound::reply_max(call)
+    /// The operations reserve their memory.
+    fn reply_max(&self, _call: &Call) -> usize {
+        0
     }
 
     fn call<'a>(&'a self, call: &'a Call) -> ReplyFuture<'a> {

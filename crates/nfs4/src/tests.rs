@@ -3,6 +3,7 @@
 mod client;
 mod fuzz;
 mod pnfs;
+mod waiters;
 
 use gateway::{Caller, Gateway, Ino, LockRange};
 use gateway_fixture::Fixture;

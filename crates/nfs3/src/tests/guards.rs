@@ -112,7 +112,7 @@ async fn fuzzed_calls_get_replies_within_the_reserved_memory() {
         {
             let call = client.next_call(procedure as u32, &[on(handle).to_vec(), args].concat());
             let Ok(reply) = client.nfs.call(&call).await else { continue };
-            assert!(reply.len() <= client.nfs.reply_max(&call), "{call:?}");
+            assert!(reply.len() <= call.reserved_reply(), "{call:?}");
             assert_ne!(super::after_status(Ok(reply)), Err(Status::IO), "{call:?}");
             executed += 1;
         }

@@ -1,6 +1,6 @@
 //! OPEN, OPEN_DOWNGRADE and CLOSE.
 
-use gateway::{Access, CreateMode, Errno, File, Ino, SetAttr, Volume};
+use gateway::{Access, CreateMode, Errno, File, Ino, InodeUse, SetAttr, Volume};
 use nfs4_state::{Mode, Name, Share, StateId, Status};
 use xdr::{Decoder, Encoder};
 
@@ -86,6 +86,18 @@ impl Request<'_> {
         }
         refuse_delegation(self.out.u32(RESULT_LOCKTYPE_POSIX).put(&found.attributes_set), wish);
         Ok(())
+    }
+
+    /// The inodes for which the next OPEN may have to wait, if `ino` is the current one.
+    pub(crate) fn uses_of_open(&self, ino: Ino) -> Result<Vec<InodeUse>> {
+        let mut args = self.args.clone();
+        let _before_claim = (args.u32()?, share(&mut args)?, wire::owner(&mut args)?);
+        Ok(match claim(&mut args)? {
+            Claim::Create(name, _) => vec![InodeUse::change(ino), InodeUse::read(ino).of_entry(name)],
+            Claim::Name(name) => vec![InodeUse::read(ino), InodeUse::read(ino).of_entry(name)],
+            Claim::Handle => vec![InodeUse::read(ino)],
+            Claim::Reclaim => Vec::new(),
+        })
     }
 
     /// Makes the claimed file the current one.

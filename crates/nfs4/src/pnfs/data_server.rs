@@ -54,7 +54,7 @@ impl DataServer {
     async fn answer(&self, call: &Call) -> Result<Encoder, Rejection> {
         let start = Instant::now();
         let (name, handle, io) = decode(call)?;
-        let outcome = self.admit(handle, io).await;
+        let outcome = self.admit(call, handle, io).await;
         let status = outcome.as_ref().err().copied().unwrap_or(Status::OK);
         self.gateway.metrics().request("nfs-data", name, status.name(), start.elapsed());
         // Clients get attributes from the gateway, so neither those from before the call nor those from after it are sent.
@@ -67,13 +67,25 @@ impl DataServer {
         Ok(reply)
     }
 
-    async fn admit(&self, handle: &[u8], io: Io<'_>) -> Result<Encoder, Status> {
+    async fn admit(&self, call: &Call, handle: &[u8], io: Io<'_>) -> Result<Encoder, Status> {
         let refuse = |reason, status| {
             self.gateway.metrics().refused(reason);
             status
         };
         let grant = Grant::verify(&self.key, handle).ok_or_else(|| refuse("signature", Status::BADHANDLE))?;
         let volume = self.gateway.volume_by_id(grant.file.volume).ok_or(Status::STALE)?;
+        // A call that waits for a lease holder must not keep memory from the others.
+        let _permit = match io {
+            Io::Write { data, .. } if grant.may_write => {
+                volume.admit_write(grant.file.ino, data.len()).await?
+            }
+            Io::Read { count, .. } => {
+                volume.wait_until_readable(grant.file.ino).await;
+                call.reserve_reply(onc_rpc::SMALL + count as usize).await;
+                None
+            }
+            _ => None,
+        };
         let admitted = self.fence().admit(grant.device, grant.client, self.now());
         let admitted = admitted.ok_or_else(|| refuse("layout", Status::ACCES))?;
         let outcome = execute(volume, &grant, io).await;
@@ -130,11 +142,9 @@ impl Program for DataServer {
         (nfs::PROGRAM, DATA_VERSION)
     }
 
-    fn reply_max(&self, call: &Call) -> usize {
-        match decode(call) {
-            Ok((_, _, Io::Read { count, .. })) => onc_rpc::SMALL + count as usize,
-            _ => onc_rpc::SMALL,
-        }
+    /// READ reserves its memory itself.
+    fn reply_max(&self, _call: &Call) -> usize {
+        0
     }
 
     fn call<'a>(&'a self, call: &'a Call) -> ReplyFuture<'a> {

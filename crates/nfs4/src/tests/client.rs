@@ -45,7 +45,8 @@ pub(super) async fn call(
     let peer = Peer { address: ([127, 0, 0, 1], 1).into(), connection: 1 };
     let call = Call::parse([&header.encode().to_vec(), args].concat(), peer)?;
     let reply = program.call(&call).await?.to_vec();
-    assert!(reply.len() <= program.reply_max(&call).max(onc_rpc::SMALL));
+    // The last result of a COMPOUND may exceed a small reply without a reservation.
+    assert!(reply.len() <= program.reply_max(&call).max(call.reserved_reply()).max(3 * onc_rpc::SMALL));
     Ok(reply)
 }
 
