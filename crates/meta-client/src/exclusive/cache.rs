@@ -58,6 +58,8 @@ pub(super) struct Group {
     pub(super) is_looked_up: Cell<bool>,
     /// The cookie of the last name whose inode was prefetched, on a shared mount.
     pub(super) prefetched: Cell<u64>,
+    /// Lookups that missed a name although the beginning of the directory was known, on a shared mount.
+    pub(super) missed_names: Cell<u32>,
     bytes: usize,
     used: Cell<u64>,
 }

@@ -5,6 +5,7 @@ use namespace::{Answer, DirEntry, FileKind, Query};
 use tokio::sync::MutexGuard;
 use types::Ino;
 
+use super::cache::Group;
 use super::view::Missing;
 use super::{Look, State, WriteBackClient, wrong_answer};
 use crate::SessionError;
@@ -19,6 +20,11 @@ const FIRST_NAMES: u32 = 32;
 
 /// On a shared mount, the first names of so many subdirectories come along too: a path most likely continues in one of them.
 const SUBDIRECTORIES: usize = 8;
+
+/// On a shared mount, one in so many lookups that miss a name fetches more of the directory, until so many rows are cached. Only the
+/// inodes of cached names can be leased and fetched together.
+const MISSES_PER_FETCH: u32 = 16;
+const DIRECTORY_ROWS_MAX: usize = 16 << 10;
 
 /// Key and value.
 type Row = (Vec<u8>, Vec<u8>);
@@ -41,6 +47,13 @@ impl Fetched {
     pub(super) fn of(query: &Query) -> Fetched {
         Fetched { looks_up: matches!(query, Query::Lookup { .. }), ..Fetched::default() }
     }
+}
+
+/// Counts a lookup that missed a name among the entries `first..end`. Returns where to continue reading them, if that is due.
+fn continuation(group: &Group, first: &[u8], end: &[u8]) -> Option<Vec<u8>> {
+    let until = group.known_until(first, end).filter(|until| *until < end)?;
+    let missed = group.missed_names.replace(group.missed_names.get().wrapping_add(1));
+    (missed.is_multiple_of(MISSES_PER_FETCH) && group.rows.len() < DIRECTORY_ROWS_MAX).then(|| until.to_vec())
 }
 
 impl WriteBackClient {
@@ -66,11 +79,19 @@ impl WriteBackClient {
                 let acked = self.queue.acked();
                 let unread = state.cache.group(ino, acked).is_none_or(|group| !group.knows(&first));
                 let takes_more = fetched.looks_up && unread && first.len() < from.len();
-                let is_one = to.len() == from.len() + 1 && to.starts_with(&from) && !takes_more;
+                let walks = fetched.looks_up && self.shared.is_some() && first.len() < from.len();
+                let next = state
+                    .cache
+                    .group(ino, acked)
+                    .filter(|_| walks)
+                    .and_then(|group| continuation(group, &first, &end));
+                let is_one =
+                    to.len() == from.len() + 1 && to.starts_with(&from) && !takes_more && next.is_none();
                 // The beginning of a directory first: most are known whole after that, and then absent names too.
-                let (from, to) = match unread && !is_one && first.len() < from.len() {
-                    true => (first, end),
-                    false => (from, to),
+                let (from, to) = match next {
+                    Some(next) => (next, end),
+                    None if unread && !is_one && first.len() < from.len() => (first, end),
+                    None => (from, to),
                 };
                 let read = async {
                     match is_one {

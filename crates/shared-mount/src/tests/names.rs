@@ -115,7 +115,7 @@ fn observing(mount: Mount, kernel: &Arc<Kernel>) -> Mount {
 
 impl Scene {
     async fn new(mode: Consistency) -> Scene {
-        let world = World::new().with_leases();
+        let world = World { level: 2, ..World::new() }.with_leases();
         let other = world.mount_as(Consistency::Uncached).await;
         other.run(make(Ino::ROOT, "dir", NewKind::Directory)).await.expect("mkdir");
         let dir = other.lookup(Ino::ROOT, "dir").await.expect("lookup").ino;
@@ -335,6 +335,27 @@ async fn a_listing_repeats_no_attributes_that_the_kernel_has_just_got() {
     assert_eq!([scene.list().await, scene.list().await], [2, 0]);
     sleep(Duration::from_millis(700)).await;
     assert_eq!(scene.list().await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_lookups_in_a_directory_of_any_size_share_their_reads() {
+    for count in [100, 2_500] {
+        let scene = Scene::new(Consistency::Strict).await;
+        scene.elsewhere(make(Ino::ROOT, "new", NewKind::Directory)).await;
+        let dir = scene.other.lookup(Ino::ROOT, "new").await.expect("lookup").ino;
+        for number in 0..count {
+            scene.other.run(make(dir, &number.to_string(), NewKind::File)).await.expect("create");
+        }
+        sleep(Duration::from_secs(6)).await;
+        let before = scene.leader_reads();
+        // This fetches its first names too.
+        scene.cache(THREAD, Ino::ROOT, "new").await;
+        for number in 0..count {
+            scene.cache(THREAD, dir, &number.to_string()).await;
+        }
+        let reads = scene.leader_reads() - before;
+        assert!(reads <= 20 + count / 25, "{reads} reads for {count} files");
+    }
 }
 
 #[tokio::test(start_paused = true)]
