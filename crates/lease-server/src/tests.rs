@@ -206,7 +206,9 @@ impl Mount {
         let mut after = 0;
         loop {
             let (sent, is_well) = (Instant::now(), || self.state().health == Health::Well);
-            match self.ask(LeaseAction::Poll { after, waits: true }).await {
+            // Once its leases have run out, a mount begins to rejoin, and its polls acknowledge no recall.
+            let seen = if is_well() || self.relies_on_leases() { after } else { 0 };
+            match self.ask(LeaseAction::Poll { after: seen, waits: true }).await {
                 Some(LeaseResponse::Recalls(recalls)) => {
                     after = recalls.iter().map(|recall| recall.serial).fold(after, u64::max);
                     let mut state = self.state();

@@ -51,7 +51,8 @@ pub(super) struct Recall {
     issued: Duration,
     /// When it was sent to the session.
     sent: Option<Duration>,
-    is_resent: bool,
+    /// It was acknowledged, or sent twice.
+    is_delivered: bool,
 }
 
 /// Since when requests have been waiting in a volume.
@@ -178,11 +179,10 @@ impl Table {
         if !is_current {
             return Renewal::Unknown;
         }
-        // The answer that carried a recall may have been lost. Only once, because a mount that rejoins acknowledges none.
-        for recall in holder.recalls.values_mut().filter(|recall| recall.downgrade.serial > after) {
-            if !recall.is_resent && recall.sent.take().is_some() {
-                recall.is_resent = true;
-            }
+        // The answer that carried a recall may have been lost, so it is sent once more unless it was acknowledged. A mount that is
+        // rejoining polls as if it had seen none, and must not gain a new term by that.
+        for recall in holder.recalls.values_mut().filter(|recall| !recall.is_delivered) {
+            recall.is_delivered = recall.downgrade.serial <= after || recall.sent.take().is_some();
         }
         if holder.is_overdue(now) && !has_no_deadline {
             return Renewal::Withheld;
@@ -252,8 +252,8 @@ impl Table {
         let downgrade = Downgrade { ino, keeps, serial: holder.serial };
         // A recall that asks for more keeps the deadline of the one that it replaces.
         let recall = match earlier {
-            Some(earlier) => Recall { downgrade, is_resent: true, ..earlier },
-            None => Recall { downgrade, needed, issued: now, sent: None, is_resent: false },
+            Some(earlier) => Recall { downgrade, is_delivered: true, ..earlier },
+            None => Recall { downgrade, needed, issued: now, sent: None, is_delivered: false },
         };
         holder.recalls.insert(ino, recall);
         self.events.push(Event::Recalled(session));
