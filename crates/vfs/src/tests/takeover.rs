@@ -156,6 +156,10 @@ pub(super) async fn die_again_and_again(
         }
         let dies = told.is_none() || random.below(6) == 0;
         if dies {
+            // A batch is in flight for only one turn of the sender, which few deaths would meet by chance.
+            if step % 2 == 0 {
+                turns(1).await;
+            }
             let recovery;
             (bench, recovery) = bench.taken_over().await;
             assert_eq!(recovery.damaged, []);
@@ -206,7 +210,7 @@ async fn whatever_an_engine_was_doing_nothing_answered_is_lost() {
     }
     let Counts { deaths, records, unacked, in_flight, half_done } = counts;
     assert!(deaths > 400 && records > 300 && unacked > 300, "{deaths}, {records}, {unacked}");
-    assert!(in_flight > 20 && half_done > 5, "{in_flight} in flight, {half_done} half done");
+    assert!(in_flight > 100 && half_done > 5, "{in_flight} in flight, {half_done} half done");
 }
 
 /// What is known of records beside their bytes: the writer's rights, and whether the file's times were set since.
