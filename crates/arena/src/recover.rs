@@ -12,7 +12,7 @@ use crate::index::{Index, Record};
 use crate::journal::CommandJournal;
 use crate::late_errors::LateErrors;
 use crate::layout::{
-    self, HEAD, HEADER, Header, LayoutError, STATE_ACCEPTED, STATE_FREED, STATE_NONE, STATE_TIMES_SET,
+    self, HEAD, HEADER, Header, LayoutError, PAGE, STATE_ACCEPTED, STATE_FREED, STATE_NONE, STATE_TIMES_SET,
 };
 use crate::memory::{Memory, MemoryFailed};
 use crate::recover_journal::FoundCommandJournal;
@@ -105,6 +105,7 @@ impl State {
                 // Freed, spoilt or never used: zeros again before anything is laid here.
                 self.memory.punch(self.header.geometry.chunk_at(chunk), self.header.geometry.stride())?;
             } else {
+                self.clear_behind(chunk, walk.tail)?;
                 self.chunks.found(chunk, walk.tail, walk.live.len() as u32);
                 live.extend(walk.live);
             }
@@ -127,6 +128,15 @@ impl State {
         }
         recovery.records = self.index.count();
         Ok(recovery)
+    }
+
+    /// Zeroes a chunk behind its first `tail` bytes. An incomplete record may be there, or the records of an earlier use. Only the dead
+    /// engine knew how far those reach, and after the chunk's next reuse a walk would run into them.
+    fn clear_behind(&mut self, chunk: u32, tail: u64) -> Result<(), MemoryFailed> {
+        let (from, stride) = (self.header.geometry.chunk_at(chunk), self.header.geometry.stride());
+        let page_end = tail.next_multiple_of(PAGE);
+        self.memory.write(from + tail, &[0; PAGE as usize][..(page_end - tail) as usize], &[])?;
+        if page_end < stride { self.memory.punch(from + page_end, stride - page_end) } else { Ok(()) }
     }
 
     /// Follows the records of a chunk to the first place where none was accepted.

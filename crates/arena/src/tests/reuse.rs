@@ -48,6 +48,17 @@ fn a_death_at_any_store_into_a_reused_chunk_revives_no_stale_record() {
 }
 
 #[test]
+fn a_chunk_that_is_reused_after_a_failover_shows_no_stale_bytes_at_the_next() {
+    let first = with_spares();
+    first.accept(write(3, 0, 0, &[3; 5_000])).expect("room");
+    let (second, _) = Arena::recover(frozen(&first)).expect("an arena");
+    second.mapped(Ino(3), Dseq(u64::MAX)).expect("freed");
+    // It ends beyond the record that the second engine found, among the stale ones of the first.
+    let dseq = second.accept(write(1, 0, 0, &[1; 6_000])).expect("room");
+    assert_eq!(found(frozen(&second)), [dseq]);
+}
+
+#[test]
 fn spare_chunks_give_their_pages_back_when_writes_end() {
     let empty = small().resident().expect("fstat");
     let (drained, idle) = (with_spares(), with_spares());
