@@ -12,8 +12,10 @@ use crate::rows::Rows;
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{ExtentRow, FileKind, Intent, IntentCipher, LoggedWrite, commit, intent, keys};
 
-/// The most bytes of intent rows in a volume. A mount logs less than 2 MiB at a time, and is flushed before a snapshot.
-const INTENT_BYTES_MAX: usize = 32 << 20;
+/// A volume may have its size in intent rows, within these bounds. Each of its mounts logs less than 2 MiB at a time, and is flushed
+/// before a snapshot unless it is lost. The upper bound limits the scan for each page.
+const INTENT_BYTES_LEAST: u64 = 32 << 20;
+const INTENT_BYTES_MOST: u64 = 256 << 20;
 
 /// The extents that contain a page's payload.
 pub(super) struct Payload<'a>(&'a [ExtentRow]);
@@ -125,12 +127,16 @@ impl File {
 
 /// `E2BIG` if the volume has too many intents. They take space in the metadata store, and count toward no other limit.
 pub(super) fn check_intent_bytes(tx: &Tx<'_, '_>) -> Outcome<()> {
+    let max = match crate::feature_level(tx.over)? {
+        0 | 1 => INTENT_BYTES_LEAST,
+        _ => tx.volume.limit.clamp(INTENT_BYTES_LEAST, INTENT_BYTES_MOST),
+    };
     let (prefix, mut bytes) = (keys::prefix(tx.id, keys::kind::INTENT), 0);
     tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |key, value| {
-        bytes += key.len() + value.len();
-        bytes <= INTENT_BYTES_MAX
+        bytes += (key.len() + value.len()) as u64;
+        bytes <= max
     })?;
-    if bytes <= INTENT_BYTES_MAX { Ok(()) } else { Err(Errno::E2BIG.into()) }
+    if bytes <= max { Ok(()) } else { Err(Errno::E2BIG.into()) }
 }
 
 /// The end of a range, which must not be empty or reach beyond `limit`.

@@ -75,10 +75,15 @@ async fn intents_cannot_fill_the_metadata_store() {
     let write = LoggedWrite { dseq: Dseq(0), offset: 0, time: Nanos(0), kill_priv: false, data };
     let mut records = vec![inode(ino, NewKind::File, 0, 0)];
     records.extend(vec![Record::Intent { ino, writes: vec![write] }; 16]);
-    for mebibytes in 1..=32 {
+    // The volume's size is the limit, which is more than the logs of 32 mounts.
+    for mebibytes in 1..=SIZE >> 20 {
         let page = Delivery { records: records.clone(), ..begin(&world, 1).await.unwrap() };
         let response = deliver(&world, &first(page));
-        assert_eq!(matches!(response, Some(Response::Done)), mebibytes < 32, "{mebibytes} MiB: {response:?}");
+        assert_eq!(
+            matches!(response, Some(Response::Done)),
+            mebibytes < SIZE >> 20,
+            "{mebibytes} MiB: {response:?}"
+        );
     }
     world.round(EAST).await;
 }
