@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `replicator` | the object that a process drives, and the frames on the link |
 //! | `local`, `writer` | a volume's metadata and disks; the session of a turn |
+//! | `replay` | the replay of intents that a lost mount has left behind |
 //! | [`control`], [`conflicts`] | what the leader does for administrators |
 //! | `error` | the translation of errors |
 extern crate alloc;
@@ -12,6 +13,7 @@ pub mod conflicts;
 pub mod control;
 mod error;
 mod local;
+mod replay;
 mod replicator;
 mod writer;
 

@@ -17,7 +17,7 @@ use crate::error::unavailable;
 use crate::writer::Writer;
 
 pub(crate) struct Local {
-    site: Site,
+    pub(crate) site: Site,
     pub(crate) info: VolumeInfo,
     reader: OnceCell<Arc<Extents>>,
     writer: OnceCell<Writer>,
@@ -36,7 +36,7 @@ impl Local {
         two_way_merge::Site { metadata: self, storage: self, names, limits: Limits::default() }
     }
 
-    async fn writer(&self) -> Result<&Writer, Error> {
+    pub(crate) async fn writer(&self) -> Result<&Writer, Error> {
         self.writer.get_or_try_init(|| Writer::open(&self.site, self.info.id)).await
     }
 
@@ -81,7 +81,12 @@ impl Storage for Local {
         let (volume, action) = (self.info.id, LeaseAction::FlushMounts);
         let response =
             self.site.service.lease(LeaseRequest { volume, session: SessionId(0), generation: 0, action });
-        Box::pin(async { Ok(response.await.map_err(unavailable)? == LeaseResponse::Flushed(Flushed::All)) })
+        Box::pin(async {
+            let flushed = response.await.map_err(unavailable)?;
+            // A mount may have been lost during this turn.
+            self.replay_abandoned().await?;
+            Ok(flushed == LeaseResponse::Flushed(Flushed::All))
+        })
     }
 
     fn settle(&self) -> Io<'_, ()> {

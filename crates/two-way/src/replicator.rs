@@ -87,7 +87,10 @@ impl Replicator {
         let local = Arc::new(Local::open(&self.site, self.volumes[position]).await?);
         *lock(&self.current) = Some(Arc::clone(&local));
         let peer = Remote { replicator: self, position: position as u32 };
-        let outcome = two_way_merge::take_turn(local.for_merge(&self.names), &peer).await;
+        let outcome = match local.replay_abandoned().await {
+            Ok(()) => two_way_merge::take_turn(local.for_merge(&self.names), &peer).await,
+            Err(error) => Err(error),
+        };
         self.close().await;
         if let Ok(Some(Round { conflicts: conflicts @ 1.., .. })) = outcome {
             let volume = printable(&local.info.name);

@@ -7,7 +7,7 @@ use extents::{Extents, SealError, margin_of};
 use meta_client::{Session, SharedSession};
 use namespace::limits::UNPINNED_MAX;
 use namespace::two_way::{Source, Step, TwoWayChange};
-use namespace::{Answer, Command, ExtentRow, Query, Reply, SessionInfo, VolumeInfo};
+use namespace::{Answer, Command, ExtentRow, Query, Replay, Reply, SessionInfo, VolumeInfo};
 use replication::Site;
 use tokio::sync::OnceCell;
 use two_way_merge::Error;
@@ -19,7 +19,7 @@ use crate::error::unavailable;
 const IN_FLIGHT: u64 = 8 * EXTENT_MAX;
 
 pub(crate) struct Writer {
-    session: Arc<Session>,
+    pub(crate) session: Arc<Session>,
     extents: OnceCell<Arc<Extents>>,
     /// Extents that certainly no row refers to.
     unused: Mutex<BTreeMap<ExtentId, ExtentRow>>,
@@ -52,14 +52,28 @@ impl Writer {
         Ok(reply)
     }
 
+    /// Sends the replay of abandoned intents, which were stored in `extent`.
+    pub(crate) async fn replay(&self, replay: Replay, extent: ExtentRow) -> Result<Reply, Error> {
+        let reply = self.session.call(Command::Replay(replay)).await.map_err(unavailable)?;
+        match self.extents.get() {
+            Some(extents) if !matches!(reply, Reply::Failed(_)) => extents.committed(extent.id),
+            _ => _ = self.unused().insert(extent.id, extent),
+        }
+        Ok(reply)
+    }
+
+    pub(crate) async fn extents(&self, site: &Site, volume: &VolumeInfo) -> Result<&Arc<Extents>, Error> {
+        let open = || site.storage.extents(volume, Some(self.session.info()));
+        self.extents.get_or_try_init(open).await.map_err(unavailable)
+    }
+
     pub(crate) async fn seal(
         &self,
         site: &Site,
         volume: &VolumeInfo,
         bytes: &[u8],
     ) -> Result<Vec<ExtentRow>, Error> {
-        let open = || site.storage.extents(volume, Some(self.session.info()));
-        let extents = self.extents.get_or_try_init(open).await.map_err(unavailable)?;
+        let extents = self.extents(site, volume).await?;
         let full = || {
             Error::NoSpace("the disks are too full for the peer's changes; add disks or free space".into())
         };

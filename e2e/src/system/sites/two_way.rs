@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
+use status::SessionReport;
 use status::conflict::ConflictReport;
 use status::replication::ReplicationState;
 use tooling::tree;
@@ -65,6 +66,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test("sites", "a resync finds equal files, and a deletion leaves ordinary volumes", || {
         ending(&sites)
     });
+    tally.test("sites", "the logged writes of a lost node are sent without a mount", || abandoned(&sites));
     Ok(())
 }
 
@@ -260,4 +262,32 @@ fn ending(sites: &Sites) -> anyhow::Result<()> {
         site.mount("docs", "").map(drop)
     })?;
     check_equal(sites)
+}
+
+/// A node of `west` dies while it logs, and its session ends only when the volume has become two-way.
+fn abandoned(sites: &Sites) -> anyhow::Result<()> {
+    let (east, west) = (sites.east(), sites.west());
+    east.holdfast("volume create mail --size 1GiB --consistency cached")?;
+    west.holdfast("volume create mail --size 1GiB --consistency cached --encryption aes-256-gcm")?;
+    west.mount("mail", "--shared")?;
+    let mut writer = west.machine.spawn("exec dd if=/dev/urandom of=/mnt/mail/log bs=5k oflag=dsync")?;
+    poll("written", || Ok(west.machine.run("test $(stat -c %s /mnt/mail/log) -gt 300000").ok()))?;
+    let sessions: Vec<SessionReport> = serde_json::from_str(&west.holdfast("session list --json")?)?;
+    let lost = sessions.into_iter().find(|session| session.volume == "mail").context("no session")?.id;
+    west.crash()?;
+    writer.wait()?;
+    [Process::Metadata, Process::Agent, Process::Replicator]
+        .into_iter()
+        .try_for_each(|one| west.start(one))?;
+
+    east.holdfast("replication create post mail --site west --role arbiter --rpo 1h")?;
+    west.holdfast("replication create post mail --site east --role member --rpo 1h")?;
+    west.holdfast(&format!("session evict {lost} --yes"))?;
+    poll("synced", || Ok(west.holdfast("replication sync post").ok()))?;
+    let checksum = |site: Site<'_>| {
+        site.mount("mail", "--shared").and_then(|_| site.machine.run("cksum < /mnt/mail/log"))
+    };
+    let (sent, synced) = (checksum(east)?, checksum(west)?);
+    ensure!(sent == synced, "east has {sent}, and west {synced}");
+    Ok(())
 }
