@@ -21,7 +21,10 @@ mod stale_pages;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
 
+use meta_client::SessionError;
+use namespace::Answer;
 use tokio::sync::Notify;
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Loss, Op, OpFuture, Outcome};
@@ -29,6 +32,9 @@ use vfs::{Ctx, Filesystem, Loss, Op, OpFuture, Outcome};
 use self::lost_locks::LostLocks;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
+
+/// How long an `EIO` is held back in order to learn whether a fence has caused it.
+const CONFIRM_MAX: Duration = Duration::from_secs(5);
 
 /// See the module.
 #[derive(Default)]
@@ -245,7 +251,21 @@ async fn attempt(mount: &SharedMount, op: &mut Op, ctx: Ctx) -> Result<Outcome, 
             Restore(&mut copy, Ino::ROOT)
         }
     };
-    mount.serve_in_place(lent.0, ctx).await
+    let outcome = mount.serve_in_place(lent.0, ctx).await;
+    if matches!(outcome, Err(Errno::EIO)) && !mount.is_over() {
+        // The agents may have refused a fenced node that does not know of its fence yet.
+        let _ = Box::pin(tokio::time::timeout(CONFIRM_MAX, confirm_session(mount))).await;
+    }
+    outcome
+}
+
+/// Notices if the session is over.
+async fn confirm_session(mount: &SharedMount) {
+    match mount.session().read(namespace::row_of_session(&mount.session().info())).await {
+        Ok(Answer::Rows(rows)) if rows.is_empty() => _ = mount.vfs.session_failed(&SessionError::Fenced),
+        Ok(_) => {}
+        Err(error) => _ = mount.vfs.session_failed(&error),
+    }
 }
 
 /// Fails an operation that the mount has not seen.

@@ -232,7 +232,9 @@ impl NodeState {
 
     /// It is open, or there is something to be done for it.
     fn has_work(&self) -> bool {
+        // A handle of an earlier engine is not counted, but must not be told of an error twice.
         self.opens > 0
+            || !self.told.is_empty()
             || (self.nameless && !self.gone)
             || !self.charge.is_nothing()
             || self.kill_priv.is_some()

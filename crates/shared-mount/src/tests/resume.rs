@@ -202,14 +202,13 @@ async fn a_request_in_flight_takes_effect_once() {
     let (applied, stuck) = (node.mount.ctx(0), node.mount.ctx(0));
     // Its reply is lost.
     assert_eq!(node.front.serve(write(file, b"a", APPEND), applied).await, Ok(Outcome::Written(1)));
-    node.world.store.set_hung(true);
+    // The next one is sent before the mount has heard of the fence.
+    let (volume, session) = (node.world.volume, node.mount.shared.session().info().session);
+    assert_eq!(node.world.service.order(Command::FenceSession { volume, session }), Reply::Done);
     let (front, data) = (Arc::clone(&node.front), pattern(50_000, 1));
     let op = write(file, &data, APPEND);
     let waiting = tokio::spawn(async move { front.serve(op, stuck).await });
-    sleep(Duration::from_millis(100)).await;
-    node.end_session(false).await;
-    node.front.drain().await;
-    node.world.store.set_hung(false);
+    timeout(LONG, node.front.until_over()).await.expect("the mount notices");
     assert_eq!(node.resume().await, 0);
     let again = node.front.serve(write(file, b"a", APPEND), Ctx { resent: true, ..applied }).await;
     assert_eq!(
@@ -250,6 +249,21 @@ async fn the_owner_of_a_lost_lock_gets_errors_until_it_unlocks() {
     assert_eq!(node.run_as(THREAD, overwrite(data, b"z")).await, Ok(Outcome::Written(1)));
     assert_eq!((node.run(fsync(file)).await, node.run(fsync(file)).await), (EIO, DONE));
     assert_eq!((node.run(fsync(later)).await, node.mount.shared.vfs.files_with_lost_locks()), (DONE, vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_is_lost_with_the_session() {
+    let mut node = Node::new(Consistency::Strict).await;
+    let nameless = Op::CreateNameless { parent: Ino::ROOT, mode: 0o600, umask: 0, open: READ_WRITE };
+    let Ok(Outcome::Created { attr, handle, .. }) = node.run(nameless).await else { panic!("no file") };
+    let file = (attr.ino, handle);
+    assert_eq!(node.run(overwrite(file, b"data")).await, Ok(Outcome::Written(4)));
+    node.fence_and_resume().await;
+    node.other.shared.tidy().await;
+    node.world.check();
+    for op in [read(file), overwrite(file, b"late")] {
+        assert_eq!(node.run(op).await, Err(Errno::ESTALE));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,6 +35,7 @@ async fn fsync(mount: &Mount, (ino, handle): (Ino, Handle)) -> Result<Outcome, E
 async fn a_stuck_flush_costs_only_the_recalled_files() {
     let (world, reader, writer, files) = cut_off(&["first", "second", "kept"]).await;
     let (small, _) = writer.create("small").await;
+    writer.shared.vfs.client().sync().await.expect("the reader can find it");
     assert_eq!(writer.write(small, 0, b"inline").await, Ok(6));
     let size = async |ino| reader.attr(ino).await.map(|attr| attr.size);
     let began = Instant::now();

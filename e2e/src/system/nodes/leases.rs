@@ -1,5 +1,6 @@
 //! Leases under faults: a client that is frozen while it holds them, a change of the leader, and a mount that takes no read leases.
 
+mod fenced;
 mod names;
 
 use std::fs::{self, File};
@@ -9,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use random::content;
-use rustix::io::Errno;
 use tooling::tree;
 
 use super::{Case, Run, Tally, target};
@@ -38,7 +38,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let cases: [(&str, Case); 5] = [
         ("cleaners", names::cleaners),
         ("frozen reader", frozen_reader),
-        ("frozen writer", frozen_writer),
+        ("frozen writer", fenced::frozen_writer),
         ("leader change", leader_change),
         ("close-to-open", close_to_open),
     ];
@@ -131,7 +131,7 @@ impl Readers {
         let mut readers = Readers { dir, probes };
         for _ in 0..2 {
             readers.ask()?;
-            readers.check(1, "file", None).context("before the fault")?;
+            readers.check(1, "file").context("before the fault")?;
         }
         Ok(readers)
     }
@@ -150,9 +150,9 @@ impl Readers {
         })
     }
 
-    /// Waits for all calls. Each must show this version and these names, or fail with the allowed error. Returns how many failed.
-    fn check(&mut self, number: u64, names: &str, allowed: Option<Errno>) -> anyhow::Result<usize> {
-        let (mut wrong, mut failed) = (Vec::new(), 0);
+    /// Waits for all calls. Each must show this version and these names.
+    fn check(&mut self, number: u64, names: &str) -> anyhow::Result<()> {
+        let mut wrong = Vec::new();
         for (question, probe, _) in &mut self.probes {
             let expected = match question {
                 Question::Read | Question::OpenAndRead => version(number),
@@ -163,7 +163,6 @@ impl Readers {
                 Ok(found) => {
                     wrong.extend(difference(&found, &expected).map(|how| format!("{question:?}: {how}")))
                 }
-                Err(errno) if Some(errno) == allowed => failed += 1,
                 Err(errno) => wrong.push(format!("{question:?}: {errno}")),
             }
         }
@@ -173,7 +172,7 @@ impl Readers {
             self.dir.display(),
             wrong.join("; ")
         );
-        Ok(failed)
+        Ok(())
     }
 }
 
@@ -204,69 +203,14 @@ fn frozen_reader(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
         std::thread::sleep(CALL_BEGINS);
         Ok(waited)
     })?;
-    readers.check(2, CHANGED_NAMES, None).context("calls that began before the thaw")?;
+    readers.check(2, CHANGED_NAMES).context("calls that began before the thaw")?;
     // Loads and sendfile(2) do not ask the engine, so they are current only once it runs again.
     expect(&mut mapper, "a load after the thaw", Call::Load(mapped, 0, LEN), &version(2)[..LEN])?;
     expect(&mut mapper, "sendfile after the thaw", Call::Sendfile(mapped, 0, LEN), &version(2)[..LEN])?;
     readers.ask()?;
-    readers.check(2, CHANGED_NAMES, None).context("after the thaw")?;
+    readers.check(2, CHANGED_NAMES).context("after the thaw")?;
     fs::write(on(STRICT).join("new"), "not fenced").context("write after the thaw")?;
     check_wait(waited, "reader")
-}
-
-/// A frozen client with a write lease is fenced. Its calls are then current or fail with `EIO`, and its late writes never appear.
-fn frozen_writer(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
-    let result = fence_writer(lab);
-    // A fenced client needs a restart, also for the cases that follow.
-    lab.kill(&target(&format!("client-{CACHED}"))?)?;
-    result?;
-    let found = fs::read(lab.mount(CACHED).join("frozen-writer/file")).context("read after the restart")?;
-    ensure!(found == version(4), "the restarted client does not show the last version");
-    Ok(())
-}
-
-fn fence_writer(lab: &Lab) -> anyhow::Result<()> {
-    let (read_on, written_on) = (directory(lab, "frozen-writer-reads")?, directory(lab, "frozen-writer")?);
-    let (mut writer, mut other) = (Probe::start()?, Probe::start()?);
-    let mut readers = Readers::warm(read_on(CACHED))?;
-    let (own, foreign) = (written_on(CACHED).join("file"), written_on(STRICT).join("file"));
-    let file = writer.open(&own, Access::ReadWrite)?;
-    writer.call(Call::Write(file, 0, &version(2)))?;
-    writer.call(Call::Fsync(file))?;
-    writer.call(Call::Write(file, 0, &version(3)))?;
-    let (waited, is_lost) = while_frozen(lab, CACHED, || {
-        let began = Instant::now();
-        let found = other.call(Call::Cat(&foreign))?;
-        ensure!(
-            found == version(2) || found == version(3),
-            "the file has neither the synced nor the last write"
-        );
-        let overwritten = other.open(&foreign, Access::ReadWrite)?;
-        other.call(Call::Write(overwritten, 0, &version(4)))?;
-        change(&mut other, &read_on(STRICT))?;
-        let waited = began.elapsed();
-        readers.ask()?;
-        writer.begin(Call::Read(file, 0, TO_THE_END))?;
-        std::thread::sleep(CALL_BEGINS);
-        Ok((waited, found == version(2)))
-    })?;
-    let failed =
-        readers.check(2, CHANGED_NAMES, Some(Errno::IO)).context("calls that began before the thaw")?;
-    match writer.finish()? {
-        Ok(found) => ensure!(found == version(4), "the writer reads stale data from its own file"),
-        Err(errno) => ensure!(errno == Errno::IO, "the writer's read failed: {errno}"),
-    }
-    writer.begin(Call::Fsync(file))?;
-    match writer.finish()? {
-        Ok(_) => ensure!(!is_lost, "fsync succeeded although a write was lost"),
-        Err(errno) => ensure!(errno == Errno::IO, "the writer's fsync failed: {errno}"),
-    }
-    readers.ask()?;
-    readers.check(2, CHANGED_NAMES, Some(Errno::IO)).context("after the thaw")?;
-    expect(&mut other, "a read on another client after the thaw", Call::Cat(&foreign), &version(4))?;
-    let fate = if is_lost { "lost" } else { "kept" };
-    println!("nodes: the unsynced write was {fate}, and {failed} waiting calls failed with EIO");
-    check_wait(waited, "writer")
 }
 
 /// The new leader knows no read leases. It must still recall them, and the write leases with their unsynced writes.
@@ -287,7 +231,7 @@ fn leader_change(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     let mut check = || {
         change(&mut writer, &read_on(WRITER))?;
         readers.iter_mut().try_for_each(Readers::ask)?;
-        readers.iter_mut().try_for_each(|readers| readers.check(2, CHANGED_NAMES, None).map(drop))?;
+        readers.iter_mut().try_for_each(|readers| readers.check(2, CHANGED_NAMES))?;
         for (number, client) in (0..FILES).zip([STRICT, CACHED].into_iter().cycle()) {
             let path = written_on(client).join(number.to_string());
             expect(&mut other, &format!("a read of {}", path.display()), Call::Cat(&path), &version(number))?;
