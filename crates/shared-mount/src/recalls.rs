@@ -190,7 +190,7 @@ impl SharedMount {
         recalls: Vec<Downgrade>,
         stall: &Stall,
     ) -> Result<(), SessionError> {
-        join_all(recalls.iter().map(|recall| self.let_turn_end(*recall))).await;
+        let _handovers = join_all(recalls.iter().map(|recall| self.let_turn_end(*recall))).await;
         // Their return begins before they are sorted, so that a clean file stays clean.
         let mut clean = Vec::new();
         let mut dirty = Vec::new();

@@ -1,8 +1,8 @@
 //! Turns on a file that one mount writes while others read it.
 //!
 //! A reader's poll is several requests, and each would cost the writer a flush if it took its lease back in between. A reader in a
-//! loop would leave the writer no time at all. So a recall waits while a new lease is in use, for one turn at most. Only files that
-//! were recalled lately are followed.
+//! loop would leave the writer no time at all. So a recall waits while a new lease is in use, for one turn at most. Turns are
+//! longer where returning a lease is slow. Only files that were recalled lately are followed.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,11 +18,13 @@ use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 use crate::references::Place;
 
-/// The longest turn. The service counts recalls as contention only if they come more often.
-const TURN: Duration = Duration::from_millis(40);
+/// A turn lasts four times as long as the last return of the lease, within these bounds. The service counts recalls as contention
+/// only if they come more often than the lower one allows.
+const TURN_MIN: Duration = Duration::from_millis(40);
+const TURN_MAX: Duration = Duration::from_millis(200);
 
-/// A turn ends early when the file has had no request for this long.
-const IDLE: Duration = Duration::from_millis(2);
+/// A turn ends early when the file has had no request for this fraction of it.
+const IDLE_DIVISOR: u32 = 12;
 
 /// How long a file is followed after a recall, and how many are.
 const FOLLOWED: Duration = Duration::from_secs(10);
@@ -38,6 +40,7 @@ pub(crate) struct Turns {
 
 struct Turn {
     recalled: Instant,
+    length: Duration,
     /// When the first request under the present lease ended.
     began: Option<Instant>,
     /// Requests in flight, and when the last one ended.
@@ -59,6 +62,17 @@ impl Drop for Using<'_> {
     }
 }
 
+/// The return of a lease after its turn, until this is dropped.
+pub(crate) struct Handover<'a>(&'a Turns, Ino);
+
+impl Drop for Handover<'_> {
+    fn drop(&mut self) {
+        if let Some(turn) = self.0.files().get_mut(&self.1) {
+            turn.length = (4 * turn.recalled.elapsed()).clamp(TURN_MIN, TURN_MAX);
+        }
+    }
+}
+
 impl Turns {
     fn files(&self) -> MutexGuard<'_, HashMap<Ino, Turn>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
@@ -71,17 +85,26 @@ impl Turns {
         self.has_files.store(!files.is_empty(), Ordering::Relaxed);
     }
 
-    fn is_in_turn(&self, ino: Ino, now: Instant) -> bool {
+    /// Whether a recall that arrived at `since` has to wait. A lease that came with a listing has had no request yet.
+    fn is_in_turn(&self, ino: Ino, since: Instant) -> bool {
+        let now = Instant::now();
         self.files().get(&ino).is_some_and(|turn| {
-            (turn.requests > 0 || now < turn.used + IDLE) && turn.began.is_none_or(|began| now < began + TURN)
+            let (began, used) = turn.began.map_or((since, since.max(turn.used)), |began| (began, turn.used));
+            now < began.min(since) + turn.length
+                && (turn.requests > 0 || now < used + turn.length / IDLE_DIVISOR)
         })
     }
 
     fn end(&self, ino: Ino) {
         let (mut files, now) = (self.files(), Instant::now());
         if files.len() < FILES_MAX || files.contains_key(&ino) {
-            let turn =
-                files.entry(ino).or_insert(Turn { recalled: now, began: None, requests: 0, used: now });
+            let turn = files.entry(ino).or_insert(Turn {
+                recalled: now,
+                length: TURN_MIN,
+                began: None,
+                requests: 0,
+                used: now,
+            });
             (turn.recalled, turn.began) = (now, None);
             self.has_files.store(true, Ordering::Relaxed);
         }
@@ -98,7 +121,9 @@ impl SharedMount {
             Op::Write { flags, .. } if !flags.write_back && self.leases().writes_back() => {
                 (id.ino(), Lease::Write)
             }
-            Op::GetAttr { .. } | Op::Open { .. } | Op::Read { .. } => (id.ino(), Lease::Read),
+            Op::GetAttr { .. } | Op::GetXattr { .. } | Op::Open { .. } | Op::Read { .. } => {
+                (id.ino(), Lease::Read)
+            }
             Op::Lookup { parent, name } => {
                 (self.references.at(&Place::new(*parent, name.clone()))?.ino(), Lease::Read)
             }
@@ -109,20 +134,21 @@ impl SharedMount {
     }
 
     /// Waits until a recalled lease has had its turn.
-    pub(crate) async fn let_turn_end(&self, Downgrade { ino, keeps, .. }: Downgrade) {
+    pub(crate) async fn let_turn_end(&self, Downgrade { ino, keeps, .. }: Downgrade) -> Handover<'_> {
         if let Some(pages) = &self.pages {
             pages.let_fills_finish(ino).await;
         }
         if ino == WHOLE_VOLUME {
-            return;
+            return Handover(&self.turns, ino);
         }
         // A reader has recalled a writer, or the reverse. Writers that compete with each other are better off without leases.
         let is_writer = self.leases().holds(ino, Lease::Write);
         let takes_turns = keeps == if is_writer { Lease::Read } else { Lease::None };
-        let until = Instant::now() + TURN;
-        while takes_turns && Instant::now() < until && self.turns.is_in_turn(ino, Instant::now()) {
+        let since = Instant::now();
+        while takes_turns && self.turns.is_in_turn(ino, since) {
             sleep(Duration::from_millis(1)).await;
         }
         self.turns.end(ino);
+        Handover(&self.turns, ino)
     }
 }
