@@ -1,4 +1,7 @@
 //! Gets the bytes of a read's parts: from read-ahead if it has them, and otherwise from the disks or the bucket.
+//!
+//! A part can wait for a dead disk or bucket without limit, and thousands of reads can wait at once. Their other parts count against
+//! no budget, so they are dropped before such a wait and read again after it.
 
 use std::sync::Arc;
 
@@ -13,6 +16,9 @@ use crate::volume::Volume;
 /// How many parts of one read are retried at once.
 const RETRIES_AT_ONCE: usize = 16;
 
+/// The most bytes that a read keeps while it retries a part.
+const KEPT_MAX: usize = 16 << 10;
+
 /// Bytes, and their offset in the file.
 pub(super) type Placed = (u64, Bytes);
 
@@ -23,10 +29,10 @@ pub(super) async fn fetch(
     batches: &[Arc<Batch>],
 ) -> Result<Vec<Placed>, ReadExtentError> {
     let (mut hits, mut misses, mut placed) = (Vec::new(), Vec::new(), Vec::new());
-    for part in parts {
+    for part in &parts {
         let mut at = part.at;
         for batch in batches {
-            if let Some((found, source)) = batch.find(&part, at) {
+            if let Some((found, source)) = batch.find(part, at) {
                 misses.extend(part.clip(&(at..found.at)));
                 at = found.end();
                 hits.push((found, source));
@@ -35,47 +41,65 @@ pub(super) async fn fetch(
         misses.extend(part.clip(&(at..u64::MAX)));
     }
     // The misses come first, because read-ahead continues meanwhile.
-    fetch_now(volume, &misses, &mut placed).await?;
     let mut failed = Vec::new();
+    match &misses[..] {
+        [] => {}
+        [part] => placed.push((part.at, volume.read(&part.extent, part.within.clone()).await?)),
+        // On the heap, so that the future of every small read stays small.
+        _ => failed = Box::pin(read_available(volume, &misses, &mut placed)).await,
+    }
+    let mut not_ahead = Vec::new();
     for (part, source) in hits {
         match source.bytes(&part).await {
             Some(bytes) => placed.push((part.at, bytes)),
-            None => failed.push(part),
+            None => not_ahead.push(part),
         }
     }
+    if !not_ahead.is_empty() {
+        failed.extend(Box::pin(read_available(volume, &not_ahead, &mut placed)).await);
+    }
     if !failed.is_empty() {
-        Box::pin(fetch_now(volume, &failed, &mut placed)).await?;
+        Box::pin(retry(volume, &parts, &failed, &mut placed)).await?;
     }
     placed.sort_unstable_by_key(|(at, _)| *at);
     Ok(placed)
 }
 
-async fn fetch_now(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed>) -> Result<(), ReadExtentError> {
-    match parts {
-        [] => {}
-        [part] => placed.push((part.at, volume.read(&part.extent, part.within.clone()).await?)),
-        // On the heap, so that the future of every small read stays small.
-        _ => Box::pin(fetch_merged(volume, parts, placed)).await?,
-    }
-    Ok(())
-}
-
-async fn fetch_merged(
-    volume: &Volume,
-    parts: &[Part],
-    placed: &mut Vec<Placed>,
-) -> Result<(), ReadExtentError> {
+/// Reads the parts that need no waiting, and returns the others.
+async fn read_available(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed>) -> Vec<Part> {
     let merged = merge(parts);
     let results = volume.extents.read_ranges(&merged.reads, Access::Random).await;
     let mut failed = Vec::new();
     for (part, index) in parts.iter().zip(merged.read_of) {
         match &results[index] {
             Ok(bytes) => placed.push((part.at, bytes.slice(part.place_in(&merged.reads[index].1)))),
-            Err(_) => failed.push(part),
+            Err(_) => failed.push(part.clone()),
         }
     }
-    // Each part is retried alone: the extent may have moved, or the bad block may lie in a gap between two parts.
-    for parts in failed.chunks(RETRIES_AT_ONCE) {
+    failed
+}
+
+/// Adds the `failed` pieces of `parts` to `placed`, which has the others.
+async fn retry(
+    volume: &Volume,
+    parts: &[Part],
+    failed: &[Part],
+    placed: &mut Vec<Placed>,
+) -> Result<(), ReadExtentError> {
+    let mut dropped = Vec::new();
+    if placed.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > KEPT_MAX {
+        let piece =
+            |(at, bytes): Placed| parts.iter().find_map(|part| part.clip(&(at..at + bytes.len() as u64)));
+        dropped.extend(placed.drain(..).filter_map(piece));
+    }
+    read_each(volume, failed, placed).await?;
+    let failed = read_available(volume, &dropped, placed).await;
+    read_each(volume, &failed, placed).await
+}
+
+/// Reads each part alone, and waits if need be. Its extent may have moved, or a bad block may lie in a gap between two parts.
+async fn read_each(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed>) -> Result<(), ReadExtentError> {
+    for parts in parts.chunks(RETRIES_AT_ONCE) {
         let reads = join_all(parts.iter().map(|part| volume.read(&part.extent, part.within.clone()))).await;
         for (part, read) in parts.iter().zip(reads) {
             placed.push((part.at, read?));

@@ -1,8 +1,10 @@
 //! Files with an extent of which no copy is left.
 
+use std::sync::{Arc, Mutex};
+
 use namespace::{Answer, Query};
 use store::FragmentStore;
-use types::{EXTENT_MAX, Errno, Ino};
+use types::{EXTENT_MAX, Errno, FragmentId, Ino};
 
 use super::bench::Bench;
 use crate::Handle;
@@ -14,12 +16,15 @@ async fn damaged(bench: &Bench) -> (Ino, Handle) {
         bench.write(ino, handle, offset, &vec![1; EXTENT_MAX as usize]).await.expect("write");
     }
     bench.fsync(ino, handle).await.expect("fsync");
+    bench.store.delete(vec![first_fragment(bench, ino)]).await.expect("deleted");
+    (ino, handle)
+}
+
+fn first_fragment(bench: &Bench, ino: Ino) -> FragmentId {
     let query = Query::Map { volume: bench.volume, ino, start: 0, end: 1, max: 1 };
     let Answer::Map { segments, .. } = bench.service.query(&query) else { panic!("no map") };
     let (row, _) = segments[0].data.expect("an extent");
-    let id = extents::Group::numbered(row.group, Vec::new()).fragment(row.id, row.layout, 0);
-    bench.store.delete(vec![id]).await.expect("deleted");
-    (ino, handle)
+    extents::Group::numbered(row.group, Vec::new()).fragment(row.id, row.layout, 0)
 }
 
 #[tokio::test]
@@ -54,4 +59,29 @@ async fn a_damaged_file_can_be_truncated_and_written_again() {
     assert_eq!(bench.read(ino, handle, 0, 200).await, Ok(vec![2; 120]));
     bench.service.check(bench.volume);
     assert_eq!(bench.unlink(Ino::ROOT, "file").await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_read_drops_its_other_parts_while_it_retries_one() {
+    const PART: u64 = 64 << 10;
+    let bench = Bench::new().await;
+    let (ino, handle) = bench.create("file").await;
+    for (offset, byte) in [(0, 1), (EXTENT_MAX, 2)] {
+        bench.write(ino, handle, offset, &vec![byte; EXTENT_MAX as usize]).await.expect("write");
+    }
+    bench.fsync(ino, handle).await.expect("fsync");
+    // The first extent is damaged during the first call only.
+    let (id, last) = (first_fragment(&bench, ino), EXTENT_MAX as usize - 1);
+    bench.store.rot(id, last);
+    let (calls, store) = (Arc::new(Mutex::new(Vec::new())), Arc::downgrade(&bench.store));
+    let noted = Arc::clone(&calls);
+    bench.store.before_reads(move |bytes| {
+        let mut calls = noted.lock().expect("no panic");
+        calls.push(bytes);
+        store.upgrade().filter(|_| calls.len() == 1).inspect(|store| store.rot(id, last));
+        Box::pin(std::future::ready(()))
+    });
+    let read = bench.read(ino, handle, EXTENT_MAX - PART, 2 * PART as u32).await;
+    assert!(read == Ok([[1; PART as usize], [2; PART as usize]].concat()));
+    assert_eq!(*calls.lock().expect("no panic"), [2 * PART, PART, PART]);
 }
