@@ -1,6 +1,7 @@
 mod granted;
 mod line;
 mod rights;
+mod waiters;
 
 use std::collections::BTreeSet;
 use std::future::ready;

@@ -128,6 +128,13 @@ fn lease_messages_have_the_bytes_of_the_format() {
         ),
         (LeaseAction::Release(vec![downgrade]), [&[4][..], &downgrades].concat()),
         (LeaseAction::Read { query: Query::Time, is_leased: true }, vec![5, 42, 1]),
+        (
+            LeaseAction::MakeWay {
+                uses: vec![namespace::InodeUse::change(Ino(4)).of_entry(b"n")],
+                waits: false,
+            },
+            [&[12, 1, 0, 0, 0][..], &word(4), &[1, 0, 0, 0, b'n', 1, 0]].concat(),
+        ),
     ] {
         let (request, bytes) = (request(action), [&head[..], &body].concat());
         assert_eq!(request.to_bytes(), bytes);
@@ -136,6 +143,7 @@ fn lease_messages_have_the_bytes_of_the_format() {
     }
     for (response, body) in [
         (LeaseResponse::Fenced, vec![2]),
+        (LeaseResponse::Busy, vec![12]),
         (LeaseResponse::Reset { leader: 4, had_leases: true }, [&[3][..], &word(4), &[1]].concat()),
         (LeaseResponse::Recalls(vec![downgrade]), [&[4][..], &downgrades].concat()),
         (
