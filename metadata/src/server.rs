@@ -1,6 +1,7 @@
 //! The metadata process (`holdfast metadata serve`): one replica. While it leads, it serves clients and places data.
 
 mod admin;
+mod client_names;
 mod handlers;
 mod issuer;
 mod joining;
@@ -444,7 +445,7 @@ impl Pages for MetadataPages {
             let Some(Leading { backend, nodes, .. }) = &*leading else {
                 return Err(self.elsewhere());
             };
-            let state = |node| NodeState { name: nodes.name_of(node), silent: Some(nodes.silent(node)) };
+            let state = |node| NodeState { name: backend.node_name(node), silent: Some(nodes.silent(node)) };
             let listed = sessions::list(backend.inspected().as_ref(), &state)
                 .await
                 .map_err(|error| format!("{error:#}"))?;

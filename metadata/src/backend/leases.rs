@@ -88,6 +88,11 @@ impl Backend {
         }
     }
 
+    /// The name of a node by those names, or else its number.
+    pub(crate) fn node_name(&self, node: u64) -> Option<String> {
+        Some(self.leases.get()?.node_name(node))
+    }
+
     /// [`lease_report`] of partition 0, with the late holders of all partitions by name.
     pub(super) fn lease_report(&self) -> (LeaseReport, u64) {
         let Some(server) = self.leases.get() else { return Default::default() };

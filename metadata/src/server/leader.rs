@@ -22,6 +22,7 @@ use volumes::Site;
 
 use crate::backend::{Admin, Backend};
 use crate::partitions::{Access, Coordinator, Surroundings};
+use crate::server::client_names::ClientNames;
 use crate::server::handlers::{Asked, Led, VolumeHandler};
 use crate::server::issuer::Issuer;
 use crate::server::level::LevelRaiser;
@@ -134,15 +135,22 @@ impl Leading {
         let changes = Arc::clone(nodes.access_changes());
         let asked = SessionEnds::new(asked, move |volume| changes.note(volume));
         let asked = backend.lease_to_mounts(asked);
-        let named = Arc::downgrade(&nodes);
-        backend.name_nodes(move |node| named.upgrade()?.name_of(node));
+        let names = ClientNames::new(who.name().clone());
+        let (heard, recorded) = (Arc::downgrade(&nodes), Arc::clone(&names));
+        backend.name_nodes(move |node| heard.upgrade()?.name_of(node).or_else(|| recorded.name_of(node)));
         let fence = |service| {
             let nodes = Arc::clone(&nodes);
             Fencing::new(service, move |node| nodes.silent(node))
         };
         let (fencing, evicting) = (fence(asked.clone()), fence(partitions.route(asked, Access::Background)));
         let (watched, clock) = (Arc::clone(&fencing), clock.clone());
-        let watching = tokio::spawn(async move { watched.watch(clock).await });
+        let (rows, driver, heard) = (Arc::clone(&store), backend.driver.clone(), Arc::clone(&nodes));
+        let watching = tokio::spawn(async move {
+            tokio::join!(
+                watched.watch(clock.clone()),
+                names.keep(rows.as_ref(), &driver, &heard, clock.as_ref())
+            );
+        });
         let (service, routes) = (partitions.route(fencing.clone(), Access::Fenced), Arc::clone(&partitions));
         let redirect = move |request: &Request| routes.elsewhere(request.volume()?).map(Response::Elsewhere);
         let served = Served::of_partition(service.clone(), move || store.out_of_room(), redirect);
