@@ -176,7 +176,8 @@ async fn read_in_turn(workers: &[Worker; 2]) -> bool {
 async fn readers_share_their_pages_and_stores_to_one_page_are_all_kept() {
     for consistency in [Consistency::Strict, Consistency::Cached, Consistency::CloseToOpen] {
         let (world, other, ino, workers) = World::with_dataset(consistency).await;
-        assert!(read_in_turn(&workers).await, "{consistency}");
+        println!("{consistency}");
+        assert!(read_in_turn(&workers).await);
         let [first, second] = [&workers[0].kernel, &workers[1].kernel];
         sleep(LONG).await;
         assert_eq!(first.pages().len(), 2, "{consistency}: shared pages stay");

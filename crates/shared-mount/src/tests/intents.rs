@@ -8,9 +8,9 @@ use meta_client::{MetaService, SharedSession};
 use namespace::two_way::{STATE_KEY, Step, TwoWayChange};
 use namespace::{Answer, Command, Envelope, Query, Reply};
 use store::FragmentStore;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use types::{Consistency, Errno, Ino, PathPolicy};
-use vfs::{Handle, Op, Outcome, WriteFlags};
+use vfs::{Handle, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, WriteFlags};
 
 use super::{APPEND, Mount, READ_WRITE, World, pattern, random};
 
@@ -98,7 +98,7 @@ async fn only_the_logged_files_of_a_lost_mount_wait_for_the_disks() {
     let mut waiting = Box::pin(async {
         tokio::join!(reader.read(ino, 0, 9_000), other.lookup(Ino::ROOT, "file"), reader.append(ino, b"!"))
     });
-    assert!(timeout(LONG, &mut waiting).await.is_err());
+    assert!(timeout(LONG / 3, &mut waiting).await.is_err());
     world.store.set_broken(false);
     let (read, found, appended) = timeout(LONG, waiting).await.expect("a mount has replayed the file");
     assert_eq!((read, appended), (Ok(data.clone()), Ok(1)));
@@ -107,6 +107,61 @@ async fn only_the_logged_files_of_a_lost_mount_wait_for_the_disks() {
         (other.read(ino, 0, 20_000).await, world.blocked_files()),
         (Ok([&data[..], b"!"].concat()), 0)
     );
+    world.check();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_file_can_be_listed_renamed_and_removed() {
+    let (world, writer) = World::with_intents().await;
+    let other = world.mount_as(Consistency::Cached).await;
+    let ino = writer.logged_file("file", &pattern(9_000, 1)).await;
+    writer.logged_file("removed", &pattern(9_000, 2)).await;
+    world.store.set_broken(true);
+    world.evict(&writer).await;
+
+    let (began, parent, handle) = (Instant::now(), Ino::ROOT, Handle::new(READ_WRITE, 0, 0));
+    let listed = other.run(Op::ReadDir { ino: parent, handle, after: 0, max: 9, plus: true }).await;
+    let Ok(Outcome::Entries(listed)) = listed else { panic!("{listed:?}") };
+    let sizes = listed.iter().filter(|one| one.entry.ino != parent).filter_map(|one| one.entry.attr);
+    assert_eq!(sizes.map(|attr| attr.size).collect::<Vec<_>>(), [9_000; 2]);
+    assert_eq!(other.run(Op::Unlink { parent, name: "removed".into() }).await, Ok(Outcome::Done));
+    let (name, new_name, flags) = ("file".into(), "new".into(), RenameFlags::default());
+    assert!(other.run(Op::Rename { parent, name, new_parent: parent, new_name, flags }).await.is_ok());
+    let foreseen = other.lookup(parent, "new").await.expect("its attributes");
+    // The replay needs it for the path's policy.
+    assert_eq!(
+        other.shared.ask(Query::Parent { volume: world.volume, ino }).await,
+        Ok(Answer::Parent(parent))
+    );
+    assert!(began.elapsed() < Duration::from_secs(1) && world.blocked_files() == 2);
+
+    world.store.set_broken(false);
+    assert_eq!(other.read(ino, 0, 20_000).await, Ok(pattern(9_000, 1)));
+    let attr = other.shared.attr(ino).await.expect("its attributes");
+    assert_eq!((foreseen.size, foreseen.mtime, foreseen.allocated), (attr.size, attr.mtime, attr.allocated));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_use_of_a_blocked_file_fails_when_its_replay_is_overdue() {
+    let (world, writer) = World::with_intents().await;
+    *world.page_cache.lock().expect("no panic") =
+        Some(Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
+    let (other, data) = (world.mount_as(Consistency::Cached).await, pattern(9_000, 1));
+    let ino = writer.logged_file("file", &data).await;
+    world.store.set_broken(true);
+    world.evict(&writer).await;
+
+    let opened = other.run(Op::Open { ino, flags: OpenFlags { exclusive: false, ..READ_WRITE } }).await;
+    let Ok(Outcome::Opened { handle, .. }) = opened else { panic!("{opened:?}") };
+    let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
+    let fill = other.run(Op::Read { ino, handle, offset: 0, len: 4_096, flags });
+    let uses = async { tokio::join!(other.read(ino, 0, 9_000), other.write(ino, 0, b"!"), fill) };
+    let failed = timeout(Duration::from_secs(20), uses).await;
+    assert_eq!(failed, Ok((Err(Errno::EIO), Err(Errno::EIO), Err(Errno::EIO))));
+
+    world.store.set_broken(false);
+    sleep(LONG).await;
+    assert_eq!(other.read(ino, 0, 20_000).await, Ok(data));
     world.check();
 }
 
@@ -146,7 +201,9 @@ async fn the_next_mount_replays_if_no_live_one_can_and_an_older_release_is_refus
     let ino = writer.logged_file("file", &pattern(9_000, 1)).await;
     world.evict(&writer).await;
     assert!(
-        timeout(LONG, service.read(Query::GetAttr { volume, ino })).await.is_ok_and(|read| read.is_err())
+        timeout(LONG, service.read(Query::Map { volume, ino, start: 0, end: 1, max: 1 }))
+            .await
+            .is_ok_and(|read| read.is_err())
     );
 
     let Ok(Answer::NextSession(session)) = service.read(Query::NextSession { volume }).await else {

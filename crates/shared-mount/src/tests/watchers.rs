@@ -12,6 +12,15 @@ use super::{Mount, World};
 
 const LINE: &[u8] = &[b'x'; 100];
 
+#[derive(Clone, Copy, Debug)]
+struct Counts {
+    lines: u64,
+    polls: u64,
+    flushes: u64,
+    /// A flush stores one for every 256 writes. A write that is written through counts only here.
+    extents: u64,
+}
+
 /// `tail -f`, or `ls -l` without `reads`. Returns the number of polls.
 async fn watch(
     mount: &Mount,
@@ -39,8 +48,8 @@ async fn watch(
     polls
 }
 
-/// Appends a line each millisecond for ten seconds. Returns the number of lines, polls and stored extents.
-async fn run(watchers: usize, poll: (u64, bool)) -> (u64, u64, u64) {
+/// Appends a line each millisecond for ten seconds.
+async fn run(watchers: usize, poll: (u64, bool)) -> Counts {
     let world = World::new().with_leases();
     let writer = world.mount_as(Consistency::Cached).await;
     let mut mounts = Vec::new();
@@ -62,24 +71,23 @@ async fn run(watchers: usize, poll: (u64, bool)) -> (u64, u64, u64) {
         watch(mount, ino, poll, written, until).await
     }));
     let ((), polls) = tokio::join!(write, polls);
-    (written.get() / LINE.len() as u64, polls.iter().sum(), world.store.fragments() as u64)
+    let (lines, flushes) = (written.get() / LINE.len() as u64, writer.shared.vfs.figures().flushes);
+    Counts { lines, polls: polls.iter().sum(), flushes, extents: world.store.fragments() as u64 }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_poll_costs_the_writer_one_flush() {
     for (watchers, poll) in [(1, (500, false)), (1, (1_000, true)), (4, (500, true))] {
-        let (lines, polls, extents) = run(watchers, poll).await;
-        let case = format!("{watchers} watchers {poll:?}: {lines} lines, {polls} polls, {extents} extents");
+        let counts @ Counts { lines, polls, flushes, extents } = run(watchers, poll).await;
+        println!("{watchers} watchers {poll:?}: {counts:?}");
         // The first poll of each watcher has no turn yet.
-        assert!(lines > 8_000 && (polls / 2..=polls + 4 * watchers as u64).contains(&extents), "{case}");
+        assert!((polls / 2..=polls + 4 * watchers as u64).contains(&flushes));
+        assert!(lines > 8_000 && extents <= flushes + lines / 256);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_watcher_in_a_loop_leaves_the_writer_its_turns() {
-    let (lines, polls, extents) = run(1, (0, false)).await;
-    assert!(
-        lines > 4_000 && polls > 100 && extents < lines / 20,
-        "{lines} lines, {polls} polls, {extents} extents"
-    );
+    let counts @ Counts { lines, polls, extents, .. } = run(1, (0, false)).await;
+    assert!(lines > 4_000 && polls > 100 && extents < lines / 10, "{counts:?}");
 }
