@@ -13,7 +13,7 @@ pub(super) fn of_command(caller: &Caller, envelope: &Envelope) -> Result<Right, 
         (Command::Snapshot(SnapshotChange::Replication(change)), None) if !change.is_administrative() => {
             Ok(Right::Granted)
         }
-        (Command::TwoWay(..) | Command::UnpinAll { .. }, Some(slot)) => {
+        (Command::TwoWay(..) | Command::UnpinAll { .. } | Command::Replay(_), Some(slot)) => {
             Ok(Right::OfSession(slot.volume, slot.session))
         }
         (Command::OpenShared { volume, .. } | Command::JoinShared { volume, .. }, _) => {

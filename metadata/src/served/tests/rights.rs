@@ -319,7 +319,11 @@ fn a_replicator_reaches_only_replicated_volumes_and_changes_no_role() {
     }
     assert_eq!([may(&merge(), true), may(&merge(), false)], [IF_ITS_SESSION, NONE]);
     for command in with_slot() {
-        let expected = if matches!(command, Command::UnpinAll { .. }) { IF_ITS_SESSION } else { NONE };
+        let expected = if matches!(command, Command::UnpinAll { .. } | Command::Replay(_)) {
+            IF_ITS_SESSION
+        } else {
+            NONE
+        };
         assert_eq!(may(&command, true), expected, "{command:?}");
     }
     for (query, [of_client, ..]) in queries() {
