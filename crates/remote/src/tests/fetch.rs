@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use device::{IoBuf, IoError};
 use extents::memory::MemoryStore;
@@ -89,4 +90,23 @@ async fn a_copy_goes_from_agent_to_agent() {
     assert_eq!(refused, Err(FetchError::Put(PutError::Io(IoError::Gone))));
     assert!(seen.delete(vec![fragment(1)]).await.is_err());
     assert_eq!(other.disk.fragments(), 1);
+}
+
+#[tokio::test]
+async fn a_fence_passes_the_copies_of_a_large_rebuild() {
+    let cluster = Cluster::new();
+    let (one, other) = (Agent::start(&cluster, 1 << 20).await, Agent::start(&cluster, 1 << 20).await);
+    one.disk.before_reads(|_| Box::pin(std::future::pending()));
+    let (from, to) = (one.seen_by(&cluster, Role::Operator), other.seen_by(&cluster, Role::Operator));
+    let (id, content_crc) = (fragment(1), Some(0));
+    let fetch = Fetch { id, epoch: EPOCH, from: fragment(0), stored_len: 1, content_crc, replaces: false };
+    let mut copies = tokio::task::JoinSet::new();
+    for _ in 0..2 * Limits::default().for_disks().calls {
+        copies.spawn(to.clone().fetch(fetch, from.clone()));
+    }
+    while other.stores.served() == 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let fenced = tokio::time::timeout(Duration::from_secs(60), to.fence(GroupId(9), EPOCH)).await;
+    assert_eq!(fenced, Ok(Ok(())));
 }
