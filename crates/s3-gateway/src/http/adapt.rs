@@ -11,7 +11,7 @@ use s3s::{HttpRequest, S3Request};
 
 use super::access::Authorizer;
 use super::query::Parameters;
-use super::signature::Claim;
+use super::signature::{Claim, canonical_value};
 use super::signed_chunks::{self, Chains};
 
 /// The headers that s3s does not see.
@@ -73,9 +73,9 @@ fn is_odd(request: &HttpRequest, name: &HeaderName) -> bool {
         | "content-encoding"
         | "content-language"
         | "content-type" => |value| value.to_str().is_ok(),
-        "expires" | "if-modified-since" | "if-unmodified-since" => {
-            |value| value.to_str().is_ok_and(|date| Timestamp::parse(TimestampFormat::HttpDate, date).is_ok())
-        }
+        "expires" => |value| is_date(value.as_bytes()),
+        // Added spaces leave a signature valid, so they must not turn a signed condition off. s3s refuses such a date.
+        "if-modified-since" | "if-unmodified-since" => |value| is_date(&canonical_value(value)),
         "range" => |value| value.to_str().is_ok_and(|range| Range::parse(range).is_ok()),
         // A deletion must see its condition in order to refuse it.
         "if-match" | "if-none-match" | "x-amz-copy-source-if-match" | "x-amz-copy-source-if-none-match"
@@ -87,4 +87,24 @@ fn is_odd(request: &HttpRequest, name: &HeaderName) -> bool {
     };
     let mut values = request.headers().get_all(name).iter();
     values.next().is_some_and(|value| !value.is_empty() && !is_parsable(value)) || values.next().is_some()
+}
+
+fn is_date(text: &[u8]) -> bool {
+    str::from_utf8(text).is_ok_and(|date| Timestamp::parse(TimestampFormat::HttpDate, date).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::header::IF_UNMODIFIED_SINCE;
+
+    use super::is_odd;
+
+    #[test]
+    fn spaces_do_not_turn_a_condition_off() {
+        for (date, is_ignored) in [("Wed,  01 Jan 2020 00:00:00 GMT", false), ("never", true)] {
+            let request = hyper::Request::get("/data/key").header(IF_UNMODIFIED_SINCE, date);
+            let request = request.body(s3s::Body::empty()).unwrap();
+            assert_eq!(is_odd(&request, &IF_UNMODIFIED_SINCE), is_ignored, "{date}");
+        }
+    }
 }

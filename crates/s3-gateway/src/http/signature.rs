@@ -190,11 +190,11 @@ fn canonical_query<'a>(parameters: impl Iterator<Item = (&'a str, &'a str)>) -> 
     sorted.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&")
 }
 
-fn canonical_value(value: &HeaderValue) -> Vec<u8> {
-    match str::from_utf8(value.as_bytes()) {
-        Ok(text) => text.split_whitespace().collect::<Vec<_>>().join(" ").into_bytes(),
-        Err(_) => value.as_bytes().trim_ascii().to_vec(),
-    }
+/// A value as its signature covers it. Only ASCII whitespace is folded: otherwise the holder of a presigned URL could add a
+/// no-break space to a signed `Range`, which would then be ignored.
+pub(super) fn canonical_value(value: &HeaderValue) -> Vec<u8> {
+    let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    words.collect::<Vec<_>>().join(&b' ')
 }
 
 fn set_parameters(request: &mut HttpRequest, changes: &[(&str, &str)]) -> Option<()> {
@@ -204,4 +204,32 @@ fn set_parameters(request: &mut HttpRequest, changes: &[(&str, &str)]) -> Option
     let uri = format!("{}?{query}", request.uri().path()).parse().ok()?;
     *request.uri_mut() = uri;
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Claim, HeaderValue, HttpRequest, Parameters};
+
+    fn claim(request: &HttpRequest) -> Claim {
+        let parameters = Parameters::of(request.uri()).unwrap();
+        Claim::of(request, &parameters).unwrap()
+    }
+
+    #[test]
+    fn a_signed_header_cannot_gain_unicode_whitespace() {
+        let authorization =
+            "AWS4-HMAC-SHA256 Credential=app/20260101/US/s3/aws4_request, SignedHeaders=range, Signature=0";
+        let mut request = hyper::Request::get("/data/key")
+            .header("authorization", authorization)
+            .header("x-amz-date", "20260101T000000Z")
+            .header("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
+            .header("range", "bytes=0-1")
+            .body(s3s::Body::empty())
+            .unwrap();
+        assert!(claim(&request).sign_again(&mut request, "secret").is_some());
+        for (range, is_valid) in [("bytes=0-1", true), (" bytes=0-1\t", true), ("bytes=0-1\u{a0}", false)] {
+            request.headers_mut().insert("range", HeaderValue::from_bytes(range.as_bytes()).unwrap());
+            assert_eq!(claim(&request).verify(&request, "secret").is_some(), is_valid, "{range:?}");
+        }
+    }
 }
