@@ -9,7 +9,7 @@ use gateway::{Attr, FileKind, Volume};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::checksum::{Algorithm, Checksum, Digest, Hasher, multipart_etag};
+use crate::checksum::{Algorithm, Checksum, Digest, Hasher, md5, multipart_etag};
 
 /// Unprivileged pods can neither see nor forge an attribute in the `trusted` namespace.
 pub(crate) const XATTR: &[u8] = b"trusted.holdfast.s3";
@@ -20,6 +20,13 @@ pub(crate) const ORIGIN_XATTR: &[u8] = b"trusted.holdfast.s3.origin";
 /// The headers that say how an object is used. They outlive a change of its bytes, which all others may describe.
 const LASTING_HEADERS: [&str; 4] =
     ["cache-control", "content-disposition", "content-language", "content-type"];
+
+/// Where s3cmd keeps an object's MD5. If neither this nor the ETag has one, `s3cmd sync` compares only sizes.
+pub(crate) const S3CMD_ATTRS: &str = "x-amz-meta-s3cmd-attrs";
+
+/// The start of a value of [`S3CMD_ATTRS`] that matches no file. The rest differs between versions and between objects, because
+/// s3cmd takes equal values for equal content.
+pub(crate) const UNKNOWN_MD5: &str = "md5:unknown";
 
 const VERSION: u8 = b'1';
 
@@ -151,6 +158,11 @@ pub(crate) struct Object {
     pub(crate) content: Option<Content>,
 }
 
+/// What tells the bytes of a file apart if their digest is unknown.
+fn version(attr: &Attr) -> Vec<u8> {
+    [attr.ino.0.to_le_bytes(), attr.size.to_le_bytes(), attr.mtime.0.to_le_bytes()].concat()
+}
+
 impl Object {
     pub(crate) fn new(attr: Attr, record: Option<Record>) -> Object {
         let (headers, content) = match record {
@@ -160,7 +172,11 @@ impl Object {
                 (headers, Some(content))
             }
             Some(Record::File { mut headers, .. }) => {
+                let is_from_s3cmd = headers.contains_key(S3CMD_ATTRS);
                 headers.retain(|name, _| LASTING_HEADERS.contains(&name.as_str()));
+                if is_from_s3cmd {
+                    headers.insert(S3CMD_ATTRS.to_owned(), format!("{UNKNOWN_MD5}{}", md5(&version(&attr))));
+                }
                 (headers, None)
             }
             Some(Record::Marker { headers }) => (headers, None),
@@ -178,8 +194,7 @@ impl Object {
         if let Some(content) = &self.content {
             return content.digest.etag.clone();
         }
-        let Attr { ino, size, mtime, .. } = self.attr;
-        multipart_etag([ino.0.to_le_bytes(), size.to_le_bytes(), mtime.0.to_le_bytes()].as_flattened(), 1)
+        multipart_etag(&version(&self.attr), 1)
     }
 
     pub(crate) fn checksum(&self) -> Option<&Checksum> {

@@ -14,7 +14,7 @@ use crate::bucket::Opened;
 use crate::conditions::{Conditions, timestamp};
 use crate::http::query::Parameters;
 use crate::key::Key;
-use crate::record::Object;
+use crate::record::{Object, S3CMD_ATTRS, UNKNOWN_MD5};
 use crate::transfer;
 
 /// What both requests can ask for.
@@ -48,7 +48,11 @@ pub(super) async fn object(
     let input = &request.input;
     let Opened { object, file } =
         api.bucket(&request, &input.bucket)?.open(Key::parse_existing(&input.key)?).await?;
-    let (range, headers) = selection!(request).apply(&request, &object)?;
+    let (range, mut headers) = selection!(request).apply(&request, &object)?;
+    // s3cmd would report the download as corrupt.
+    if object.headers.get(S3CMD_ATTRS).is_some_and(|attrs| attrs.contains(UNKNOWN_MD5)) {
+        headers.remove(S3CMD_ATTRS);
+    }
     let mut output = dto::GetObjectOutput::default();
     if let Some(file) = file {
         let mut blocks = transfer::read(file, object.attr, range).boxed().fuse();

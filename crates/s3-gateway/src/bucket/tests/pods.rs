@@ -7,7 +7,7 @@ use s3s::dto::ETagCondition;
 use super::{
     ALL, Bucket, Conditions, Digest, Headers, Query, bucket_of, delete, key, list, put, start, upload_record,
 };
-use crate::record::{ORIGIN_XATTR, UploadRecord};
+use crate::record::{ORIGIN_XATTR, S3CMD_ATTRS, UNKNOWN_MD5, UploadRecord};
 
 const TOP: Query<'_> = Query { delimiter: "/", ..ALL };
 
@@ -42,6 +42,21 @@ async fn headers_that_describe_the_bytes_go_with_them() {
     assert_eq!(bucket.open(key("file")).await.unwrap().object.headers, stored);
     pod.volume.write(&pod.caller, ino, 0, b"same".to_vec(), Stability::Unstable).await.unwrap();
     assert_eq!(bucket.open(key("file")).await.unwrap().object.headers, headers(&["content-type"]));
+}
+
+#[tokio::test]
+async fn s3cmd_gets_an_md5_that_matches_nothing_after_a_change() {
+    let (fixture, bucket) = start().await;
+    let pod = bucket_of(&*fixture.other().await);
+    let mut values = Vec::new();
+    for name in ["a", "b"] {
+        let ino = put(&bucket, name, headers(&[S3CMD_ATTRS])).await.unwrap().attr.ino;
+        pod.volume.write(&pod.caller, ino, 0, b"x".to_vec(), Stability::Unstable).await.unwrap();
+        values.push(bucket.open(key(name)).await.unwrap().object.headers[S3CMD_ATTRS].clone());
+    }
+    // s3cmd ignores an MD5 with a dash.
+    assert!(values.iter().all(|value| value.starts_with(UNKNOWN_MD5) && !value.contains('-')), "{values:?}");
+    assert_ne!(values[0], values[1]);
 }
 
 #[tokio::test]
