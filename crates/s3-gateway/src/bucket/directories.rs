@@ -201,8 +201,17 @@ impl Bucket {
         }
     }
 
-    /// Returns whether S3 no longer shows the directory.
+    /// Returns whether the directory's parent may have lost its last key.
     async fn prune_one(&self, parent: Ino, name: &str, dir: &Attr, may_hide: bool) -> S3Result<bool> {
+        // A kept directory with entries stays as it is. A search would visit every directory that was ever kept below it.
+        if self.record(dir.ino).await? == Some(Record::Kept) {
+            let first = found(self.volume.scan(&Caller::ROOT, dir, AFTER_DOTS, SEARCH_BATCHES.0).await)?;
+            let entries = first.map(|batch| batch.entries).unwrap_or_default();
+            if !entries.is_empty() {
+                let mut files = entries.iter().filter(|entry| entry.kind == FileKind::File);
+                return Ok(!files.any(|file| key_name_of(dir.ino, file).is_some()));
+            }
+        }
         let contents = self.contents(dir).await?;
         if contents == Contents::Keys {
             return Ok(false);

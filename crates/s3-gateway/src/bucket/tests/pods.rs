@@ -134,6 +134,22 @@ async fn a_tree_of_a_pod_is_gone_with_its_keys_until_it_has_new_ones() {
 }
 
 #[tokio::test]
+async fn a_deletion_does_not_search_the_directories_of_earlier_jobs() {
+    let (fixture, bucket) = start().await;
+    let pod = bucket_of(&*fixture.other().await);
+    let jobs = make(&pod, Ino::ROOT, "jobs", NewKind::Directory).await.ino;
+    for job in 0..30 {
+        let dir = make(&pod, jobs, &job.to_string(), NewKind::Directory).await.ino;
+        make(&pod, dir, "result", NewKind::File).await;
+        let before = fixture.entries_read();
+        delete(&bucket, &format!("jobs/{job}/result")).await;
+        let read = fixture.entries_read() - before;
+        assert!(read < 10, "job {job}: {read} entries were read");
+    }
+    assert!(list(&bucket, TOP).await.is_empty());
+}
+
+#[tokio::test]
 async fn an_empty_directory_of_a_pod_is_a_key_until_that_is_deleted() {
     let (fixture, bucket) = start().await;
     make(&bucket_of(&*fixture.other().await), Ino::ROOT, "empty", NewKind::Directory).await;
