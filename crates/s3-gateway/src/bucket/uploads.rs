@@ -57,9 +57,27 @@ impl Bucket {
                 InvalidRequest,
                 "/{UPLOADS_DIR} in the volume is not a directory; remove it to use multipart uploads"
             )),
-            Some(attr) => self.keep_private(attr, Caller::ROOT.uid).await,
+            Some(attr) => {
+                if attr.uid != Caller::ROOT.uid && !self.has_only_uploads(attr.ino).await? {
+                    return Err(s3_error!(
+                        InvalidRequest,
+                        "/{UPLOADS_DIR} in the volume has a user's files; rename it to use multipart uploads"
+                    ));
+                }
+                self.keep_private(attr, Caller::ROOT.uid).await
+            }
             None => Ok(None),
         }
+    }
+
+    async fn has_only_uploads(&self, dir: Ino) -> S3Result<bool> {
+        let mut names = Names::new(&self.volume, dir);
+        while let Some(batch) = names.next_batch().await? {
+            if !batch.iter().all(|name| is_id(name)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Restores the owner and the mode of a directory. Mounts of release 0.2 list it, so `chown -R` and `fsGroup` reach it.

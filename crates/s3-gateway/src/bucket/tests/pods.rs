@@ -194,6 +194,17 @@ async fn pods_do_not_list_the_uploads() {
 }
 
 #[tokio::test]
+async fn a_user_keeps_a_directory_with_the_name_of_the_uploads() {
+    let (_fixture, bucket) = start().await;
+    let dir = make(&bucket, Ino::ROOT, UPLOADS_DIR, NewKind::Directory).await;
+    make(&bucket, dir.ino, "notes", NewKind::File).await;
+    let refused = bucket.create_upload(upload_record(), Nanos(0)).await.unwrap_err();
+    assert_eq!(*refused.code(), S3ErrorCode::InvalidRequest);
+    let after = bucket.volume.getattr(dir.ino).await.unwrap();
+    assert_eq!((after.uid, after.mode), (dir.uid, dir.mode));
+}
+
+#[tokio::test]
 async fn uploads_survive_a_recursive_chown() {
     // A record of release 0.2 names no owner, so the directory's owner has the upload.
     for (recorded, new_owner) in [(Some(1000), 7), (None, 1000)] {
