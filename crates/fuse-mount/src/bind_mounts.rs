@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub enum Watched {
     /// Every Holdfast filesystem.
     All,
-    /// The filesystem with this device number.
+    /// The Holdfast filesystem with this device number.
     Device((u32, u32)),
 }
 
@@ -102,8 +102,9 @@ impl Watcher {
 
     fn sources(&self, table: &[Row]) -> HashSet<Source> {
         let watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        // After an unmount, the kernel gives the device number to the next filesystem of any type.
         let is_watched = |row: &&Row| {
-            (row.is_ours() && watched.contains(&Watched::All)) || watched.contains(&Watched::Device(row.dev))
+            row.is_ours() && (watched.contains(&Watched::All) || watched.contains(&Watched::Device(row.dev)))
         };
         let (whole, parts): (Vec<_>, Vec<_>) =
             table.iter().filter(is_watched).partition(|row| row.root == Path::new("/"));
@@ -160,37 +161,33 @@ impl Source {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::collections::HashSet;
+    use std::path::PathBuf;
+    use std::sync::Mutex;
 
-    use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
+    use rustix::event::{EventfdFlags, eventfd};
 
-    use super::{MOUNTED, Watched, mark_bind_mounts};
+    use super::{Row, Watched, Watcher};
 
     #[test]
-    fn only_the_source_of_a_bind_mount_is_marked() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("skipped: needs root");
-        }
-        let top = tempfile::tempdir().unwrap();
-        let [volume, pod] = ["volume", "pod"].map(|name| top.path().join(name));
-        for dir in [&volume, &pod] {
-            std::fs::create_dir(dir).unwrap();
-        }
-        mount("none", &volume, "tmpfs", MountFlags::NODEV, None).unwrap();
-        std::fs::create_dir_all(volume.join("a/sub path")).unwrap();
-        let dev = rustix::fs::stat(&volume).unwrap().st_dev;
-        mark_bind_mounts(Watched::Device((rustix::fs::major(dev), rustix::fs::minor(dev))));
-        mount_bind(volume.join("a/sub path"), &pod).unwrap();
-
-        let is_marked = |path| rustix::fs::getxattr(volume.join(path), MOUNTED, &mut [0_u8; 1]).is_ok();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while !is_marked("a/sub path") && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        let marks = ["a/sub path", "a", "."].map(is_marked);
-        for dir in [&pod, &volume] {
-            unmount(dir, UnmountFlags::DETACH).unwrap();
-        }
-        assert_eq!(marks, [true, false, false]);
+    fn only_bind_mounts_of_holdfast_are_marked() {
+        let watched = Mutex::new(HashSet::from([Watched::Device((0, 50))]));
+        let watcher = Watcher { watched, wake: eventfd(0, EventfdFlags::CLOEXEC).unwrap() };
+        let sources = |minor: u32, fstype: &str| -> Vec<PathBuf> {
+            let row = |id: u64, root: &str, dir: &str| Row {
+                id,
+                parent: 1,
+                dev: (0, minor),
+                root: root.into(),
+                dir: dir.into(),
+                fstype: fstype.into(),
+                source: String::new(),
+            };
+            let table = [row(2, "/", "/volume"), row(3, "/a/sub path", "/pod"), row(4, "/", "/other-pod")];
+            watcher.sources(&table).into_iter().map(|source| source.volume.join(source.path)).collect()
+        };
+        assert_eq!(sources(50, "fuse.holdfast"), [PathBuf::from("/volume/a/sub path")]);
+        assert!(sources(51, "fuse.holdfast").is_empty());
+        assert!(sources(50, "tmpfs").is_empty());
     }
 }
