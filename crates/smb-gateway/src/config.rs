@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
+use crate::encoding::{self, Encoding};
 use crate::users::Users;
 use crate::{SambaOption, SmbError, is_plain};
 
@@ -56,6 +57,8 @@ pub struct Config {
 pub struct Share {
     name: String,
     pub(crate) dir: PathBuf,
+    /// Chosen when Samba starts.
+    pub(crate) encoding: Encoding,
 }
 
 impl FromStr for Share {
@@ -72,7 +75,7 @@ impl FromStr for Share {
         if RESERVED.contains(&name.to_lowercase().as_str()) {
             return Err(invalid(format!("Samba reserves the share name {name}; choose another one")));
         }
-        Ok(Share { name: name.to_owned(), dir: dir.into() })
+        Ok(Share { name: name.to_owned(), dir: dir.into(), encoding: Encoding::Private })
     }
 }
 
@@ -103,14 +106,16 @@ impl Config {
         Ok(text)
     }
 
-    fn section(&self, Share { name, dir }: &Share, users: &Users) -> Result<String, SmbError> {
+    fn section(&self, share: &Share, users: &Users) -> Result<String, SmbError> {
+        let Share { name, dir, .. } = share;
+        let names = format!("{} = {}", encoding::OPTION, share.encoding.name());
         let valid: Vec<&str> = users.of_share(name).map(|user| user.name.as_str()).collect();
         let writers = users.of_share(name).filter(|user| !user.read_only && !self.is_read_only);
         let writers: Vec<&str> = writers.map(|user| user.name.as_str()).collect();
         // To Samba, an empty list of valid users means everybody.
         let is_available = !valid.is_empty();
         Ok(format!(
-            "\n[{name}]\npath = {}\navailable = {is_available}\nvalid users = {}\nread only = yes\nwrite list = {}\n",
+            "\n[{name}]\npath = {}\navailable = {is_available}\n{names}\nvalid users = {}\nread only = yes\nwrite list = {}\n",
             literal(dir)?,
             valid.join(" "),
             writers.join(" ")
@@ -153,6 +158,7 @@ mod tests {
         let text = render(&["a=/my files", "b=/b"], false).expect("valid");
         assert!(text.contains("valid users = alice bob\nread only = yes\nwrite list = alice\n"), "{text}");
         assert!(text.contains("[b]\npath = /b\navailable = false\n"), "{text}");
+        assert!(text.contains("available = true\nfruit:encoding = private\n"), "{text}");
         assert!(text.contains("hosts allow = 10.1.0.0/16\n"), "{text}");
         assert!(render(&["a=/a"], true).expect("valid").ends_with("write list = \n"));
     }

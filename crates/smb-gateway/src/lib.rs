@@ -6,11 +6,13 @@
 //! |---|---|
 //! | `config` | shares, and the generated `smb.conf` |
 //! | `options` | the Samba options that users may add |
+//! | `encoding` | how a share stores the characters that SMB forbids in names |
 //! | `users` | the users file, and the account databases that are generated from it |
 //! | `nt_hash` | the password hash of NTLM |
 //! | `server` | starts and supervises `smbd`, and reloads the users |
 
 mod config;
+mod encoding;
 mod nt_hash;
 mod options;
 mod server;

@@ -110,6 +110,11 @@ impl SambaOption {
         }
         Ok(SambaOption { name, value: value.to_owned() })
     }
+
+    /// The value, if this is the option `name`.
+    pub(crate) fn value_of(&self, name: &str) -> Option<&str> {
+        (self.name == name).then_some(self.value.as_str())
+    }
 }
 
 impl FromStr for SambaOption {

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, WaitOptions};
 
 use crate::config::{DIRECTORIES, MODULES, PRIVATE};
 use crate::users::Users;
-use crate::{Config, SmbError};
+use crate::{Config, SmbError, encoding};
 
 /// The library that makes Samba look accounts up in our files instead of the machine's.
 const NSS_WRAPPER: &str = "libnss_wrapper.so";
@@ -54,6 +54,7 @@ impl Samba {
         let free = TcpListener::bind(config.listen).and_then(|listener| listener.local_addr());
         config.listen = free.map_err(|cause| SmbError::Listen(config.listen, cause))?;
         let has_modules = has_modules()?;
+        encoding::choose_all(&mut config, has_modules);
         generate(&config, &users, has_modules)?;
         let samba = Samba { smbd: spawn(&config.data)?, config, users, has_modules, _lock: lock };
         let deadline = Instant::now() + TIMEOUT;
