@@ -61,6 +61,7 @@ const ALLOWED: &[(&str, Values)] = &[
     ("dos filetime resolution", BOOLEAN),
     ("fake directory create times", BOOLEAN),
     ("fruit:aapl", BOOLEAN),
+    ("fruit:resource", OneOf(&["file", "stream"])),
     ("fruit:delete_empty_adfiles", BOOLEAN),
     ("fruit:wipe_intentionally_left_blank_rfork", BOOLEAN),
     ("readdir_attr:aapl_finder_info", BOOLEAN),
@@ -175,6 +176,7 @@ mod tests {
             ("HideDot  Files = No", "hide dot files=No"),
             ("veto files=/.DS_Store/a=b/", "veto files=/.DS_Store/a=b/"),
             ("directory mask=2770", "directory mask=2770"),
+            ("Fruit:Resource=stream", "fruit:resource=stream"),
         ] {
             assert_eq!(text.parse::<SambaOption>().expect(text).to_string(), line);
         }
