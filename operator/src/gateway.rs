@@ -187,7 +187,7 @@ impl Context<'_> {
 
         let mut set = pods::stateful_set(gateway, installation, &exports);
         if let Some(running) = running.as_ref().filter(|_| !installation.is_updated) {
-            pods::postpone_portmapper(&mut set, running);
+            pods::postpone_new_settings(&mut set, running);
         }
         departures.record(&mut set);
         let set = workload::apply_set(operator, installation, gateway, set).await?;

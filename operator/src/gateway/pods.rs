@@ -21,8 +21,8 @@ use crate::workload::observe::Address;
 /// The entry of `spec.secret` for S3.
 const KEYS: &str = "keys.json";
 
-/// The flag that release 0.2 does not know.
-const PORTMAPPER_FLAG: &str = "--portmapper=";
+/// Takes the place of `--portmapper`. The Cluster may name an image of release 0.2, which would refuse the flag.
+const PORTMAPPER_VARIABLE: &str = "HOLDFAST_PORTMAPPER";
 
 /// The default number of S3 pods. With two, an update or a lost node causes no outage.
 const S3_REPLICAS: i32 = 2;
@@ -53,14 +53,26 @@ pub fn stateful_set(gateway: &Gateway, installation: &Installation, exports: &[E
     server(gateway).stateful_set(pod, replicas)
 }
 
-/// Leaves the portmapper out if the running pod has none. That pod keeps its image for now, which may refuse the flag.
-pub fn postpone_portmapper(set: &mut StatefulSet, running: &StatefulSet) {
-    let is_portmapper = |flag: &String| flag.starts_with(PORTMAPPER_FLAG);
-    let Some(running) = running.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()) else { return };
-    if !running.containers.iter().flat_map(|container| container.command.iter().flatten()).any(is_portmapper)
-        && let Some(pod) = set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())
+/// Leaves out the settings that release 0.2 lacks, if the running pod has none of them and keeps another image for now. Such an
+/// image would refuse Samba options, and would restart in vain for the portmapper.
+pub fn postpone_new_settings(set: &mut StatefulSet, running: &StatefulSet) {
+    let running = running.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()?.containers.first());
+    let wanted = set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()?.containers.first_mut());
+    let (Some(running), Some(wanted)) = (running, wanted) else { return };
+    if running.image == wanted.image {
+        return;
+    }
+    let is_portmapper = |variable: &EnvVar| variable.name == PORTMAPPER_VARIABLE;
+    if !running.env.iter().flatten().any(is_portmapper)
+        && let Some(variables) = &mut wanted.env
     {
-        pod.containers[0].command.get_or_insert_default().retain(|flag| !is_portmapper(flag));
+        variables.retain(|variable| !is_portmapper(variable));
+    }
+    let is_option = |flag: &String| flag.starts_with("--option=");
+    if !running.command.iter().flatten().any(is_option)
+        && let Some(flags) = &mut wanted.command
+    {
+        flags.retain(|flag| !is_option(flag));
     }
 }
 
@@ -160,7 +172,9 @@ fn nfs(gateway: &Gateway, installation: &Installation, exports: &[Exported]) -> 
     let options = gateway.spec.nfs.clone().unwrap_or_default();
     let mut pod = member(gateway, installation, Kind::Gateway, "nfs", exports);
     // Only the Service and the NetworkPolicy follow `nfs.portmapper`, so changing it restarts nothing.
-    add_flags(&mut pod, [format!("{PORTMAPPER_FLAG}{}", rpc::all_addresses(network::PORTMAPPER_PORTS.1))]);
+    let value = Some(rpc::all_addresses(network::PORTMAPPER_PORTS.1).to_string());
+    let variable = EnvVar { name: PORTMAPPER_VARIABLE.into(), value, value_from: None };
+    pod.containers[0].env.get_or_insert_default().push(variable);
     add_flags(&mut pod, options.pnfs.then(|| "--pnfs".to_owned()));
     add_flags(&mut pod, options.squash.map(|squash| format!("--squash={squash}")));
     add_flags(&mut pod, options.anonymous_uid.map(|uid| format!("--anonymous-uid={uid}")));

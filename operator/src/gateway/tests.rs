@@ -12,7 +12,6 @@ use crate::workload::SyncError;
 use crate::workload::observe::Address;
 
 const SET: &str = "PATCH statefulsets/g-gateway";
-const PORTMAPPER: &str = "--portmapper=[::]:2111";
 
 /// A gateway that exports the claims `a` and `b`.
 fn gateway(protocol: &str) -> Gateway {
@@ -92,8 +91,7 @@ async fn only_claims_that_consent_and_own_their_volume_are_exported() {
         add_claim(&api, "b", 2, Some((pointer, value)));
         let message = sync(&gateway("NFS"), &operator).await.expect("a status").message.expect(why);
         assert!(message.contains(why), "{message}");
-        let expected =
-            json!(["holdfast", "gateway", "nfs", "--allow=10.1.0.0/16", "--volume=aaa=volume-1", PORTMAPPER]);
+        let expected = json!(["holdfast", "gateway", "nfs", "--allow=10.1.0.0/16", "--volume=aaa=volume-1"]);
         assert_eq!(container(&api)["command"], expected);
     }
 }
@@ -131,16 +129,31 @@ async fn the_image_stays_until_the_cluster_is_updated() {
 #[tokio::test]
 async fn an_old_image_gets_no_flag_that_it_would_refuse() {
     let (api, operator) = start().await;
-    for (flags, is_updated, expected) in
-        [(&[][..], false, false), (&[PORTMAPPER], false, true), (&[], true, true)]
-    {
-        let template =
-            json!({"spec": {"containers": [{"name": "gateway", "image": "old", "command": flags}]}});
-        api.reply("GET statefulsets/g-gateway", json!({"spec": {"template": template}}));
-        let installation = &Installation { is_updated, ..Installation::default() };
-        let context = Context { gateway: &gateway("NFS"), installation, operator: &operator };
-        context.sync(&MockService::default()).await.expect("a status");
-        assert_eq!(container(&api)["command"].to_string().contains(PORTMAPPER), expected);
+    api.reply("GET secrets/access", json!({"data": {"users.json": ""}}));
+    api.list("persistentvolumeclaims", json!([]));
+    let mut smb = gateway("SMB");
+    smb.spec.smb = serde_json::from_value(json!({"options": {"deadtime": "1"}})).expect("options");
+    let variables = json!([{"name": "HOLDFAST_PORTMAPPER", "value": "[::]:2111"}]);
+    for (gateway, field, setting, text) in [
+        (gateway("NFS"), "env", variables, "[::]:2111"),
+        (smb, "command", json!(["--option=deadtime=1"]), "--option=deadtime=1"),
+    ] {
+        for (has_setting, is_updated, expected) in
+            [(false, false, false), (true, false, true), (false, true, true)]
+        {
+            let mut running = json!({"name": "gateway", "image": "old"});
+            if has_setting {
+                running[field] = setting.clone();
+            }
+            let template = json!({"spec": {"containers": [running]}});
+            api.reply("GET statefulsets/g-gateway", json!({"spec": {"template": template}}));
+            let installation = &Installation { is_updated, ..Installation::default() };
+            let context = Context { gateway: &gateway, installation, operator: &operator };
+            context.sync(&MockService::default()).await.expect("a status");
+            let applied = container(&api);
+            assert_eq!(applied[field].to_string().contains(text), expected, "{applied}");
+            assert!(!applied["command"].to_string().contains("--portmapper"), "{applied}");
+        }
     }
 }
 

@@ -19,9 +19,24 @@ use crate::gateway::Stop;
 /// How often the entries are added again, because `rpcbind` may have restarted without them.
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Takes the place of `--portmapper`. The operator uses it, because release 0.2 ignores a variable but refuses a flag.
+const VARIABLE: &str = "HOLDFAST_PORTMAPPER";
+
+/// The address that the user has asked for. Either flag overrides the variable.
+fn requested(args: &NfsArgs) -> anyhow::Result<Option<SocketAddr>> {
+    let setting = std::env::var_os(VARIABLE).unwrap_or_default();
+    if args.portmapper.is_some() || args.no_portmapper || setting.is_empty() {
+        return Ok(args.portmapper);
+    }
+    let at = setting.to_string_lossy().parse::<SocketAddr>();
+    at.map(Some).with_context(|| {
+        format!("invalid {VARIABLE} '{}'; set it to an address and a port", setting.display())
+    })
+}
+
 /// Fails if the address of `--portmapper` cannot be used.
 pub(super) fn check(args: &NfsArgs) -> anyhow::Result<()> {
-    args.portmapper.map_or(Ok(()), |at| bind(at).map(drop).with_context(|| cannot_listen(at)))
+    requested(args)?.map_or(Ok(()), |at| bind(at).map(drop).with_context(|| cannot_listen(at)))
 }
 
 /// Returns the task that runs until `stop` resolves. Without `--portmapper`, the gateway serves even if this fails.
@@ -34,14 +49,15 @@ pub(super) async fn start(
     // A portmapper has room for one NFS server, so gateways on other ports leave it to the one on the standard port.
     let is_default = !args.no_portmapper && table.server.port() == nfs::PORT;
     let default = is_default.then(|| SocketAddr::new(table.server.ip(), portmap::PORT));
-    let Some(at) = args.portmapper.or(default) else { return Ok(async {}.boxed()) };
+    let requested = requested(args)?;
+    let Some(at) = requested.or(default) else { return Ok(async {}.boxed()) };
     match bind(at) {
         Ok((listener, socket)) => {
             let sockets = (TcpListener::from_std(listener)?, UdpSocket::from_std(socket)?);
             tracing::info!(address = %sockets.0.local_addr()?, "serving the portmapper");
             Ok(portmap::serve(table, exports, sockets, stop).boxed())
         }
-        Err(error) if args.portmapper.is_some() => Err(error).with_context(|| cannot_listen(at)),
+        Err(error) if requested.is_some() => Err(error).with_context(|| cannot_listen(at)),
         Err(error) => {
             let registration = Registration { socket: RPCBIND_SOCKET.into(), table };
             let mut registrar = Registrar { registration, at, cause: error.kind(), last: None };
