@@ -147,7 +147,8 @@ impl Context<'_> {
 
     async fn serve(self, exports: &[Exported], observed: &mut Observed) -> Result<(), SyncError> {
         let (Context { gateway, operator, .. }, server) = (self, server(self.gateway));
-        let service = apply_owned(operator, gateway, network::service(gateway)).await?;
+        let existing = get::<Service>(&operator.api(), &server.name()).await?;
+        let service = apply_owned(operator, gateway, network::service(gateway, existing.as_ref())).await?;
         apply_owned(operator, gateway, network::policy(gateway, &server, &operator.settings)).await?;
         let pods = observe::pods(operator, &server).await?;
         let addresses = observe::addresses(&service, &pods);

@@ -173,7 +173,7 @@ pub struct NfsOptions {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pnfs: bool,
     /// How the Service offers the portmapper on port 111, which `showmount` and NFS 3 clients use: `TCP`, `TCPAndUDP` or
-    /// `None`. Default: `TCPAndUDP` for a `ClusterIP`, `TCP` for a `LoadBalancer`, and `None` for a `NodePort`.
+    /// `None`. Default: `TCPAndUDP` for a `ClusterIP`, `TCP` for a new `LoadBalancer`, and `None` for a `NodePort`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^(TCP|TCPAndUDP|None)$"))]
     pub portmapper: Option<String>,

@@ -55,10 +55,24 @@ fn portmapper_protocols(gateway: &Gateway) -> &'static [&'static str] {
     }
 }
 
+/// Whether a Service is a load balancer without the portmapper.
+fn is_balancer_with_one_port(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| {
+        spec.type_.as_deref() == Some("LoadBalancer") && spec.ports.as_ref().is_some_and(|all| all.len() == 1)
+    })
+}
+
 /// The Service that clients connect to. The protocol's own port comes first.
-pub fn service(gateway: &Gateway) -> Service {
+///
+/// An `existing` load balancer gets the portmapper only on request. Some providers rebuild a load balancer whose ports change, some
+/// take the port on every node, and a quota may refuse another node port.
+pub fn service(gateway: &Gateway, existing: Option<&Service>) -> Service {
     let exposure = gateway.spec.service.clone().unwrap_or_default();
     let mut service = server(gateway).service(&exposure, ports(gateway), &networks(gateway));
+    let is_default = gateway.spec.nfs.as_ref().is_none_or(|nfs| nfs.portmapper.is_none());
+    if is_default && is_balancer_with_one_port(&service) && existing.is_some_and(is_balancer_with_one_port) {
+        return service;
+    }
     let all = service.spec.get_or_insert_default().ports.get_or_insert_default();
     for protocol in portmapper_protocols(gateway) {
         // Several ports need names.
@@ -149,7 +163,7 @@ mod tests {
             let spec = json!({"protocol": protocol, "exports": [], "service": {"type": kind}, "nfs": {"portmapper": portmapper}});
             let gateway = json!({"metadata": {"name": "files"}, "spec": spec});
             let gateway = serde_json::from_value(gateway).expect("a gateway");
-            let offered = json!(service(&gateway))["spec"]["ports"].take();
+            let offered = json!(service(&gateway, None))["spec"]["ports"].take();
             let policy = json!(policy(&gateway, &server(&gateway), &Settings::default()));
             let [offered, admitted] = [&offered, &policy["spec"]["ingress"][0]["ports"]]
                 .map(|ports| ports.as_array().expect("ports"));
@@ -159,6 +173,29 @@ mod tests {
                 assert_eq!(*admitted, json!({"port": offered["targetPort"], "protocol": protocol}));
             }
             assert!(expected.is_empty() || offered.iter().all(|port| port["name"].is_string()));
+        }
+    }
+
+    #[test]
+    fn an_existing_load_balancer_gets_the_portmapper_only_on_request() {
+        let gateway = |kind: &str, portmapper: Option<&str>| -> k8s_api::Gateway {
+            let spec = json!({"protocol": "NFS", "exports": [], "service": {"type": kind}, "nfs": {"portmapper": portmapper}});
+            serde_json::from_value(json!({"metadata": {"name": "files"}, "spec": spec})).expect("a gateway")
+        };
+        for (before, after, expected) in [
+            (("LoadBalancer", Some("None")), ("LoadBalancer", None), 1),
+            (("LoadBalancer", Some("None")), ("LoadBalancer", Some("TCP")), 2),
+            (("LoadBalancer", None), ("LoadBalancer", None), 2),
+            (("NodePort", None), ("LoadBalancer", None), 2),
+            (("ClusterIP", Some("None")), ("ClusterIP", None), 3),
+        ] {
+            let existing = service(&gateway(before.0, before.1), None);
+            let applied = json!(service(&gateway(after.0, after.1), Some(&existing)));
+            assert_eq!(
+                applied["spec"]["ports"].as_array().expect("ports").len(),
+                expected,
+                "{before:?} {after:?}"
+            );
         }
     }
 
