@@ -1,5 +1,7 @@
 //! The transitions of the model, and the properties that must hold.
 
+use std::time::Duration;
+
 use leases::{SERVICE_TERM, Ticket};
 use stateright::{Model, Property};
 
@@ -12,8 +14,10 @@ pub(crate) const FRESH: &str = "a read sees every write that returned before it 
 pub(crate) const FENCED: &str = "buffered writes are never applied after their lease was taken away";
 pub(crate) const ENDS: &str = "every call of a live mount ends";
 
-/// How often time must pass until the service gives up on a sick mount.
-const WAITS_MAX: u8 = 2;
+/// A request waits for a sick mount at most this often, which makes 15 s. After a longer step, a poll would look like the end of
+/// an outage.
+const WAITS_MAX: u8 = 6;
+const WAIT: Duration = Duration::from_millis(2_500);
 
 /// The model of one scope.
 #[derive(Clone, Debug)]
@@ -144,7 +148,7 @@ impl Model for Protocol {
             Action::Close(of) => state.close(of),
             Action::Wait => {
                 state.waits += 1;
-                state.pass(SERVICE_TERM / 2);
+                state.pass(WAIT);
             }
             Action::Duplicate(at) => {
                 state.faults.messages -= 1;

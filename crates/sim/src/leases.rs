@@ -233,6 +233,7 @@ impl World {
 
     async fn live(self: &Arc<Self>) -> anyhow::Result<()> {
         let mut tasks = JoinSet::new();
+        tokio::spawn(Arc::clone(&self.service).keep_reclaiming());
         // A mount that begins alone gets the volume lease, and the others take it away.
         let begins_alone = self.scenario.is_random() && self.dice.percent(30);
         let has_bystander = matches!(self.scenario, Scenario::SickHolder { .. });

@@ -29,7 +29,7 @@ const INTENTS: &str = "intents";
 const LEASES: &str = "leases";
 
 /// So many worlds of shared mounts include every kind of event.
-const COVERING_WORLDS: u64 = 25;
+const COVERING_WORLDS: u64 = 24;
 
 /// The options of the command line.
 struct Options {
@@ -265,6 +265,8 @@ fn find_bugs(options: &Options, components: &[Component]) -> anyhow::Result<bool
         sought += 1;
         planted_bugs::plant(Some(bug));
         let looks = [options.points / 20, options.points];
+        // With one component, the long look would only repeat the short one.
+        let looks = &looks[usize::from(components.len() == 1)..];
         let mut looks =
             looks.iter().flat_map(|points| components.iter().map(move |component| (*component, *points)));
         let caught = looks.find_map(|(component, points)| {

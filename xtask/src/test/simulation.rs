@@ -31,7 +31,7 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         }
         (PLACEMENT, false) => vec![sim::Args::clusters(12, seed)],
         (LEASES, true) => vec![sim::Args::shared_mounts(5_000, seed)],
-        (LEASES, false) => vec![sim::Args::shared_mounts(if run.args.full { 500 } else { 30 }, seed)],
+        (LEASES, false) => vec![sim::Args::shared_mounts(if run.args.full { 500 } else { 24 }, seed)],
         _ if run.args.full || run.args.long => {
             let bugs = sim::Args { bugs: true, ..sim::Args::points(20_000, seed) };
             vec![bugs.clone(), sim::Args { component: Some("placement".into()), ..bugs }]

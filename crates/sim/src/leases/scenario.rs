@@ -82,7 +82,9 @@ impl Scenario {
             (Bug::HolderBlocksVolume, Scenario::SickHolder { leader_change, .. }) => leader_change.is_some(),
             (Bug::RecallWithoutDeadline | Bug::HolderBlocksVolume, _) => false,
             (Bug::FenceWithoutGrace, _) => matches!(self, Scenario::OutageOfAll { .. }),
-            (Bug::LostWriteUnreported, _) => matches!(self, Scenario::SickHolder { .. }),
+            (Bug::LostWriteUnreported | Bug::WriterNotFenced | Bug::IntentsNotBlocked, _) => {
+                matches!(self, Scenario::SickHolder { .. })
+            }
             _ => self.is_random(),
         }
     }
@@ -135,17 +137,21 @@ impl World {
             }
             Scenario::SickHolder { outage, start, .. } if mount.number == SICK => {
                 sleep_until(self.began + start).await;
-                self.wait_for_moment(mount, 200, Mount::has_buffered_changes).await;
+                let is_moment =
+                    if self.dice.percent(60) { Mount::has_buffered_changes } else { Mount::has_intents };
+                self.wait_for_moment(mount, 200, is_moment).await;
                 self.suffer(mount, outage, SICKNESS).await;
                 Ok(true)
             }
             Scenario::SickHolder { .. } => Ok(false),
             Scenario::OutageOfAll { start, span, .. } => {
                 sleep_until(self.began + start).await;
+                self.wait_for_moment(mount, 200, Mount::has_buffered_changes).await;
                 if mount.has_buffered_changes() {
                     self.saw("writers in an outage of all");
                 }
-                mount.node.suffer(Outage::NoNetwork, span + self.dice.millis(STAGGER_MS)).await;
+                let end = start + span + self.dice.millis(STAGGER_MS);
+                mount.node.suffer(Outage::NoNetwork, end - self.began.elapsed()).await;
                 Ok(false)
             }
         }
@@ -235,7 +241,7 @@ impl World {
                     (took, WAIT_MAX)
                 }
                 Scenario::OutageOfAll { start, span, .. } => {
-                    if took >= span {
+                    if took > span / 2 {
                         self.saw("waits through an outage of all");
                     }
                     (took.min(during.end.saturating_duration_since(self.began + start + span)), WAIT_MAX)

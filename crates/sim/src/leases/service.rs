@@ -114,6 +114,14 @@ impl Service {
         all
     }
 
+    /// Reclaims the rows of deleted files once a second, which also ends the wait for their intents.
+    pub(super) async fn keep_reclaiming(self: Arc<Self>) {
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            self.apply(Envelope { slot: None, command: Command::Reclaim { volume: VOLUME, steps: 1_000 } });
+        }
+    }
+
     /// Runs fsck on the volume.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         match namespace::check(&lock(&self.state).rows, VOLUME, &mut |_| {})?.first() {
