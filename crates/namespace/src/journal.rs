@@ -17,7 +17,7 @@ use crate::overlay::Overlay;
 use crate::row;
 use crate::row::cluster::Clock;
 use crate::row::inode::Inode;
-use crate::row::session::Session;
+use crate::row::session::{Pinned, Session};
 use crate::rows::{Batch, Rows, RowsError};
 use crate::snapshots::catalog;
 use crate::tx::{Fail, Tx};
@@ -157,7 +157,7 @@ pub fn predict(
     predict_with(rows, slot, time, command, |_| {})
 }
 
-/// As [`predict`], for a shared mount. A new inode gets the number `reserved`.
+/// As [`predict`], for a shared mount. A new inode gets the number `reserved`. `EAGAIN` if only the service knows the result.
 ///
 /// # Errors
 /// As [`predict`].
@@ -168,7 +168,29 @@ pub fn predict_shared(
     command: &Command,
     reserved: Option<Ino>,
 ) -> Result<(Batch, Reply), RowsError> {
-    predict_with(rows, slot, time, command, |tx| (tx.is_under_lease, tx.reserved_ino) = (true, reserved))
+    let (batch, reply) = predict_with(rows, slot, time, command, |tx| {
+        (tx.is_under_lease, tx.reserved_ino) = (true, reserved)
+    })?;
+    if !batch.is_empty() {
+        for ino in command.targets().changed {
+            if is_kept_for_others(rows, slot, ino)? {
+                return Ok((Batch::new(), Reply::Failed(Errno::EAGAIN)));
+            }
+        }
+    }
+    Ok((batch, reply))
+}
+
+/// Whether an inode was removed before the session began, and only other sessions keep it. A mount that has resumed after a fence
+/// may still have it open. It is deleted when they release it, which recalls no lease.
+fn is_kept_for_others(rows: &dyn Rows, slot: SlotRef, ino: Ino) -> Result<bool, RowsError> {
+    // If the row is not cached, the prediction did not depend on it.
+    let inode = row::get::<Inode>(rows, &keys::inode(slot.volume, ino)).ok().flatten();
+    if inode.is_none_or(|inode| inode.nlink > 0) {
+        return Ok(false);
+    }
+    let pinned = row::get::<Pinned>(rows, &keys::of_inode(slot.volume, kind::PINNED, ino))?;
+    Ok(pinned.is_some_and(|pinned| !pinned.sessions.contains(&slot.session)))
 }
 
 fn predict_with(

@@ -45,6 +45,8 @@ pub(crate) struct Leased {
     pub(crate) term: Option<u64>,
     /// It has had no file capabilities during that term.
     pub(crate) has_no_capability: bool,
+    /// It is removed, and was found during that term to be kept for this session.
+    pub(crate) is_pinned: bool,
     /// Writes that are being written through. None is buffered meanwhile.
     pub(crate) writing_through: u32,
     /// The buffered writes up to this one were discarded, and must not be committed.

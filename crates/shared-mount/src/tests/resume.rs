@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use meta_client::{MetaService, SharedSession, find_fence_record};
-use namespace::{Command, Envelope, Lease, Lock, LockKind, LockOwner, LockRange, Reply};
+use namespace::{Command, Envelope, Lease, Lock, LockKind, LockOwner, LockRange, Reply, SetAttr};
 use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Ctx, Filesystem, Handle, Loss, Notice, Op, OpenFlags, Outcome, ReadFlags, WriteFlags};
@@ -264,6 +264,42 @@ async fn a_removed_file_is_lost_with_the_session() {
     for op in [read(file), overwrite(file, b"late")] {
         assert_eq!(node.run(op).await, Err(Errno::ESTALE));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_was_removed_between_two_sessions_fails_without_harm_to_the_mount() {
+    let mut node = Node::new(Consistency::Cached).await;
+    let (file, kept) = (node.file("file", b"old").await, node.file("kept", b"old").await);
+    let unlink = |name: &str| Op::Unlink { parent: Ino::ROOT, name: name.into() };
+    node.end_session(false).await;
+    assert_eq!(node.other.run(unlink("file")).await, DONE);
+    node.resume().await;
+    assert_eq!(node.run(unlink("kept")).await, DONE);
+    // The mount joins the lease protocol meanwhile.
+    sleep(Duration::from_secs(2)).await;
+    let vfs = Arc::clone(&node.mount.shared.vfs);
+    for (open, is_buffered) in [(file, false), (kept, true)] {
+        assert_eq!(node.run(overwrite(open, b"new")).await, Ok(Outcome::Written(3)));
+        assert!(node.mount.shared.leases().holds(open.0, Lease::Write));
+        assert_eq!(
+            vfs.is_dirty(open.0),
+            is_buffered,
+            "only a file that is kept for this session is buffered"
+        );
+    }
+    assert_eq!(node.run(read(file)).await, bytes(b"new"));
+    assert!(node.run(Op::GetAttr { ino: file.0 }).await.is_ok());
+
+    let (volume, session) = (node.world.volume, node.other.shared.session().info().session);
+    assert_eq!(node.world.service.order(Command::CloseSession { volume, session }), Reply::Done);
+    while node.world.service.order(Command::Reclaim { volume, steps: 1_000 }) != Reply::Left(0) {}
+    let set = SetAttr { mode: Some(0o400), ..SetAttr::default() };
+    for op in [Op::SetAttr { ino: file.0, set, kill_priv: false, by_path: false }, overwrite(file, b"late")] {
+        assert_eq!(node.run(op.clone()).await, Err(Errno::ESTALE), "{op:?}");
+    }
+    assert_eq!((node.run(fsync(kept)).await, node.run(Op::SyncFs).await), (DONE, DONE));
+    assert!(!vfs.is_over());
+    node.world.check();
 }
 
 #[tokio::test(start_paused = true)]

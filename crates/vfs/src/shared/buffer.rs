@@ -6,7 +6,7 @@
 
 use std::sync::PoisonError;
 
-use namespace::{INTENT_MAX, LOGGED_WRITE_OVERHEAD, WHOLE_VOLUME};
+use namespace::{Answer, INTENT_MAX, LOGGED_WRITE_OVERHEAD, Query, WHOLE_VOLUME};
 use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino};
 
 use crate::errno;
@@ -93,6 +93,9 @@ impl Vfs {
         let term = Some(self.write_term(node).await?);
         let attr = self.known_attr(node).await?;
         self.check_data(&attr, true)?;
+        if attr.nlink == 0 && !Box::pin(self.is_pinned(node)).await? {
+            return Err(Errno::EAGAIN);
+        }
         let offset = at.unwrap_or_else(|| self.size_now(node, attr));
         let label = self.label_of(node).await?;
         if label != Ino(0) || offset + data.len() as u64 > FILE_SIZE_MAX {
@@ -106,6 +109,20 @@ impl Vfs {
             &Piece { offset, data, unique, request, is_first: true, kill_priv, label, owners, term },
         )
         .await
+    }
+
+    /// Whether a removed file is kept for this session. After a fence, the kernel may have one open that was removed before the
+    /// session began. Other mounts can delete it without a recall, so its buffered writes could never be flushed.
+    async fn is_pinned(&self, node: &Node) -> Result<bool, Errno> {
+        if self.arena.engines_before() == 0 || node.state().leased.is_pinned {
+            return Ok(true);
+        }
+        let (info, after) = (self.volume.session.info(), Ino(node.ino.0.saturating_sub(1)));
+        let found =
+            self.ask(Query::Pinned { volume: info.volume, session: info.session, after, max: 1 }).await?;
+        let is_pinned = matches!(found, Answer::Inodes(inos) if inos == [node.ino]);
+        node.state().leased.is_pinned = is_pinned;
+        Ok(is_pinned)
     }
 
     /// The term of the file's write lease, which is acquired if needed. `EAGAIN` without one.
@@ -123,7 +140,7 @@ impl Vfs {
             self.arena.allow_intents().map_err(|failed| errno::of_memory(&failed))?;
             // Other mounts may have written the file since the last term.
             (state.leased.term, state.leased.has_no_capability) = (Some(term), false);
-            (state.grant, state.is_in_extents) = (None, false);
+            (state.grant, state.is_in_extents, state.leased.is_pinned) = (None, false, false);
         }
         Ok(term)
     }
