@@ -159,10 +159,9 @@ impl Link {
         Ok(memory)
     }
 
-    /// The memory for a shared mount's table of open files, and for the stores to its shared pages. Both are empty at the first call.
-    pub fn open_files(&self, mount: u32) -> io::Result<(OwnedFd, OwnedFd)> {
-        let table = self.memory(mount, name("opens"), "holdfast-open-files")?;
-        Ok((table, self.memory(mount, name("stores"), "holdfast-page-stores")?))
+    /// The memory for a shared mount's table of open files, which is empty at the first call.
+    pub fn open_files(&self, mount: u32) -> io::Result<OwnedFd> {
+        self.memory(mount, name("opens"), "holdfast-open-files")
     }
 
     /// The same for the table of a mount's files in the file cache.

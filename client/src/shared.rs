@@ -144,14 +144,14 @@ pub(crate) async fn resume(
 /// The kernel's side of a shared mount, which outlasts its sessions.
 pub(crate) struct Kernel {
     device: Arc<OwnedFd>,
-    /// The memory of the table of open files, and of the stores to shared pages.
-    table: Option<(OwnedFd, OwnedFd)>,
+    /// The memory of the table of open files.
+    table: Option<OwnedFd>,
     prunes: bool,
     expires_names: bool,
 }
 
 impl Kernel {
-    pub(crate) fn of(kept: &HeldMount, table: Option<(OwnedFd, OwnedFd)>) -> Result<Kernel, StartError> {
+    pub(crate) fn of(kept: &HeldMount, table: Option<OwnedFd>) -> Result<Kernel, StartError> {
         let failed = |source| fuse::ResumeError::System { call: "fcntl(2)", source };
         let device = Arc::new(kept.device.try_clone().map_err(failed)?);
         Ok(Kernel { device, table, prunes: kept.agreed.prunes(), expires_names: kept.agreed.expires() })
@@ -159,10 +159,7 @@ impl Kernel {
 
     /// Reads the table of open files.
     pub(crate) fn open_files(&self) -> Result<Option<OpenFiles>, StartError> {
-        let open = |(table, stores): &(OwnedFd, OwnedFd)| {
-            OpenFiles::open(File::from(table.try_clone()?), uptime())?
-                .with_stores(File::from(stores.try_clone()?))
-        };
+        let open = |memory: &OwnedFd| OpenFiles::open(File::from(memory.try_clone()?), uptime());
         self.table.as_ref().map(open).transpose().map_err(StartError::OpenFiles)
     }
 

@@ -33,8 +33,7 @@ pub struct MountOptions {
     /// The mount, whose device the holder keeps.
     pub kept: HeldMount,
     /// Memory for the table of open files, which the holder keeps, on a shared mount that caches pages.
-    /// The second is for the stores to its shared pages.
-    pub open_files: Option<(OwnedFd, OwnedFd)>,
+    pub open_files: Option<OwnedFd>,
     /// On a mount with passthrough: the file cache, and memory for the table of its files there, which the holder keeps.
     pub file_cache: Option<(Arc<FileCache>, OwnedFd)>,
     /// Threads that always read requests from the kernel; 2 is a good number. More are added under load.

@@ -52,8 +52,7 @@ impl SharedMount {
         {
             self.write_mapped_pages(Some(id)).await;
         }
-        let size = if let Op::SetAttr { set, .. } = &op { set.size } else { None };
-        match self.truncating(id.ino(), size, Box::pin(self.run_with_room(op, ctx))).await? {
+        match self.run_with_room(op, ctx).await? {
             Outcome::Attr { attr, .. } => {
                 self.references.note_attr(&attr);
                 self.pages.iter().for_each(|pages| pages.note_size(id, attr.size));
@@ -94,10 +93,7 @@ impl SharedMount {
             }
             Consistency::Uncached => false,
         };
-        let handle = match self
-            .truncating(ino, flags.truncate.then_some(0), self.run(Op::Open { ino, flags }, ctx))
-            .await?
-        {
+        let handle = match self.run(Op::Open { ino, flags }, ctx).await? {
             Outcome::Opened { handle, .. } => handle,
             other => return Ok(other),
         };
@@ -111,9 +107,6 @@ impl SharedMount {
 
     pub(crate) async fn write(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<Outcome, Errno> {
         let Op::Write { ino, offset, data, flags, .. } = op else { return Err(Errno::EINVAL) };
-        if flags.write_back && self.is_shared_write_back(id) {
-            return Box::pin(self.write_back_shared(id, *offset, data)).await;
-        }
         let result = self.write_direct(op, ctx).await;
         if flags.direct && result != Ok(Outcome::Written(data.len() as u32)) {
             self.rollbacks.expect(*ino, ctx);

@@ -134,7 +134,6 @@ impl SharedMount {
         let is_checked = !self.is_second_attempt(ctx, id, op) && is_retried(op) && self.caches_names();
         let has_two_paths = has_two_paths(op);
         let _using = self.use_turn(id, op);
-        self.follow_stores(id, op).await?;
         let is_write = matches!(op, Op::Write { .. });
         let taken = if is_write { Op::SyncFs } else { std::mem::replace(op, Op::SyncFs) };
         let (kept, op) = (&*op, taken);
@@ -157,12 +156,9 @@ impl SharedMount {
                 }
                 self.run(op, ctx).await
             }
-            Op::Fsync { .. } => {
-                self.run(op, ctx).await.and_then(|done| self.take_lost_stores(id).map(|()| done))
-            }
             Op::Flush { ino, owner, .. } => {
                 Box::pin(self.close(ino, owner)).await;
-                self.run(op, ctx).await.and_then(|done| self.take_lost_stores(id).map(|()| done))
+                self.run(op, ctx).await
             }
             Op::Release { ino, handle } => {
                 Box::pin(self.release(ino, handle)).await;

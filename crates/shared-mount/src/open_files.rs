@@ -16,7 +16,6 @@ use types::{Errno, Ino};
 use vfs::{Ctx, Handle};
 
 use crate::nodeid::NodeId;
-use crate::pages::Stores;
 
 const RECORD: usize = 16;
 
@@ -33,8 +32,6 @@ pub(crate) enum Fact {
     Open(Handle),
     /// The kernel may have pages of it, under this lease.
     Pages(Lease),
-    /// Its pages may be shared with writable mappings of other mounts, since it had this change counter.
-    Shared(u64),
 }
 
 /// A request that was refused with `ESTALE`.
@@ -65,7 +62,6 @@ pub struct OpenFiles {
     found: Vec<(Slot, NodeId, Fact)>,
     refusals: Vec<(Slot, Refusal)>,
     expiry: Option<Expiry>,
-    stores: Option<Stores>,
 }
 
 /// The time by which all names and attributes that the kernel has cached under leases will have expired.
@@ -104,7 +100,6 @@ impl Fact {
             Fact::Pages(Lease::None | Lease::Name) => 1,
             Fact::Pages(Lease::Read) => 2,
             Fact::Pages(Lease::Write) => 3,
-            Fact::Shared(version) => version + 4,
         }
     }
 
@@ -113,7 +108,6 @@ impl Fact {
             1 => Fact::Pages(Lease::None),
             2 => Fact::Pages(Lease::Read),
             3 => Fact::Pages(Lease::Write),
-            4..0x1000_0000_0000_0000 => Fact::Shared(word - 4),
             word => Fact::Open(Handle(word)),
         }
     }
@@ -141,7 +135,7 @@ impl OpenFiles {
         let at = origin.0 + Duration::from_nanos(word & !GATED).saturating_sub(uptime);
         let expiry = Some(Expiry { memory: memory.try_clone()?, origin, at, is_gated: word & GATED != 0 });
         let (free, found, refusals) = Default::default();
-        let mut table = OpenFiles { memory, free, count: 1, found, refusals, expiry, stores: None };
+        let mut table = OpenFiles { memory, free, count: 1, found, refusals, expiry };
         for record in bytes.as_chunks::<RECORD>().0.iter().skip(1) {
             let (slot, record) = (Slot(table.count), u128::from_le_bytes(*record));
             table.count += 1;
@@ -158,19 +152,6 @@ impl OpenFiles {
         Ok(table)
     }
 
-    /// Adds the memory for stores to shared pages, which is empty at first and outlives the engine too.
-    ///
-    /// # Errors
-    /// It cannot be read, or has another format.
-    pub fn with_stores(self, memory: File) -> io::Result<OpenFiles> {
-        Ok(OpenFiles { stores: Some(Stores::open(memory)?), ..self })
-    }
-
-    /// Those stores. The second call returns nothing.
-    pub(crate) fn take_stores(&mut self) -> Option<Stores> {
-        self.stores.take()
-    }
-
     /// The records that an earlier engine left. The second call returns nothing.
     pub(crate) fn take_found(&mut self) -> Vec<(Slot, NodeId, Fact)> {
         std::mem::take(&mut self.found)
@@ -181,11 +162,8 @@ impl OpenFiles {
         self.found.iter().filter(|(.., fact)| matches!(fact, Fact::Pages(_))).map(|(_, id, _)| *id).collect()
     }
 
-    /// Removes the records of those pages, and marks the stores to shared ones as lost.
+    /// Removes the records of those pages.
     pub(crate) fn forget_pages(&mut self) {
-        if let Some(Err(error)) = self.stores.as_mut().map(Stores::void) {
-            tracing::error!(%error, "cannot discard the stores of a fenced session");
-        }
         let pages: Vec<_> = self.found.extract_if(.., |(.., fact)| matches!(fact, Fact::Pages(_))).collect();
         pages.into_iter().for_each(|(slot, ..)| self.remove(slot));
     }
@@ -252,7 +230,6 @@ mod tests {
         let closed = table.add(id, handle).expect("room");
         let kept =
             [handle, Fact::Pages(Lease::Write)].map(|fact| (table.add(id, fact).expect("room"), id, fact));
-        assert_eq!((Fact::Shared(6).word(), Fact::of(10)), (10, Fact::Shared(6)));
         let refusal = Refusal { pid: 5, unique: 6 };
         let refused = table.add_refusal(refusal).expect("room");
         table.remove(closed);

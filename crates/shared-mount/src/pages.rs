@@ -1,15 +1,12 @@
 //! The kernel's page cache on a shared mount.
 //!
 //! An open file has pages only under a lease. A store to a mapping sends no request, but filling the page does, so a fill needs a
-//! write lease while the file is open for both reading and writing. Pages that may be dirty thus exist in one kernel only. The
-//! exception is a dataset that nobody changes: `sharing` decides that, and `merge` deals with stores to it all the same.
+//! write lease while the file is open for both reading and writing. Pages that may be dirty thus exist in one kernel only.
 //!
 //! The pages of a closed file need no lease: the next open keeps them only if the file has not changed.
 
-mod merge;
+mod hold;
 mod recall;
-mod sharing;
-mod stores;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -24,8 +21,7 @@ use tokio::time::Instant;
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Handle, Notice};
 
-use self::sharing::Sharing;
-pub(crate) use self::stores::Stores;
+use self::hold::Hold;
 use crate::lifetimes::Shown;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -51,11 +47,6 @@ struct State {
     is_resumed: bool,
     /// Fills that wait for a lease.
     acquiring: u32,
-    /// Without them no pages are shared.
-    stores: Option<Stores>,
-    /// Files for [`SharedMount::run_page_sharing`], and what wakes it.
-    untended: Vec<NodeId>,
-    has_untended: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -65,8 +56,6 @@ struct File {
     leased: Option<(Lease, Slot)>,
     /// When that lease was taken.
     leased_at: Option<Instant>,
-    /// The lease stamp of that time; `None` if it was an earlier engine's.
-    leased_since: Option<u64>,
     /// The kernel may have pages from before the file was opened, which no lease covers.
     has_old_pages: bool,
     /// The file's change counter when it was opened. No page is older.
@@ -80,7 +69,7 @@ struct File {
     dropping: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the fills that wait for a lease when its pages begin to be dropped, which waits for them.
     drop_begun: Arc<Notify>,
-    sharing: Sharing,
+    hold: Hold,
 }
 
 impl File {
@@ -104,12 +93,6 @@ impl State {
             self.table.remove(slot);
         }
         Ok(())
-    }
-
-    fn remove(&mut self, id: NodeId) {
-        if let Some((_, slot)) = self.files.remove(&id).and_then(|file| file.sharing.version) {
-            self.table.remove(slot);
-        }
     }
 
     /// Adds a handle. Returns whether it is the file's only one.
@@ -136,17 +119,7 @@ impl Pages {
             let file = files.entry(id).or_insert_with(|| File { has_old_pages: true, ..File::default() });
             match fact {
                 Fact::Open(handle) => file.handles.push((handle, slot)),
-                // There are two records for a moment when a version or a lease changes.
-                Fact::Shared(version) if file.sharing.version.is_some_and(|(other, _)| other >= version) => {
-                    table.remove(slot)
-                }
-                Fact::Shared(version) => {
-                    file.sharing
-                        .version
-                        .replace((version, slot))
-                        .into_iter()
-                        .for_each(|(_, slot)| table.remove(slot));
-                }
+                // There are two records for a moment when a lease changes.
                 Fact::Pages(lease) if file.lease() >= Some(lease) => table.remove(slot),
                 Fact::Pages(lease) => {
                     file.leased.replace((lease, slot)).into_iter().for_each(|(_, slot)| table.remove(slot));
@@ -156,20 +129,7 @@ impl Pages {
                 }
             }
         }
-        let (mut stores, (untended, has_untended)) = (table.take_stores(), Default::default());
-        let stored_to: Vec<NodeId> = stores.iter().flat_map(Stores::files).map(NodeId).collect();
-        let lost = stores.as_mut().is_some_and(Stores::clear_if_void).then_some(Errno::EIO);
-        let mut state = State { files, table, is_resumed, acquiring: 0, stores, untended, has_untended };
-        for id in stored_to {
-            state
-                .files
-                .entry(id)
-                .or_insert_with(|| File { has_old_pages: true, ..File::default() })
-                .sharing
-                .lost = lost;
-            state.tend(id);
-        }
-        Pages(Mutex::new(state))
+        Pages(Mutex::new(State { files, table, is_resumed, acquiring: 0 }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -198,7 +158,7 @@ impl Pages {
             state.table.remove(slot);
         }
         if !file.has_old_pages && file.held_back.is_none() {
-            state.remove(id);
+            state.files.remove(&id);
         }
     }
 
@@ -207,7 +167,7 @@ impl Pages {
         let mut state = self.state();
         // After a failover the lookup count can reach zero while the kernel still has the inode.
         if state.files.get(&id).is_some_and(|file| file.handles.is_empty() && file.held_back.is_none()) {
-            state.remove(id);
+            state.files.remove(&id);
         }
     }
 
@@ -249,23 +209,10 @@ impl Pages {
         let state = self.state();
         leased.iter().any(|id| state.files.get(id).is_some_and(File::is_mappable))
     }
-
-    /// Whether other mounts may have the same pages of an inode in writable mappings.
-    pub(crate) fn are_shared(&self, ino: Ino) -> bool {
-        Pages::has_shared_pages(&self.state(), NodeId(ino))
-    }
 }
 
 /// Counts a fill as waiting for a lease, until it is dropped.
 struct Acquiring<'a>(&'a Pages, NodeId);
-
-impl<'a> Acquiring<'a> {
-    fn new(pages: &'a Pages, state: &mut State, id: NodeId) -> Acquiring<'a> {
-        state.acquiring += 1;
-        state.files.entry(id).and_modify(|file| file.acquiring += 1);
-        Acquiring(pages, id)
-    }
-}
 
 impl Drop for Acquiring<'_> {
     fn drop(&mut self) {
@@ -283,8 +230,6 @@ enum Wait {
     Invalidation(oneshot::Receiver<()>),
     /// A lease, or the beginning of an invalidation.
     Lease(Lease, OwnedNotified),
-    /// The merge of stores to pages that were shared.
-    Merge,
 }
 
 impl SharedMount {
@@ -292,7 +237,6 @@ impl SharedMount {
     fn lease_for(&self, file: &File) -> Lease {
         match self.leases() {
             leases if !leases.is_supported() => Lease::None,
-            _ if file.is_mappable() && file.sharing.is_on => Lease::Read,
             _ if file.is_mappable() => Lease::Write,
             leases if leases.consistency() == Consistency::CloseToOpen => Lease::None,
             _ => Lease::Read,
@@ -313,7 +257,6 @@ impl SharedMount {
             let mut state = pages.state();
             let is_first = state.open(id, handle, self.references.take_certain_size(ino))?;
             let file = state.files.get_mut(&id).expect("it was just opened");
-            file.sharing.is_on &= file.sharing.version.map(|(shared, _)| shared) == version;
             let lease = self.lease_for(file);
             let is_covered =
                 lease == Lease::None || leases.holds(ino, lease) && leases.is_current(ino, shown.stamp);
@@ -330,10 +273,7 @@ impl SharedMount {
                 && is_unchanged
                 && file.held_back.is_none();
             let keeps = !file.has_old_pages || revalidates && state.set_lease(id, Some(lease)).is_ok();
-            state.files.entry(id).and_modify(|file| {
-                file.has_old_pages = !keeps;
-                file.leased_since = if revalidates { Some(shown.stamp) } else { file.leased_since };
-            });
+            state.files.entry(id).and_modify(|file| file.has_old_pages = !keeps);
             (keeps, lacks_write_lease)
         };
         if lacks_write_lease {
@@ -349,31 +289,28 @@ impl SharedMount {
         loop {
             let wait = {
                 let state = &mut *pages.state();
-                let has_stores = state.has_stores(id);
                 let Some(file) = state.files.get_mut(&id) else { return Ok(()) };
                 // Every open that could have caused this fill has dropped them.
                 file.has_old_pages = false;
                 let lease = self.lease_for(file);
-                let must_merge = file.sharing.is_merging || has_stores && file.leased.is_none();
                 if let Some(held_back) = &mut file.held_back {
                     let (sender, receiver) = oneshot::channel();
                     held_back.push((range.clone(), sender));
                     Wait::Invalidation(receiver)
-                } else if file.leased.is_some() && !must_merge {
+                } else if file.leased.is_some() {
                     return Ok(());
-                } else if !must_merge && (lease == Lease::None || self.leases().holds(id.ino(), lease)) {
-                    (file.leased_at, file.leased_since) = (Some(Instant::now()), Some(self.leases().stamp()));
+                } else if lease == Lease::None || self.leases().holds(id.ino(), lease) {
+                    file.leased_at = Some(Instant::now());
                     return state.set_lease(id, Some(lease));
-                } else if acquiring.is_none()
-                    && state.acquiring >= ACQUIRING_MAX
-                    && range.end - range.start > MAX_PAGE
-                {
+                } else if acquiring.is_some() {
+                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
+                } else if state.acquiring >= ACQUIRING_MAX && range.end - range.start > MAX_PAGE {
                     // This is read-ahead. The kernel reads the page that it needs again, as a foreground request.
                     return Err(Errno::EAGAIN);
                 } else {
-                    let drop_begun = Arc::clone(&file.drop_begun).notified_owned();
-                    acquiring.get_or_insert_with(|| Acquiring::new(pages, state, id));
-                    if must_merge { Wait::Merge } else { Wait::Lease(lease, drop_begun) }
+                    (state.acquiring, file.acquiring) = (state.acquiring + 1, file.acquiring + 1);
+                    acquiring = Some(Acquiring(pages, id));
+                    Wait::Lease(lease, Arc::clone(&file.drop_begun).notified_owned())
                 }
             };
             match wait {
@@ -382,8 +319,7 @@ impl SharedMount {
                         return Ok(());
                     }
                 }
-                Wait::Lease(..) | Wait::Merge if self.is_over() => return Err(Errno::EIO),
-                Wait::Merge => Box::pin(self.merge_next(id)).await.map(drop)?,
+                Wait::Lease(..) if self.is_over() => return Err(Errno::EIO),
                 // Another fill may get a lease meanwhile, whose recall may be ahead of this request at the service.
                 Wait::Lease(lease, drop_begun) => tokio::select! {
                     biased;
@@ -456,10 +392,6 @@ impl SharedMount {
     /// Has the kernel write the dirty pages of one file, or of all.
     pub(crate) async fn write_mapped_pages(&self, id: Option<NodeId>) {
         let Some(pages) = &self.pages else { return };
-        for id in pages.with_unseen_stores(id.map(NodeId::ino)) {
-            // An error means that the session is over, which the caller's next step reports.
-            let _ = Box::pin(self.settle(id)).await;
-        }
         let mapped = pages.leased(id.map_or(WHOLE_VOLUME, NodeId::ino), Lease::Write);
         if !mapped.is_empty() {
             (self.notify)(mapped.into_iter().map(|id| Notice::Pages(id.0, 0..FILE_SIZE_MAX)).collect()).await;

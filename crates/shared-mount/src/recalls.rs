@@ -60,7 +60,6 @@ impl SharedMount {
             error = self.watch_write_back(&stall) => error,
             error = self.return_idle_leases() => error,
             error = self.replay_when(&replay_wanted) => error,
-            error = self.run_page_sharing() => error,
         };
         if error != SessionError::Closed {
             self.vfs.session_failed(&error);
@@ -324,11 +323,6 @@ impl SharedMount {
                 Some((ino, Lease::None))
             }
             Lease::Write if idle >= write_idle && !may_be_stored_to(ino) => Some((ino, Lease::Read)),
-            Lease::Read
-                if self.pages.as_ref().is_some_and(|pages| idle >= WRITE_IDLE && pages.are_shared(ino)) =>
-            {
-                None
-            }
             // It was taken to check the path of a change. A mount that only reads must not delay anyone.
             Lease::Read if idle >= WRITE_IDLE && self.leases().consistency() == Consistency::CloseToOpen => {
                 Some((ino, Lease::None))

@@ -119,8 +119,6 @@ struct World {
     page_cache: Mutex<Option<Notify>>,
     /// If set, that mount has this table of open files instead of an empty one.
     open_files: Mutex<Option<File>>,
-    /// If set, that mount may share pages, and keeps the stores to them here.
-    stores: Mutex<Option<File>>,
 }
 
 /// One of its mounts, with a fake kernel that numbers all requests.
@@ -160,7 +158,6 @@ impl World {
             pruned,
             page_cache: Mutex::default(),
             open_files: Mutex::default(),
-            stores: Mutex::default(),
         }
     }
 
@@ -245,11 +242,7 @@ impl World {
         let open_files = page_cache.is_some().then(|| {
             let memory = self.open_files.lock().unwrap_or_else(PoisonError::into_inner).take();
             let memory = memory.unwrap_or_else(|| tempfile::tempfile().expect("a file"));
-            let table = OpenFiles::open(memory, Duration::ZERO).expect("a table");
-            match self.stores.lock().unwrap_or_else(PoisonError::into_inner).take() {
-                Some(stores) => table.with_stores(stores).expect("the stores"),
-                None => table,
-            }
+            OpenFiles::open(memory, Duration::ZERO).expect("a table")
         });
         let notify = page_cache.unwrap_or_else(|| Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
 

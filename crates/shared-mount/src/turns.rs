@@ -137,6 +137,7 @@ impl SharedMount {
     pub(crate) async fn let_turn_end(&self, Downgrade { ino, keeps, .. }: Downgrade) -> Handover<'_> {
         if let Some(pages) = &self.pages {
             pages.let_fills_finish(ino).await;
+            self.hold_dataset(ino).await;
         }
         if ino == WHOLE_VOLUME {
             return Handover(&self.turns, ino);

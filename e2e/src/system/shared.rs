@@ -52,14 +52,13 @@ const TESTS: &[Test] = &[
 
 /// Mounts one volume twice and runs the tests on it.
 pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let datasets = if run.size(false, true, true) { mappings::DATASETS } else { &[] };
     let scratch = run.scratch("shared")?;
     let mut up = Up::in_folder(&scratch, "2GiB");
     let second = scratch.join("mnt2");
     fs::create_dir(&second).context("make the second mount point")?;
     up.args.extend(["--mount".to_string(), format!("default={}", second.display())]);
     let served = up.start()?;
-    for (name, test) in TESTS.iter().chain(locks::ALL).chain(mappings::ALL).chain(datasets) {
+    for (name, test) in TESTS.iter().chain(locks::ALL).chain(mappings::ALL) {
         let place = Place {
             mounts: [served.mount().to_owned(), second.clone()],
             served: &served,

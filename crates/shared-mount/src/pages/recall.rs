@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_millis(2);
 
 /// How long pages are kept at least, under a read lease and under a write lease, so that their users make progress.
 const READ_HOLD: Duration = Duration::from_millis(2);
-const WRITE_HOLD: Duration = Duration::from_millis(10);
+pub(super) const WRITE_HOLD: Duration = Duration::from_millis(10);
 
 /// How long a recall waits for the grant that it has overtaken.
 const GRANT_WAIT: Duration = Duration::from_millis(20);
@@ -58,7 +58,6 @@ impl SharedMount {
             pages.leased(*ino, if *keeps < Lease::Read { Lease::None } else { Lease::Write })
         };
         let ids: Vec<NodeId> = lowered.iter().flat_map(uncovered).collect();
-        ids.iter().for_each(|id| pages.note_recall(*id));
         for some in ids.chunks(AT_ONCE) {
             join_all(some.iter().map(|id| self.recall_pages(*id))).await;
         }
