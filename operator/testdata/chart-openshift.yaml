@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 716c43fc
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 1da2b289
 ---
 apiVersion: v1
 kind: Namespace

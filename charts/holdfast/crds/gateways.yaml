@@ -101,6 +101,11 @@ spec:
                   pnfs:
                     description: Set to true to run a pNFS data server on each storage node. Clients must be able to reach the nodes' addresses.
                     type: boolean
+                  portmapper:
+                    description: 'How the Service offers the portmapper on port 111, which `showmount` and NFS 3 clients use: `TCP`, `TCPAndUDP` or `None`. Default: `TCPAndUDP` for a `ClusterIP`, `TCP` for a new `LoadBalancer`, and `None` for a `NodePort`.'
+                    nullable: true
+                    pattern: ^(TCP|TCPAndUDP|None)$
+                    type: string
                   squash:
                     description: 'Which users are mapped to the anonymous user: `root`, `all` or `none`. Default: `root`.'
                     nullable: true
@@ -187,6 +192,16 @@ spec:
                     - LoadBalancer
                     type: string
                 type: object
+              smb:
+                description: Settings of SMB.
+                nullable: true
+                properties:
+                  options:
+                    additionalProperties:
+                      type: string
+                    description: 'Options of `smb.conf` for all shares, such as `hide dot files: "no"`. Those that could weaken access control or consistency with pods are refused.'
+                    type: object
+                type: object
               tolerations:
                 description: 'Tolerations of the gateway''s pods. Default: none.'
                 items:
@@ -233,6 +248,8 @@ spec:
               rule: '!has(self.s3) || self.protocol == ''S3'''
             - message: nfs applies only to the protocol NFS
               rule: '!has(self.nfs) || self.protocol == ''NFS'''
+            - message: smb applies only to the protocol SMB
+              rule: '!has(self.smb) || self.protocol == ''SMB'''
             - message: set either s3.tlsSecret or s3.noTLS
               rule: '!has(self.s3) || !has(self.s3.tlsSecret) || !has(self.s3.noTLS) || !self.s3.noTLS'
           status:
