@@ -194,16 +194,25 @@ impl SharedMount {
         let (parent, name) = (old.parent.ino(), old.name.clone());
         let (new_parent, new_name) = (new.parent.ino(), new.name.clone());
         let _renaming = self.renaming.begin();
-        let moves = [(&old, &new), (&new, &old)].into_iter().take(if flags.exchange { 2 } else { 1 });
-        let moves: Vec<_> =
-            moves.filter_map(|(from, to)| Some((self.references.at(from)?, from, to))).collect();
+        let mut moves: Vec<(NodeId, &Place, &Place)> = Vec::new();
+        if let Some(id) = self.dentry_at(&old).await? {
+            moves.push((id, &old, &new));
+        }
+        if flags.exchange
+            && let Some(id) = self.dentry_at(&new).await?
+        {
+            moves.push((id, &new, &old));
+        }
         let stamp = self.leases().stamp();
         // Before the rename: a recall that comes right after it must find the dentries under their new names.
         moves.iter().for_each(|(id, from, to)| self.lifetimes.note_move(*id, from, to));
         let outcome =
             self.run_with_room(Op::Rename { parent, name, new_parent, new_name, flags }, ctx).await?;
-        for (id, from, to) in moves {
+        for &(id, from, to) in &moves {
             self.end_moved_name(id, from, to, stamp).await;
+        }
+        for (id, from, _) in moves {
+            self.references.note_use(id, from);
         }
         self.invalidate_beside_alias(&old).await;
         self.invalidate_beside_alias(&new).await;
@@ -212,6 +221,20 @@ impl SharedMount {
         self.references.rename(old, new, flags.exchange);
         self.removed.note();
         Ok(outcome)
+    }
+
+    /// The node ID of the dentry that a rename is about to move. The kernel may have taken any hard link of a file from its cache.
+    async fn dentry_at(&self, place: &Place) -> Result<Option<NodeId>, Errno> {
+        let known = self.references.at(place);
+        if known.is_some() || !self.references.has_links() || !self.caches_names() {
+            return Ok(known);
+        }
+        match self.find(place).await {
+            Ok(attr) => Ok((attr.kind != FileKind::Directory).then_some(NodeId(attr.ino))),
+            // The rename reports this itself, unless an earlier engine has already run it.
+            Err(Errno::ENOENT | Errno::ESTALE) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Notes that the kernel is about to move or drop its dentry at a place.

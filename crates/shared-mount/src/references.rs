@@ -87,6 +87,8 @@ struct Table {
     /// The reverse of [`Known::place`]; of several with one place the last, whose dentry the kernel finds.
     places: HashMap<Place, NodeId>,
     moving: Option<Move>,
+    /// The kernel was given a file with several names.
+    has_links: bool,
 }
 
 /// The references from replies of this process.
@@ -141,6 +143,7 @@ impl Table {
 
     fn add(&mut self, id: NodeId, attr: &Attr, place: Option<Place>) -> NodeId {
         self.enter(id).lookups += 1;
+        self.has_links |= attr.kind != FileKind::Directory && attr.nlink > 1;
         self.note_attr(attr);
         if place.as_ref().is_some_and(|place| self.places.get(place) != Some(&id)) {
             self.set_place(id, place);
@@ -238,9 +241,22 @@ impl References {
         fits
     }
 
-    /// The node ID of the kernel's dentry at a place.
+    /// The node ID of the kernel's dentry at a place. Of a file's hard links, only the last one that the kernel was given is known.
     pub(crate) fn at(&self, place: &Place) -> Option<NodeId> {
         self.table().places.get(place).copied()
+    }
+
+    /// Whether the kernel may have hard links that [`References::at`] does not know.
+    pub(crate) fn has_links(&self) -> bool {
+        self.table().has_links
+    }
+
+    /// Notes that the kernel has used a node ID's dentry at a place, unless another one is known there.
+    pub(crate) fn note_use(&self, id: NodeId, place: &Place) {
+        let mut table = self.table();
+        if !table.places.contains_key(place) {
+            table.set_place(id, Some(place.clone()));
+        }
     }
 
     /// Whether the kernel has a directory, but not below this parent.

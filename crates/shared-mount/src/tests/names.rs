@@ -307,6 +307,23 @@ async fn a_stale_dentry_that_a_rename_moves_is_expired_at_its_new_place() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cached_hard_link_that_a_rename_moves_is_expired_at_its_new_place() {
+    for mode in MODES {
+        let scene = Scene::new(mode).await;
+        let Scene { kernel, dir, .. } = &scene;
+        let file = scene.other.lookup(*dir, "a").await.expect("lookup").ino;
+        scene.other.run(Op::Link { ino: file, parent: *dir, name: b"link".into() }).await.expect("link");
+        sleep(Duration::from_secs(6)).await;
+        scene.cache(THREAD, *dir, "a").await;
+        scene.cache(THREAD, *dir, "link").await;
+        // The kernel takes `a` from its cache, so no lookup precedes the rename.
+        scene.call(THREAD, rename(*dir, "a", *dir, "moved")).await.expect("rename");
+        scene.other.run(rename(*dir, "b", *dir, "moved")).await.expect("rename");
+        assert!(kernel.has_expired(*dir, "moved"), "{mode}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn strict_refuses_no_call_because_of_a_name_that_it_has_expired() {
     let scene = Scene::new(Consistency::Strict).await;
     let file = scene.cache(THREAD, scene.dir, "a").await;
