@@ -81,6 +81,8 @@ impl Fencing {
     }
 
     /// Closes the sessions that a silent node has of a volume. If there are none, only its silence is checked.
+    ///
+    /// Its mounts do not resume, not even those that were fenced before: their pods are about to be replaced.
     pub async fn fence(&self, volume: VolumeId, node: u64) -> Result<(), FenceError> {
         let silent = (self.0.silence)(node);
         if silent < SILENT {
@@ -91,6 +93,12 @@ impl Fencing {
         {
             tracing::warn!(%volume, %session, node = format!("{node:016x}"), ?silent, "fenced an unresponsive node so that its pods can move");
             self.0.close(volume, session).await?;
+        }
+        let records = self.0.service.read(namespace::rows_of_fence_records(volume, node)).await?;
+        let Answer::Rows(rows) = records else { return Ok(()) };
+        for session in namespace::fenced_sessions(&rows) {
+            let command = Command::CloseSession { volume, session };
+            self.0.service.call_promised(Envelope { slot: None, command }).await?;
         }
         Ok(())
     }

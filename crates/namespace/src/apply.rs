@@ -130,7 +130,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             with(over, now, *volume, |tx| lease::record(tx, *session, *highest))
         }
         Command::CloseSession { volume, session } => {
-            with(over, now, *volume, |tx| sessions::close(tx, *session))
+            with(over, now, *volume, |tx| crate::fenced::close(tx, *session))
         }
         Command::Settle { volume, session, settled } => {
             with(over, now, *volume, |tx| sessions::settle(tx, *session, *settled))

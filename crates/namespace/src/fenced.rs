@@ -1,6 +1,7 @@
 //! Fence records: what a shared mount must know of its fenced session in order to resume in a new one.
 //!
 //! The record is also the permission to resume. A session that is closed in any other way, such as by an eviction, leaves none.
+//! Closing a session that was fenced withdraws the permission.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -83,6 +84,20 @@ pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     sessions::close(tx, session)
 }
 
+/// Closes a session for good: if it was fenced before, its record is deleted.
+pub(crate) fn close(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
+    use crate::rows::Rows;
+    let (prefix, mut found) = (keys::prefix(tx.id, kind::FENCED), None);
+    tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
+        found = (keys::last_u64(key) == session.0).then(|| key.to_vec());
+        found.is_none()
+    })?;
+    if let Some(key) = found {
+        tx.over.delete(key);
+    }
+    sessions::close(tx, session)
+}
+
 /// `None` if there are too many.
 fn locks_of(tx: &Tx<'_, '_>, session: SessionId) -> Result<Option<Vec<LostLock>>, RowsError> {
     let (prefix, mut locks) = (lock_keys::of_session(tx.id, class::OWNED, session), Vec::new());
@@ -124,6 +139,17 @@ fn key(volume: VolumeId, node: u64, session: SessionId) -> Vec<u8> {
 /// Asks for the record of a session; [`fence_record`] reads the answer.
 pub fn row_of_fence_record(session: &SessionInfo) -> Query {
     Query::RowsAt { keys: vec![key(session.volume, session.node, session.session)] }
+}
+
+/// Asks for all records that a node has of a volume; [`fenced_sessions`] reads the answer.
+pub fn rows_of_fence_records(volume: VolumeId, node: u64) -> Query {
+    let from = keys::with(volume, kind::FENCED, &[&node.to_be_bytes()]);
+    Query::Rows { to: keys::after(&from), from, max: RECORDS_PER_NODE as u32 }
+}
+
+/// The sessions in an answer to [`rows_of_fence_records`].
+pub fn fenced_sessions(rows: &[(Vec<u8>, Vec<u8>)]) -> Vec<SessionId> {
+    rows.iter().map(|(key, _)| SessionId(keys::last_u64(key))).collect()
 }
 
 /// The record in an answer to [`row_of_fence_record`].

@@ -152,7 +152,8 @@ pub use encoding::{
     encode_journaled, encode_lease_request, encode_lease_response, encode_query, encode_reply,
 };
 pub use fenced::{
-    FenceRecord, JOURNAL_SLOT, LostLock, fence_record, node_of_fence_query, row_of_fence_record,
+    FenceRecord, JOURNAL_SLOT, LostLock, fence_record, fenced_sessions, node_of_fence_query,
+    row_of_fence_record, rows_of_fence_records,
 };
 pub use files::maps;
 pub use fingerprints::{FINGERPRINTS_MAX, Fingerprint, fingerprinted, rows_of_fingerprints};

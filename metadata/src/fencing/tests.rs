@@ -62,6 +62,26 @@ async fn a_node_is_fenced_on_demand_if_it_is_silent() {
     assert_eq!(fencing.fence(VolumeId(1), 1).await, Ok(()), "a second time");
 }
 
+#[tokio::test]
+async fn a_pod_failover_keeps_a_mount_from_resuming_that_was_fenced_before() {
+    let (fencing, silence) = fencing(1 << 30).await;
+    let (volume, mut fenced) = (VolumeId(1), Vec::new());
+    for node in [1, 2] {
+        let open = SharedSession::open(fencing.clone(), volume, node, 1).await.expect("a session");
+        let info = open.session().info();
+        assert_eq!(
+            call(fencing.as_ref(), Command::FenceSession { volume, session: info.session }).await,
+            Reply::Done
+        );
+        assert!(meta_client::find_fence_record(fencing.as_ref(), info).await.is_some());
+        fenced.push(info);
+    }
+    silence[1].store(SILENT.as_secs(), Ordering::Relaxed);
+    assert_eq!(fencing.fence(volume, 1).await, Ok(()));
+    assert_eq!(meta_client::find_fence_record(fencing.as_ref(), fenced[0]).await, None);
+    assert!(meta_client::find_fence_record(fencing.as_ref(), fenced[1]).await.is_some(), "another node");
+}
+
 /// Writes a file of one block, or says why not.
 async fn write(session: &SharedSession, name: &str) -> Reply {
     let (parent, name, cred) = (Ino::ROOT, name.as_bytes().to_vec(), Cred { uid: 0, gid: 0 });
