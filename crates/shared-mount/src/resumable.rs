@@ -74,6 +74,10 @@ struct Waiting {
     ctx: Ctx,
     /// The pages that the kernel has locked for it.
     fill: Option<(NodeId, Range<u64>)>,
+    /// The file that it truncates. The kernel writes none of that file's pages meanwhile.
+    truncates: Option<NodeId>,
+    /// It fails now, because the next mount would otherwise wait for it.
+    is_refused: bool,
     /// Its caller was killed, and told that nothing was done.
     is_cancelled: bool,
 }
@@ -149,7 +153,7 @@ impl Resumable {
 
     /// Serves one operation, as [`SharedMount::serve`] does.
     pub async fn serve(&self, mut op: Op, mut ctx: Ctx) -> Result<Outcome, Errno> {
-        let mut pause = None;
+        let mut pause: Option<Pause<'_>> = None;
         loop {
             // Before the state is read, so that no change is missed.
             let (changed, draining) = (self.changed.notified(), self.draining.notified());
@@ -184,6 +188,7 @@ impl Resumable {
                     drop(running);
                 }
                 (Current { mount: None, is_last: true }, _) => return Err(Errno::EIO),
+                _ if pause.as_ref().is_some_and(Pause::is_refused) => return Err(Errno::EIO),
                 _ if pause.is_some() => {}
                 _ => pause = Some(self.pause(&op, ctx)?),
             }
@@ -197,7 +202,11 @@ impl Resumable {
         let fill = stale_pages::admit(op, &paused)?;
         let key = paused.next_key;
         paused.next_key += 1;
-        paused.calls.insert(key, Waiting { ctx, fill, is_cancelled: false });
+        let truncates = match op {
+            Op::SetAttr { ino, set, .. } if set.size.is_some() => Some(NodeId(*ino)),
+            _ => None,
+        };
+        paused.calls.insert(key, Waiting { ctx, fill, truncates, is_refused: false, is_cancelled: false });
         Ok(Pause(self, key))
     }
 
@@ -216,6 +225,10 @@ impl Resumable {
 }
 
 impl Pause<'_> {
+    fn is_refused(&self) -> bool {
+        self.0.paused().calls.get(&self.1).is_some_and(|call| call.is_refused)
+    }
+
     fn is_cancelled(&self) -> bool {
         self.0.paused().calls.remove(&self.1).is_some_and(|call| call.is_cancelled)
     }

@@ -2,12 +2,15 @@
 //!
 //! The kernel's invalidation waits for each page that is being filled, and fills wait for the next session. Such pages have no
 //! content yet, so the invalidation leaves them out, and begins again if a new fill gets in its way.
+//!
+//! It also waits for dirty pages to be written, which the kernel holds back while their file is being truncated. A truncation that
+//! waits for the next session therefore fails if the invalidation of its file does not finish.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use types::{Errno, FILE_SIZE_MAX};
 use vfs::{Notice, Op};
 
@@ -27,6 +30,9 @@ const AT_ONCE: usize = 16;
 
 /// How often an invalidation is checked for waiting for a new fill.
 const CHECK: Duration = Duration::from_millis(20);
+
+/// An invalidation that takes this long is assumed to wait for a truncation, if there is one.
+const STUCK: Duration = Duration::from_secs(2);
 
 /// Checks that an operation may wait for the next session. Returns the pages that it fills.
 pub(super) fn admit(op: &Op, paused: &Paused) -> Result<Option<(NodeId, Range<u64>)>, Errno> {
@@ -56,6 +62,7 @@ impl Resumable {
     }
 
     async fn drop_pages_of(&self, id: NodeId, notify: &Notify) {
+        let began = Instant::now();
         loop {
             let ranges = self.outside_fills(id);
             let mut dropped = notify(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
@@ -63,7 +70,21 @@ impl Resumable {
                 if timeout(CHECK, &mut dropped).await.is_ok() {
                     return;
                 }
+                if began.elapsed() >= STUCK {
+                    self.refuse_truncations(id);
+                }
             }
+        }
+    }
+
+    fn refuse_truncations(&self, id: NodeId) {
+        let mut is_any_refused = false;
+        for call in self.paused().calls.values_mut().filter(|call| call.truncates == Some(id)) {
+            call.is_refused = true;
+            is_any_refused = true;
+        }
+        if is_any_refused {
+            self.changed.notify_waiters();
         }
     }
 

@@ -357,3 +357,37 @@ async fn pages_are_dropped_around_waiting_fills_and_dirty_ones_are_refused() {
     let write_back = write((ino, handle), b"stale", WriteFlags { write_back: true, ..WriteFlags::default() });
     assert_eq!(front.serve(write_back, ctx(4)).await, EIO);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_truncation_that_holds_dirty_pages_back_fails_instead_of_blocking_the_resume() {
+    let (front, ino) = (Arc::new(Resumable::without_session()), Ino(9));
+    let memory = tempfile::tempfile().expect("a file");
+    let open =
+        || OpenFiles::open(memory.try_clone().expect("a descriptor"), Duration::ZERO).expect("a table");
+    open().add(NodeId(ino), Fact::Pages(Lease::Write)).expect("room");
+    // As in the kernel, the pages go only after the truncation has its reply.
+    let replied = Arc::new(tokio::sync::Notify::new());
+    let awaited = Arc::clone(&replied);
+    let notify: Notify = Arc::new(move |_| {
+        let awaited = Arc::clone(&awaited);
+        Box::pin(async move {
+            awaited.notified().await;
+            Vec::new()
+        })
+    });
+    let truncate = |ino, unique| {
+        let set = namespace::SetAttr { size: Some(0), ..namespace::SetAttr::default() };
+        let op = Op::SetAttr { ino, set, kill_priv: false, by_path: false };
+        let (front, ctx) = (Arc::clone(&front), Ctx { cred: super::ROOT, pid: 0, unique, resent: false });
+        tokio::spawn(async move { front.serve(op, ctx).await })
+    };
+    let (in_the_way, other) = (truncate(ino, 2), truncate(Ino(10), 4));
+    let kernel = tokio::spawn(async move {
+        let outcome = in_the_way.await.expect("no panic");
+        replied.notify_one();
+        outcome
+    });
+    timeout(LONG, front.drop_pages(&mut open(), &notify)).await.expect("no deadlock");
+    assert_eq!(kernel.await.expect("no panic"), EIO);
+    assert!(!other.is_finished(), "that of another file keeps waiting");
+}
