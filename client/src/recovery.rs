@@ -104,10 +104,13 @@ impl Recovery {
         self.filesystem.stop_resuming();
     }
 
-    async fn replace(&self, current: &Current, record: FenceRecord) -> Result<(), StartError> {
+    async fn replace(&self, current: &Current, mut record: FenceRecord) -> Result<(), StartError> {
         let old = current.get();
         self.filesystem.drain().await;
         old.abandon().await;
+        if let Some(shared) = &old.shared {
+            shared.retain_known_locks(&mut record.locks);
+        }
         let vfs = Arc::clone(&old.vfs);
         let loss = crate::start::blocking(move || Loss::of_mount(&vfs, record)).await??;
         let lost = old.vfs.figures().lost.max(loss.files() as u64);

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{
-    Answer, Command, Lock, LockKind, LockOwner, LockRange, LockedFile, Query, Reply, granted_requests,
-    granted_to, locked_by, locked_files,
+    Answer, Command, Lock, LockKind, LockOwner, LockRange, LockedFile, LostLock, Query, Reply,
+    granted_requests, granted_to, locked_by, locked_files,
 };
 use tokio::sync::{Notify, OnceCell, RwLock};
 use types::{Errno, Ino};
@@ -42,6 +42,8 @@ struct Owned {
     handle: u64,
     /// Raised each time it asks: what was locked before an unlock is told from what is locked after it.
     asked: u64,
+    /// It may believe that it has a lock. Until then the service may have granted a request whose caller still waits.
+    is_told: bool,
 }
 
 /// The locks that this mount may have, and the requests that wait for one.
@@ -100,8 +102,15 @@ impl Locks {
     /// An owner may have locks on a file from now on.
     fn note(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
-        let known = owned.entry((ino, owner)).or_insert(Owned { handle, asked: 0 });
-        *known = Owned { handle, asked: known.asked + 1 };
+        let known = owned.entry((ino, owner)).or_insert(Owned { handle, asked: 0, is_told: false });
+        *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told };
+    }
+
+    /// The same for one that is told of a lock.
+    fn note_told(&self, ino: Ino, owner: LockOwner, handle: u64) {
+        let mut owned = self.owned();
+        let asked = owned.get(&(ino, owner)).map_or(0, |known| known.asked);
+        owned.insert((ino, owner), Owned { handle, asked: asked + 1, is_told: true });
     }
 
     fn order(&self, ino: Ino, owner: LockOwner) -> &tokio::sync::Mutex<()> {
@@ -146,6 +155,12 @@ impl Waiting {
 }
 
 impl SharedMount {
+    /// Removes those of a fenced session's locks that were granted without their owners' knowledge. Their requests are simply
+    /// repeated. No call may be running.
+    pub fn retain_known_locks(&self, locks: &mut Vec<LostLock>) {
+        locks.retain(|lock| self.locks.find(lock.ino, lock.owner).is_none_or(|owned| owned.is_told));
+    }
+
     /// A signal reached the caller of a request. If that waits for a lock it ends soon: with the lock, or with `EINTR`.
     pub(crate) fn interrupt_lock(&self, request: u64) {
         if let Some(waiting) = self.locks.waiting().get(&request) {
@@ -173,7 +188,7 @@ impl SharedMount {
             };
             match reply {
                 Err(_) if entry.is_some() && self.leave_queue(ino, lock, request).await => {
-                    self.locks.note(ino, lock.owner, lock.handle);
+                    self.locks.note_told(ino, lock.owner, lock.handle);
                     return Ok(Outcome::Done);
                 }
                 // The service takes no changes now.
@@ -181,7 +196,7 @@ impl SharedMount {
                 Err(error) => return Err(error),
                 Ok(Reply::Done) => {
                     // Again: a close may have looked in between, and found what was locked before.
-                    self.locks.note(ino, lock.owner, lock.handle);
+                    self.locks.note_told(ino, lock.owner, lock.handle);
                     return Ok(Outcome::Done);
                 }
                 Ok(Reply::Blocked) => {}
@@ -383,7 +398,7 @@ impl SharedMount {
                     Errno::EIO
                 })?;
                 for LockedFile { ino, owner, handle } in found {
-                    self.locks.note(ino, owner, handle);
+                    self.locks.note_told(ino, owner, handle);
                 }
             }
         };

@@ -5,7 +5,7 @@
 //! dropped and then repeated as resent requests. The owner's steps are:
 //!
 //! 1. [`Resumable::until_over`], then [`meta_client::find_fence_record`]. Without a record, [`Resumable::stop_resuming`].
-//! 2. [`Resumable::drain`], then end the tasks of the old mount, and take its [`Loss`].
+//! 2. [`Resumable::drain`], then end the tasks of the old mount, call [`SharedMount::retain_known_locks`], and take its [`Loss`].
 //! 3. [`Resumable::drop_pages`].
 //! 4. Open a session with [`Loss::replies`] and [`Loss::next_arena`], and build a mount that knows of an earlier engine.
 //! 5. [`Resumable::resume`].

@@ -79,11 +79,12 @@ impl Node {
     /// The steps of the mount's owner. Returns how many files have lost changes.
     async fn resume(&mut self) -> usize {
         let old = Arc::clone(&self.mount.shared);
-        let record =
+        let mut record =
             find_fence_record(self.service().as_ref(), old.session().info()).await.expect("a record");
         self.front.drain().await;
         // The task of its leases ends by itself.
         sleep(Duration::from_secs(3)).await;
+        old.retain_known_locks(&mut record.locks);
         let loss = Loss::of_mount(&old.vfs, record).expect("its arena");
         let session = SharedSession::open(self.service(), self.world.volume, 7, 1).await.expect("a session");
         session.inherit_replies(loss.replies());
@@ -249,6 +250,37 @@ async fn the_owner_of_a_lost_lock_gets_errors_until_it_unlocks() {
     assert_eq!(node.run_as(THREAD, overwrite(data, b"z")).await, Ok(Outcome::Written(1)));
     assert_eq!((node.run(fsync(file)).await, node.run(fsync(file)).await), (EIO, DONE));
     assert_eq!((node.run(fsync(later)).await, node.mount.shared.vfs.files_with_lost_locks()), (DONE, vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_was_granted_a_lock_during_the_outage_waits_again() {
+    let mut node = Node::new(Consistency::Strict).await;
+    let (ino, handle) = node.file("lock", b"-").await;
+    let owner = LockOwner { kind: LockKind::Flock, id: 5 };
+    let lock = Lock { owner, handle: handle.0, pid: THREAD, range: LockRange::whole(true) };
+    let set_lock = Op::SetLock { ino, lock, waits: true };
+    assert_eq!(node.other.run(set_lock.clone()).await, DONE);
+    // It is queued, and then stopped: the mount does not hear that it is granted.
+    let (front, ctx) = (Arc::clone(&node.front), node.mount.ctx(0));
+    let until_queued = async {
+        while node.mount.shared.locks().1 == 0 {
+            tokio::task::yield_now().await;
+        }
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        done = front.serve(set_lock.clone(), ctx) => panic!("{done:?}"),
+        () = until_queued => {}
+    }
+    assert_eq!(node.other.run(Op::Unlock { ino, owner, start: 0, last: u64::MAX }).await, DONE);
+    node.end_session(false).await;
+    let record = find_fence_record(node.service().as_ref(), node.mount.shared.session().info()).await;
+    assert_eq!(record.map(|record| record.locks.len()), Some(1));
+    node.resume().await;
+    assert_eq!(front.serve(set_lock, Ctx { resent: true, ..ctx }).await, DONE);
+    assert_eq!(node.run(fsync((ino, handle))).await, DONE);
 }
 
 #[tokio::test(start_paused = true)]
