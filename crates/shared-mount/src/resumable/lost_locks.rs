@@ -2,7 +2,8 @@
 //!
 //! They are not taken again, because another program may have held them in between. As on NFS and CephFS, I/O through the
 //! descriptors that were open on such a file fails until all its lost locks are released. A lock often guards other files too,
-//! so a process that has lost an exclusive lock cannot change anything until it releases that lock.
+//! so a process that has lost an exclusive lock cannot change anything until it releases that lock. Nor can its
+//! descendants if it is an flock(2), which they inherit: flock(1) takes one, and runs its command in a child.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,6 +15,9 @@ use types::Ino;
 use vfs::{Ctx, Handle, LockLoss, Op, Vfs};
 
 use crate::nodeid::NodeId;
+
+/// How far up the tree of processes the owner of a lock is looked for.
+const ANCESTORS_MAX: usize = 32;
 
 /// See the module.
 #[derive(Default)]
@@ -99,20 +103,34 @@ impl LostLocks {
         }
     }
 
-    /// Whether a thread belongs to a process that has lost an exclusive lock.
+    /// Whether a thread belongs to a process that has lost an exclusive lock, or has inherited one.
     fn has_lost_exclusive_lock(&self, thread: u32) -> bool {
-        let mut processes: Vec<u32> = {
+        let mut processes: Vec<(u32, LockKind)> = {
             let files = self.files();
             let locks = files.values().flat_map(|file| &file.owners);
             locks
                 .filter(|lock| lock.ranges.iter().any(|range| range.exclusive))
-                .map(|lock| lock.pid)
+                .map(|lock| (lock.pid, lock.owner.kind))
                 .collect()
         };
         processes.sort_unstable();
         processes.dedup();
         let has_thread =
             |pid: u32| pid == thread || Path::new(&format!("/proc/{pid}/task/{thread}")).exists();
-        thread != 0 && processes.into_iter().any(has_thread)
+        let has_inherited = || {
+            processes.iter().any(|(_, kind)| *kind == LockKind::Flock)
+                && std::iter::successors(parent_of(thread), |pid| parent_of(*pid))
+                    .take(ANCESTORS_MAX)
+                    .any(|pid| processes.contains(&(pid, LockKind::Flock)))
+        };
+        thread != 0 && (processes.iter().any(|(pid, _)| has_thread(*pid)) || has_inherited())
     }
+}
+
+/// The parent of a thread's process, if both can be seen.
+fn parent_of(thread: u32) -> Option<u32> {
+    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    parent.trim().parse::<u32>().ok().filter(|parent| *parent != 0)
 }

@@ -253,6 +253,22 @@ async fn the_owner_of_a_lost_lock_gets_errors_until_it_unlocks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_children_of_a_process_share_its_lost_flock() {
+    let (parent, child) = (std::os::unix::process::parent_id(), std::process::id());
+    for (kind, outcome) in [(LockKind::Flock, EIO), (LockKind::Record, Ok(Outcome::Written(1)))] {
+        let mut node = Node::new(Consistency::Strict).await;
+        let ((ino, handle), data) = (node.file("lock", b"-").await, node.file("data", b"-").await);
+        let owner = LockOwner { kind, id: 5 };
+        let lock = Lock { owner, handle: handle.0, pid: parent, range: LockRange::whole(true) };
+        assert_eq!(node.run(Op::SetLock { ino, lock, waits: false }).await, DONE);
+        node.fence_and_resume().await;
+        assert_eq!(node.run_as(child, overwrite(data, b"x")).await, outcome, "{kind:?}");
+        assert_eq!(node.run(Op::Release { ino, handle }).await, DONE);
+        assert_eq!(node.run_as(child, overwrite(data, b"y")).await, Ok(Outcome::Written(1)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_was_granted_a_lock_during_the_outage_waits_again() {
     let mut node = Node::new(Consistency::Strict).await;
     let (ino, handle) = node.file("lock", b"-").await;
