@@ -178,6 +178,18 @@ async fn lost_writes_are_reported_and_never_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_later_fence_does_not_count_an_earlier_loss_again() {
+    let mut node = Node::new(Consistency::Cached).await;
+    let file = node.file("file", b"old").await;
+    assert_eq!(node.run(overwrite(file, b"lost")).await, Ok(Outcome::Written(4)));
+    assert_eq!(node.run(Op::Release { ino: file.0, handle: file.1 }).await, DONE);
+    assert_eq!(node.fence_and_resume().await, 1);
+    assert_eq!(node.run(Op::SyncFs).await, EIO);
+    assert_eq!((node.fence_and_resume().await, node.run(Op::SyncFs).await), (0, DONE));
+    assert_eq!(node.run(fsync((file.0, node.open(file.0).await))).await, EIO, "the file still reports it");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_name_is_reported_by_a_sync_of_its_directory() {
     let mut node = Node::new(Consistency::Cached).await;
     for name in ["a", "b", "c"] {

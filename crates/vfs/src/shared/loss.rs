@@ -12,6 +12,7 @@ use namespace::{Command, Expected, FenceRecord, Journaled, LostLock, Reply, Sess
 use planted_bugs::Bug;
 use types::{Dseq, Errno, Ino};
 
+use super::Unreported;
 use crate::op::Handle;
 use crate::vfs::Vfs;
 
@@ -23,6 +24,8 @@ pub struct Loss {
     arena: Arena,
     /// The files and directories that have lost changes, and whose late errors are raised.
     files: BTreeSet<Ino>,
+    /// What the next session still has to report, also of earlier ones.
+    unreported: Unreported,
     /// Requests whose commands were applied.
     replies: Vec<(u64, Reply)>,
     /// The requests whose writes were accepted, in ascending order. Whether those were stored is not known.
@@ -55,7 +58,7 @@ impl Loss {
     /// If its arena cannot be examined.
     pub fn of_mount(vfs: &Vfs, record: FenceRecord) -> Result<Loss, LossError> {
         vfs.give_up(Errno::EIO);
-        Loss::find(vfs.arena.as_fd(), record, Some(vfs.unreported.files()))
+        Loss::find(vfs.arena.as_fd(), record, Some(&vfs.unreported))
     }
 
     /// The loss of an engine that has died. It is not known which of its buffered writes were synced, so all count as lost.
@@ -66,11 +69,11 @@ impl Loss {
         Loss::find(arena, record, None)
     }
 
-    /// `with_lost_data`: those files, if they are known and their errors are raised.
+    /// `with_lost_data`: the files that have lost data, if they are known and their errors are raised.
     fn find(
         arena: BorrowedFd<'_>,
         record: FenceRecord,
-        with_lost_data: Option<BTreeSet<Ino>>,
+        with_lost_data: Option<&Unreported>,
     ) -> Result<Loss, LossError> {
         let (arena, arena::Recovery { journal, .. }) = Arena::recover(arena.try_clone_to_owned()?)?;
         let FenceRecord { journal_seq, mut replies, locks } = record;
@@ -94,7 +97,6 @@ impl Loss {
             files.extend(with_lost_data.is_none().then_some(dirty.ino));
         }
         accepted.sort_unstable();
-        let raised = with_lost_data.unwrap_or_default();
         // The locks first, so that they get entries of their own. Their mark must be the last error of a file.
         let locked: BTreeSet<Ino> = locks.iter().map(|lock| lock.ino).collect();
         for ino in &locked {
@@ -103,8 +105,13 @@ impl Loss {
         for ino in files.iter().filter(|ino| !locked.contains(ino)) {
             arena.raise_late_error(*ino, Errno::EIO)?;
         }
-        files.extend(raised);
-        Ok(Loss { arena, files, replies, accepted, locks })
+        let unreported = Unreported::default();
+        if let Some(raised) = with_lost_data {
+            unreported.inherit(raised);
+        }
+        files.iter().for_each(|ino| unreported.add(*ino));
+        files.extend(with_lost_data.map(Unreported::files).unwrap_or_default());
+        Ok(Loss { arena, files, unreported, replies, accepted, locks })
     }
 
     /// How many files and directories have lost changes.
@@ -160,7 +167,7 @@ impl Vfs {
     /// Takes over the errors of the previous session that no call has returned yet. The arena must be its [`Loss::next_arena`].
     pub fn inherit_loss(&self, loss: &Loss) {
         if !planted_bugs::is(Bug::LostWriteUnreported) {
-            loss.files.iter().for_each(|ino| self.unreported.add(*ino));
+            self.unreported.inherit(&loss.unreported);
         }
     }
 

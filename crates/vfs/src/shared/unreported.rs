@@ -1,6 +1,6 @@
 //! Losses that no call has returned yet. As on Linux, the next sync returns them even if its file was opened afterwards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use types::{Errno, Ino};
@@ -12,9 +12,10 @@ const FILES_MAX: usize = 1 << 16;
 #[derive(Default)]
 pub(crate) struct Unreported(Mutex<State>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
-    files: BTreeSet<Ino>,
+    /// Each with whether its loss is this session's.
+    files: BTreeMap<Ino, bool>,
     /// Something was lost since the last sync of the whole mount.
     is_any_lost: bool,
 }
@@ -29,17 +30,25 @@ impl Unreported {
         if state.files.len() == FILES_MAX {
             state.files.pop_first();
         }
-        state.files.insert(ino);
+        state.files.insert(ino, true);
         state.is_any_lost = true;
     }
 
+    /// The files that have lost changes in this session.
     pub(crate) fn files(&self) -> BTreeSet<Ino> {
-        self.state().files.clone()
+        self.state().files.iter().filter(|(_, is_own)| **is_own).map(|(ino, _)| *ino).collect()
+    }
+
+    /// Replaces these losses with those of the previous session, which do not count as this session's.
+    pub(crate) fn inherit(&self, previous: &Unreported) {
+        let mut state = previous.state().clone();
+        state.files.values_mut().for_each(|is_own| *is_own = false);
+        *self.state() = state;
     }
 
     /// Fails once after a loss in this file or directory.
     pub(crate) fn take(&self, ino: Ino) -> Result<(), Errno> {
-        if self.state().files.remove(&ino) { Err(Errno::EIO) } else { Ok(()) }
+        if self.state().files.remove(&ino).is_some() { Err(Errno::EIO) } else { Ok(()) }
     }
 
     /// Fails once after any loss.
