@@ -232,6 +232,16 @@ async fn a_request_in_flight_takes_effect_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failed_attempt_does_not_hide_that_its_request_was_run() {
+    let node = Node::new(Consistency::Strict).await;
+    node.end_session(false).await;
+    let replies = vec![(8, Reply::Done), (8, Reply::Failed(Errno::ENOSPC))];
+    let record = namespace::FenceRecord { replies, ..namespace::FenceRecord::default() };
+    let loss = Loss::of_mount(&node.mount.shared.vfs, record).expect("its arena");
+    assert_eq!(loss.replies(), [(8, Reply::Done)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_owner_of_a_lost_lock_gets_errors_until_it_unlocks() {
     let mut node = Node::new(Consistency::Strict).await;
     let (file, data) = (node.file("lock", b"-").await, node.file("data", b"-").await);

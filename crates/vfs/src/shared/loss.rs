@@ -77,6 +77,8 @@ impl Loss {
     ) -> Result<Loss, LossError> {
         let (arena, arena::Recovery { journal, .. }) = Arena::recover(arena.try_clone_to_owned()?)?;
         let FenceRecord { journal_seq, mut replies, locks } = record;
+        // Such an attempt changed nothing, and must not hide a later one of the same request in another slot.
+        replies.retain(|(_, reply)| !matches!(reply, Reply::Failed(_) | Reply::Copied { bytes: 0, .. }));
         // The reply to the last batch may be all that was lost.
         let applied =
             journal.busy.filter(|_| journal_seq >= journal.seq).map_or(journal.acked, |(_, last)| last);
