@@ -130,3 +130,24 @@ async fn the_waits_for_several_dead_writers_do_not_add_up() {
     assert!(one.is_open() && other.is_open(), "they are in nobody's way");
     assert!(waiter.change(FILE).await + waiter.change(OTHER).await <= seconds(11.0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_polls_every_few_seconds_is_excused_only_once() {
+    for lease in [Lease::Read, Lease::Write] {
+        let world = World::at_level(2);
+        let [holder, waiter] = world.mounts().await;
+        holder.lease(FILE, lease).await;
+        holder.set(Health::Away);
+        let starved = async {
+            for _ in 0..12 {
+                sleep(seconds(4.0)).await;
+                holder.set(Health::Stuck);
+                sleep(seconds(1.0)).await;
+                holder.set(Health::Away);
+            }
+        };
+        let waiting = async { (waiter.change(FILE).await, holder.relies_on_leases()) };
+        let ((waited, is_stale), ()) = tokio::join!(waiting, starved);
+        assert!(waited <= seconds(22.0) && !is_stale, "{lease:?}: {waited:?}");
+    }
+}

@@ -53,6 +53,8 @@ pub(super) struct Recall {
     sent: Option<Duration>,
     /// It was acknowledged, or sent twice.
     is_delivered: bool,
+    /// The session has returned from an outage since it was issued.
+    is_excused: bool,
 }
 
 /// Since when requests have been waiting in a volume.
@@ -118,11 +120,13 @@ impl Holder {
         }
     }
 
-    /// Notes a poll. A session that returns from an outage has had no chance to flush, so that counts as progress.
+    /// Notes a poll. A session that returns from an outage has had no chance to flush, so that counts as progress. It does so once
+    /// for each recall: a starved node that polls every few seconds would otherwise keep its leases forever.
     fn hear(&mut self, now: Duration) {
-        if self.heard.replace(now).is_some_and(|heard| now >= heard + SILENT) {
+        let was_away = self.heard.replace(now).is_some_and(|heard| now >= heard + SILENT);
+        if was_away && !self.recalls.values().any(|recall| recall.is_excused) {
             self.note_progress(now);
-            self.recalls.values_mut().for_each(|recall| recall.sent = None);
+            self.recalls.values_mut().for_each(|recall| (recall.sent, recall.is_excused) = (None, true));
         }
     }
 
@@ -253,7 +257,9 @@ impl Table {
         // A recall that asks for more keeps the deadline of the one that it replaces.
         let recall = match earlier {
             Some(earlier) => Recall { downgrade, is_delivered: true, ..earlier },
-            None => Recall { downgrade, needed, issued: now, sent: None, is_delivered: false },
+            None => {
+                Recall { downgrade, needed, issued: now, sent: None, is_delivered: false, is_excused: false }
+            }
         };
         holder.recalls.insert(ino, recall);
         self.events.push(Event::Recalled(session));
