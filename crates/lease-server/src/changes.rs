@@ -22,6 +22,21 @@ pub(crate) type SendBy = fn(&dyn MetaService, Envelope) -> MetaFuture<Reply>;
 
 impl Server {
     pub(crate) fn call(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
+        let journal = envelope.slot.filter(|_| matches!(envelope.command, Command::Journal { .. }));
+        let writer = journal.and_then(|slot| {
+            let volume = self.loaded(slot.volume)?;
+            let may_write = volume.with(|table, _| table.recorded(slot.session)) == Lease::Write;
+            may_write.then_some((volume, slot.session))
+        });
+        let reply = self.note_and_pass(envelope, send);
+        match writer {
+            Some((volume, session)) => Box::pin(async move { volume.excuse_stall(session, reply).await }),
+            None => reply,
+        }
+    }
+
+    /// Notes the progress and the new files of a journal before it passes.
+    fn note_and_pass(self: &Arc<Self>, envelope: Envelope, send: SendBy) -> MetaFuture<Reply> {
         if let (Command::Journal { commands }, Some(slot)) = (&envelope.command, envelope.slot) {
             let (created, volume) = (created_by(commands), self.loaded(slot.volume));
             if let Some(volume) = volume.as_ref().filter(|_| commands.iter().any(stores_extents)) {

@@ -103,13 +103,13 @@ impl Volume {
                     table.recalls(session, generation, after),
                 )
             });
-            if !self.check_open(session).await? {
+            if !self.excuse_stall(session, self.check_open(session)).await? {
                 return Ok(LeaseResponse::Fenced);
             }
             let mut recalls = match (renewal, recalls) {
                 (Renewal::Renewed, Some(recalls)) => recalls,
                 (Renewal::NeedsRecord, _) => {
-                    self.stop_countdown(session).await?;
+                    self.excuse_stall(session, self.stop_countdown(session)).await?;
                     if Instant::now() < until {
                         continue;
                     }

@@ -43,6 +43,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct Replicas {
     rows: Mutex<MemoryRows>,
     term: AtomicU64,
+    /// No command is answered before this time.
+    stalled_until: Mutex<Option<Instant>>,
 }
 
 impl Replicas {
@@ -86,7 +88,14 @@ impl Leadership {
 
 impl MetaService for Leadership {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        self.run(|replicas| replicas.apply(envelope))
+        let reply = self.run(|replicas| replicas.apply(envelope));
+        let stalled_until = *locked(&self.0.stalled_until);
+        Box::pin(async move {
+            if let Some(until) = stalled_until {
+                tokio::time::sleep_until(until).await;
+            }
+            reply.await
+        })
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {

@@ -1,6 +1,7 @@
 //! The lease table of one volume, and the tasks that wait on it.
 
 use std::collections::{BTreeSet, HashMap};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +23,9 @@ use crate::waiters;
 /// After this time a request that waits is sent back to be retried, because its caller may have gone. The longest recall, that of
 /// a name, takes 1.1 s.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
+
+/// A commit or a read of the service that takes this long has stalled.
+const STALL: Duration = Duration::from_secs(3);
 
 /// The pause before a session that could not be closed is tried again.
 const FENCE_RETRY: Duration = Duration::from_millis(500);
@@ -113,6 +117,22 @@ impl Volume {
         state.waiters.insert(ticket, waiter);
         self.dispatch(&mut state);
         (verdict, Admission { volume: Arc::clone(self), ticket })
+    }
+
+    /// Waits for `work` of the service without which a session cannot flush. While it stalls, the session counts as making
+    /// progress, so that a slow metadata disk does not cost a healthy mount its writes.
+    pub(crate) async fn excuse_stall<T>(
+        self: &Arc<Self>,
+        session: SessionId,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        loop {
+            match timeout(STALL, work.as_mut()).await {
+                Ok(output) => return output,
+                Err(_) => self.with(|table, now| table.note_progress(session, now)),
+            }
+        }
     }
 
     /// How many writers were fenced.

@@ -1,9 +1,9 @@
 //! How long others wait for a sick holder, and who is spared.
 
 use namespace::Lease;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::{FILE, Health, NEIGHBOR, OTHER, World, seconds};
+use super::{FILE, Health, NEIGHBOR, OTHER, World, locked, seconds};
 use crate::{Lateness, Outcome};
 
 #[tokio::test(start_paused = true)]
@@ -149,5 +149,22 @@ async fn a_holder_that_polls_every_few_seconds_is_excused_only_once() {
         let waiting = async { (waiter.change(FILE).await, holder.relies_on_leases()) };
         let ((waited, is_stale), ()) = tokio::join!(waiting, starved);
         assert!(waited <= seconds(22.0) && !is_stale, "{lease:?}: {waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_is_not_fenced_while_the_service_stalls_its_flush() {
+    for level in [1, 2] {
+        let world = World::at_level(level);
+        let [holder, waiter] = world.mounts().await;
+        holder.lease(FILE, Lease::Write).await;
+        holder.set(Health::Stuck);
+        *locked(&world.replicas.stalled_until) = Some(Instant::now() + seconds(30.0));
+        let flush = async {
+            holder.commit_data().await;
+            holder.set(Health::Well);
+        };
+        tokio::join!(waiter.change(FILE), flush);
+        assert!(holder.is_open(), "level {level}");
     }
 }
