@@ -72,6 +72,12 @@ struct Client {
     is_idle: bool,
 }
 
+impl Client {
+    fn silent_since(&self) -> Instant {
+        self.excused.unwrap_or(self.heard)
+    }
+}
+
 /// A node with disks.
 struct Agent {
     heard: Instant,
@@ -385,7 +391,7 @@ impl Nodes {
     /// The time since a client's node was last heard. At the start of this service every node counts as heard, and so it
     /// does at the end of an outage that it shared with others.
     pub fn silent(&self, node: u64) -> Duration {
-        let last = locked(&self.clients).get(&node).map(|client| client.excused.unwrap_or(client.heard));
+        let last = locked(&self.clients).get(&node).map(Client::silent_since);
         last.unwrap_or(self.began).elapsed()
     }
 

@@ -1,8 +1,9 @@
 //! What the leaders of other metadata partitions need to know about nodes, whose heartbeats only this leader gets.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
-use super::{Nodes, locked};
+use super::{Client, Nodes, locked};
 
 /// The nodes with clients, at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,8 +19,24 @@ pub struct Standings {
 impl Nodes {
     /// The silence of all nodes, and those that are refused.
     pub fn standings(&self) -> Standings {
-        let heard =
-            locked(&self.clients).iter().map(|(node, client)| (*node, client.heard.elapsed())).collect();
+        let heard = silences(&locked(&self.clients), Instant::now());
         Standings { heard, others: self.began.elapsed(), refused: self.removed().refused_clients() }
+    }
+}
+
+fn silences(clients: &BTreeMap<u64, Client>, now: Instant) -> Vec<(u64, Duration)> {
+    clients.iter().map(|(node, client)| (*node, now.duration_since(client.silent_since()))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BTreeMap, Client, Duration, Instant, silences};
+
+    #[test]
+    fn other_partitions_count_a_shared_outage_from_its_end() {
+        let (heard, seconds) = (Instant::now(), Duration::from_secs);
+        let client = |excused| Client { name: String::new(), heard, excused, level: Some(2), is_idle: true };
+        let clients = BTreeMap::from([(1, client(None)), (2, client(Some(heard + seconds(14))))]);
+        assert_eq!(silences(&clients, heard + seconds(15)), [(1, seconds(15)), (2, seconds(1))]);
     }
 }
