@@ -1,6 +1,6 @@
 //! What runs on the leader of a partition other than 0: leases, fencing, and the server for clients and the main leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,9 @@ use crate::{Caller, Fencing, Replica, Role, Served, Service};
 
 /// No node is fenced on the basis of a briefing that is older than this.
 const BRIEFING_VALID: Duration = Duration::from_secs(2);
+
+/// The name of a silent node is kept for at least this long.
+const NAMES_KEPT: Duration = Duration::from_secs(3600);
 
 /// One leadership of a partition.
 pub(super) struct PartitionLeader {
@@ -48,9 +51,19 @@ struct Known {
     serial: u64,
     /// The count of intent bytes at the last answer.
     intent_bytes: Option<u64>,
+    /// The names of the nodes that have called, for the log.
+    names: BTreeMap<u64, String>,
 }
 
 impl Known {
+    /// Takes a briefing, and forgets the names of the nodes that the main leader no longer lists. A new one lists none at first.
+    fn brief(&mut self, term: u64, received: Instant, briefing: Briefing) {
+        if briefing.other_silence >= NAMES_KEPT.as_millis() as u64 {
+            self.names.retain(|node, _| briefing.silences.contains_key(node));
+        }
+        (self.main_term, self.briefing) = (Some(term), Some((received, briefing)));
+    }
+
     fn silence(&self, node: u64) -> Duration {
         let briefing = self.briefing.as_ref().filter(|(at, _)| at.elapsed() < BRIEFING_VALID);
         let silence = briefing.map(|(_, told)| *told.silences.get(&node).unwrap_or(&told.other_silence));
@@ -88,6 +101,8 @@ impl PartitionLeader {
         let leases = LeaseServer::start(SessionEnds::new(service.clone(), move |volume| {
             locked(&noted).ended.insert(volume.map(|volume| volume.0));
         }));
+        let named = Arc::clone(&known);
+        leases.name_nodes(move |node| locked(&named).names.get(&node).cloned());
         let fencing = Fencing::new(leases.clone(), move |node| locked(&asked).silence(node));
         let watched = Arc::clone(&fencing);
         let serve = |front: Arc<dyn MetaService>| {
@@ -144,7 +159,9 @@ impl PartitionLeader {
             }
             Channel::Client | Channel::Raft => (&self.fenced, Role::of(peer.role)),
         };
-        let response = served.answer(&Caller { role, node: node_number(peer) }, &call.body);
+        let node = node_number(peer);
+        locked(&self.known).names.entry(node).or_insert_with(|| peer.node.clone());
+        let response = served.answer(&Caller { role, node }, &call.body);
         Box::pin(async move { Ok(response.await) })
     }
 
@@ -169,7 +186,7 @@ impl PartitionLeader {
                 return Err(deposed_main_leader());
             }
             known.row = known.row.or(briefing.is_ready.then_some(row));
-            (known.main_term, known.briefing) = (Some(term), Some((received, briefing)));
+            known.brief(term, received, briefing);
             known.serial += 1;
             let logged = self.service.figures().intent_bytes;
             let reported = known.intent_bytes.replace(logged).unwrap_or(logged);
@@ -220,6 +237,16 @@ mod tests {
         assert_eq!([7, 8].map(|node| recent.silence(node).as_millis()), [20, 30_000]);
         assert_eq!(known(Instant::now() - BRIEFING_VALID).silence(8), Duration::ZERO);
         assert_eq!(Known::default().silence(8), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_name_of_a_node_is_kept_until_it_has_long_been_silent() {
+        let mut known = Known { names: [(7, "n7".into()), (8, "n8".into())].into(), ..Known::default() };
+        for (other_silence, kept) in [(30_000, 2), (3_600_000, 1)] {
+            let briefing = Briefing { silences: [(7, 20)].into(), other_silence, ..Briefing::default() };
+            known.brief(1, Instant::now(), briefing);
+            assert!(known.names.len() == kept && known.names.contains_key(&7));
+        }
     }
 
     #[test]
