@@ -49,14 +49,14 @@ impl Local {
         let Some(plan) = ReplayPlan::new(&attr, &inline, &intents) else { return Ok(false) };
         // These writes are acknowledged, so they may use the margin that new writes leave free.
         let extent = extents.seal_as(PathPolicy::INHERIT, plan.data()).await.map_err(unavailable)?;
-        match writer.replay(plan.into_replay(extent), extent).await? {
-            // `ESTALE`: a mount was first.
-            Reply::Failed(errno) if errno != Errno::ESTALE => {
-                Err(unavailable(format!("cannot replay the synced writes of inode {}: {errno}", ino.0)))
-            }
-            Reply::Failed(_) => Ok(read_blocked(writer, ino).await?.is_some_and(|(now, _)| now != attr)),
-            _ => Ok(true),
+        let Reply::Failed(errno) = writer.replay(plan.into_replay(extent), extent).await? else {
+            return Ok(true);
+        };
+        // A mount may have been first.
+        if errno == Errno::ESTALE && read_blocked(writer, ino).await?.is_none_or(|(now, _)| now != attr) {
+            return Ok(true);
         }
+        Err(unavailable(format!("cannot replay the synced writes of inode {}: {errno}", ino.0)))
     }
 
     async fn rows(&self, query: Query) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Error> {

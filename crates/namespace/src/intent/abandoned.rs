@@ -37,6 +37,8 @@ pub(crate) fn replay(tx: &mut Tx<'_, '_>, session: SessionId, replay: &Replay) -
     }
     // The mount has no lease, so its clock was not aligned with the file's times.
     tx.now = tx.now.max(journal::applied_time(tx.over)?);
+    // The writes were accepted under their logger's lease, perhaps with the initial grant. A replicator has no journal to say so.
+    tx.is_under_lease = true;
     commit::commit(tx, session, commit)
 }
 
