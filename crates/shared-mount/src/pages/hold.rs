@@ -17,7 +17,7 @@ use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
 /// The longest turn. The service takes a mount for late after 1.5 s.
-const HOLD_MAX: Duration = Duration::from_millis(400);
+const HOLD_MAX: Duration = Duration::from_millis(800);
 
 /// A smaller file is quickly filled again.
 const SIZE_MIN: u64 = 1 << 20;

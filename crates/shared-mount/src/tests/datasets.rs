@@ -121,13 +121,13 @@ async fn work(workers: &[(Mount, Arc<Kernel>)], span: Duration, limit: u64, stor
 async fn readers_of_a_dataset_take_long_turns_and_see_a_store_at_once() {
     let world = World::new().with_leases();
     let workers = workers(&world, 3, SIZE).await;
-    work(&workers, 3 * SECOND, SIZE, false).await;
-    let turns = work(&workers, 6 * SECOND, SIZE, false).await;
+    work(&workers, 6 * SECOND, SIZE, false).await;
+    let turns = work(&workers, 12 * SECOND, SIZE, false).await;
     assert!(turns.iter().all(|turns| (3..=8).contains(turns)), "{turns:?}");
 
     workers[0].1.store(7, 9).await;
     assert_eq!(workers[1].1.load(7).await, 9);
-    let turns = work(&workers, SECOND, SIZE, true).await;
+    let turns = work(&workers, 2 * SECOND, SIZE, true).await;
     assert!(turns.iter().all(|turns| *turns > 10), "stores bring short turns back: {turns:?}");
 }
 
