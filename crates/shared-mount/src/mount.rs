@@ -151,8 +151,7 @@ impl SharedMount {
             Op::Open { flags, .. } => Box::pin(self.open(ctx, id, flags)).await,
             Op::Read { offset, len, flags, .. } => {
                 if flags.fills_pages {
-                    Box::pin(self.lease_pages(id, offset..offset + u64::from(len))).await?;
-                    return self.fill(id, op, ctx).await;
+                    return Box::pin(self.fill(id, offset..offset + u64::from(len), op, ctx)).await;
                 }
                 self.run(op, ctx).await
             }

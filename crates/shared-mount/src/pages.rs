@@ -5,6 +5,7 @@
 //!
 //! The pages of a closed file need no lease: the next open keeps them only if the file has not changed.
 
+mod fill;
 mod hold;
 mod recall;
 
@@ -66,8 +67,10 @@ struct File {
     acquiring: u32,
     /// While its pages are being dropped: the fills that are held back. Each is told if it may use the old lease.
     held_back: Option<Vec<(Range<u64>, oneshot::Sender<()>)>>,
+    /// The ranges of slow fills whose data will not be used; see `fill`.
+    detached: Vec<Range<u64>>,
     dropping: Arc<tokio::sync::Mutex<()>>,
-    /// Wakes the fills that wait for a lease when its pages begin to be dropped, which waits for them.
+    /// Wakes the fills that are slow or wait for a lease when its pages begin to be dropped, which waits for them.
     drop_begun: Arc<Notify>,
     hold: Hold,
 }
@@ -283,7 +286,7 @@ impl SharedMount {
     }
 
     /// Waits until the kernel may fill this range of its page cache.
-    pub(crate) async fn lease_pages(&self, id: NodeId, range: Range<u64>) -> Result<(), Errno> {
+    async fn lease_pages(&self, id: NodeId, range: Range<u64>) -> Result<(), Errno> {
         let Some(pages) = &self.pages else { return Ok(()) };
         let (mut acquiring, began) = (None, Instant::now());
         loop {

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep_until};
 use types::{Errno, Ino};
 use vfs::{Ctx, Op, Outcome};
 
-use super::File;
 use super::recall::WRITE_HOLD;
+use super::{File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
@@ -41,9 +41,14 @@ impl Hold {
 }
 
 impl SharedMount {
-    /// Serves a fill that has its lease.
-    pub(crate) async fn fill(&self, id: NodeId, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
-        let Some(pages) = &self.pages else { return self.run(op, ctx).await };
+    /// Reads for a fill that has its lease, and counts that toward the file's turn.
+    pub(super) async fn read_in_turn(
+        &self,
+        pages: &Pages,
+        id: NodeId,
+        op: Op,
+        ctx: Ctx,
+    ) -> Result<Outcome, Errno> {
         pages.with_file(id, |file| file.hold.filling += 1);
         let filled = self.run(op, ctx).await;
         pages.with_file(id, |File { hold, .. }| {

@@ -2,7 +2,8 @@
 //!
 //! The kernel's invalidation waits for each page that is being filled, and readers refill pages behind it. So fills are held back
 //! while it runs. If it does not finish soon it is waiting for one of them: they are then served under the old lease, and another
-//! round drops just their ranges. A page that a later fill asks for is already gone, so no round waits for that one.
+//! round drops just their ranges. A page that a later fill asks for is already gone, so no round waits for that one. Nor does a
+//! round wait for a fill that is detached (`fill`): it begins again around that range.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -80,9 +81,12 @@ impl SharedMount {
             return;
         }
         let mut left = Vec::from([Range { start: 0, end: FILE_SIZE_MAX }]);
-        while !left.is_empty() {
-            let served = self.drop_ranges(pages, id, &left).await;
-            left = pages.with_file(id, |file| without(&served, file)).unwrap_or_default();
+        loop {
+            let ranges = pages.with_file(id, |file| without(&left, file)).unwrap_or_default();
+            if ranges.is_empty() {
+                break;
+            }
+            left = self.drop_ranges(pages, id, &ranges).await;
         }
         let mut state = pages.state();
         // Removing a record cannot fail.
@@ -90,12 +94,16 @@ impl SharedMount {
         state.files.entry(id).and_modify(|file| file.held_back = None);
     }
 
-    /// One round. Returns the ranges that were filled under the old lease meanwhile.
+    /// One round. Returns the ranges that were filled under the old lease meanwhile, and all of its own if it cannot finish.
     async fn drop_ranges(&self, pages: &Pages, id: NodeId, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
         let mut dropped =
             (self.notify)(ranges.iter().map(|range| Notice::Pages(id.0, range.clone())).collect());
         let mut served = Vec::new();
         while timeout(PATIENCE, &mut dropped).await.is_err() {
+            if pages.with_file(id, |file| overlap(ranges, &file.detached)) == Some(true) {
+                served.extend_from_slice(ranges);
+                break;
+            }
             let is_done = pages.with_file(id, |file| {
                 // The invalidation ends later, and then drops pages that are current, which is harmless.
                 let is_done = without(ranges, file).is_empty();
@@ -113,10 +121,14 @@ impl SharedMount {
     }
 }
 
-/// The parts of `ranges` for which no fill is held back.
+fn overlap(ranges: &[Range<u64>], others: &[Range<u64>]) -> bool {
+    others.iter().any(|other| ranges.iter().any(|range| range.start < other.end && other.start < range.end))
+}
+
+/// The parts of `ranges` for which no fill is held back or detached.
 fn without(ranges: &[Range<u64>], file: &File) -> Vec<Range<u64>> {
     let mut left = ranges.to_vec();
-    for (held, _) in file.held_back.iter().flatten() {
+    for held in file.held_back.iter().flatten().map(|(range, _)| range).chain(&file.detached) {
         let around = |range: &Range<u64>| {
             [range.start..range.end.min(held.start), range.start.max(held.end)..range.end]
         };

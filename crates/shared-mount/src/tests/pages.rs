@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::RwLock;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Errno, Ino};
 use vfs::{Handle, Notice, Op, OpenFlags, Outcome, ReadFlags};
 
@@ -13,7 +13,7 @@ use crate::nodeid::NodeId;
 
 const PAGE: u32 = 4_096;
 
-/// A mount whose kernel drops no pages while one of them is locked.
+/// A mount whose kernel does not drop the first page of a file while any page is locked.
 struct Caching {
     mount: Mount,
     page_locks: Arc<RwLock<()>>,
@@ -27,7 +27,9 @@ impl Caching {
             let locks = Arc::clone(&locks);
             Box::pin(async move {
                 // No writer queues up, because it would keep new fills from locking their pages.
-                while notices.iter().any(|notice| matches!(notice, Notice::Pages(..)))
+                while notices
+                    .iter()
+                    .any(|notice| matches!(notice, Notice::Pages(_, range) if range.start == 0))
                     && locks.try_write().is_err()
                 {
                     sleep(Duration::from_millis(1)).await;
@@ -77,4 +79,27 @@ async fn a_recall_does_not_wait_for_a_fill_that_waits_for_another_lease() {
     };
     let both = timeout(Duration::from_secs(30), async { tokio::join!(waiting, recall) }).await;
     assert_eq!(both.expect("no deadlock").0, page(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recall_does_not_wait_for_a_fill_that_waits_for_the_disks() {
+    let world = World::new().with_leases();
+    let (ours, writer) = (Caching::new(&world).await, world.mount().await);
+    let (ino, _) = writer.create("file").await;
+    assert_eq!(writer.write(ino, 0, &pattern(100_000, 1)).await, Ok(100_000));
+    let handle = ours.open(ino, false).await;
+
+    let began = Instant::now();
+    world.store.before_reads(move |_| Box::pin(sleep_until(began + Duration::from_secs(20))));
+    let new = pattern(100_000, 2);
+    let overwrite = async {
+        sleep(Duration::from_millis(50)).await;
+        assert!(ours.page_locks.try_write().is_err(), "the fill waits for the disks");
+        assert_eq!(writer.write(ino, 0, &new).await, Ok(100_000));
+        began.elapsed()
+    };
+    let both = async { tokio::join!(ours.fill(ino, handle, 0), overwrite) };
+    let (filled, waited) = timeout(Duration::from_secs(60), both).await.expect("no deadlock");
+    assert!(waited < Duration::from_secs(5), "the writer waited for {waited:?}");
+    assert!(filled == Ok(Outcome::Bytes(new[..PAGE as usize].to_vec())), "the page is stale");
 }

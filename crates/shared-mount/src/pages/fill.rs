@@ -1,0 +1,79 @@
+//! Fills of the page cache that are slow, because the agents do not answer for example.
+//!
+//! The kernel's invalidation waits for a page that is being filled, so such a fill would keep its lease for as long as it takes. But
+//! its pages are locked and empty, and only its reply can change that. A slow fill that is in the way is therefore *detached* from
+//! its lease: invalidations leave its range out, and what it reads is dropped. It asks for a lease again only after that read has
+//! ended, so a node without agents does not take the lease back. The second read is never detached, or a slow disk and a busy writer
+//! could starve it.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use types::Errno;
+use vfs::{Ctx, Op, Outcome};
+
+use super::{File, Pages};
+use crate::mount::SharedMount;
+use crate::nodeid::NodeId;
+
+/// A fill that takes longer no longer delays the return of its lease. The service takes a mount for late after 1.5 s.
+const SLOW_FILL: Duration = Duration::from_secs(1);
+
+/// Keeps the range of a fill out of invalidations, until it is dropped.
+struct Detached<'a>(&'a Pages, NodeId, Range<u64>);
+
+impl Drop for Detached<'_> {
+    fn drop(&mut self) {
+        self.0.with_file(self.1, |file| {
+            if let Some(at) = file.detached.iter().position(|range| *range == self.2) {
+                file.detached.swap_remove(at);
+            }
+        });
+    }
+}
+
+impl Pages {
+    /// Resolves when a fill that begins now is slow, and the pages of its file are being dropped.
+    async fn until_fill_is_in_the_way(&self, id: NodeId) {
+        sleep(SLOW_FILL).await;
+        let next_drop =
+            |file: &mut File| file.held_back.is_none().then(|| Arc::clone(&file.drop_begun).notified_owned());
+        let begun = self.with_file(id, next_drop).flatten();
+        if let Some(begun) = begun {
+            begun.await;
+        }
+    }
+
+    fn detach(&self, id: NodeId, range: Range<u64>) -> Detached<'_> {
+        self.with_file(id, |file| file.detached.push(range.clone()));
+        Detached(self, id, range)
+    }
+}
+
+impl SharedMount {
+    /// Serves `op`, a read that fills this range of the page cache.
+    pub(crate) async fn fill(
+        &self,
+        id: NodeId,
+        range: Range<u64>,
+        op: Op,
+        ctx: Ctx,
+    ) -> Result<Outcome, Errno> {
+        let Some(pages) = &self.pages else { return self.run(op, ctx).await };
+        Box::pin(self.lease_pages(id, range.clone())).await?;
+        let mut first = Box::pin(self.read_in_turn(pages, id, op.clone(), ctx));
+        tokio::select! {
+            biased;
+            filled = &mut first => return filled,
+            () = pages.until_fill_is_in_the_way(id) => {}
+        }
+        let detached = pages.detach(id, range.clone());
+        // An error fills no page, so it needs no lease.
+        first.await?;
+        drop(detached);
+        Box::pin(self.lease_pages(id, range)).await?;
+        self.read_in_turn(pages, id, op, ctx).await
+    }
+}
