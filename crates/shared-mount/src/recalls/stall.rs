@@ -3,6 +3,9 @@
 //! The service fences such a mount if it keeps a recalled write lease. The mount therefore discards the unsynced writes of a
 //! recalled file shortly before, which spares its other files and its locks. A slow flush, a pause of the process or an outage of the
 //! metadata service does not count as a stall.
+//!
+//! Returning the lease earns the mount a new term, and a call that then needs a file with intents would wait for all of that too.
+//! So a mount with intents does not begin to discard, and is fenced at the first deadline.
 
 use std::sync::Mutex;
 use std::sync::PoisonError;
@@ -83,7 +86,7 @@ impl SharedMount {
         loop {
             sleep(LAST_TRY).await;
             let State { stored, ticks, cut_off, .. } = stall.with(|state| *state);
-            if (ticks >= STALL_TICKS || cut_off > 0)
+            if (cut_off > 0 || ticks >= STALL_TICKS && self.vfs.figures().intent_bytes == 0)
                 && self.service_answers().await
                 && self.vfs.backlog().stored == stored
                 && self.vfs.discard_writes(ino)

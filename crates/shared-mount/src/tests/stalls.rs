@@ -69,3 +69,20 @@ async fn writes_that_nobody_waits_for_outlast_the_stall() {
     assert_eq!(fsync(&writer, files[0]).await, Ok(Outcome::Done));
     assert!(reader.read(files[0].0, 0, 1 << 20).await == Ok(pattern(100_000, 1)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_mount_with_intents_gets_no_second_term() {
+    let (world, reader, writer, _) = cut_off(&[]).await;
+    world.store.set_hung(false);
+    let ((buffered, _), logged) = (writer.create("buffered").await, writer.create("logged").await);
+    assert_eq!(writer.write(logged.0, 0, &pattern(8_000, 1)).await, Ok(8_000));
+    assert_eq!(fsync(&writer, logged).await, Ok(Outcome::Done));
+    world.store.set_hung(true);
+    assert_eq!(writer.write(buffered, 0, &pattern(100_000, 1)).await, Ok(100_000));
+    assert!(writer.shared.vfs.figures().intent_bytes > 0);
+
+    let attr = timeout(Duration::from_secs(15), reader.attr(buffered)).await.expect("the lease ends");
+    assert_eq!(attr.map(|attr| attr.size), Ok(0));
+    sleep(LONG).await;
+    assert!(writer.shared.is_over(), "it kept a lease that it cannot return");
+}
