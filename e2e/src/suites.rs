@@ -59,7 +59,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("shared::coherence", Gate, |run, tally| {
             shared::nodes::run(run, tally, shared::nodes::COHERENCE)
         }),
-        suite("shared::killed", Gate, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
+        suite("shared::killed", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
         suite("shared::cached", Gate, |run, tally| {
             shared::nodes::run_in(run, tally, Some("cached"), shared::nodes::TIMED)
         }),

@@ -73,7 +73,7 @@ pub fn load() -> anyhow::Result<Vec<Entry>> {
         suites.push((gate(&name), Kind::Unit { package: found.package }));
     }
     suites.push((gate("unit::documentation"), Kind::DocTests));
-    suites.extend(super::simulation::SUITES.map(|name| (gate(name), Kind::Simulation)));
+    suites.extend(super::simulation::SUITES.map(|(name, tier)| (Suite::new(name, tier), Kind::Simulation)));
     suites.extend(e2e::suites()?.into_iter().map(|suite| (suite, Kind::System)));
     Ok((1..).zip(suites).map(|(number, (suite, kind))| Entry { suite, kind, number }).collect())
 }

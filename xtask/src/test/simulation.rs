@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use tooling::shell;
+use tooling::suite::Tier;
 use tooling::tally::Tally;
 
 use super::{Run, Selected};
@@ -13,8 +14,14 @@ const PLACEMENT: &str = "sim::placement";
 const LEASES: &str = "sim::leases";
 const BUGS: &str = "sim-bugs";
 
-/// The names of the suites.
-pub const SUITES: [&str; 5] = [CRASHES, REPLICAS, PLACEMENT, LEASES, BUGS];
+/// The suites. The planted bugs test the simulations rather than the product, and take minutes.
+pub const SUITES: [(&str, Tier); 5] = [
+    (CRASHES, Tier::Gate),
+    (REPLICAS, Tier::Gate),
+    (PLACEMENT, Tier::Gate),
+    (LEASES, Tier::Gate),
+    (BUGS, Tier::Full),
+];
 
 /// Runs one of [`SUITES`].
 pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut String) -> anyhow::Result<()> {
@@ -32,11 +39,10 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         (PLACEMENT, false) => vec![sim::Args::clusters(12, seed)],
         (LEASES, true) => vec![sim::Args::shared_mounts(5_000, seed)],
         (LEASES, false) => vec![sim::Args::shared_mounts(if run.args.full { 500 } else { 24 }, seed)],
-        _ if run.args.full || run.args.long => {
+        _ => {
             let bugs = sim::Args { bugs: true, ..sim::Args::points(20_000, seed) };
             vec![bugs.clone(), sim::Args { component: Some("placement".into()), ..bugs }]
         }
-        _ => vec![sim::Args { bugs: true, ..sim::Args::points(20_000, seed) }],
     };
     for simulation in simulations {
         let result = shell::output(&mut sim::command(&simulation))?;
