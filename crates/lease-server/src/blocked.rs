@@ -18,7 +18,7 @@ use types::{Dseq, Ino, SessionId, VolumeId};
 use crate::server::Common;
 use crate::volume::Volume;
 
-/// How long the use of a blocked file waits, counted from when it was blocked. A replay takes milliseconds if the disks work.
+/// How long the use of a blocked file waits, counted while mounts are asked to replay it. That takes milliseconds if the disks work.
 const OVERDUE: Duration = Duration::from_secs(15);
 
 /// The blocked files, each with the session that logged its intents.
@@ -30,11 +30,16 @@ const ASK_NEXT: Duration = Duration::from_millis(500);
 /// The mounts are asked again if none was left to ask for this long. Each of them polls more often.
 const ASK_AGAIN: Duration = Duration::from_millis(1500);
 
+/// If no mount could be asked for this long, all were away, and those that return get the whole time.
+const ALL_AWAY: Duration = Duration::from_secs(5);
+
 /// Asks the mounts in turn, because one may be dying, cut off from the disks, or too old to understand the request.
 #[derive(Default)]
 pub(crate) struct Rota {
     asked: BTreeSet<SessionId>,
     last: Option<Duration>,
+    /// Since when mounts have been asked without a break.
+    since: Duration,
 }
 
 impl Rota {
@@ -44,11 +49,19 @@ impl Rota {
         if waited >= ASK_AGAIN {
             self.asked.clear();
         }
+        if waited >= ALL_AWAY {
+            self.since = now;
+        }
         let asks = waited >= ASK_NEXT && self.asked.insert(session);
         if asks {
             self.last = Some(now);
         }
         asks
+    }
+
+    /// Whether the mounts have had their time for a replay.
+    pub(crate) fn is_exhausted(&self, now: Duration) -> bool {
+        self.last.is_some_and(|last| now < last + ALL_AWAY) && now >= self.since + OVERDUE
     }
 }
 
@@ -99,6 +112,7 @@ impl Volume {
     /// Whether a file has been blocked for so long that its use fails instead of waiting.
     pub(crate) fn is_overdue(self: &Arc<Self>, ino: Ino) -> bool {
         self.with(|table, now| table.blocked_for(ino, now)).is_some_and(|span| span >= OVERDUE)
+            && self.has_asked_enough()
     }
 
     /// The intents of those of the files that are blocked.
@@ -140,5 +154,19 @@ mod tests {
         let polls = (0..6).flat_map(|round| [(1, round * 750), (2, round * 750 + 1)]);
         let asked = polls.filter(|(session, at)| rota.asks(SessionId(*session), Duration::from_millis(*at)));
         assert_eq!(asked.collect::<Vec<_>>(), [(1, 0), (2, 751), (2, 2251), (1, 3000)]);
+    }
+
+    #[test]
+    fn mounts_that_return_from_an_outage_get_the_whole_time() {
+        let mut rota = Rota::default();
+        let mut first_exhausted = |seconds: std::ops::Range<u64>| {
+            seconds.map(Duration::from_secs).find(|now| {
+                let is_exhausted = rota.is_exhausted(*now);
+                rota.asks(SessionId(1), *now);
+                is_exhausted
+            })
+        };
+        assert_eq!(first_exhausted(100..200), Some(Duration::from_secs(115)));
+        assert_eq!(first_exhausted(400..500), Some(Duration::from_secs(415)));
     }
 }

@@ -173,6 +173,11 @@ impl Volume {
         state.table.blocked() > 0 && state.rota.asks(session, self.common.now())
     }
 
+    /// Whether mounts have been asked to replay the blocked files for long enough.
+    pub(crate) fn has_asked_enough(&self) -> bool {
+        self.state().rota.is_exhausted(self.common.now())
+    }
+
     pub(crate) fn report(&self) -> VolumeLeases {
         let table = &self.state().table;
         let leases = |(session, held, writes)| SessionLeases {
