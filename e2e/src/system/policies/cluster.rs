@@ -107,6 +107,8 @@ fn rebuild(lab: &mut Lab) -> anyhow::Result<()> {
 
 fn degraded(lab: &mut Lab) -> anyhow::Result<()> {
     lab.stop(&target("agent-2")?)?;
+    // Puts that fail would leave shards behind, which take space until the next sweep.
+    until(BACKGROUND_MAX, "the absence noticed", || Ok(status(lab)?["data"]["at_risk"] == true))?;
     // These reads need the shards that were rebuilt.
     check(lab, &[2, 3])?;
     write(&lab.mount(1), 4)?;
