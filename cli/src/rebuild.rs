@@ -1,8 +1,8 @@
 //! `holdfast rebuild`: turns the newest recovery point of a bucket into a data directory.
 
 mod outcome;
+mod unpack;
 
-use std::io::{self, Cursor, Read};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -12,16 +12,15 @@ use bucket::{Recovery, RecoveryError};
 use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, Found, SetupState, inspect};
 use daemon::tuning::Tuning;
-use metadata::{Offline, Options, Reader, Restored, Service, owner};
-use namespace::{RowsError, RowsMut};
+use metadata::{Offline, Options, Restored, Service, owner};
 use tokio::runtime::Runtime;
 use types::{Epoch, VolumeId};
 use volumes::FixedSizes;
 
 use self::outcome::Outcome;
+use self::unpack::unpack;
 use crate::args::RebuildArgs;
 use crate::output::{note, print};
-use crate::progress::Progress;
 use crate::restore::{NO_NODE, Seen, pass_over};
 use crate::server::print_json;
 use crate::text::{count, time};
@@ -118,43 +117,4 @@ fn newest_usable<'a>(
         return Ok((point, restored, generation.0));
     }
     bail!("every recovery point has a missing or damaged object; put those objects back")
-}
-
-/// An error of the bucket is returned as a [`RecoveryError`].
-fn unpack(runtime: &Runtime, point: &Recovery, data: &Path, options: &Options) -> anyhow::Result<Restored> {
-    let mut base = Base { runtime, point, next: 0, piece: Cursor::default(), failure: None };
-    let (mut failure, mut progress) = (None, Progress::new("bytes of metadata"));
-    let mut amend = |rows: &mut dyn RowsMut| {
-        runtime.block_on(point.amend(rows)).map_err(|error| RowsError(failure.insert(error).to_string()))
-    };
-    let built = Reader::open(&mut base).map_err(Into::into).and_then(|backup| {
-        Restored::build_amended(data, options, backup, &mut amend, &mut |done| progress.at(done, done))
-    });
-    match failure.or(base.failure) {
-        Some(error) => Err(error.into()),
-        None => Ok(built?),
-    }
-}
-
-/// The backup of a recovery point, read one object at a time.
-struct Base<'a> {
-    runtime: &'a Runtime,
-    point: &'a Recovery,
-    next: usize,
-    piece: Cursor<Vec<u8>>,
-    failure: Option<RecoveryError>,
-}
-
-impl Read for Base<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.piece.position() == self.piece.get_ref().len() as u64
-            && let Some(object) = self.point.root().base.get(self.next)
-        {
-            let piece = self.runtime.block_on(self.point.read(*object));
-            self.piece =
-                Cursor::new(piece.map_err(|error| io::Error::other(self.failure.insert(error).to_string()))?);
-            self.next += 1;
-        }
-        self.piece.read(into)
-    }
 }
