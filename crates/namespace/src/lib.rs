@@ -132,7 +132,7 @@ pub use backups::{
 };
 pub use bounds::{MESSAGE_MAX, TooMany};
 pub use bucket::change::BucketChange;
-pub use bucket::rebuild::{RowsMut, leave_disks};
+pub use bucket::rebuild::{RowsMut, keep_disks, leave_disks};
 pub use bucket::{
     BucketCounters, Lookup, ObjectRow, ObjectState, RowChange, bucket_counters, covered_volumes,
     objects_from, stored_extents,

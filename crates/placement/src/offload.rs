@@ -17,6 +17,9 @@ use crate::driver::{Driver, DriverError, locked};
 /// Extents that are verified in the bucket at a time.
 const VERIFIED_AT_ONCE: usize = 32;
 
+/// The key of the replicated record that marks a drill: an installation that only reads another one's bucket.
+pub const DRILL: &str = "read-only-bucket";
+
 /// Says whether a dead extent is still needed for a recovery point.
 pub type IsNeeded = Arc<dyn Fn(ExtentId) -> bool + Send + Sync>;
 
@@ -30,6 +33,8 @@ pub enum Ownership {
     Owned,
     /// It belongs to another cluster, or to a rebuild of this one.
     Refused,
+    /// This is a drill. The prefix has its data, but is never written.
+    ReadOnly,
 }
 
 /// The state that both sides share.
@@ -83,6 +88,11 @@ impl Driver {
         locked(&self.offload)
     }
 
+    /// Whether this installation was rebuilt for a drill, and must not change the bucket.
+    pub fn is_drill(&self) -> bool {
+        self.records().has(DRILL)
+    }
+
     /// The volumes all of whose extents belong in the bucket: those that ask for it, and those whose data such clones share.
     pub fn mirrored(&self) -> BTreeSet<VolumeId> {
         self.schemes().mirrored.clone()
@@ -112,7 +122,7 @@ impl Driver {
             }
             // A leader that starts during an outage does not know the backlog.
             Some(Ownership::Unknown) => all.values().any(|options| options.tier.offloads()),
-            Some(Ownership::Refused) | None => false,
+            Some(Ownership::Refused | Ownership::ReadOnly) | None => false,
         }
     }
 

@@ -204,6 +204,11 @@ impl Records {
         parse(key, self.others.get(key).map(Vec::as_slice))
     }
 
+    /// Whether such a record exists, whatever its value.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.others.contains_key(key)
+    }
+
     /// The other records whose keys begin with `prefix`, by the rest of their keys.
     pub(crate) fn under<T: DeserializeOwned>(&self, prefix: &str) -> BTreeMap<String, T> {
         let record = |(key, value): (&String, &Vec<u8>)| {

@@ -1,4 +1,4 @@
-//! Turns the rows of a recovery point into those of a cluster without disks.
+//! Turns the rows of a recovery point into those of a cluster, with or without its former disks.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -39,6 +39,29 @@ impl RowsMut for MemoryRows {
 /// # Errors
 /// The rows cannot be read or written, or an extent refers to an unknown object.
 pub fn leave_disks(rows: &mut dyn RowsMut, located: &BTreeMap<ExtentId, BlobRef>) -> Result<(), RowsError> {
+    attach_blobs(rows, located, |extent| Extent { group: ExtentRow::NO_GROUP, ..extent })?;
+    let kinds = [kind::DISK, kind::GROUP, kind::CLOSED].map(|kind| keys::prefix(keys::CLUSTER, kind));
+    for prefix in kinds.into_iter().chain(RECORDS_OF_DISKS.map(keys::record)) {
+        rewrite(rows, &prefix, |_, _| Ok(Some(Write::Delete)))?;
+    }
+    Ok(())
+}
+
+/// Like [`leave_disks`], but the disks are intact: the result is a metadata backup of the recovery point.
+///
+/// # Errors
+/// The rows cannot be read or written, or an extent refers to an unknown object.
+pub fn keep_disks(rows: &mut dyn RowsMut, located: &BTreeMap<ExtentId, BlobRef>) -> Result<(), RowsError> {
+    attach_blobs(rows, located, |extent| extent)
+}
+
+/// Gives the `located` extents their blobs, and applies `uploaded` to every extent that has one. The rows of objects are newer
+/// than those of extents, so their live bytes are counted again.
+fn attach_blobs(
+    rows: &mut dyn RowsMut,
+    located: &BTreeMap<ExtentId, BlobRef>,
+    uploaded: fn(Extent) -> Extent,
+) -> Result<(), RowsError> {
     let mut live = BTreeMap::<ObjectId, u32>::new();
     for volume in cluster::volumes(rows)? {
         rewrite(rows, &keys::prefix(volume, kind::EXTENT), |key, value| {
@@ -47,7 +70,7 @@ pub fn leave_disks(rows: &mut dyn RowsMut, located: &BTreeMap<ExtentId, BlobRef>
             Ok(blob.map(|blob| {
                 let bytes = live.entry(blob.object).or_default();
                 *bytes = bytes.saturating_add(extent.stored_len);
-                Write::Put(row::value(&Extent { group: ExtentRow::NO_GROUP, blob: Some(blob), ..extent }))
+                Write::Put(row::value(&uploaded(Extent { blob: Some(blob), ..extent })))
             }))
         })?;
     }
@@ -65,10 +88,6 @@ pub fn leave_disks(rows: &mut dyn RowsMut, located: &BTreeMap<ExtentId, BlobRef>
     })?;
     if let Some(id) = live.keys().next() {
         return Err(RowsError(format!("extents refer to object {id}, which has no row")));
-    }
-    let kinds = [kind::DISK, kind::GROUP, kind::CLOSED].map(|kind| keys::prefix(keys::CLUSTER, kind));
-    for prefix in kinds.into_iter().chain(RECORDS_OF_DISKS.map(keys::record)) {
-        rewrite(rows, &prefix, |_, _| Ok(Some(Write::Delete)))?;
     }
     Ok(())
 }

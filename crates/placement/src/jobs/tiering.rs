@@ -76,6 +76,10 @@ enum Occasion {
 
 impl Jobs {
     pub(super) async fn tier(&mut self, view: &View) -> Result<JobsStep, DriverError> {
+        // A drill fetches only what is read, however much is mirrored.
+        if self.driver.is_drill() {
+            return Ok(JobsStep::Idle);
+        }
         let (is_configured, is_owned, damaged) = {
             let mut offload = self.driver.offload();
             if self.tiering.cursor.is_none() && std::mem::take(&mut offload.is_pass_wanted) {
