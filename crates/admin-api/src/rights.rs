@@ -43,7 +43,9 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
         )
         | AdminRequest::Snapshot(SnapshotRequest::List { .. }) => Need::View,
         AdminRequest::UpdateNodes { nodes } if nodes.is_empty() => Need::View,
-        AdminRequest::Check { .. } | AdminRequest::Snapshot(SnapshotRequest::Diff { .. }) => Need::Files,
+        AdminRequest::Check { .. }
+        | AdminRequest::DamagedFiles
+        | AdminRequest::Snapshot(SnapshotRequest::Diff { .. }) => Need::Files,
         AdminRequest::Conflict(request) if !matches!(request.action, ConflictAction::Resolve { .. }) => {
             Need::Files
         }

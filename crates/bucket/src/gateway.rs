@@ -311,7 +311,10 @@ impl Inner {
         }
         let (bytes, name, store) = (builder.finish(), self.bucket.name(object), &self.bucket.store);
         let footer = bytes[bytes.len() - blob::FOOTER..].to_vec();
-        store.put(&name, bytes).await.map_err(|error| BucketError::Unavailable(error.to_string()))?;
+        store.put(&name, bytes).await.map_err(|error| match error {
+            ObjectError::Full(why) => BucketError::Full(why),
+            error => BucketError::Unavailable(error.to_string()),
+        })?;
         match store.get(&name, Some(size - footer.len() as u64..size)).await {
             Ok(found) if found == footer => Ok(Vec::new()),
             Err(ObjectError::Unavailable(why)) => Err(BucketError::Unavailable(why)),

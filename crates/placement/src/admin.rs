@@ -91,6 +91,7 @@ impl Driver {
             | AdminRequest::Snapshot(_)
             | AdminRequest::Conflict(_)
             | AdminRequest::Backups(_)
+            | AdminRequest::DamagedFiles
             | AdminRequest::Policy { .. }
             | AdminRequest::Scrub(_) => {
                 Err(Refusal::Invalid("the placement driver does not handle this request".into()))

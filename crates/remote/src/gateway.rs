@@ -102,6 +102,9 @@ struct Done {
     cached: u64,
     #[prost(string, optional, tag = "9")]
     error: Option<String>,
+    /// Of a failed UPLOAD: the bucket has no room. Release 0.2 never says so.
+    #[prost(bool, tag = "10")]
+    is_full: bool,
 }
 
 fn extent_id(bytes: &[u8]) -> Result<ExtentId, Malformed> {
@@ -218,7 +221,8 @@ pub(crate) fn serve(
     Ok(Box::pin(async move {
         let (done, bulk) = done.await.unwrap_or_else(|error| {
             let is_lost = matches!(error, BucketError::Lost(_));
-            (Done { failure: Some(error.to_string()), is_lost, ..Done::default() }, IoVec::new())
+            let is_full = matches!(error, BucketError::Full(_));
+            (Done { failure: Some(error.to_string()), is_lost, is_full, ..Done::default() }, IoVec::new())
         });
         (done.encode_to_vec(), bulk)
     }))
@@ -242,6 +246,7 @@ impl RemoteGateway {
             let answer = asked.await.ok().filter(|answer| answer.kind == kind);
             match answer.and_then(|answer| Some((decode::<Done>(&answer.head).ok()?, answer.bulk))) {
                 Some((Done { failure: Some(why), is_lost: true, .. }, _)) => Err(BucketError::Lost(why)),
+                Some((Done { failure: Some(why), is_full: true, .. }, _)) => Err(BucketError::Full(why)),
                 Some((Done { failure: Some(why), .. }, _)) => Err(BucketError::Unavailable(why)),
                 Some(done) => Ok(done),
                 None => {

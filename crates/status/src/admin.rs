@@ -136,6 +136,8 @@ pub enum AdminRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         without_disk: Option<Uuid>,
     },
+    /// Names the first few files that the leader's background check cannot read: [`AdminAnswer::Checked`], with only its files.
+    DamagedFiles,
     /// Shows the storage policy of a volume: [`AdminAnswer::Policy`].
     Policy {
         /// The volume's name.
@@ -425,6 +427,12 @@ pub struct CheckPage {
     pub backups: Vec<crate::damage::DamagedBackup>,
     /// The extents that only the bucket has. They were not read.
     pub offloaded: u64,
+    /// The blobs that were looked for in the bucket.
+    pub blobs: u64,
+    /// Of these, the ones that are missing or damaged. Their data may still be on the disks.
+    pub damaged_blobs: u64,
+    /// Whether the search for all blobs has ended with this page.
+    pub is_bucket_checked: bool,
     /// Why the data of files with the fault [`FileFault::Missing`] may return.
     pub may_return: Vec<String>,
     /// What could not be checked, and why.

@@ -2,17 +2,23 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::text::count;
+
 states! {
     /// The state of the copy in the bucket.
     BucketState {
         /// The first recovery point of this leader is being made.
         Starting = "starting",
-        /// The recovery point is within the objective.
+        /// The recovery point is within the objective, and no object that it needs is known to be lost.
         Current = "current",
         /// The recovery point is older than that.
         Behind = "behind",
+        /// An object that a rebuild needs is missing or damaged, and has not been replaced.
+        Damaged = "damaged",
         /// The bucket is not written, because it belongs to another cluster or lacks this one's data.
         Refused = "refused",
+        /// This installation is a drill, which only reads the bucket.
+        ReadOnly = "read-only",
     }
 }
 
@@ -47,30 +53,100 @@ pub struct BucketReport {
     pub cached_reads: u64,
     /// Failed uploads, recovery points and garbage collections.
     pub failures: u64,
+    /// The roots and the objects with metadata that are missing or damaged, and have not been replaced yet.
+    #[serde(default)]
+    pub damaged_metadata: u64,
+    /// All objects that were found missing or damaged, including those that have been replaced.
+    #[serde(default)]
+    pub lost_objects: u64,
+    /// The garbage objects whose deletion the store denies.
+    #[serde(default)]
+    pub undeletable_objects: u64,
+    /// Whether the store refuses uploads for lack of space.
+    #[serde(default)]
+    pub is_full: bool,
+    /// Every object was looked for within so many seconds; `None` until this leader has looked for all of them.
+    #[serde(default)]
+    pub verified_age_seconds: Option<u64>,
+}
+
+impl Default for BucketReport {
+    fn default() -> BucketReport {
+        BucketReport {
+            location: String::new(),
+            state: BucketState::Starting,
+            error: None,
+            rpo_seconds: 0,
+            recovery_point_age_seconds: None,
+            backlog_bytes: 0,
+            syncing: Vec::new(),
+            blobs: 0,
+            blob_bytes: 0,
+            damaged_blobs: 0,
+            uploaded_bytes: 0,
+            fetched_reads: 0,
+            cached_reads: 0,
+            failures: 0,
+            damaged_metadata: 0,
+            lost_objects: 0,
+            undeletable_objects: 0,
+            is_full: false,
+            verified_age_seconds: None,
+        }
+    }
 }
 
 impl BucketReport {
     /// What needs attention, if anything does.
     pub fn warning(&self) -> Option<String> {
+        let warnings = [self.delay_warning(), self.damage_warning(), self.deletion_warning()];
+        warnings.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    /// Why the bucket is not kept up to date.
+    pub fn delay_warning(&self) -> Option<String> {
+        let (location, rpo) = (&self.location, self.rpo_seconds);
         let cause = self.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-        let age = match (self.state, self.recovery_point_age_seconds) {
-            (BucketState::Refused, _) => Some(format!("{} is not used{cause}", self.location)),
-            (BucketState::Behind, Some(_)) => Some(format!(
-                "the recovery point in {} is older than {} s{cause}",
-                self.location, self.rpo_seconds
-            )),
+        match (self.state, self.recovery_point_age_seconds) {
+            (BucketState::Refused, _) => Some(format!("{location} is not used{cause}")),
+            _ if self.is_full => Some(format!("{location} is full{cause}")),
             (BucketState::Behind, None) => {
-                Some(format!("{} has no current recovery point yet{cause}", self.location))
+                Some(format!("{location} has no current recovery point yet{cause}"))
             }
-            _ => self.error.as_ref().map(|_| format!("requests to {} fail{cause}", self.location)),
-        };
-        let damage = (self.damaged_blobs > 0).then(|| {
+            (BucketState::Behind, Some(_)) => {
+                Some(format!("the recovery point in {location} is older than {rpo} s{cause}"))
+            }
+            (BucketState::Damaged, Some(age)) if age > rpo => {
+                Some(format!("the recovery point in {location} is older than {rpo} s{cause}"))
+            }
+            _ => self.error.as_ref().map(|_| format!("requests to {location} fail{cause}")),
+        }
+    }
+
+    /// What is missing or damaged.
+    pub fn damage_warning(&self) -> Option<String> {
+        let (location, blobs) = (&self.location, self.damaged_blobs);
+        let data = (blobs > 0).then(|| {
             format!(
-                "missing or damaged blobs in {}: {}; `holdfast fsck` lists the files that lack data",
-                self.location, self.damaged_blobs
+                "missing or damaged blobs in {location}: {blobs}; `holdfast fsck` lists the files that lack data"
             )
         });
-        age.into_iter().chain(damage).reduce(|age, damage| format!("{age}; {damage}"))
+        let is_unexplained = self.state == BucketState::Damaged && blobs == 0;
+        let metadata = (self.damaged_metadata > 0 || is_unexplained).then(|| {
+            format!("the recovery points in {location} have lost objects, and are being written again")
+        });
+        data.into_iter().chain(metadata).reduce(|data, metadata| format!("{data}; {metadata}"))
+    }
+
+    /// What cannot be deleted.
+    pub fn deletion_warning(&self) -> Option<String> {
+        (self.undeletable_objects > 0).then(|| {
+            format!(
+                "{} denies the deletion of {}, because of a hold, a retention period or a missing permission",
+                self.location,
+                count(self.undeletable_objects, "unused object")
+            )
+        })
     }
 }
 

@@ -67,6 +67,9 @@ pub enum BucketError {
     /// The data is missing or damaged.
     #[error("{0}")]
     Lost(String),
+    /// The bucket has no room for an upload.
+    #[error("{0}")]
+    Full(String),
 }
 
 /// What a gateway has seen.

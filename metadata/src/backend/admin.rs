@@ -63,6 +63,7 @@ impl Admin {
                     Err(error) => AdminAnswer::later(format!("{error:#}")),
                 }
             }
+            AdminRequest::DamagedFiles => AdminAnswer::Checked(self.readability.damaged_files()),
             AdminRequest::Policy { volume } => self.policy(&volume).await,
             _ => self.driver.admin(call).await,
         }

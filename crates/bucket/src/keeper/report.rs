@@ -109,6 +109,7 @@ impl Shared {
             fetched_reads: figures.fetched,
             cached_reads: figures.cached,
             failures: figures.failures,
+            ..BucketReport::default()
         }
     }
 }

@@ -135,7 +135,8 @@ fn full() -> Report {
         uploaded_bytes: 1,
         fetched_reads: 1,
         cached_reads: 1,
-        failures: 0,
+        verified_age_seconds: Some(1),
+        ..Default::default()
     });
     let replica = status::ReplicaReport {
         id: "7".into(),

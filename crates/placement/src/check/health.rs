@@ -201,7 +201,9 @@ impl<'a> Probe<'a> {
         let is_right_bucket = self.driver.offload().ownership == Ownership::Owned;
         match read {
             None => Health::InBucket { is_intended: row.is_offloaded() },
-            Some(BucketError::Unavailable(_)) => Health::Faulty(FileFault::Unavailable),
+            Some(BucketError::Unavailable(_) | BucketError::Full(_)) => {
+                Health::Faulty(FileFault::Unavailable)
+            }
             Some(BucketError::Lost(_)) if on_disks == FileFault::Lost && !is_right_bucket => {
                 Health::Faulty(FileFault::Missing)
             }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use extents::Group;
 use meta_client::VolumeWatch;
 use namespace::VolumeInfo;
-use status::admin::FileFault;
+use status::admin::{CheckPage, FileFault};
 use status::damage::{DamagedBackup, Readability, SnapshotData, StoredData, VolumeDamage};
 use status::snapshot::SnapshotReport;
 use tokio::task::JoinHandle;
@@ -42,7 +42,7 @@ const VOLUME_ROWS: usize = 20;
 const ON_DEMAND_ROWS_MAX: usize = 200_000;
 const ON_DEMAND_TIME: Duration = Duration::from_secs(2);
 
-/// The damaged volumes that the status lists.
+/// The damaged volumes that the status lists, and the damaged files that are named.
 const LISTED_MAX: usize = 32;
 
 /// Everything besides its rows that the result for a volume depends on.
@@ -285,6 +285,19 @@ impl Monitor {
                 None if is_covered && *generation == now => SnapshotData::Readable,
                 _ => SnapshotData::Unchecked,
             };
+        }
+    }
+
+    /// The first few files that cannot be read. The status omits them, because not everyone who may see it may see file names.
+    pub fn damaged_files(&self) -> CheckPage {
+        let (now, state) = (self.observe(), self.state());
+        let files = state.volumes.values().flat_map(|(generation, checked)| {
+            checked.named.iter().filter(move |file| is_shown(file.fault, *generation == now))
+        });
+        CheckPage {
+            files: files.take(LISTED_MAX).cloned().collect(),
+            is_extended: true,
+            ..CheckPage::default()
         }
     }
 

@@ -1,9 +1,9 @@
-//! The check of one whole volume, summed up without the names of its files.
+//! The check of one whole volume, summed up with the names of only a few files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{MapPosition, VolumeInfo};
-use status::admin::FileFault;
+use namespace::{MapPosition, PlacementAnswer, VolumeInfo};
+use status::admin::{FaultyFile, FileFault};
 use status::damage::{DamagedBackup, StoredData, VolumeDamage};
 use types::{Redundancy, VolumeId};
 
@@ -13,7 +13,7 @@ use super::{Uses, catalog, damaged_backups, next_extents, next_uses};
 use crate::driver::DriverError;
 use crate::records::Goal;
 
-/// The damaged snapshots of a volume that are named.
+/// The damaged snapshots and files of a volume that are named.
 const NAMED_MAX: usize = 8;
 
 /// How some extents are stored.
@@ -56,6 +56,8 @@ pub(super) struct Checked {
     pub(super) stored: StoredData,
     /// Its present files that are lost, missing and unavailable.
     pub(super) files: [u64; 3],
+    /// The first few of those files.
+    pub(super) named: Vec<FaultyFile>,
     /// Its damaged snapshots, by number.
     pub(super) snapshots: BTreeMap<u64, FileFault>,
     /// The backups for which some of its faulty extents are held.
@@ -108,6 +110,7 @@ pub(super) async fn check(
     let (mut used, mut faults, mut snapshots) = (Tally::default(), BTreeMap::new(), BTreeMap::new());
     let mut from = (own.has_faults || (is_exact && !ancestors.is_empty()) || inherited().any(differs))
         .then_some(MapPosition::START);
+    let mut named = Vec::new();
     if from.is_none() {
         inherited().chain([&own]).for_each(|tally| used.join(tally));
     }
@@ -118,6 +121,12 @@ pub(super) async fn check(
         for one in faulty.iter().filter(|one| one.snapshots.is_none()) {
             let known: &mut FileFault = faults.entry(one.ino).or_insert(one.fault);
             *known = known.worse(one.fault);
+            if named.len() < NAMED_MAX
+                && let Some(query) = names.path_query(one)
+                && let PlacementAnswer::Path(Some(path)) = driver.ask(query).await?
+            {
+                named.push(names.file(one, &path));
+            }
         }
         names.note_snapshots(&faulty, &mut snapshots);
         (rows, from) = (rows + uses.len(), next);
@@ -159,6 +168,7 @@ pub(super) async fn check(
         may_return: if is_missing { probe.reasons() } else { Vec::new() },
         newest: names.snapshots.last().map_or(0, |snapshot| snapshot.number),
         name: names.volume,
+        named,
         own,
         ancestors,
         snapshots,

@@ -282,7 +282,7 @@ impl Jobs {
             match read {
                 Ok(_) => work.evict.extend(evicts.then_some(*row)),
                 Err(BucketError::Lost(_)) => work.detach.push(*row),
-                Err(BucketError::Unavailable(_)) => self.tiering.is_unfinished = true,
+                Err(BucketError::Unavailable(_) | BucketError::Full(_)) => self.tiering.is_unfinished = true,
             }
         }
         if !work.detach.is_empty() {
