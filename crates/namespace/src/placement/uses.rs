@@ -10,12 +10,12 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::Range;
-use types::{Ino, VolumeId};
+use types::{ExtentId, Ino, VolumeId};
 
 use super::PlacementAnswer;
 use crate::answer::path_end;
 use crate::intent::Intent;
-use crate::keys::{self, kind};
+use crate::keys::{self, KeyReader, kind};
 use crate::query::ExtentRow;
 use crate::replication::stored;
 use crate::row::data::{Extent, Map, MapData};
@@ -23,7 +23,7 @@ use crate::row::inode::Inode;
 use crate::row::reclaim::Tail;
 use crate::row::session::Pinned;
 use crate::row::snapshot::Lineage;
-use crate::rows::{Rows, RowsError};
+use crate::rows::{Rows, RowsError, Write};
 use crate::snapshots::catalog;
 use crate::snapshots::keys::{in_volume, local, of_version, version};
 use crate::snapshots::layered::{Layered, PRESENT};
@@ -63,6 +63,19 @@ pub struct ExtentUse {
     pub snapshots: Option<(u64, u64)>,
 }
 wire_struct!(ExtentUse { ino, len, extent, snapshots });
+
+impl ExtentUse {
+    /// If this write makes a file of a clone read an extent of another volume: the clone and the extent.
+    pub fn inherited_by(key: &[u8], write: &Write) -> Option<(VolumeId, ExtentId)> {
+        let (Some((clone, kind::MAP, _)), Write::Put(value)) = (KeyReader::open(key), write) else {
+            return None;
+        };
+        match row::body::<Map>(value).ok()?.data {
+            MapData::Extent { id, .. } if id.volume != clone => Some((clone, id)),
+            _ => None,
+        }
+    }
+}
 
 /// A stored map row.
 struct Stored {
