@@ -12,7 +12,7 @@ use types::{ExtentId, Nanos, ObjectId, VolumeId};
 use crate::keys::{self, KeyReader, kind};
 use crate::query::{ExtentRow, Query};
 use crate::row::{self, data::Extent};
-use crate::rows::{RowsError, Write};
+use crate::rows::{Batch, RowsError, Write};
 use crate::wire::{wire_enum, wire_struct};
 
 /// `u`: the counters of the bucket.
@@ -123,6 +123,19 @@ pub fn stored_extents(ids: impl Iterator<Item = ExtentId>) -> Lookup<Vec<(Extent
     (Query::RowsAt { keys: ids.map(keys::extent).collect() }, parse)
 }
 
+/// The number of the latest cut, if `batch` writes the counters.
+pub fn cut_of(batch: &Batch) -> Option<u64> {
+    let is_counters = |key: &[u8]| matches!(KeyReader::open(key), Some((keys::CLUSTER, kind::BUCKET, _)));
+    match batch.iter().find(|(key, _)| is_counters(key))? {
+        (_, Write::Put(value)) => row::body::<BucketCounters>(value).ok().map(|counters| counters.cut()),
+        (_, Write::Delete) => None,
+    }
+}
+
+/// The records that a rebuild drops, or that hold only progress or what a running process reports again.
+const TRANSIENT_RECORDS: [&[u8]; 7] =
+    [b"backup/", b"bucket/stale-cut/", b"client/", b"device/", b"job/", b"scrub/progress", b"sweep"];
+
 /// What a write to a row means for the copy in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowChange {
@@ -132,21 +145,26 @@ pub enum RowChange {
     ExtentDropped(ExtentId),
     /// The bucket's own objects or counters.
     Objects,
-    /// Something else that users would miss.
+    /// Something else that a rebuild must not forget, such as a file, a setting or a revocation.
     Content,
-    /// Something that a rebuild discards, such as a session.
+    /// Something that a rebuild discards or can do without, such as a session. It does not start a recovery point.
     Transient,
 }
 
 impl RowChange {
-    /// Of one write of a batch.
+    /// Classifies one write of a batch. A row is content unless it is listed here, so that a new kind is never forgotten.
     pub fn of(key: &[u8], write: &Write) -> RowChange {
         match KeyReader::open(key).map(|(volume, kind, _)| (volume == keys::CLUSTER, kind)) {
             Some((true, kind::OBJECT | kind::BUCKET)) => RowChange::Objects,
-            Some((true, kind::COVERED | kind::NAME)) => RowChange::Content,
+            Some((true, kind::RECORD))
+                if TRANSIENT_RECORDS.iter().any(|name| key[keys::PREFIX..].starts_with(name)) =>
+            {
+                RowChange::Transient
+            }
+            // Nodes register again, the sweep of an idle cluster opens layouts, and a restore ends the protection of backups.
             None
             | Some(
-                (true, _)
+                (true, kind::CLOCK | kind::NODE | kind::LAYOUT | kind::BACKUP)
                 | (false, kind::SESSION | kind::SLOT | kind::LOCK | kind::FENCED | kind::LEASE_SCOPE),
             ) => RowChange::Transient,
             Some((false, kind::EXTENT)) => match (keys::extent_of(key), write) {
@@ -155,7 +173,29 @@ impl RowChange {
                     .map_or(RowChange::Content, |extent| RowChange::Extent(extent.row(id), extent.refs > 0)),
                 (None, _) => RowChange::Content,
             },
-            Some((false, _)) => RowChange::Content,
+            Some(_) => RowChange::Content,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whatever_a_rebuild_must_not_forget_is_content() {
+        let of = |key: Vec<u8>| RowChange::of(&key, &Write::Delete);
+        let kept =
+            "member/n enrolled/n/agent token/1 ca client-zone/n node/n disk/1 rate-limit scrub/settings new";
+        for name in kept.split(' ') {
+            assert_eq!(of(keys::record(name.as_bytes())), RowChange::Content, "{name}");
+        }
+        for kind in *b"bcdfghprvwx" {
+            assert_eq!(of(keys::prefix(keys::CLUSTER, kind)), RowChange::Content, "{}", kind as char);
+        }
+        for key in [keys::clock(), keys::layout(), keys::record(b"client/n"), keys::record(b"scrub/progress")]
+        {
+            assert_eq!(of(key), RowChange::Transient);
         }
     }
 }

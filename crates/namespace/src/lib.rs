@@ -134,7 +134,7 @@ pub use bounds::{MESSAGE_MAX, TooMany};
 pub use bucket::change::BucketChange;
 pub use bucket::rebuild::{RowsMut, keep_disks, leave_disks};
 pub use bucket::{
-    BucketCounters, Lookup, ObjectRow, ObjectState, RowChange, bucket_counters, covered_volumes,
+    BucketCounters, Lookup, ObjectRow, ObjectState, RowChange, bucket_counters, covered_volumes, cut_of,
     objects_from, stored_extents,
 };
 pub use changed::{ChangeLog, ChangeMark, Changed, VolumeChanges};
