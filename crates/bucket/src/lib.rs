@@ -6,7 +6,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `objects` | the names of objects; the owner and the roots |
+//! | `objects`, `root` | the names of objects; the owner and the roots |
 //! | `blob`, `changes` | the formats of file data and of changed rows |
 //! | `gateway`, `cache` | verified reads and uploads of extents; the cache on the node's disk |
 //! | `feed` | what has changed since the last recovery point, and which extents wait for their upload |
@@ -23,6 +23,7 @@ mod gateway;
 mod keeper;
 mod objects;
 mod recovery;
+mod root;
 
 use std::fmt;
 use std::path::Path;

@@ -13,6 +13,7 @@ use types::ObjectId;
 use uuid::Uuid;
 
 use crate::blob;
+pub use crate::root::Root;
 
 /// The number of roots, which take turns.
 pub const ROOTS: usize = 4;
@@ -29,25 +30,6 @@ pub(crate) struct Owner {
     pub(crate) cluster: Uuid,
     /// The latest generations, each with the number below which it may have written objects. The highest one owns the prefix.
     pub(crate) generations: BTreeMap<u32, u32>,
-}
-
-/// A recovery point.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Root {
-    /// The version of its format.
-    pub format: u32,
-    /// Whose it is.
-    pub cluster: Uuid,
-    /// Its number, which rises across generations.
-    pub cut: u64,
-    /// When its rows were taken, in seconds since 1970.
-    pub time: u64,
-    /// The objects that hold a metadata backup, in order.
-    pub base: Vec<u64>,
-    /// The objects that hold the rows that have changed since, in order.
-    pub changes: Vec<u64>,
-    /// The volumes all of whose data is in the bucket.
-    pub covered: Vec<u32>,
 }
 
 /// What is under the name of a root.
@@ -76,7 +58,7 @@ fn if_there<T>(found: Result<T, ObjectError>) -> Result<Option<T>, ObjectError> 
     }
 }
 
-fn root_name(slot: usize) -> String {
+pub(crate) fn root_name(slot: usize) -> String {
     format!("root/{slot}")
 }
 
@@ -85,13 +67,18 @@ pub(crate) async fn owner(store: &dyn ObjectStore) -> Result<Option<Owner>, Obje
     Ok(if_there(store.get(OWNER, None).await)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
+pub(crate) async fn root(
+    store: &dyn ObjectStore,
+    key: &RecoveryKey,
+    slot: usize,
+) -> Result<Slot, ObjectError> {
+    let Some(stored) = if_there(store.get(&root_name(slot), None).await)? else { return Ok(Slot::Empty) };
+    let root = key.open("root", stored).and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    Ok(root.map_or(Slot::Unreadable, Slot::Root))
+}
+
 pub(crate) async fn roots(store: &dyn ObjectStore, key: &RecoveryKey) -> Result<Vec<Slot>, ObjectError> {
-    let slot = async |slot| {
-        let Some(stored) = if_there(store.get(&root_name(slot), None).await)? else { return Ok(Slot::Empty) };
-        let root = key.open("root", stored).and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        Ok(root.map_or(Slot::Unreadable, Slot::Root))
-    };
-    try_join_all((0..ROOTS).map(slot)).await
+    try_join_all((0..ROOTS).map(|slot| root(store, key, slot))).await
 }
 
 impl Bucket {
@@ -154,7 +141,7 @@ impl Bucket {
         root: &Root,
     ) -> Result<(), ObjectError> {
         self.store
-            .put(&root_name(slot), key.seal("root", &serde_json::to_vec(root).expect("numbers and text")))
+            .replace(&root_name(slot), key.seal("root", &serde_json::to_vec(root).expect("numbers and text")))
             .await
     }
 }

@@ -37,7 +37,7 @@ mod stop;
 
 pub use log::{JournalLog, LogBackend, LogError, MemoryLog, Recovered};
 pub use lsm_rows::{
-    FrozenRows, LevelGuard, LsmRows, LsmView, MakeRoom, Observer, Room, RowsOpenError, StagedRows,
+    FrozenRows, LevelGuard, LsmRows, LsmView, MakeRoom, Observer, Recorder, Room, RowsOpenError, StagedRows,
     rows_folder,
 };
 pub use machine::{Namespace, StateMachine};

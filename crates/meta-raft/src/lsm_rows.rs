@@ -49,11 +49,15 @@ pub struct LsmRows {
     room: OnceLock<MakeRoom>,
     level_guard: OnceLock<LevelGuard>,
     observer: RwLock<Option<Observer>>,
+    recorder: OnceLock<Recorder>,
     changes: Mutex<ChangeLog>,
 }
 
 /// Sees each batch before it becomes visible, on the thread that applies it.
 pub type Observer = Box<dyn Fn(&Batch) + Send + Sync>;
+
+/// Like an [`Observer`], and also gets the index of the batch's log entry.
+pub type Recorder = Box<dyn Fn(u64, &Batch) + Send + Sync>;
 
 /// Makes room for a sync if there is little, and says how much there is.
 pub type MakeRoom = Box<dyn Fn() -> Room + Send + Sync>;
@@ -80,6 +84,7 @@ impl LsmRows {
             room: OnceLock::new(),
             level_guard: OnceLock::new(),
             observer: RwLock::default(),
+            recorder: OnceLock::new(),
             changes: Mutex::default(),
         })
     }
@@ -87,6 +92,11 @@ impl LsmRows {
     /// Shows `observer` all batches from now on, instead of an earlier one. It does not see a snapshot that is installed.
     pub fn observe(&self, observer: Observer) {
         *self.observer.write().unwrap_or_else(PoisonError::into_inner) = Some(observer);
+    }
+
+    /// Shows `recorder` the batches of all log entries from now on. Only the first call counts.
+    pub fn record_with(&self, recorder: Recorder) {
+        let _ = self.recorder.set(recorder);
     }
 
     /// The volumes that batches have changed since the rows were opened.
@@ -147,6 +157,9 @@ impl RowStore for LsmRows {
 
     fn commit(&self, batch: Batch, applied: Applied) -> Result<(), RowsError> {
         self.check_level(&level::Written(&batch))?;
+        if let Some((recorder, position)) = self.recorder.get().zip(applied.position) {
+            recorder(position.index, &batch);
+        }
         self.observer
             .read()
             .unwrap_or_else(PoisonError::into_inner)

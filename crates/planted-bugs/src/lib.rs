@@ -106,11 +106,15 @@ pub enum Bug {
     LostWriteUnreported = 48,
     /// A mount assumes that a caller has woken up, and started the lifetime of a name, soon after the reply.
     WakeUpAssumed = 49,
+    /// The bucket has only one copy of each root and of each object with metadata.
+    OneCopyOfMetadata = 50,
+    /// The leader does not verify the objects that its roots name.
+    RootsUnverified = 51,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 49] = [
+    pub const ALL: [Bug; 51] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -160,6 +164,8 @@ impl Bug {
         Bug::FenceWithoutGrace,
         Bug::LostWriteUnreported,
         Bug::WakeUpAssumed,
+        Bug::OneCopyOfMetadata,
+        Bug::RootsUnverified,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -196,6 +202,7 @@ impl Bug {
     /// Whether it is in the keeper of the bucket. The crate `bucket-model` catches those.
     pub fn is_in_bucket(self) -> bool {
         (Bug::CutSparesNothing as u8..=Bug::RebuildLeaks as u8).contains(&(self as u8))
+            || matches!(self, Bug::OneCopyOfMetadata | Bug::RootsUnverified)
     }
 
     /// Whether it is in two-way replication. The crate `two-way-model` catches those.

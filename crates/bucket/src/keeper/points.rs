@@ -127,7 +127,16 @@ impl Shared {
         let ids = |objects: &[Held]| objects.iter().map(|held| held.id.0).collect::<Vec<_>>();
         let (base, changes) = (ids(&chain.base), [ids(&chain.changes), ids(&places)].concat());
         let covered = covered.iter().map(|volume| volume.0).collect();
-        let root = Root { format: FORMAT, cluster: bucket.cluster, cut, time, base, changes, covered };
+        let root = Root {
+            format: FORMAT,
+            cluster: bucket.cluster,
+            cut,
+            time,
+            base,
+            changes,
+            covered,
+            ..Root::default()
+        };
         self.confirm_owner().await?;
         // A deposed leader fails here. A root that is later than this could name objects that are gone by then.
         self.barrier().await?;
