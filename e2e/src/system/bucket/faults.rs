@@ -62,6 +62,7 @@ pub(super) fn each_kind(dir: &Path, s3: &S3) -> anyhow::Result<()> {
         s3.set_fault(None);
         reader.join().ok().context("the reader panicked")?.with_context(|| format!("{fault:?}"))?;
     }
+    super::stuck::killed_reader_leaves_nothing(&unread, &served, s3)?;
     super::stuck::other_reads_proceed(&unread, &unread_bytes, s3)?;
     served.stop()?;
     up.fsck()

@@ -1,8 +1,9 @@
-//! Reads that wait for the bucket do not delay other reads of their mount.
+//! Reads that wait for the bucket do not delay other reads of their mount, and end with their programs.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
@@ -11,6 +12,7 @@ use random::content;
 
 use super::{BACKGROUND_MAX, MIB, write_synced};
 use crate::harness::s3::{Fault, S3};
+use crate::harness::served::Served;
 use crate::harness::wait::until;
 
 /// Far more than the kernel's initial limit of 64 background requests.
@@ -49,6 +51,24 @@ pub(super) fn other_reads_proceed(path: &Path, expected: &[u8], s3: &S3) -> anyh
         result?;
         readers.into_iter().try_for_each(|reader| reader.join().ok().context("a reader panicked")?)
     })
+}
+
+/// The read of a killed program ends during the outage. Only the bucket has the file at `path`.
+pub(super) fn killed_reader_leaves_nothing(path: &Path, served: &Served, s3: &S3) -> anyhow::Result<()> {
+    let await_waiting = |is_waiting: bool| {
+        served.status_until(BACKGROUND_MAX, &format!("a waiting request: {is_waiting}"), |status| {
+            let mut mounts = status["mounts"].as_array().into_iter().flatten();
+            Ok(mounts.any(|mount| mount["oldest_request_seconds"].as_u64() > Some(0)) == is_waiting)
+        })
+    };
+    s3.set_fault(Some(Fault::Outage));
+    let mut reader = Command::new("cat").arg(path).stdout(Stdio::null()).spawn()?;
+    let waited = await_waiting(true);
+    let killed = reader.kill().and_then(|()| reader.wait());
+    let ended = waited.and_then(|_| await_waiting(false));
+    s3.set_fault(None);
+    killed?;
+    ended.map(drop)
 }
 
 fn open_direct(path: &Path) -> anyhow::Result<File> {
