@@ -7,11 +7,11 @@ use crate::text::count;
 states! {
     /// The state of the copy in the bucket.
     BucketState {
-        /// The first recovery point of this leader is being made.
+        /// The first recovery point of this leader is being made or verified.
         Starting = "starting",
         /// The recovery point is within the objective, and no object that it needs is known to be lost.
         Current = "current",
-        /// The recovery point is older than that.
+        /// The recovery point is older than that, or the leader cannot read it.
         Behind = "behind",
         /// An object that a rebuild needs is missing or damaged, and has not been replaced.
         Damaged = "damaged",
@@ -113,11 +113,11 @@ impl BucketReport {
             (BucketState::Behind, None) => {
                 Some(format!("{location} has no current recovery point yet{cause}"))
             }
-            (BucketState::Behind, Some(_)) => {
+            (BucketState::Behind | BucketState::Damaged, Some(age)) if age >= rpo => {
                 Some(format!("the recovery point in {location} is older than {rpo} s{cause}"))
             }
-            (BucketState::Damaged, Some(age)) if age > rpo => {
-                Some(format!("the recovery point in {location} is older than {rpo} s{cause}"))
+            (BucketState::Behind, Some(_)) => {
+                Some(format!("cannot verify the recovery point in {location}{cause}"))
             }
             _ => self.error.as_ref().map(|_| format!("requests to {location} fail{cause}")),
         }
