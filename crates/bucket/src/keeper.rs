@@ -109,6 +109,9 @@ enum Trouble {
     /// It can be retried.
     #[error("{0}")]
     Passing(String),
+    /// The same, once the bucket has room.
+    #[error("{0}")]
+    Full(String),
     /// The prefix must not be written.
     #[error("{0}")]
     Refused(String),
@@ -116,7 +119,10 @@ enum Trouble {
 
 impl From<ObjectError> for Trouble {
     fn from(error: ObjectError) -> Trouble {
-        Trouble::Passing(error.to_string())
+        match error {
+            ObjectError::Full(why) => Trouble::Full(why),
+            error => Trouble::Passing(error.to_string()),
+        }
     }
 }
 
@@ -253,12 +259,13 @@ impl Shared {
     /// Notes how a step has ended: `None` if it is to be retried, and an error if the prefix must not be written.
     fn judge<T>(&self, task: Task, outcome: Result<T, Trouble>) -> Result<Option<T>, String> {
         let mut figures = self.figures();
+        figures.is_full.insert(task, matches!(outcome, Err(Trouble::Full(_))));
         match outcome {
             Ok(done) => {
                 figures.errors.remove(&task);
                 Ok(Some(done))
             }
-            Err(Trouble::Passing(why)) => {
+            Err(Trouble::Passing(why) | Trouble::Full(why)) => {
                 figures.failures += 1;
                 if figures.errors.insert(task, why.clone()).as_ref() != Some(&why) {
                     tracing::warn!(?task, error = why, "a request to the bucket failed; retrying");

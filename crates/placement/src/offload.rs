@@ -23,6 +23,22 @@ pub const DRILL: &str = "read-only-bucket";
 /// Says whether a dead extent is still needed for a recovery point.
 pub type IsNeeded = Arc<dyn Fn(ExtentId) -> bool + Send + Sync>;
 
+/// Looks for the next blobs from this one on, and adds those that it does not find to [`Offload::damaged`].
+pub type BlobSearch = Arc<dyn Fn(ObjectId) -> store::StoreFuture<BlobsSearched> + Send + Sync>;
+
+/// The result of one call of a [`BlobSearch`].
+#[derive(Default, Debug)]
+pub struct BlobsSearched {
+    /// The blobs that were looked for.
+    pub blobs: u64,
+    /// Of these, the ones that are missing or damaged.
+    pub damaged: u64,
+    /// Why some blobs were left out.
+    pub gap: Option<String>,
+    /// Where the search continues, unless it has ended.
+    pub next: Option<ObjectId>,
+}
+
 /// Whether the prefix in the bucket is this cluster's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Ownership {
@@ -58,6 +74,10 @@ pub struct Offload {
     pub hot: BTreeSet<ExtentId>,
     /// Blobs that are missing or damaged.
     pub damaged: BTreeSet<ObjectId>,
+    /// Those of them of which the store has told the leader that they do not exist. A check need not try to read them.
+    pub absent: BTreeSet<ObjectId>,
+    /// Looks for blobs on behalf of `fsck`.
+    pub blob_search: Option<BlobSearch>,
     /// The volumes with extents that wait for their upload.
     pub backlog: BTreeSet<VolumeId>,
     /// Uploads have been failing for longer than a brief fault lasts.

@@ -142,7 +142,7 @@ impl S3 {
         *self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner) = fault;
     }
 
-    /// The number of GETs with a range, which read blobs.
+    /// The number of GETs that read file data from blobs.
     pub fn gets(&self) -> u64 {
         self.shared.gets.load(Relaxed)
     }
@@ -166,6 +166,13 @@ impl S3 {
     }
 }
 
+/// Whether a range is longer than the headers and footers by which the leader looks for objects.
+fn reads_data(range: &str) -> bool {
+    let ends = range.trim().strip_prefix("bytes=").and_then(|ends| ends.split_once('-'));
+    let length = ends.and_then(|(first, last)| last.parse::<u64>().ok()?.checked_sub(first.parse().ok()?));
+    length.is_some_and(|length| length >= 32)
+}
+
 impl Drop for S3 {
     fn drop(&mut self) {
         self.shared.has_ended.store(true, Relaxed);
@@ -186,7 +193,7 @@ impl Shared {
         {
             let fault = self.fault();
 
-            self.gets.fetch_add(request.header("range").is_some().into(), Relaxed);
+            self.gets.fetch_add(request.header("range").is_some_and(reads_data).into(), Relaxed);
             self.faulted.fetch_add(fault.is_some().into(), Relaxed);
             while fault == Some(Fault::Hang) && self.fault() == fault && !self.has_ended.load(Relaxed) {
                 thread::sleep(Duration::from_millis(20));

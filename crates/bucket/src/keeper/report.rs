@@ -23,6 +23,8 @@ pub(super) struct Figures {
     pub(super) refusal: Option<String>,
     /// The tasks whose last step has failed.
     pub(super) errors: BTreeMap<Task, String>,
+    /// Whether the last step of each task has failed for lack of room in the bucket.
+    pub(super) is_full: BTreeMap<Task, bool>,
     pub(super) failures: u64,
     /// Whether the last cut has its root.
     pub(super) has_last_cut: bool,
