@@ -4,15 +4,16 @@
 //! key. FUSE does not report bind mounts. One thread therefore follows the mount table of this process, and sets an extended
 //! attribute on each new source. The attribute stays, because the directory will probably be mounted again.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
-use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
+use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, XattrFlags};
 use rustix::io::Errno;
 
@@ -27,6 +28,12 @@ const MARKS_MAX: usize = 64;
 
 /// The shortest time between two readings of the mount table.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// The longest wait for a change of the mount table while a source is not marked.
+const UNSETTLED_WAIT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+
+/// The pause before a failed mark is tried again. The volume may have been full, or cut off.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The filesystems whose bind mounts are marked.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -71,32 +78,15 @@ fn watch(watched: Watched) -> io::Result<()> {
 
 impl Watcher {
     fn run(&self, table: &File) {
-        let (mut marked, mut marking) = (HashSet::new(), Vec::new());
-        let mut is_behind = false;
+        let mut marks = Marks::default();
         loop {
-            if !is_behind {
-                // The kernel reports a change of the table as urgent data.
-                let mut events = [PollFd::new(table, PollFlags::PRI), PollFd::new(&self.wake, PollFlags::IN)];
-                let _ = poll(&mut events, None);
-                let _ = rustix::io::read(&self.wake, &mut [0_u8; 8]);
-            }
             let sources = self.sources(&rows().unwrap_or_default());
-            marked.retain(|source| sources.contains(source));
-            marking.retain(|thread: &std::thread::JoinHandle<()>| !thread.is_finished());
-            is_behind = false;
-            for source in sources {
-                if marked.contains(&source) {
-                    continue;
-                }
-                match (marking.len() < MARKS_MAX).then(|| source.clone().mark_in_background()) {
-                    Some(Ok(thread)) => {
-                        marking.push(thread);
-                        marked.insert(source);
-                    }
-                    _ => is_behind = true,
-                }
-            }
+            let is_settled = marks.advance(&sources, Instant::now(), Source::mark_in_background);
             std::thread::sleep(PAUSE);
+            // The kernel reports a change of the table as urgent data.
+            let mut events = [PollFd::new(table, PollFlags::PRI), PollFd::new(&self.wake, PollFlags::IN)];
+            let _ = poll(&mut events, (!is_settled).then_some(&UNSETTLED_WAIT));
+            let _ = rustix::io::read(&self.wake, &mut [0_u8; 8]);
         }
     }
 
@@ -118,6 +108,52 @@ impl Watcher {
     }
 }
 
+/// A thread that marks one source.
+type Attempt = JoinHandle<io::Result<()>>;
+
+/// The state of each source's mark.
+#[derive(Default)]
+struct Marks {
+    done: HashSet<Source>,
+    running: HashMap<Source, Attempt>,
+    /// When the last attempt was found to have failed.
+    failed: HashMap<Source, Instant>,
+}
+
+impl Marks {
+    /// Collects the finished attempts, and starts those that are due. Returns whether all sources are marked.
+    fn advance(
+        &mut self,
+        sources: &HashSet<Source>,
+        now: Instant,
+        mut start: impl FnMut(Source) -> io::Result<Attempt>,
+    ) -> bool {
+        for (source, attempt) in self.running.extract_if(|_, attempt| attempt.is_finished()) {
+            if let Ok(Err(error)) = attempt.join() {
+                let path = source.volume.join(&source.path);
+                if self.failed.insert(source, now).is_none() {
+                    tracing::warn!(path = %path.display(), %error, "cannot mark a directory as mounted; retrying");
+                }
+            } else {
+                self.done.insert(source);
+            }
+        }
+        self.done.retain(|source| sources.contains(source));
+        self.failed.retain(|source, _| sources.contains(source));
+        for source in sources.difference(&self.done) {
+            let is_due = self.failed.get(source).is_none_or(|failed| now - *failed >= RETRY_INTERVAL);
+            if is_due
+                && self.running.len() < MARKS_MAX
+                && !self.running.contains_key(source)
+                && let Ok(attempt) = start(source.clone())
+            {
+                self.running.insert(source.clone(), attempt);
+            }
+        }
+        self.done.len() == sources.len()
+    }
+}
+
 /// What a bind mount shows.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Source {
@@ -130,18 +166,14 @@ struct Source {
 }
 
 impl Source {
-    fn mark_in_background(self) -> io::Result<std::thread::JoinHandle<()>> {
+    fn mark_in_background(self) -> io::Result<Attempt> {
         std::thread::Builder::new().name("bind-mount".into()).spawn(move || {
             // This process may be the one that serves the mount.
-            let result = apart(None, || self.mark()).and_then(|marked| match marked {
+            apart(None, || self.mark()).and_then(|marked| match marked {
                 // It is marked, gone or a file, or this mount cannot set the attribute.
                 Err(Errno::EXIST | Errno::NOENT | Errno::NOTDIR | Errno::ROFS | Errno::PERM) => Ok(()),
                 other => Ok(other?),
-            });
-            if let Err(error) = result {
-                let path = self.volume.join(&self.path);
-                tracing::warn!(path = %path.display(), %error, "cannot mark a directory as mounted");
-            }
+            })
         })
     }
 
@@ -164,10 +196,33 @@ mod tests {
     use std::collections::HashSet;
     use std::path::PathBuf;
     use std::sync::Mutex;
+    use std::time::Instant;
 
     use rustix::event::{EventfdFlags, eventfd};
 
-    use super::{Row, Watched, Watcher};
+    use super::{Errno, Marks, RETRY_INTERVAL, Row, Source, Watched, Watcher};
+
+    #[test]
+    fn a_failed_mark_is_tried_again_after_a_pause() {
+        let source = Source { mount: 1, dev: (0, 50), volume: "/volume".into(), path: "a".into() };
+        let (sources, began) = (HashSet::from([source]), Instant::now());
+        let (mut marks, mut attempts) = (Marks::default(), 0);
+        let mut advance = |now: Instant| {
+            while marks.running.values().any(|attempt| !attempt.is_finished()) {
+                std::thread::yield_now();
+            }
+            let is_settled = marks.advance(&sources, now, |_| {
+                attempts += 1;
+                let result = if attempts == 1 { Err(Errno::NOSPC.into()) } else { Ok(()) };
+                Ok(std::thread::spawn(|| result))
+            });
+            (attempts, is_settled)
+        };
+        assert_eq!(advance(began), (1, false));
+        assert_eq!(advance(began), (1, false));
+        assert_eq!(advance(began + RETRY_INTERVAL), (2, false));
+        assert_eq!(advance(began + RETRY_INTERVAL * 2), (2, true));
+    }
 
     #[test]
     fn only_bind_mounts_of_holdfast_are_marked() {
