@@ -52,17 +52,13 @@ pub(super) async fn start(
     let requested = requested(args)?;
     let Some(at) = requested.or(default) else { return Ok(async {}.boxed()) };
     match bind(at) {
-        Ok((listener, socket)) => {
-            let sockets = (TcpListener::from_std(listener)?, UdpSocket::from_std(socket)?);
-            tracing::info!(address = %sockets.0.local_addr()?, "serving the portmapper");
-            Ok(portmap::serve(table, exports, sockets, stop).boxed())
-        }
+        Ok(sockets) => Ok(portmap::serve(table, exports, adopt(sockets)?, stop).boxed()),
         Err(error) if requested.is_some() => Err(error).with_context(|| cannot_listen(at)),
         Err(error) => {
             let registration = Registration { socket: RPCBIND_SOCKET.into(), table };
-            let mut registrar = Registrar { registration, at, cause: error.kind(), last: None };
+            let mut registrar = Registrar::new(registration, at, error.kind());
             registrar.register().await;
-            Ok(registrar.maintain(stop).boxed())
+            Ok(registrar.maintain(exports, stop).boxed())
         }
     }
 }
@@ -85,7 +81,15 @@ fn bind(at: SocketAddr) -> io::Result<(std::net::TcpListener, std::net::UdpSocke
     Ok((listener, socket.into()))
 }
 
-/// Keeps the gateway in the table of `rpcbind`.
+/// Hands the sockets to the runtime, for the gateway's own portmapper.
+fn adopt(
+    (listener, socket): (std::net::TcpListener, std::net::UdpSocket),
+) -> io::Result<(TcpListener, UdpSocket)> {
+    tracing::info!(address = %listener.local_addr()?, "serving the portmapper");
+    Ok((TcpListener::from_std(listener)?, UdpSocket::from_std(socket)?))
+}
+
+/// Keeps the gateway in the table of `rpcbind`. If another program had the port, takes it when it becomes free.
 struct Registrar {
     registration: Registration,
     /// The address on which the gateway cannot listen itself, and why.
@@ -93,12 +97,25 @@ struct Registrar {
     cause: ErrorKind,
     /// The problem of the last attempt, once there was an attempt. Only changes are logged.
     last: Option<Option<String>>,
+    /// Whether `rpcbind` has ever answered. The port is then left free while `rpcbind` restarts.
+    has_rpcbind: bool,
 }
 
 impl Registrar {
-    async fn maintain(mut self, mut stop: Stop) {
+    fn new(registration: Registration, at: SocketAddr, cause: ErrorKind) -> Registrar {
+        Registrar { registration, at, cause, last: None, has_rpcbind: false }
+    }
+
+    fn take_port(&self) -> Option<(TcpListener, UdpSocket)> {
+        if self.has_rpcbind { None } else { bind(self.at).and_then(adopt).ok() }
+    }
+
+    async fn maintain(mut self, exports: Arc<Exports>, mut stop: Stop) {
         while tokio::time::timeout(REGISTRATION_INTERVAL, &mut stop).await.is_err() {
             self.register().await;
+            if let Some(sockets) = self.take_port() {
+                return portmap::serve(self.registration.table, exports, sockets, stop).await;
+            }
         }
         if let Err(error) = self.registration.remove().await {
             tracing::debug!(%error, "cannot remove the entries from rpcbind");
@@ -106,7 +123,9 @@ impl Registrar {
     }
 
     async fn register(&mut self) {
-        let problem = match self.registration.add().await {
+        let added = self.registration.add().await;
+        self.has_rpcbind |= added.is_ok();
+        let problem = match added {
             // A machine that is an NFS client has a lock manager of its own, which also refuses locks.
             Ok(taken) => taken.iter().find(|program| **program != nfs3::LOCK_MANAGER).map(|program| {
                 format!("rpcbind lists another server for program {program}; stop that server")
@@ -122,5 +141,31 @@ impl Registrar {
             }
         }
         self.last = Some(problem);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, ErrorKind, Registrar, Registration, Table, bind};
+
+    #[tokio::test]
+    async fn a_port_that_becomes_free_is_taken_unless_rpcbind_had_it() {
+        // No other test binds this address.
+        let other = bind("127.0.111.1:0".parse().unwrap()).unwrap();
+        let at = other.0.local_addr().unwrap();
+        let table = Table { server: at, programs: Vec::new() };
+        let registration = Registration { socket: "/nonexistent".into(), table };
+        let mut registrar = Registrar::new(registration, at, ErrorKind::AddrInUse);
+        registrar.register().await;
+        assert!(registrar.take_port().is_none());
+        drop(other);
+        // A child process of another test has the sockets until it has called exec.
+        let is_taken = || {
+            std::thread::sleep(Duration::from_millis(1));
+            registrar.take_port().is_some()
+        };
+        assert!(std::iter::repeat_with(is_taken).take(10_000).any(|is_taken| is_taken));
+        registrar.has_rpcbind = true;
+        assert!(registrar.take_port().is_none());
     }
 }
