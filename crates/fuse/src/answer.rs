@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use namespace::{Attr, DirEntry, FileKind};
 use types::Errno;
-use vfs::{Listed, Op, Outcome};
+use vfs::{Abandonment, Listed, Op, Outcome};
 
 use crate::server::Server;
 
@@ -12,6 +12,11 @@ use crate::server::Server;
 pub(crate) trait Answer: Send + 'static {
     /// The operation does not end at once. May be told twice.
     fn waits(&mut self) {}
+
+    /// For a read that waits: what ends it if its caller goes away.
+    fn abandonment(&self) -> Option<Arc<Abandonment>> {
+        None
+    }
 
     /// Tells the kernel that it worked; an outcome of the wrong kind is a bug of the filesystem and told as `EIO`.
     fn succeed(self, outcome: Outcome) -> Result<u64, Errno>;

@@ -125,6 +125,7 @@ impl Server {
                 running.note_wait(shared);
                 let shared = Arc::clone(shared);
                 self.runtime.spawn(async move {
+                    let future = vfs::Abandonment::scope(answer.abandonment(), future);
                     let result = request_id.scope(future).await;
                     shared.finish(&running, result, answer);
                 });

@@ -21,7 +21,7 @@ pub trait Filesystem: Send + Sync + 'static {
     /// Runs one operation. [`Op`] documents the expected [`Outcome`]; the kernel receives `EIO` for any other.
     ///
     /// The returned future runs to completion even if the calling process or the mount goes away. It is dropped early
-    /// only when the runtime shuts down.
+    /// only when the runtime shuts down. A read can be told to end early with an [`Abandonment`](crate::Abandonment).
     fn handle(self: Arc<Self>, op: Op, ctx: Ctx) -> OpFuture;
 
     /// Reports that a request was answered, or will not be resent for some other reason. Called only for

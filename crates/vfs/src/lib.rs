@@ -88,7 +88,7 @@ pub use op::{
     Ctx, Handle, Listed, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, SeekTo, StatFs, TimeToLive,
     WriteFlags,
 };
-pub use read::Chunks;
+pub use read::{Abandonment, Chunks};
 pub use read_ahead::ReadAheadFigures;
 pub use resent::StaleKernelState;
 

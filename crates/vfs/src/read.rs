@@ -1,10 +1,12 @@
 //! Reads: the committed bytes that a file's map names, with buffered writes laid over them.
 
+mod abandon;
 mod chunks;
 mod fetch;
 mod parts;
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 
 use extents::ReadExtentError;
@@ -12,6 +14,7 @@ use futures_util::future::BoxFuture;
 use namespace::{Answer, Attr, Query};
 use types::{Errno, FILE_SIZE_MAX, Ino};
 
+pub use self::abandon::Abandonment;
 pub use self::chunks::Chunks;
 pub(crate) use self::parts::{Part, merge};
 use crate::errno;
@@ -153,7 +156,7 @@ impl Vfs {
         let range = offset..offset + bytes.len() as u64;
         // Erased, because the compiler otherwise exceeds its recursion limit in the callers of a flush.
         let read: BoxFuture<'_, _> = Box::pin(self.read_mapped(ino, &range, &[]));
-        let (chunks, attr) = read.await?;
+        let (chunks, attr) = Abandonment::scope(None, read).await?;
         let mut filled = 0;
         for slice in chunks.slices() {
             bytes[filled..][..slice.len()].copy_from_slice(slice);
@@ -212,7 +215,8 @@ impl Vfs {
             };
             let shown = at..end.min(attr.size);
             let parts: Vec<Part> = segments.iter().filter_map(|segment| Part::of(segment, &shown)).collect();
-            let placed = fetch::fetch(&self.volume, parts, ahead).await;
+            let placed = abandon::unless_abandoned(pin!(fetch::fetch(&self.volume, parts, ahead))).await;
+            let placed = placed.ok_or(Errno::EINTR)?;
             // Bytes that no extent contains are inline at the start of the file, and zeros elsewhere.
             let pad = |chunks: &mut Chunks, until: u64| {
                 let from = (range.start + chunks.len() as u64).min(prefix.len() as u64);

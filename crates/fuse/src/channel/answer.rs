@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use types::{Errno, Ino};
-use vfs::{Op, Outcome};
+use vfs::{Abandonment, Op, Outcome};
 
 use super::connection::{Connection, Ticket};
 use super::header::Header;
@@ -20,6 +20,8 @@ enum Manner {
     Finish,
     /// It has no effect but those that its outcome shows.
     Look,
+    /// It reads file data, and stops waiting for it.
+    Read { fills_pages: bool },
     /// It opens the inode.
     Open(Ino),
     /// It opens the directory.
@@ -38,13 +40,13 @@ impl From<&Op> for Manner {
             Op::Lookup { .. }
             | Op::GetAttr { .. }
             | Op::ReadLink { .. }
-            | Op::Read { .. }
             | Op::ReadDir { .. }
             | Op::StatFs { .. }
             | Op::GetXattr { .. }
             | Op::ListXattr { .. }
             | Op::GetLock { .. }
             | Op::Seek { .. } => Manner::Look,
+            Op::Read { flags, .. } => Manner::Read { fills_pages: flags.fills_pages },
             Op::SetLock { waits: true, .. } => Manner::Lock,
             Op::Open { ino, flags } if !flags.truncate => Manner::Open(*ino),
             Op::OpenDir { ino } => Manner::OpenDir(*ino),
@@ -66,6 +68,7 @@ pub(super) struct Reply {
     shape: Shape,
     manner: Manner,
     waits: bool,
+    abandonment: Option<Arc<Abandonment>>,
 }
 
 impl Reply {
@@ -84,6 +87,7 @@ impl Reply {
             shape,
             manner: Manner::from(op),
             waits: false,
+            abandonment: None,
         }
     }
 
@@ -139,10 +143,17 @@ impl Answer for Reply {
             Manner::Sync => Mode::IfKilled,
             Manner::Change => Mode::Ask,
             Manner::Lock => Mode::Tell,
+            Manner::Read { fills_pages: true } => Mode::FillsPages,
             _ => Mode::Answer,
         };
-        let waiter = Waiter { ticket: self.ticket.clone(), pid: self.pid, mode, shape: self.shape };
+        self.abandonment = matches!(self.manner, Manner::Read { .. }).then(Arc::default);
+        let (ticket, abandonment) = (self.ticket.clone(), self.abandonment());
+        let waiter = Waiter { ticket, pid: self.pid, mode, shape: self.shape, abandonment };
         self.connection.waiting.begin(self.request, waiter);
+    }
+
+    fn abandonment(&self) -> Option<Arc<Abandonment>> {
+        self.abandonment.clone()
     }
 
     fn succeed(self, outcome: Outcome) -> Result<u64, Errno> {

@@ -13,16 +13,20 @@
 //!   is answered [`GRACE`] after the interruption, whatever the signal was. A sync is not, because its reply may
 //!   carry a write-back error.
 //!
+//! A read through the page cache is different: its killed caller exits at once, and the request stays. It is answered once
+//! its caller, having been seen, no longer exists. Another program that waits for those pages then reads them itself. Any
+//! read that is answered early also stops waiting for its data.
+//!
 //! What changes something is told ([`vfs::Filesystem::interrupt`]): it alone knows whether it has begun, and what it comes
 //! to. So is what waits for a lock, of every signal: fcntl(2) and flock(2) say that it ends them. Closing is finished.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use types::Errno;
-use vfs::Outcome;
+use vfs::{Abandonment, Outcome};
 
 use super::connection::Ticket;
 use super::reply::Shape;
@@ -53,6 +57,8 @@ pub(super) enum Caller {
     Killed,
     /// It is not.
     Alive,
+    /// No such thread exists here. It has exited, or belongs to another pid namespace.
+    Missing,
     /// Nothing.
     Unseen,
 }
@@ -62,6 +68,8 @@ pub(super) enum Caller {
 pub(super) enum Mode {
     /// It is answered with `EINTR`.
     Answer,
+    /// The same, also if its caller has exited.
+    FillsPages,
     /// The same, but only if its caller is seen to be killed.
     IfKilled,
     /// It is told, and says whether there is an answer yet.
@@ -79,6 +87,8 @@ pub(super) struct Waiter {
     pub(super) mode: Mode,
     /// What its answer looks like.
     pub(super) shape: Shape,
+    /// Ends a read that was answered early.
+    pub(super) abandonment: Option<Arc<Abandonment>>,
 }
 
 #[derive(Clone)]
@@ -86,6 +96,8 @@ struct Wait {
     waiter: Waiter,
     since: Instant,
     interrupted: Option<Instant>,
+    /// It fills pages, and its caller was seen alive.
+    was_seen: bool,
 }
 
 #[derive(Default)]
@@ -132,7 +144,7 @@ impl Waiting {
             table.early.remove(at);
             since
         });
-        table.waits.insert(request, Wait { waiter, since, interrupted });
+        table.waits.insert(request, Wait { waiter, since, interrupted, was_seen: false });
         drop(table);
         if self.is_idle.load(Ordering::SeqCst) || interrupted.is_some() {
             self.wake();
@@ -214,18 +226,23 @@ impl Waiting {
             }
             // A caller with a deep queue has thousands of requests.
             let mut callers = HashMap::new();
-            for (request, Wait { waiter, interrupted, .. }) in suspects {
+            for (request, Wait { waiter, interrupted, was_seen, .. }) in suspects {
                 let caller = *callers.entry(waiter.pid).or_insert_with(|| look(waiter.pid));
                 let after = interrupted.map(|at| at.elapsed());
-                if !is_due(waiter.mode, caller, after) {
+                if (waiter.mode, caller, was_seen) == (Mode::FillsPages, Caller::Alive, false) {
+                    self.tables.of(request).waits.entry(request).and_modify(|wait| wait.was_seen = true);
+                }
+                let has_exited = was_seen && caller == Caller::Missing;
+                if !has_exited && !is_due(waiter.mode, caller, after) {
                     continue;
                 }
                 let told = match waiter.mode {
                     Mode::Ask | Mode::Tell => ask(request, caller == Caller::Killed),
-                    Mode::Answer | Mode::IfKilled => Some(Err(Errno::EINTR)),
+                    Mode::Answer | Mode::FillsPages | Mode::IfKilled => Some(Err(Errno::EINTR)),
                 };
-                if let Some(told) = told {
-                    self.take(request, || answer(waiter, told));
+                let abandonment = waiter.abandonment.clone();
+                if told.is_some_and(|told| self.take(request, || answer(waiter, told))) {
+                    abandonment.inspect(|read| read.abandon());
                 }
             }
         }
@@ -251,7 +268,9 @@ fn is_due(mode: Mode, caller: Caller, interrupted: Option<Duration>) -> bool {
         _ if mode == Mode::Tell && interrupted.is_some() => true,
         Caller::Killed => true,
         Caller::Alive => false,
-        Caller::Unseen => mode != Mode::IfKilled && interrupted.is_some_and(|ago| ago >= GRACE),
+        Caller::Missing | Caller::Unseen => {
+            mode != Mode::IfKilled && interrupted.is_some_and(|ago| ago >= GRACE)
+        }
     }
 }
 
@@ -263,6 +282,7 @@ pub(super) fn look(pid: u32) -> Caller {
     match std::fs::read_to_string(format!("/proc/{pid}/status")) {
         Ok(status) if kill_is_pending(&status) => Caller::Killed,
         Ok(_) => Caller::Alive,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Caller::Missing,
         Err(_) => Caller::Unseen,
     }
 }
@@ -278,10 +298,10 @@ fn kill_is_pending(status: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{
-        ABANDONED_MAX, Caller, EARLY_MAX, Errno, GRACE, Mode, Outcome, Shape, Ticket, Waiter, Waiting,
+        ABANDONED_MAX, Caller, EARLY_MAX, Errno, GRACE, LONG, Mode, Outcome, Shape, Ticket, Waiter, Waiting,
         is_due, kill_is_pending, look,
     };
-    use std::sync::atomic::Ordering;
+    use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::mpsc;
     use std::time::Duration;
 
@@ -290,7 +310,7 @@ mod tests {
 
     fn waiter(unique: u64) -> Waiter {
         let ticket = Ticket { unique, slot: None };
-        Waiter { ticket, pid: 7, mode: Mode::Answer, shape: Shape::Written }
+        Waiter { ticket, pid: 7, mode: Mode::Answer, shape: Shape::Written, abandonment: None }
     }
 
     /// What is answered while `then` runs.
@@ -408,6 +428,28 @@ mod tests {
     }
 
     #[test]
+    fn only_a_read_of_pages_is_answered_when_its_caller_has_exited() {
+        let (waiting, was_seen, (tell, told)) = (Waiting::default(), AtomicBool::new(false), mpsc::channel());
+        let pages = |unique| Waiter { mode: Mode::FillsPages, ..waiter(unique) };
+        // Asynchronous direct I/O outlives the thread that began it, and a caller that was never seen may be alive.
+        waiting.begin(2, waiter(2));
+        waiting.begin(4, Waiter { pid: 8, ..pages(4) });
+        waiting.begin(6, pages(6));
+        let look = |pid| match pid == 7 && !was_seen.swap(true, Ordering::SeqCst) {
+            true => Caller::Alive,
+            false => Caller::Missing,
+        };
+        std::thread::sleep(LONG);
+        std::thread::scope(|scope| {
+            let answer = move |waiter: Waiter, _| tell.send(waiter.ticket.unique).expect("heard");
+            scope.spawn(|| waiting.watch(look, answer, |_, _| None));
+            assert_eq!(told.recv(), Ok(6));
+            waiting.stop();
+        });
+        assert!(waiting.end(2) && waiting.end(4) && !waiting.end(6));
+    }
+
+    #[test]
     fn not_too_many_run_on_without_a_caller() {
         let waiting = Waiting::default();
         let all = ABANDONED_MAX as u64 + 1;
@@ -428,7 +470,7 @@ mod tests {
         assert!(!kill_is_pending(""));
         assert_eq!(
             (look(std::process::id()), look(0), look(u32::MAX)),
-            (Caller::Alive, Caller::Unseen, Caller::Unseen)
+            (Caller::Alive, Caller::Unseen, Caller::Missing)
         );
     }
 }

@@ -53,7 +53,8 @@ pub(super) fn other_reads_proceed(path: &Path, expected: &[u8], s3: &S3) -> anyh
     })
 }
 
-/// The read of a killed program ends during the outage. Only the bucket has the file at `path`.
+/// The read of a killed program ends during an outage. Only the bucket has the file at `path`. The outage lasts beyond this
+/// call, so that the file is not cached.
 pub(super) fn killed_reader_leaves_nothing(path: &Path, served: &Served, s3: &S3) -> anyhow::Result<()> {
     let await_waiting = |is_waiting: bool| {
         served.status_until(BACKGROUND_MAX, &format!("a waiting request: {is_waiting}"), |status| {
@@ -64,11 +65,8 @@ pub(super) fn killed_reader_leaves_nothing(path: &Path, served: &Served, s3: &S3
     s3.set_fault(Some(Fault::Outage));
     let mut reader = Command::new("cat").arg(path).stdout(Stdio::null()).spawn()?;
     let waited = await_waiting(true);
-    let killed = reader.kill().and_then(|()| reader.wait());
-    let ended = waited.and_then(|_| await_waiting(false));
-    s3.set_fault(None);
-    killed?;
-    ended.map(drop)
+    reader.kill().and_then(|()| reader.wait())?;
+    waited.and_then(|_| await_waiting(false)).map(drop)
 }
 
 fn open_direct(path: &Path) -> anyhow::Result<File> {
