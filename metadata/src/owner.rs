@@ -16,6 +16,9 @@ const REPLICA: &str = "replica";
 /// Exists in a directory that `holdfast rebuild` has made.
 const REBUILT: &str = "rebuilt";
 
+/// Exists in a directory that `holdfast rebuild --read-only` has made, so that no restore replaces its metadata.
+const DRILL: &str = "drill";
+
 /// Files that `holdfast up` leaves in its directory, and an agent does not.
 const TRACES_OF_UP: [&str; 2] = ["holder.sock.lock", "scrub.json"];
 
@@ -53,6 +56,16 @@ pub fn mark_replica(data: &Path) -> anyhow::Result<()> {
 /// Durably records that the directory was rebuilt from a bucket.
 pub fn mark_rebuilt(data: &Path) -> anyhow::Result<()> {
     mark(data, REBUILT)
+}
+
+/// Durably records that the directory was rebuilt for a drill.
+pub fn mark_drill(data: &Path) -> anyhow::Result<()> {
+    mark(data, DRILL)
+}
+
+/// Whether the directory was rebuilt for a drill.
+pub fn is_drill(data: &Path) -> bool {
+    data.join(DRILL).exists()
 }
 
 /// Whether the directory was rebuilt from a bucket, and neither `up` nor `metadata serve` has used it yet.
