@@ -43,6 +43,15 @@ impl RecoveryKey {
         [MAGIC, &salt[..], &body].concat()
     }
 
+    /// A number that tells keys apart. It reveals no more about the key than a sealed object does.
+    pub fn fingerprint(&self) -> u64 {
+        let key = derive(self.0.as_bytes(), &[0; SALT], b"holdfast recovery fingerprint");
+        let tag = key.seal_in_place_separate_tag(nonce(0), Aad::empty(), &mut []);
+        u64::from_le_bytes(
+            *tag.expect("there is no content").as_ref().first_chunk().expect("a tag has 16 bytes"),
+        )
+    }
+
     /// Whether an object that begins with these bytes was sealed, with whatever key.
     pub fn is_sealed(start: &[u8]) -> bool {
         start.starts_with(MAGIC)
@@ -78,5 +87,7 @@ mod tests {
             );
         }
         assert_eq!(RecoveryKey::new(" short "), None);
+        assert_eq!(key("a").fingerprint(), key("a").fingerprint());
+        assert_ne!(key("a").fingerprint(), key("b").fingerprint());
     }
 }

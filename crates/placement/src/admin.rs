@@ -81,6 +81,10 @@ impl Driver {
             AdminRequest::SetTier { volume, tier, cold_redundancy } => {
                 self.set_tier(&volume, tier.as_deref(), cold_redundancy.as_deref(), by).await
             }
+            AdminRequest::Bucket { order } => {
+                let handler = self.offload().orders.clone();
+                handler.map(|handler| handler(order)).ok_or_else(|| Refusal::Invalid("this installation writes to no bucket".into()))
+            }
             AdminRequest::Heat { volume, cursor } => {
                 let (volume, after) =
                     (self.volume_named(&volume).await?.id, cursor.as_ref().map(types::ExtentId::from_bytes));

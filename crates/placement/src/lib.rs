@@ -56,7 +56,7 @@ pub use cleanup::SweepError;
 pub use driver::{Driver, DriverError};
 pub use figures::{Counts, Figures};
 pub use fill::{Fill, FillError, FillStep};
-pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, Ownership, Readable};
+pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use providing::Providing;
 pub use reclaim::{Reclaim, ReclaimError};

@@ -8,6 +8,7 @@ use std::sync::{Arc, MutexGuard};
 use extents::{Group, Placement, checksummed, read_from_bucket};
 use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange};
+use status::admin::{AdminAnswer, BucketOrder};
 use store::{BucketError, Checksummed, DiskId, Gateway, Origin, Put, PutError, Reader};
 use types::{ExtentId, FragmentKind, LayoutId, ObjectId, VolumeId};
 
@@ -22,6 +23,9 @@ pub const DRILL: &str = "read-only-bucket";
 
 /// Says whether a dead extent is still needed for a recovery point.
 pub type IsNeeded = Arc<dyn Fn(ExtentId) -> bool + Send + Sync>;
+
+/// Passes an administrator's order to the keeper.
+pub type OrderHandler = Arc<dyn Fn(BucketOrder) -> AdminAnswer + Send + Sync>;
 
 /// Looks for the next blobs from this one on, and adds those that it does not find to [`Offload::damaged`].
 pub type BlobSearch = Arc<dyn Fn(ObjectId) -> store::StoreFuture<BlobsSearched> + Send + Sync>;
@@ -64,6 +68,8 @@ pub struct Offload {
     pub is_pass_wanted: bool,
     /// The way to the bucket on one machine. In a cluster, each agent is one.
     pub gateway: Option<Arc<dyn Gateway>>,
+    /// Takes the administrator's orders, if this installation may write to a bucket.
+    pub orders: Option<OrderHandler>,
     /// Reclaim spares these extents.
     pub is_needed: Option<IsNeeded>,
     /// Extents that placement wants uploaded, with their stored bytes.

@@ -110,11 +110,15 @@ pub enum Bug {
     OneCopyOfMetadata = 50,
     /// The leader does not verify the objects that its roots name.
     RootsUnverified = 51,
+    /// A leader accepts any owner of its cluster and generation, so a copy of the cluster writes beside it.
+    OwnerIgnoresWriter = 52,
+    /// A restored cluster continues in a generation that an earlier restore has used.
+    RestoreSharesGeneration = 53,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 51] = [
+    pub const ALL: [Bug; 53] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -166,6 +170,8 @@ impl Bug {
         Bug::WakeUpAssumed,
         Bug::OneCopyOfMetadata,
         Bug::RootsUnverified,
+        Bug::OwnerIgnoresWriter,
+        Bug::RestoreSharesGeneration,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -202,7 +208,7 @@ impl Bug {
     /// Whether it is in the keeper of the bucket. The crate `bucket-model` catches those.
     pub fn is_in_bucket(self) -> bool {
         (Bug::CutSparesNothing as u8..=Bug::RebuildLeaks as u8).contains(&(self as u8))
-            || matches!(self, Bug::OneCopyOfMetadata | Bug::RootsUnverified)
+            || (Bug::OneCopyOfMetadata as u8..=Bug::RestoreSharesGeneration as u8).contains(&(self as u8))
     }
 
     /// Whether it is in two-way replication. The crate `two-way-model` catches those.

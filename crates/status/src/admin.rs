@@ -167,6 +167,21 @@ pub enum AdminRequest {
         /// The number of partitions to grow to, or `None` to only list them.
         count: Option<u8>,
     },
+    /// Lets a leader use the bucket that it has refused: [`AdminAnswer::Done`]. The status shows the result a few seconds later.
+    Bucket {
+        /// What the administrator allows.
+        order: BucketOrder,
+    },
+}
+
+/// A decision about the bucket that only an administrator can make.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BucketOrder {
+    /// Take the prefix from a copy, a restore or a rebuild of this cluster.
+    TakeOver,
+    /// Write new recovery points with the recovery key that the leader was started with.
+    ChangeKey,
 }
 
 /// The answer to an [`AdminRequest`].
