@@ -63,13 +63,19 @@ pub fn options(
     cache: Option<&CacheArgs>,
 ) -> anyhow::Result<Option<bucket::Options>> {
     let Some(store) = store(args)? else { return Ok(None) };
+    let keep_deleted_days = recovery.map_or(1, |recovery| recovery.keep_deleted_days);
     let recovery = match recovery {
-        Some(RecoveryArgs { recovery_key: Some(path), rpo_seconds }) => {
+        Some(RecoveryArgs { recovery_key: Some(path), rpo_seconds, .. }) => {
             Some((recovery_key(path)?, Duration::from_secs((*rpo_seconds).into())))
         }
         _ => None,
     };
-    Ok(Some(bucket::Options { store, cache_bytes: cache.map_or(0, |cache| cache.bucket_cache.0), recovery }))
+    Ok(Some(bucket::Options {
+        store,
+        cache_bytes: cache.map_or(0, |cache| cache.bucket_cache.0),
+        keep_deleted_days,
+        recovery,
+    }))
 }
 
 /// The lines of `holdfast status`. Problems are part of the report's `why`.

@@ -52,6 +52,10 @@ pub struct RecoveryArgs {
     /// Keep the recovery point in the bucket at most SECONDS old (2 to 3600).
     #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "bucket", value_parser = clap::value_parser!(u16).range(2..=3600))]
     pub rpo_seconds: u16,
+
+    /// Keep deleted and overwritten data in the bucket for DAYS, so that an older metadata backup can bring it back (1 to 3650).
+    #[arg(long, value_name = "DAYS", default_value_t = 1, requires = "bucket", value_parser = clap::value_parser!(u16).range(1..=3650))]
+    pub keep_deleted_days: u16,
 }
 
 /// The flag of a process that reads from the bucket.

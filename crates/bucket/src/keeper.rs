@@ -8,9 +8,11 @@
 //! | `uploads` | blobs of waiting extents |
 //! | `points` | recovery points |
 //! | `collect` | garbage collection, compaction and the scrub of blobs |
+//! | `drill` | an installation that only reads the bucket |
 //! | `report` | what gateways have seen, and the status |
 
 mod collect;
+mod drill;
 mod inherit;
 mod mirrors;
 mod ownership;
@@ -65,6 +67,8 @@ pub struct Settings {
     pub rpo: Duration,
     /// The time for which a dead object stays, and before which a blob is not compacted. No PUT takes effect this late.
     pub grace: Duration,
+    /// The time for which a dead blob stays, for the sake of older metadata backups. It has no effect below `grace`.
+    pub keep_deleted: Duration,
     /// The time between two garbage collections.
     pub collect_every: Duration,
     /// The size at which a blob is full.
@@ -77,6 +81,7 @@ impl Settings {
         Settings {
             rpo,
             grace: Duration::from_secs(24 * 3_600),
+            keep_deleted: Duration::ZERO,
             collect_every: Duration::from_secs(600),
             blob_bytes: 32 << 20,
         }
@@ -164,6 +169,7 @@ pub struct Keeper {
 impl Keeper {
     /// Starts the tasks in the current tokio runtime.
     pub fn start(parts: Parts) -> Keeper {
+        let parts = drill::restrict(parts);
         let feed = Arc::new(Mutex::new(Feed::default()));
         let (observed, asked) = (Arc::downgrade(&feed), Arc::downgrade(&feed));
         parts.source.observe(Box::new(move |batch| {
@@ -190,7 +196,7 @@ impl Keeper {
         let task = tokio::spawn(async move {
             tokio::select! {
                 biased;
-                never = running.keep() => never,
+                never = running.keep(), if !running.parts.driver.is_drill() => never,
                 never = running.watch_gateways() => never,
             }
         });
@@ -205,7 +211,7 @@ impl Keeper {
     /// Waits up to `patience` for a recovery point that has every change. Returns whether there is one.
     pub async fn catch_up(&self, patience: Duration) -> bool {
         let (shared, began) = (&self.shared, self.shared.elapsed());
-        while !shared.is_current() {
+        while !shared.is_current() && !shared.parts.driver.is_drill() {
             let has_failed = {
                 let mut figures = shared.figures();
                 figures.is_hurried = true;

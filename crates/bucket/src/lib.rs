@@ -50,6 +50,8 @@ pub struct Options {
     pub store: Arc<dyn ObjectStore>,
     /// The size of the cache of a process that has disks.
     pub cache_bytes: u64,
+    /// The days for which the data of deleted files stays in the bucket.
+    pub keep_deleted_days: u16,
     /// The key and the recovery point objective of a process that has the metadata.
     pub recovery: Option<(RecoveryKey, Duration)>,
 }
