@@ -286,6 +286,17 @@ async fn check_extents(
         for (done, row) in live.iter().enumerate() {
             progress.at(done as u64, live.len() as u64);
             let problems = placement::verify::extent(groups, row).await;
+            // It was deleted or evicted after the restored backup. The next start reads it from the bucket.
+            let is_freed =
+                |problem: &Problem| matches!(problem, Problem::Unreadable { .. }) && !problem.is_corruption();
+            if row.blob.is_some()
+                && faults.is_bucket_unknown()
+                && !problems.is_empty()
+                && problems.iter().all(is_freed)
+            {
+                findings.offloaded_extents += 1;
+                continue;
+            }
             if row.blob.is_none() && !problems.is_empty() {
                 let group = groups.iter().find(|group| group.id == row.group);
                 let (needed, slots) = group.map_or((1, 0), |group| (group.needed.into(), group.slots.len()));

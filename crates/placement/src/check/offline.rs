@@ -27,6 +27,7 @@ const MOVED: &str =
 pub struct Faults {
     extents: BTreeMap<ExtentId, FileFault>,
     may_return: Vec<String>,
+    is_bucket_unknown: bool,
     /// The slots of the fragments of those extents that were found on any disk, by location.
     elsewhere: BTreeMap<FragmentId, BTreeSet<u8>>,
 }
@@ -60,7 +61,7 @@ impl Faults {
             counters != namespace::BucketCounters::default() && counters.generation < state.restored;
         let may_return =
             away(&absent).into_iter().chain(is_bucket_unknown.then(|| BUCKET_UNKNOWN.to_owned()));
-        Ok(Faults { may_return: may_return.collect(), ..Faults::default() })
+        Ok(Faults { may_return: may_return.collect(), is_bucket_unknown, ..Faults::default() })
     }
 
     /// Notes an extent that needs so many fragments, of which some were `found` intact and some may be on `silent` disks.
@@ -68,6 +69,11 @@ impl Faults {
         if let Some(fault) = verdict(needed, found, silent, !self.may_return.is_empty()) {
             self.extents.insert(extent, fault);
         }
+    }
+
+    /// Whether the rows were restored, and have not been reconciled with their bucket since.
+    pub fn is_bucket_unknown(&self) -> bool {
+        self.is_bucket_unknown
     }
 
     /// Whether every extent can be read.
