@@ -82,6 +82,7 @@ pub struct Restored {
     path: PathBuf,
     /// The backup and the time of the restore, if the backup is to be protected afterwards.
     to_protect: Option<(Head, Nanos)>,
+    lost_partitions: Vec<u8>,
 }
 
 /// Changes the rows of a backup before they are used.
@@ -185,10 +186,12 @@ impl Restored {
             rows.write(batch)?;
             progress(backup.totals().bytes);
         }
-        namespace::forget_backups(&mut rows)?;
         amend(&mut rows)?;
-        // A recovery point in the bucket has the rows of partition 0 alone.
+        namespace::merge_partitions(&mut rows)?;
+        let lost_partitions = (1..namespace::partitions(&rows)?.count).collect();
         rows.write(namespace::forget_partitions())?;
+        // Only now: the changes of a recovery point apply to rows that have their holds.
+        namespace::forget_backups(&mut rows)?;
         let NewRows(rows) = rows;
         let skipped = match skip_to {
             Some(now) => namespace::skip_used_numbers(&rows.view(), now)?.ok_or(RestoreError::Clock)?,
@@ -202,7 +205,12 @@ impl Restored {
         })?;
         let to_protect = Some((*backup.head(), options.clock.now()))
             .filter(|(head, _)| head.level >= namespace::BACKUP_HOLDS_LEVEL);
-        Ok(Restored { data: data.to_path_buf(), path, to_protect })
+        Ok(Restored { data: data.to_path_buf(), path, to_protect, lost_partitions })
+    }
+
+    /// The partitions whose volumes are missing. Below feature level 2, a recovery point has only partition 0.
+    pub fn lost_partitions(&self) -> &[u8] {
+        &self.lost_partitions
     }
 
     /// Where they are until [`Restored::install`].

@@ -94,6 +94,11 @@ impl LsmRows {
         *self.observer.write().unwrap_or_else(PoisonError::into_inner) = Some(observer);
     }
 
+    /// Waits until every batch that an observer has seen, or has missed, is visible.
+    pub fn settle(&self) {
+        drop(self.observer.write().unwrap_or_else(PoisonError::into_inner));
+    }
+
     /// Shows `recorder` the batches of all log entries from now on. Only the first call counts.
     pub fn record_with(&self, recorder: Recorder) {
         let _ = self.recorder.set(recorder);
@@ -160,11 +165,9 @@ impl RowStore for LsmRows {
         if let Some((recorder, position)) = self.recorder.get().zip(applied.position) {
             recorder(position.index, &batch);
         }
-        self.observer
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .for_each(|observer| observer(&batch));
+        // Held until the batch is visible.
+        let observer = self.observer.read().unwrap_or_else(PoisonError::into_inner);
+        observer.iter().for_each(|observer| observer(&batch));
         let volumes = ChangeLog::volumes_in(&batch);
         self.now().commit(batch, applied)?;
         self.changes().note(volumes);

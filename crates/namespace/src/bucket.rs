@@ -70,7 +70,7 @@ pub(crate) fn counters_key() -> Vec<u8> {
     keys::prefix(keys::CLUSTER, kind::BUCKET)
 }
 
-fn object_key(id: ObjectId) -> Vec<u8> {
+pub(crate) fn object_key(id: ObjectId) -> Vec<u8> {
     keys::with(keys::CLUSTER, kind::OBJECT, &[&id.0.to_be_bytes()])
 }
 
@@ -134,7 +134,7 @@ pub fn cut_of(batch: &Batch) -> Option<u64> {
 
 /// The records that a rebuild drops, or that hold only progress or what a running process reports again.
 const TRANSIENT_RECORDS: [&[u8]; 7] =
-    [b"backup/", b"bucket/stale-cut/", b"client/", b"device/", b"job/", b"scrub/progress", b"sweep"];
+    [b"backup/", b"bucket/", b"client/", b"device/", b"job/", b"scrub/progress", b"sweep"];
 
 /// What a write to a row means for the copy in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,6 +143,8 @@ pub enum RowChange {
     Extent(ExtentRow, bool),
     /// An extent's row is gone.
     ExtentDropped(ExtentId),
+    /// Recovery points begin or cease to wait for this volume's data.
+    Coverage(VolumeId),
     /// The bucket's own objects or counters.
     Objects,
     /// Something else that a rebuild must not forget, such as a file, a setting or a revocation.
@@ -155,7 +157,12 @@ impl RowChange {
     /// Classifies one write of a batch. A row is content unless it is listed here, so that a new kind is never forgotten.
     pub fn of(key: &[u8], write: &Write) -> RowChange {
         match KeyReader::open(key).map(|(volume, kind, _)| (volume == keys::CLUSTER, kind)) {
-            Some((true, kind::OBJECT | kind::BUCKET)) => RowChange::Objects,
+            Some((true, kind::OBJECT | kind::BUCKET | kind::FLOOR)) => RowChange::Objects,
+            Some((true, kind::OF_PARTITION)) => crate::partitions::points::original(key)
+                .map_or(RowChange::Content, |(_, key)| RowChange::of(&key, write)),
+            Some((true, kind::COVERED)) => key
+                .last_chunk()
+                .map_or(RowChange::Content, |id| RowChange::Coverage(VolumeId(u32::from_be_bytes(*id)))),
             Some((true, kind::RECORD))
                 if TRANSIENT_RECORDS.iter().any(|name| key[keys::PREFIX..].starts_with(name)) =>
             {
@@ -190,7 +197,7 @@ mod tests {
         for name in kept.split(' ') {
             assert_eq!(of(keys::record(name.as_bytes())), RowChange::Content, "{name}");
         }
-        for kind in *b"bcdfghprvwx" {
+        for kind in *b"bcdfghprvx" {
             assert_eq!(of(keys::prefix(keys::CLUSTER, kind)), RowChange::Content, "{}", kind as char);
         }
         for key in [keys::clock(), keys::layout(), keys::record(b"client/n"), keys::record(b"scrub/progress")]

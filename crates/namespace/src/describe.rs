@@ -56,6 +56,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::RECLAIMABLE => body::<Reclaimable>(value),
         kind::BUCKET => body::<crate::BucketCounters>(value),
         kind::OBJECT => body::<crate::ObjectRow>(value),
+        kind::FLOOR => with::<u64>(value, |floor| types::ObjectId(floor).to_string()),
         kind::COVERED => with::<row::Empty>(value, |_| "in recovery points".to_string()),
         kind::BACKUP => match rest.byte() {
             Some(backup_rows::class::TOTALS) => body::<backup_rows::Totals>(value),
@@ -187,6 +188,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::LAYOUT => "open layout".to_string(),
         kind::PARTITIONS => "partitions".to_string(),
         kind::BUCKET => "bucket".to_string(),
+        kind::FLOOR => "object floor".to_string(),
         kind::BACKUP => backup_rows::key_name(&mut rest)?,
         kind::OBJECT => format!("object {}", types::ObjectId(rest.u64()?)),
         kind::COVERED => format!("data of volume {}", rest.u32()?),

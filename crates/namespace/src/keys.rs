@@ -35,6 +35,9 @@ pub(crate) mod kind {
     pub(crate) const REPLICATION: u8 = b'p';
     pub(crate) const PARTITIONS: u8 = b'x';
     pub(crate) const BACKUP: u8 = b'a';
+    /// Only in recovery points.
+    pub(crate) const OF_PARTITION: u8 = b'y';
+    pub(crate) const FLOOR: u8 = b'z';
 
     pub(crate) const VOLUME: u8 = b'V';
     pub(crate) const INODE: u8 = b'I';

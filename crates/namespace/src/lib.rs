@@ -195,6 +195,10 @@ pub use owners::rows::{
 };
 pub use owners::{Owner, OwnerKind, OwnerLimits};
 pub use partitions::combined::{Combined, combine_row, forget_partitions};
+pub use partitions::objects::{
+    BUCKET_EVERYWHERE_LEVEL, lookup_floor, lookup_objects, lookup_record, postpone_death,
+};
+pub use partitions::points::{KeyHome, key_in_point, merge_partitions};
 pub use partitions::{
     PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_time, partitions,
 };

@@ -1,13 +1,17 @@
 //! Partitions: several Raft groups, each with the rows of some volumes. docs/design/partitions.md explains the design.
 //!
-//! Partition 0 also has the rows of disks, placement groups and the bucket. No state machine reads the rows of another.
+//! Partition 0 also has the rows of disks and placement groups. No state machine reads the rows of another.
 //!
 //! | module | has |
 //! |---|---|
 //! | `routing` | the volume that a command or query is about |
 //! | `combined` | the rows of all partitions as one namespace, for backups and `fsck` |
+//! | `objects` | the counters of the bucket, which all partitions share |
+//! | `points` | the rows of all partitions in one recovery point |
 
 pub(crate) mod combined;
+pub(crate) mod objects;
+pub(crate) mod points;
 mod routing;
 
 use alloc::vec;

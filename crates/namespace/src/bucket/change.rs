@@ -95,6 +95,11 @@ pub enum BucketChange {
         /// Its extents with their offsets; at least one.
         extents: Vec<(ExtentId, u32)>,
     },
+    /// Raises the counters and the floor of a partition to these, which are those of partition 0. Needs feature level 2.
+    Follow {
+        /// Each object of this partition that they have counted has had its row.
+        counters: BucketCounters,
+    },
 }
 
 wire_enum!(BucketChange {
@@ -110,6 +115,7 @@ wire_enum!(BucketChange {
     10 => Detach { extents },
     11 => SetTier { volume, tier, cold_redundancy },
     12 => Reattach { generation, object, bytes, extents },
+    20 => Follow { counters },
 });
 
 pub(super) fn counters(rows: &dyn Rows) -> Result<BucketCounters, RowsError> {
@@ -154,6 +160,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &BucketChange) -> Outcome<()
             );
         }
         BucketChange::Adopt { .. } => {}
+        BucketChange::Follow { counters } => crate::partitions::objects::follow(over, known, *counters)?,
         BucketChange::Bury { generation, objects } => {
             for id in objects {
                 if object(over, *id)?.is_none() {

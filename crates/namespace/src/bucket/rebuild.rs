@@ -62,6 +62,7 @@ fn attach_blobs(
     located: &BTreeMap<ExtentId, BlobRef>,
     uploaded: fn(Extent) -> Extent,
 ) -> Result<(), RowsError> {
+    crate::merge_partitions(rows)?;
     let mut live = BTreeMap::<ObjectId, u32>::new();
     for volume in cluster::volumes(rows)? {
         rewrite(rows, &keys::prefix(volume, kind::EXTENT), |key, value| {

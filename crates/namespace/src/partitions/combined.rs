@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use types::VolumeId;
 
 use crate::backups::rows::{Totals, totals_key};
+use crate::bucket::BucketCounters;
 use crate::keys::{self, KeyReader, NAMESPACE_TABLE, kind};
 use crate::merged::Merged;
 use crate::row;
@@ -43,6 +44,10 @@ pub fn combine_row(
         (kind::CLOCK, Some(known)) => Some(higher(key, [known, value], |row: Clock| row.last)?),
         (kind::NODE, Some(known)) => Some(higher(key, [known, value], |row: Node| row.incarnation)?),
         (kind::LAYOUT, Some(known)) => Some(higher(key, [known, value], |row: OpenLayout| row.layout)?),
+        (kind::BUCKET, Some(known)) => {
+            Some(row::value(&row::parse::<BucketCounters>(key, &known)?.at_least(row::parse(key, &value)?)))
+        }
+        (kind::FLOOR, Some(known)) => Some(higher(key, [known, value], core::cmp::Reverse::<u64>)?),
         // Partitions are not read at the same instant, so a name that has just changed hands can be in two.
         (kind::NAME, Some(known)) => Some(higher(key, [known, value], |row: VolumeName| row.volume)?),
         (kind::COUNTERS, Some(known)) => {
@@ -72,7 +77,7 @@ pub struct Combined<R> {
 }
 
 /// The first key of a volume's rows.
-fn start_of(volume: VolumeId) -> Vec<u8> {
+pub(super) fn start_of(volume: VolumeId) -> Vec<u8> {
     [&[NAMESPACE_TABLE][..], &volume.0.to_be_bytes()].concat()
 }
 

@@ -1,5 +1,7 @@
 //! Several partitions: their volume IDs, and their rows as one namespace.
 
+mod points;
+
 use alloc::vec;
 use alloc::vec::Vec;
 use types::{Errno, VolumeId};

@@ -1,0 +1,97 @@
+//! The counters of the bucket in a cluster with several partitions.
+//!
+//! Partition 0 numbers all objects and cuts. The row of a blob is in the partition of its volume, because it changes with the rows
+//! of its extents. So the others need the counters too, and get them with [`BucketChange::Follow`](crate::BucketChange::Follow).
+//!
+//! The partitions of a backup are not from one instant, so partition 0 may have counted an object whose row the backup lacks. Each
+//! partition therefore has a *floor*: all of its objects with a lower number have had their row. A restored cluster examines the
+//! objects from the lowest floor on.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use types::{Errno, ObjectId};
+
+use crate::bucket::{BucketCounters, Lookup, ObjectRow, ObjectState, counters_key, object_key};
+use crate::keys::{self, KeyReader, kind};
+use crate::overlay::Overlay;
+use crate::query::Query;
+use crate::row::{self, placement::Record};
+use crate::rows::RowsError;
+use crate::tx::Outcome;
+
+/// The feature level from which all partitions can use the bucket.
+pub const BUCKET_EVERYWHERE_LEVEL: u32 = 2;
+
+impl BucketCounters {
+    /// The later of two states of the counters.
+    pub(super) fn at_least(self, other: BucketCounters) -> BucketCounters {
+        match self.generation.cmp(&other.generation) {
+            core::cmp::Ordering::Less => other,
+            core::cmp::Ordering::Greater => self,
+            core::cmp::Ordering::Equal => {
+                BucketCounters { next: self.next.max(other.next), cuts: self.cuts.max(other.cuts), ..self }
+            }
+        }
+    }
+
+    /// These counters, as far as the rows of a partition with this floor bear them out.
+    pub fn down_to(self, floor: ObjectId) -> BucketCounters {
+        let known = floor.max(ObjectId::new(self.generation, 0));
+        BucketCounters { next: known.min(ObjectId::new(self.generation, self.next)).number(), ..self }
+    }
+
+    /// Their row.
+    pub fn row(&self) -> (Vec<u8>, Vec<u8>) {
+        (counters_key(), row::value(self))
+    }
+}
+
+/// `z`: the floor.
+pub(super) fn floor_key() -> Vec<u8> {
+    keys::prefix(keys::CLUSTER, kind::FLOOR)
+}
+
+/// Looks up the floor of a partition. It has none until it has followed the counters.
+pub fn lookup_floor() -> Lookup<Option<ObjectId>> {
+    (Query::RowsAt { keys: vec![floor_key()] }, |rows| {
+        rows.first().map(|(key, value)| row::parse::<u64>(key, value).map(ObjectId)).transpose()
+    })
+}
+
+/// Looks up those of these objects that have a row.
+pub fn lookup_objects(ids: &[ObjectId]) -> Lookup<Vec<(ObjectId, ObjectRow)>> {
+    (Query::RowsAt { keys: ids.iter().copied().map(object_key).collect() }, |rows| {
+        rows.iter().map(|(key, value)| Ok((ObjectId(keys::last_u64(key)), row::parse(key, value)?))).collect()
+    })
+}
+
+/// Looks up the value of a record.
+pub fn lookup_record(key: &str) -> Lookup<Option<Vec<u8>>> {
+    (Query::RowsAt { keys: vec![keys::record(key.as_bytes())] }, |rows| {
+        rows.first().map(|(key, value)| Ok(row::parse::<Record>(key, value)?.value)).transpose()
+    })
+}
+
+/// If a row is that of a dead object, makes it say that the recovery points up to `cut` may name the object.
+///
+/// # Errors
+/// The row is damaged.
+pub fn postpone_death(key: &[u8], value: &mut Vec<u8>, cut: u64) -> Result<(), RowsError> {
+    if matches!(KeyReader::open(key), Some((keys::CLUSTER, kind::OBJECT, _)))
+        && let object @ ObjectRow { state: ObjectState::Dead(died), .. } =
+            row::parse::<ObjectRow>(key, value)?
+    {
+        *value = row::value(&ObjectRow { state: ObjectState::Dead(died.max(cut)), ..object });
+    }
+    Ok(())
+}
+
+pub(crate) fn follow(over: &mut Overlay<'_>, known: BucketCounters, main: BucketCounters) -> Outcome<()> {
+    if crate::feature_level(over)? < BUCKET_EVERYWHERE_LEVEL {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    let floor = row::get::<u64>(over, &floor_key())?.unwrap_or(0);
+    over.put(floor_key(), row::value(&floor.max(ObjectId::new(main.generation, main.next).0)));
+    over.put(counters_key(), row::value(&known.at_least(main)));
+    Ok(())
+}
