@@ -98,6 +98,11 @@ pub(crate) fn tail(size: u32) -> Range<u64> {
     u64::from(size).saturating_sub((EXTENTS_MAX * LISTED + FOOTER) as u64)..size.into()
 }
 
+/// Whether these bytes end as a blob does.
+pub(crate) fn is_footer(end: &[u8]) -> bool {
+    split(end).is_some()
+}
+
 /// What precedes the footer, and the footer's three numbers.
 fn split(tail: &[u8]) -> Option<(&[u8], [u32; 3])> {
     let (rest, numbers) = tail.strip_suffix(MAGIC)?.split_last_chunk::<12>()?;

@@ -11,6 +11,7 @@
 //! | `gateway`, `cache` | verified reads and uploads of extents; the cache on the node's disk |
 //! | `feed` | what has changed since the last recovery point, and which extents wait for their upload |
 //! | `keeper` | the leader's tasks: ownership, uploads, recovery points, garbage collection and compaction |
+//! | `presence` | whether an object is there |
 //! | `recovery` | reading a recovery point |
 //! | `check` | `holdfast bucket check` |
 
@@ -22,6 +23,7 @@ mod feed;
 mod gateway;
 mod keeper;
 mod objects;
+mod presence;
 mod recovery;
 mod root;
 
