@@ -40,6 +40,10 @@ pub enum Fault {
     Outage,
     /// The same, but only if it uploads a blob.
     NoBlobs,
+    /// It is denied, unless it is a GET.
+    ReadOnly,
+    /// It gets an internal error if it reads a blob.
+    BrokenBlobs,
 }
 
 #[derive(Default)]
@@ -191,7 +195,11 @@ impl Shared {
         while let Some(request) =
             Request::read(&mut reader, &mut client)?.filter(|_| !self.has_ended.load(Relaxed))
         {
-            let fault = self.fault();
+            let fault = self.fault().filter(|fault| match fault {
+                Fault::ReadOnly => request.method != "GET",
+                Fault::BrokenBlobs => request.reads_blob(&self.objects),
+                _ => true,
+            });
 
             self.gets.fetch_add(request.header("range").is_some_and(reads_data).into(), Relaxed);
             self.faulted.fetch_add(fault.is_some().into(), Relaxed);
@@ -201,6 +209,8 @@ impl Shared {
             let answer = match (fault, self.upstream) {
                 (Some(Fault::Outage | Fault::Hang), _) => break,
                 (Some(Fault::NoBlobs), _) if request.body.starts_with(b"HFBLOB") => break,
+                (Some(Fault::ReadOnly), _) => error(403, "AccessDenied"),
+                (Some(Fault::BrokenBlobs), _) => error(500, "InternalError"),
                 (Some(Fault::Refused(status, code)), _) => error(status, code),
                 (_, Some(upstream)) => request.forward(upstream)?,
                 (_, None) => request.answer_from(&self.objects)?,

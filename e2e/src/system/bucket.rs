@@ -4,6 +4,7 @@ mod cluster;
 mod faults;
 mod procedures;
 mod rebuild;
+pub mod recovery;
 pub mod stream;
 mod stuck;
 

@@ -24,6 +24,14 @@ pub(super) fn error(status: u16, code: &str) -> Vec<u8> {
 }
 
 impl Request {
+    /// Whether it is a GET of a blob in the directory `objects`.
+    pub(super) fn reads_blob(&self, objects: &Path) -> bool {
+        let (file, mut magic) = (File::open(objects.join(self.path.trim_start_matches('/'))), [0; 6]);
+        self.method == "GET"
+            && file.and_then(|file| file.read_exact_at(&mut magic, 0)).is_ok()
+            && magic == *b"HFBLOB"
+    }
+
     /// `None` when the client has closed the connection.
     pub(super) fn read(from: &mut impl BufRead, client: &mut TcpStream) -> io::Result<Option<Request>> {
         let mut lines = Vec::new();

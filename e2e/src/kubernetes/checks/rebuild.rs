@@ -13,7 +13,7 @@ use crate::harness::s3::{ACCESS_KEY, BUCKET, RECOVERY_KEY, S3, SECRET_KEY};
 use crate::kubernetes::cluster::Cluster;
 use crate::kubernetes::{NAMESPACE, release};
 
-const MANUAL: &str = "docs/operate/bucket.md";
+const MANUAL: &str = "docs/operate/rebuild.md";
 
 /// On the nodes' gateway in an IPv4 lab.
 const SERVER: &str = "10.99.0.1:9000";
