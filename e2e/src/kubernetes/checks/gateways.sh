@@ -41,6 +41,28 @@ serve_s3() {
     s3 cp s3://data/from-pod - | cmp - sample
     s3 cp sample s3://data/from-s3
     pod_has from-s3
+    keeps_sub_path
+}
+
+# The gateway removes a directory with its last key, unless a pod has mounted it.
+keeps_sub_path() {
+    for dir in mounted other; do s3 cp sample "s3://data/$dir/key"; done
+    apps apply --filename - <<EOF
+apiVersion: v1
+kind: Pod
+metadata: {name: sub-path}
+spec:
+  nodeSelector: {kubernetes.io/hostname: node2}
+  terminationGracePeriodSeconds: 1
+  containers: [{name: app, image: "$IMAGE", command: [sleep, 1d], volumeMounts: [{name: data, mountPath: /data, subPath: mounted}]}]
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+EOF
+    apps wait pod/sub-path --for=condition=Ready --timeout=4m
+    for dir in mounted other; do s3 rm "s3://data/$dir/key"; done
+    await in_pod data 'test ! -e /data/other'
+    in_pod sub-path 'echo kept > /data/file'
+    [ "$(s3 cp s3://data/mounted/file -)" = kept ]
+    apps delete pod sub-path
 }
 
 serve_nfs() {
