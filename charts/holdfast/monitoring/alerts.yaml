@@ -281,7 +281,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The recovery point in the bucket is too old.
+          summary: The recovery point in the bucket is too old or incomplete.
           description: >-
             A rebuild from the bucket would lose more than the objective allows.
             Run `holdfast doctor --data DIR --check bucket`.
@@ -294,7 +294,7 @@ groups:
         annotations:
           summary: Requests to the bucket keep failing.
           description: >-
-            Uploads, recovery points or garbage collections fail repeatedly.
+            Uploads, recovery points, verifications or garbage collections fail repeatedly.
             Run `holdfast doctor --data DIR --check bucket`.
           runbook_url: docs/operate/runbooks.md#holdfastbucketfailing
 
@@ -308,6 +308,28 @@ groups:
             Missing or damaged blobs: {{ $value }}. Data that exists only in them cannot be read.
             Run `holdfast doctor --data DIR --check bucket`.
           runbook_url: docs/operate/runbooks.md#holdfastbucketdamaged
+
+      - alert: HoldfastBucketLosesObjects
+        expr: sum by (job) (increase(holdfast_bucket_lost_objects_total[1h])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Something deletes or damages objects in the bucket.
+          description: >-
+            The leader has found objects missing or damaged in the last hour. It replaces what it can.
+            Run `holdfast doctor --data DIR --check bucket`.
+          runbook_url: docs/operate/runbooks.md#holdfastbucketlosesobjects
+
+      - alert: HoldfastBucketDeniesDeletions
+        expr: max by (job) (holdfast_bucket_undeletable_objects) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Garbage cannot be deleted from the bucket.
+          description: >-
+            Unused objects whose deletion the store denies: {{ $value }}.
+            Run `holdfast doctor --data DIR --check bucket`.
+          runbook_url: docs/operate/runbooks.md#holdfastbucketdeniesdeletions
 
       - alert: HoldfastGatewayUnavailable
         expr: |

@@ -389,6 +389,27 @@ tests:
       - {expr: *firing, eval_time: 35m, exp_samples: [{labels: '{alertname="HoldfastBucketFailing"}', value: 1}]}
       - {expr: *firing, eval_time: 51m}
 
+  - name: an object is lost and replaced
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_bucket_lost_objects_total{job="holdfast", instance="m0"}', values: 0x4 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastBucketLosesObjects"}', value: 1}]}
+
+  - name: the store denies a deletion
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_bucket_undeletable_objects{job="holdfast", instance="m0"}', values: 0x4 1x34 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 34m}
+      - {expr: *firing, eval_time: 35m, exp_samples: [{labels: '{alertname="HoldfastBucketDeniesDeletions"}', value: 1}]}
+      - {expr: *firing, eval_time: 40m}
+
   - name: a blob is missing
     interval: 1m
     input_series:
