@@ -11,7 +11,7 @@ use codec::RecoveryKey;
 use daemon::runtime::on_this_thread;
 use object::ObjectStore;
 use object_s3::{Config, S3Store};
-use status::bucket::BucketReport;
+use status::bucket::{BucketReport, BucketState};
 use types::ByteSize;
 
 use crate::args::{BucketWhat, CacheArgs, RecoveryArgs, StoreArgs};
@@ -90,6 +90,14 @@ pub fn status_text(report: &BucketReport) -> String {
         escaped(&report.location),
         report.state
     );
+    if report.lost_objects > 0 {
+        let (objects, is_replaced) =
+            (count(report.lost_objects, "object"), report.state == BucketState::Current);
+        let outcome = if is_replaced { "; a rebuild no longer needs anything that is lost" } else { "" };
+        text.push_str(&format!(
+            "this leader has found {objects} in the bucket missing or damaged{outcome}\n"
+        ));
+    }
     if !report.syncing.is_empty() {
         text.push_str(&format!(
             "recovery points still lack existing data of: {}\n",

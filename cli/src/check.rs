@@ -1,11 +1,16 @@
 //! The online check: asks a running server which files and snapshots cannot be read in full.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail};
-use status::admin::{AdminAnswer, AdminRequest, CheckPage};
+use status::admin::{AdminAnswer, AdminRequest, CheckPage, FaultyFile};
 use uuid::Uuid;
 
 use crate::progress::StatusLine;
 use crate::server::Server;
+
+/// How long the server may take to name files that it knows already.
+const KNOWN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Checks everything, and returns the sum of all pages. With `without_disk`, it predicts the result of retiring that disk.
 pub async fn all(server: &Server, without_disk: Option<Uuid>) -> anyhow::Result<CheckPage> {
@@ -20,6 +25,9 @@ pub async fn all(server: &Server, without_disk: Option<Uuid>) -> anyhow::Result<
         sum.degraded += page.degraded;
         sum.unreadable += page.unreadable;
         sum.offloaded += page.offloaded;
+        sum.blobs += page.blobs;
+        sum.damaged_blobs += page.damaged_blobs;
+        sum.is_bucket_checked |= page.is_bucket_checked && sum.skipped.is_empty();
         sum.is_extended &= page.is_extended;
         sum.may_have_unknown_disks |= page.may_have_unknown_disks;
         sum.files.extend(page.files);
@@ -31,6 +39,17 @@ pub async fn all(server: &Server, without_disk: Option<Uuid>) -> anyhow::Result<
         if cursor.is_none() {
             return Ok(sum);
         }
-        line.show(&format!("checking files: {} extents so far", sum.extents));
+        line.show(&match sum.extents {
+            0 => format!("checking the bucket: {} blobs so far", sum.blobs),
+            extents => format!("checking files: {extents} extents so far"),
+        });
+    }
+}
+
+/// The first few files that the leader knows to be unreadable. Empty if the server is older, or does not show them to this user.
+pub async fn known_files(server: &Server) -> Vec<FaultyFile> {
+    match tokio::time::timeout(KNOWN_PATIENCE, server.ask(AdminRequest::DamagedFiles)).await {
+        Ok(Ok(AdminAnswer::Checked(page))) => page.files,
+        _ => Vec::new(),
     }
 }

@@ -57,7 +57,9 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
         anyhow::bail!("the check {name} applies only on Kubernetes; run it without --data");
     }
     checks.retain(|check| args.check.is_empty() || args.check.iter().any(|name| name == check));
-    let Diagnosis { overview, mut findings, .. } = on_this_thread()?.block_on(diagnose(&server));
+    let runtime = on_this_thread()?;
+    let Diagnosis { overview, mut findings, .. } = runtime.block_on(diagnose(&server));
+    runtime.block_on(name_files(&server, &overview, &mut findings));
     let not_checked = checks.contains(&"readability").then(|| readability_gap(&overview)).flatten();
     findings.retain(|found| {
         args.check.is_empty() || args.check.contains(&found.check) || found.check == INCOMPLETE
@@ -72,6 +74,24 @@ fn report(args: &DoctorArgs) -> anyhow::Result<Option<Severity>> {
         }
     }
     Ok(findings.iter().map(|finding| finding.severity).max())
+}
+
+/// Adds the first few files to each finding about a damaged volume. A support bundle does without them.
+async fn name_files(server: &Server, overview: &Overview, findings: &mut [Finding]) {
+    let all = overview.report.as_ref().and_then(|report| report.data.readability.as_ref());
+    let Some(all) = all.filter(|all| !all.volumes.is_empty()) else { return };
+    let files = crate::check::known_files(server).await;
+    for damage in &all.volumes {
+        let summary = damage.to_string();
+        let paths =
+            files.iter().filter(|file| file.volume == damage.volume).filter_map(|file| file.path.as_ref());
+        let paths = listed(paths);
+        if let Some(finding) =
+            findings.iter_mut().find(|finding| finding.summary == summary && !paths.is_empty())
+        {
+            finding.cause = format!("{}; among the files: {paths}", finding.cause);
+        }
+    }
 }
 
 /// What the check `readability` could not see. A leader's check takes a moment after each change of the disks, so it is no finding.

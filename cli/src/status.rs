@@ -40,7 +40,13 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         // The response is not parsed: a newer server may report fields that this binary does not know.
         print_line(admin_api::exact::add(&text))?;
     } else {
-        print(for_people(&admin_client::read_report(&text)?))?;
+        let report = admin_client::read_report(&text)?;
+        print(for_people(&report))?;
+        if report.data.readability.is_some_and(|all| !all.volumes.is_empty()) {
+            for file in runtime.block_on(crate::check::known_files(&server)) {
+                print_line(crate::damage::line(&file, crate::damage::by_volume))?;
+            }
+        }
     }
     Ok(code)
 }

@@ -112,7 +112,8 @@ impl Driver {
                 "one machine has no CA; `holdfast metadata serve --init` starts a cluster".into(),
             )),
             AdminRequest::Check { cursor, extended, without_disk } => {
-                let parsed = cursor.as_deref().map_or(Some(Cursor::default()), Cursor::parse);
+                let start = Cursor::start(extended && without_disk.is_none());
+                let parsed = cursor.as_deref().map_or(Some(start), Cursor::parse);
                 let cursor =
                     parsed.ok_or_else(|| Refusal::Invalid("invalid cursor; start the check again".into()))?;
                 let page = check::page(self, cursor, without_disk.map(id)).await?;

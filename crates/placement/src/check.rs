@@ -8,12 +8,14 @@
 //! | module | has |
 //! |---|---|
 //! | this one | the pages of a check of a running cluster |
+//! | `blobs` | the search for every blob in the bucket |
 //! | `health` | the verdict on an extent, and the reasons why missing data may return |
 //! | `corrupt` | the corrupt fragments that could not be replaced |
 //! | `files` | the files and snapshots that use faulty extents |
 //! | `monitor`, `tally` | the leader's check in the background; its result for one volume |
 //! | [`offline`] | the same answers for rows and disks that no server has open |
 
+mod blobs;
 pub(crate) mod corrupt;
 mod files;
 mod health;
@@ -64,9 +66,17 @@ pub(crate) struct Cursor {
     files: Option<(bool, u64, u64, u64)>,
     /// A Bloom filter of the volumes with faulty extents. A false match costs only time.
     faulty: u64,
+    /// The next blob to look for in the bucket, until that search has ended. It comes first.
+    #[serde(default)]
+    blob: Option<u64>,
 }
 
 impl Cursor {
+    /// The beginning of a check. `with_bucket`: it looks for every blob, instead of trusting what the leader has found so far.
+    pub(crate) fn start(with_bucket: bool) -> Cursor {
+        Cursor { blob: with_bucket.then_some(0), ..Cursor::default() }
+    }
+
     pub(crate) fn parse(text: &str) -> Option<Cursor> {
         serde_json::from_str(text).ok()
     }
@@ -91,12 +101,20 @@ impl Cursor {
 /// Checks the next extents and files. With `without`, it predicts the result of retiring that disk.
 pub(crate) async fn page(
     driver: &Driver,
-    cursor: Cursor,
+    mut cursor: Cursor,
     without: Option<DiskId>,
 ) -> Result<CheckPage, DriverError> {
     let is_after_restore = driver.state().restored != 0 && driver.presence().is_cluster();
-    let page =
+    let mut page =
         CheckPage { is_extended: true, may_have_unknown_disks: is_after_restore, ..CheckPage::default() };
+    if let Some(first) = cursor.blob {
+        cursor.blob = blobs::search(driver, first, &mut page).await;
+        // The search may have taken long.
+        if cursor.blob.is_some() || page.blobs > 0 || !page.skipped.is_empty() {
+            page.next = Some(serde_json::to_string(&cursor).map_err(|_| DriverError::Protocol)?);
+            return Ok(page);
+        }
+    }
     let mut check =
         Check { probe: Probe::new(driver, without), cursor, page, known: None, rows: 0, bytes: 0 };
     while let Some(volume) = check.volume().await? {

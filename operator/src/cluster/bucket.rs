@@ -103,7 +103,9 @@ pub fn set_conditions(conditions: &mut Vec<Condition>, bucket: Option<&Bucket>) 
         }
         BucketState::Refused => ("Refused", "the bucket is not used".into()),
         BucketState::Starting => ("Starting", "the leader is making its first recovery point".into()),
-        _ => ("Behind", format!("the recovery point is older than {rpo_seconds} s")),
+        BucketState::Damaged => ("Damaged", "the bucket has lost objects that a rebuild needs".into()),
+        BucketState::ReadOnly => ("ReadOnly", "this is a drill, which makes no recovery points".into()),
+        _ => ("Behind", format!("the recovery point is older than {rpo_seconds} s, or cannot be read")),
     };
     let message = error.as_ref().map_or(usual.clone(), |error| format!("{usual}; {error}"));
     set(conditions, CURRENT, *state == BucketState::Current, reason.into(), message);

@@ -161,7 +161,12 @@ pub const ALL: &[Fault] = &[
     }),
     ("bucket Warning [web]", "describe clusters", |w| bucket(w, "behind", 0)),
     ("bucket Failure [web]", "describe clusters", |w| bucket(w, "refused", 0)),
-    ("bucket Failure [web]", "holdfast fsck", |w| bucket(w, "current", 1)),
+    ("bucket Failure [web]", "holdfast fsck", |w| bucket(w, "damaged", 1)),
+    ("bucket Failure [web]", "describe clusters", |w| bucket(w, "damaged", 0)),
+    ("bucket Warning [web]", "describe clusters", |w| {
+        bucket(w, "current", 0);
+        w.report().bucket.iter_mut().for_each(|bucket| bucket.undeletable_objects = 1);
+    }),
     ("scrub Warning [db web]", "scrub resume", |w| w.scrub().paused = true),
     ("scrub Warning [db web]", "scrub start", |w| w.overview.at += 1),
     ("scrub Warning [db web]", "scrub start", |w| w.scrub().skipped_disks = 1),

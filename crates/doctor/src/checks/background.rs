@@ -94,7 +94,6 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Problem>) {
 
 pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let Some(bucket) = facts.leader().and_then(|report| report.bucket.as_ref()) else { return };
-    let Some(cause) = bucket.warning() else { return };
     let check = match facts.kubernetes {
         Some(kubernetes) => kubernetes.kubectl("describe clusters.holdfast.io"),
         None => {
@@ -104,29 +103,44 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             )
         }
     };
-    let access = "check the endpoint, the credentials and the network; uploads continue by themselves";
-    let (summary, advice, command) = match (bucket.state, bucket.recovery_point_age_seconds) {
-        _ if bucket.damaged_blobs > 0 => (
-            "data in the bucket is missing or damaged".into(),
-            "put the objects back; otherwise list the files and snapshots that lack data",
-            facts.holdfast("fsck"),
-        ),
-        (BucketState::Refused, _) => (
-            "nothing is written to the bucket".into(),
-            "correct the bucket and its prefix; see docs/operate/bucket.md",
-            check,
-        ),
-        (BucketState::Behind, Some(age)) => {
-            (format!("a rebuild from the bucket would lose the last {}", span(age)), access, check)
-        }
-        _ => ("the bucket is not kept up to date".into(), access, check),
+    let mut add = |is_failure: bool, summary: &str, cause: String, advice: &str, command: &str| {
+        found.push(Problem {
+            severity: failure_if(is_failure),
+            summary: summary.into(),
+            cause,
+            advice: advice.into(),
+            command: command.into(),
+            claims: facts.claims(|claim| claim.policy.as_ref().is_some_and(|policy| policy.tier != "local")),
+        });
     };
-    found.push(Problem {
-        severity: failure_if(bucket.damaged_blobs > 0 || bucket.state == BucketState::Refused),
-        summary,
-        cause,
-        advice: advice.into(),
-        command,
-        claims: facts.claims(|claim| claim.policy.as_ref().is_some_and(|policy| policy.tier != "local")),
-    });
+    if let Some(cause) = bucket.delay_warning() {
+        let summary = match (bucket.state, bucket.recovery_point_age_seconds) {
+            (BucketState::Refused, _) => "nothing is written to the bucket".into(),
+            (_, Some(age)) if age >= bucket.rpo_seconds => {
+                format!("a rebuild from the bucket would lose the last {}", span(age))
+            }
+            _ => "the bucket is not kept up to date".into(),
+        };
+        let advice = match bucket.state {
+            BucketState::Refused => "do what the cause says; see docs/operate/bucket-owner.md",
+            _ if bucket.is_full => {
+                "raise the bucket's quota, or delete files, whose data leaves it after a day"
+            }
+            _ => "check the endpoint, the credentials and the network; uploads continue by themselves",
+        };
+        add(bucket.state == BucketState::Refused, &summary, cause, advice, &check);
+    }
+    let culprit = "stop whatever changes the objects, such as a lifecycle rule";
+    match bucket.damage_warning() {
+        Some(cause) if bucket.damaged_blobs > 0 => {
+            let advice = "data that the disks have is uploaded again; put the other objects back, or list the files that lack data";
+            add(true, "data in the bucket is missing or damaged", cause, advice, &facts.holdfast("fsck"));
+        }
+        Some(cause) => add(true, "a rebuild from the bucket may fail", cause, culprit, &check),
+        None => {}
+    }
+    if let Some(cause) = bucket.deletion_warning() {
+        let advice = "release the objects, or grant s3:DeleteObject; each deletion is tried again once a day";
+        add(false, "some garbage stays in the bucket", cause, advice, &check);
+    }
 }

@@ -18,7 +18,7 @@ fn unreadable(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     for damage in &all.volumes {
         let (cause, advice) = match damage.fault {
             FileFault::Lost => (
-                "no known disk has the data: its last copy is lost or corrupt, or it was freed after a backup that was restored".into(),
+                "no known disk has the data, nor any bucket: its last copy is lost or corrupt, or it was freed after a backup that was restored".into(),
                 "list the files, and follow the advice at the end of the list",
             ),
             FileFault::Missing => (all.may_return.join("; "), "delete nothing, because the data may return; list the files"),

@@ -103,7 +103,9 @@ impl<'a> Probe<'a> {
         let is_searching = has_unclean || driver.hints().is_searching_disk;
         let is_bucket_unknown = {
             let offload = driver.offload();
-            state.restored != 0 && offload.is_configured && offload.ownership != Ownership::Owned
+            state.restored != 0
+                && offload.is_configured
+                && !matches!(offload.ownership, Ownership::Owned | Ownership::ReadOnly)
         };
         let reasons = [
             is_search_unfinished(driver)
@@ -197,8 +199,14 @@ impl<'a> Probe<'a> {
 
     /// The health of an uploaded extent that has this fault on the disks. The bucket is read only where it is known to have damage.
     async fn in_bucket(&self, row: &ExtentRow, on_disks: FileFault) -> Health {
-        let read = if self.is_blob_suspect(row) { self.driver.read_blob(row, 1).await.err() } else { None };
-        let is_right_bucket = self.driver.offload().ownership == Ownership::Owned;
+        let is_absent = row.blob.is_some_and(|blob| self.driver.offload().absent.contains(&blob.object));
+        let read = match is_absent {
+            true => Some(BucketError::Lost("its blob does not exist".into())),
+            false if self.is_blob_suspect(row) => self.driver.read_blob(row, 1).await.err(),
+            false => None,
+        };
+        let is_right_bucket =
+            matches!(self.driver.offload().ownership, Ownership::Owned | Ownership::ReadOnly);
         match read {
             None => Health::InBucket { is_intended: row.is_offloaded() },
             Some(BucketError::Unavailable(_) | BucketError::Full(_)) => {
