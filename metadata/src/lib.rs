@@ -11,6 +11,7 @@
 //! | `backend` | the service together with the placement driver, repair, scrub and the keeper of the bucket; their part of the status document |
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
 //! | `changed` | which volumes have changed, and the list of all volumes in memory |
+//! | `changed_keys` | the journal of changed keys, with which a new leader continues the recovery points |
 //! | `replica` | one of several replicas: leadership and its transfer |
 //! | `partitions` | the partitions other than 0: their replicas, their leaders, and routing among them |
 //! | `served` | the server for other processes: authorization by role, deduplication of retried commands |
@@ -31,6 +32,7 @@
 pub mod backend;
 mod backup;
 mod changed;
+mod changed_keys;
 mod fencing;
 mod figures;
 mod folder;

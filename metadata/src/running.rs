@@ -15,6 +15,7 @@ use meta_raft::{
 use namespace::{Answer, Envelope, Query, Reply};
 
 use crate::changed::ChangedVolumes;
+use crate::changed_keys::{ChangedKeys, ChangedRows};
 use crate::figures::{Figures, LatencyCounts};
 use crate::folder::{Folder, OpenError, Options};
 use crate::partitions::local::Siblings;
@@ -26,6 +27,7 @@ use crate::space::Watch;
 pub(crate) struct Running {
     pub(crate) partition: Partition<LsmRows>,
     pub(crate) rows: Arc<LsmRows>,
+    changed_keys: Arc<ChangedKeys>,
     pub(crate) watch: Arc<Watch>,
     /// In partition 0, the replicas of the other partitions in this process.
     pub(crate) siblings: Siblings,
@@ -90,8 +92,14 @@ impl Running {
         let rows = Arc::new(LsmRows::open(&folder.rows(), shape.uuid)?);
         folder.guard_level(&disk, &rows)?;
         let watch = Arc::new(Watch::new(&folder, &options));
-        let guard = watch.clone();
-        rows.before_sync(Box::new(move || guard.make_room()));
+        let next = rows.applied().position.map_or(0, |last| last.index + 1);
+        let changed_keys = Arc::new(ChangedKeys::open(&folder.path, &rows.view(), next));
+        let (guard, recorded, synced) = (watch.clone(), changed_keys.clone(), changed_keys.clone());
+        rows.record_with(Box::new(move |index, batch| recorded.record(index, batch)));
+        rows.before_sync(Box::new(move || {
+            synced.sync();
+            guard.make_room()
+        }));
         let (watching, deleted) = (watch.clone(), Deleted::default());
         let (kept, changed) = (rows.clone(), Arc::new(ChangedVolumes::new(rows.clone())));
         let (opened, ready) = mpsc::channel();
@@ -196,6 +204,7 @@ impl Running {
         Ok(Running {
             partition,
             rows: kept,
+            changed_keys,
             latency: Arc::default(),
             intent_bytes: AtomicU64::new(0),
             other_trash: AtomicU64::new(0),
@@ -206,6 +215,11 @@ impl Running {
             clock: SystemClock::new(),
             thread: Mutex::new(Some(thread)),
         })
+    }
+
+    /// The rows that have changed since a cut of the bucket, if they are known.
+    pub(crate) fn changed_since(&self, cut: u64) -> Option<ChangedRows> {
+        ChangedRows::since(cut, &self.changed_keys, &self.rows)
     }
 
     pub(crate) fn figures(&self) -> Figures {

@@ -5,14 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use namespace::{Batch, ExtentRow, NAMESPACE_TABLE, RowChange, Write};
+use tokio::sync::Notify;
 use types::{ExtentId, SessionId, VolumeId};
 
 use crate::blob;
 use crate::changes::Located;
 
-/// Beyond so many bytes of changed rows, the next recovery point begins with a new backup.
+/// So many bytes of changed rows are uploaded without waiting for a cut.
+pub(crate) const SPILL: usize = 16 << 20;
+
+/// Beyond so many, the feed drops them and stops recording.
 const CHANGES_MAX: usize = 64 << 20;
 
 /// What a changed row takes in memory beside its bytes.
@@ -55,12 +60,16 @@ pub(crate) enum Search {
 
 #[derive(Default)]
 pub(crate) struct Feed {
-    /// `None` while no backup has been taken to which they would apply.
+    /// `None` while they are not recorded.
     changes: Option<Rows>,
     changed_bytes: usize,
+    /// Wakes the task that uploads the changed rows.
+    pub(crate) has_changes: Arc<Notify>,
     /// Something that users would miss has changed since the last cut.
     pub(crate) is_dirty: bool,
     pub(crate) mirrored: BTreeMap<VolumeId, Search>,
+    /// Volumes whose waiting extents are known without a search, from the rows that have changed since the last root.
+    pub(crate) inherited: BTreeSet<VolumeId>,
     /// Rises when a search has to begin again.
     pub(crate) overflows: u64,
     pending: Sizes,
@@ -81,6 +90,11 @@ fn volumes_of(extents: &Sizes) -> impl Iterator<Item = VolumeId> {
     std::iter::successors(extents.keys().next().map(|id| id.volume), after)
 }
 
+/// What a changed row takes in memory.
+pub(crate) fn size(key: &[u8], write: &Write) -> usize {
+    ROW_OVERHEAD + key.len() + if let Write::Put(value) = write { value.len() } else { 0 }
+}
+
 impl Feed {
     pub(crate) fn observe(&mut self, batch: &Batch) {
         for (key, write) in batch.iter().filter(|(key, _)| key.first() == Some(&NAMESPACE_TABLE)) {
@@ -91,18 +105,35 @@ impl Feed {
                 RowChange::Objects => {
                     _ = self.cut.as_mut().map(|cut| cut.objects.insert(key.clone(), write.clone()))
                 }
+                RowChange::Coverage(volume) => _ = self.inherited.remove(&volume),
                 RowChange::Content | RowChange::Transient => {}
             }
             self.is_dirty |= !matches!(change, RowChange::Objects | RowChange::Transient);
-            let size = |write: &Write| {
-                ROW_OVERHEAD + key.len() + if let Write::Put(value) = write { value.len() } else { 0 }
-            };
             if let Some(changes) = &mut self.changes {
-                self.changed_bytes += size(write);
-                self.changed_bytes -= changes.insert(key.clone(), write.clone()).map_or(0, |old| size(&old));
+                self.changed_bytes += size(key, write);
+                self.changed_bytes -=
+                    changes.insert(key.clone(), write.clone()).map_or(0, |old| size(key, &old));
             }
         }
-        self.changes.take_if(|_| self.changed_bytes > CHANGES_MAX);
+        if self.must_spill() {
+            self.changes.take_if(|_| self.changed_bytes > CHANGES_MAX);
+            self.has_changes.notify_one();
+        }
+    }
+
+    /// Queues the waiting extents among rows that changed before the feed saw them. The rows may be outdated by now.
+    pub(crate) fn observe_late(&mut self, batch: &Batch) {
+        for (key, write) in batch {
+            match RowChange::of(key, write) {
+                RowChange::Extent(row, true)
+                    if row.blob.is_none() && self.inherited.contains(&row.id.volume) =>
+                {
+                    self.queue(row.id, row.stored_len)
+                }
+                RowChange::Coverage(volume) => _ = self.inherited.remove(&volume),
+                _ => {}
+            }
+        }
     }
 
     /// Takes note of an extent's current row.
@@ -126,6 +157,7 @@ impl Feed {
         if self.pending.len() >= PENDING_MAX {
             (self.pending, self.pending_bytes, self.overflows) = (Sizes::new(), 0, self.overflows + 1);
             self.mirrored.values_mut().for_each(|search| *search = Search::After(None));
+            self.inherited.clear();
         }
         self.pending_bytes += u64::from(stored_len);
         self.pending_bytes -= self.pending.insert(id, stored_len).map_or(0, u64::from);
@@ -146,6 +178,7 @@ impl Feed {
         let ids: Vec<ExtentId> = self.pending.range(extents_of(volume)).map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.unqueue(id));
         self.mirrored.remove(&volume);
+        self.inherited.remove(&volume);
     }
 
     pub(crate) fn backlog(&self) -> (u64, BTreeSet<VolumeId>) {
@@ -181,29 +214,41 @@ impl Feed {
         Some(ids)
     }
 
-    /// Whether the changed rows apply to the last backup.
+    /// Whether it has every row that has changed since they were last taken.
     pub(crate) fn is_recording(&self) -> bool {
         self.changes.is_some()
     }
 
-    /// Records changed rows from now on, for a backup that is about to be taken.
+    /// Whether enough rows have changed to upload them before the next cut.
+    pub(crate) fn must_spill(&self) -> bool {
+        self.is_recording() && self.changed_bytes >= SPILL
+    }
+
+    /// Takes the changed rows; `None` if they are not recorded.
+    pub(crate) fn take_rows(&mut self) -> Option<Rows> {
+        self.changed_bytes = 0;
+        self.changes.as_mut().map(std::mem::take)
+    }
+
+    /// Records changed rows from now on.
     pub(crate) fn record(&mut self) {
         (self.changes, self.changed_bytes) = (Some(Rows::new()), 0);
     }
 
     /// Whether all extents of these volumes are known, as far as they are still mirrored.
     pub(crate) fn has_searched(&self, volumes: &BTreeSet<VolumeId>) -> bool {
-        volumes.iter().all(|volume| self.mirrored.get(volume).is_none_or(|search| *search == Search::Done))
+        volumes
+            .difference(&self.inherited)
+            .all(|volume| self.mirrored.get(volume).is_none_or(|search| *search == Search::Done))
     }
 
     /// Begins a recovery point that waits for the extents of `covered`, and returns the rows that have changed since the last one. `None`
     /// if the rows or the extents are not all known.
     pub(crate) fn begin_cut(&mut self, covered: &BTreeSet<VolumeId>) -> Option<Rows> {
-        let has_searched = self.has_searched(covered);
-        let rows = std::mem::take(self.changes.as_mut().filter(|_| has_searched)?);
+        let rows = self.has_searched(covered).then(|| self.take_rows())??;
         let waiting = covered.iter().flat_map(|volume| self.pending.range(extents_of(*volume)));
         self.cut = Some(Cut { waiting: waiting.map(|(id, len)| (*id, *len)).collect(), ..Cut::default() });
-        (self.changed_bytes, self.is_dirty) = (0, false);
+        self.is_dirty = false;
         Some(rows)
     }
 

@@ -58,6 +58,12 @@ pub trait MetadataSource: Send + Sync + 'static {
 
     /// The bytes of a backup of the rows as they are now. An empty part ends it; without one it has failed.
     fn backup(&self) -> mpsc::Receiver<Vec<u8>>;
+
+    /// The present values of all rows that were written from the batch of this cut on. An empty batch ends them; without one
+    /// they are unknown, and the keeper takes a backup instead.
+    fn changed_since(&self, _cut: u64) -> mpsc::Receiver<Batch> {
+        mpsc::channel(1).1
+    }
 }
 
 /// Times and sizes.
@@ -142,6 +148,8 @@ impl From<CallError> for Trouble {
 enum Task {
     Claim,
     Upload,
+    Changes,
+    Backup,
     Point,
     Mirror,
     Read,
@@ -158,6 +166,7 @@ struct Shared {
     /// The volumes for whose data recovery points wait; `None` until they are known.
     covered: Mutex<Option<BTreeSet<VolumeId>>>,
     figures: Mutex<report::Figures>,
+    points: points::Points,
 }
 
 /// Keeps the bucket current until it is dropped.
@@ -191,6 +200,7 @@ impl Keeper {
             held: Arc::default(),
             covered: Mutex::default(),
             figures,
+            points: points::Points::default(),
         });
         let running = Arc::clone(&shared);
         let task = tokio::spawn(async move {
@@ -236,7 +246,10 @@ impl Shared {
     /// Works for as long as the prefix is this cluster's, and claims it again whenever it is not.
     async fn keep(&self) -> Infallible {
         loop {
-            let claimed = self.claim().await;
+            let claimed = match self.claim().await {
+                Ok(()) => self.hold_last_point().await,
+                failed => failed,
+            };
             let refusal = match self.judge(Task::Claim, claimed) {
                 Ok(Some(())) => {
                     self.parts.driver.offload().ownership = Ownership::Owned;

@@ -27,6 +27,12 @@ pub struct Root {
     /// Release 0.2 did not record it.
     #[serde(default)]
     pub places: Option<usize>,
+    /// The stored size of `base`.
+    #[serde(default)]
+    pub base_bytes: u64,
+    /// The stored size of `changes`, without the places.
+    #[serde(default)]
+    pub changed_bytes: u64,
 }
 
 impl Root {
