@@ -6,11 +6,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
+use bucket::Finding;
 use codec::RecoveryKey;
 use daemon::runtime::on_this_thread;
 use object::ObjectStore;
-use object_s3::{Config, S3Store};
+use object_s3::{Config, CredentialSource, S3Store};
 use status::bucket::{BucketReport, BucketState};
 use types::ByteSize;
 
@@ -21,7 +22,14 @@ use crate::text::{count, escaped, span};
 /// Runs a subcommand of `bucket`.
 pub fn run(BucketWhat::Check(args): &BucketWhat) -> anyhow::Result<ExitCode> {
     let store = store(args)?.context("give --bucket")?;
-    let checked = on_this_thread()?.block_on(bucket::check(store.as_ref())).map_err(|why| anyhow!(why))?;
+    let checked = on_this_thread()?.block_on(bucket::check(store.as_ref()))?;
+    for finding in &checked.findings {
+        match finding {
+            Finding::Holds(text) => print_line(format_args!("ok       {text}")),
+            Finding::Unknown(text) => print_line(format_args!("unknown  {text}")),
+            Finding::Warning(text) => print_line(format_args!("warning  {text}")),
+        }?;
+    }
     let owner = checked
         .owner
         .map_or("no cluster uses it yet".into(), |cluster| format!("it belongs to cluster {cluster}"));
@@ -31,15 +39,22 @@ pub fn run(BucketWhat::Check(args): &BucketWhat) -> anyhow::Result<ExitCode> {
 
 /// The bucket that the flags name. It sends no request.
 pub fn store(args: &StoreArgs) -> anyhow::Result<Option<Arc<dyn ObjectStore>>> {
-    let StoreArgs { bucket, s3_credentials, s3_endpoint, s3_region, s3_ca, s3_virtual_hosted } = args.clone();
-    let Some((location, credentials)) = bucket.zip(s3_credentials) else { return Ok(None) };
+    let args = args.clone();
+    let Some(location) = args.bucket else { return Ok(None) };
+    let credentials = match args.s3_credentials {
+        Some(path) => CredentialSource::Keys(path),
+        None if args.s3_web_identity => CredentialSource::WebIdentity { sts_endpoint: args.s3_sts_endpoint },
+        None => anyhow::bail!("--bucket needs credentials; add --s3-credentials or --s3-web-identity"),
+    };
     let config = Config {
         location,
-        endpoint: s3_endpoint,
-        region: s3_region,
-        is_virtual_hosted: s3_virtual_hosted,
+        endpoint: args.s3_endpoint,
+        region: args.s3_region,
+        is_virtual_hosted: args.s3_virtual_hosted,
         credentials,
-        ca: s3_ca,
+        ca: args.s3_ca,
+        proxy: args.s3_proxy.map(|proxy| proxy.parse()).transpose().context("invalid --s3-proxy")?,
+        proxy_credentials: args.s3_proxy_credentials,
     };
     Ok(Some(Arc::new(S3Store::open(config)?)))
 }

@@ -13,8 +13,9 @@ use super::ServerArg;
 pub struct StoreArgs {
     /// Keep cold data and recovery points under this prefix of an S3 bucket.
     ///
-    /// Each cluster needs a prefix of its own. Give the same flags to all agents and metadata replicas.
-    #[arg(long, value_name = "s3://BUCKET/PREFIX", requires = "s3_credentials")]
+    /// Each cluster needs a prefix of its own. Give the same flags to all agents and metadata replicas, with --s3-credentials or
+    /// --s3-web-identity.
+    #[arg(long, value_name = "s3://BUCKET/PREFIX")]
     pub bucket: Option<Location>,
 
     /// File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., or a directory with files of these names.
@@ -22,6 +23,14 @@ pub struct StoreArgs {
     /// AWS_SESSION_TOKEN is optional. The values can be replaced at any time.
     #[arg(long, value_name = "PATH", requires = "bucket")]
     pub s3_credentials: Option<PathBuf>,
+
+    /// Use temporary credentials for the token in $AWS_WEB_IDENTITY_TOKEN_FILE and the role in $AWS_ROLE_ARN, or EKS Pod Identity.
+    #[arg(long, requires = "bucket", conflicts_with = "s3_credentials")]
+    pub s3_web_identity: bool,
+
+    /// URL of the STS server that accepts the token [default: --s3-endpoint, or AWS STS in --s3-region].
+    #[arg(long, value_name = "URL", requires = "s3_web_identity", conflicts_with = "s3_credentials")]
+    pub s3_sts_endpoint: Option<String>,
 
     /// URL of the S3 server [default: AWS].
     #[arg(long, value_name = "URL", requires = "bucket")]
@@ -38,6 +47,17 @@ pub struct StoreArgs {
     /// Put the bucket's name into the host name of --s3-endpoint instead of the path.
     #[arg(long, requires = "s3_endpoint")]
     pub s3_virtual_hosted: bool,
+
+    /// Reach the S3 and STS servers through this HTTP proxy; `env` for that of $HTTPS_PROXY, $HTTP_PROXY and $NO_PROXY.
+    ///
+    /// Without this flag, those variables are ignored.
+    // Not parsed here, because clap would print a refused URL with its password.
+    #[arg(long, value_name = "URL", requires = "bucket")]
+    pub s3_proxy: Option<String>,
+
+    /// File with USER:PASSWORD for the proxy.
+    #[arg(long, value_name = "FILE", requires = "s3_proxy")]
+    pub s3_proxy_credentials: Option<PathBuf>,
 }
 
 /// The flags of a process that writes recovery points.
@@ -79,7 +99,8 @@ pub struct BucketArgs {
 pub enum BucketWhat {
     /// Try the settings of a bucket, and explain what is wrong with them.
     ///
-    /// The command writes, reads and deletes one small object.
+    /// The command writes, reads, replaces and deletes one small object, and reads the bucket's versioning and lifecycle rules if
+    /// it may. It exits with 1 if the bucket cannot be used, and with 0 after warnings.
     #[command(mut_arg("bucket", |arg| arg.required(true)))]
     Check(StoreArgs),
 }

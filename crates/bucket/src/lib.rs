@@ -39,7 +39,7 @@ use store::Gateway;
 use uuid::Uuid;
 
 pub use changes::{decode_rows, encode_rows};
-pub use check::{Checked, check};
+pub use check::{CheckError, Checked, Finding, check};
 pub use gateway::LocalGateway;
 pub use keeper::{Keeper, MetadataSource, Observer, Parts, Settings};
 pub use objects::{Bucket, ROOTS, Root};

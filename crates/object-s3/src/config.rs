@@ -1,23 +1,14 @@
-//! The settings of a bucket, and the client that they give.
+//! The settings of a bucket.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use aws_sdk_s3::Client;
-use aws_sdk_s3::config::retry::RetryConfig;
-use aws_sdk_s3::config::timeout::TimeoutConfig;
-use aws_sdk_s3::config::{
-    BehaviorVersion, IdentityCache, Region, RequestChecksumCalculation, ResponseChecksumValidation,
-    StalledStreamProtectionConfig,
-};
-use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
-use aws_smithy_http_client::tls::{Provider, TlsContext, TrustStore};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::credentials::KeyFiles;
+use crate::proxy::Proxy;
 
 /// Why the settings cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -28,6 +19,28 @@ pub enum ConfigError {
     /// The endpoint is no URL of a server.
     #[error("invalid endpoint {0:?}; use https://HOST or http://HOST:PORT, without the bucket")]
     Endpoint(String),
+    /// The region cannot be part of a signature.
+    #[error("invalid region {0:?}; use a name such as us-east-1")]
+    Region(String),
+    /// The text is no [`Proxy`].
+    #[error(
+        "use env, or http://HOST:PORT without a user and a password; those belong in --s3-proxy-credentials"
+    )]
+    Proxy,
+    /// This environment variable does not name a proxy. Its value may contain a password.
+    #[error("invalid proxy in {0}; use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")]
+    ProxyVariable(&'static str),
+    /// The environment has no web identity.
+    #[error(
+        "there is no web identity: neither AWS_WEB_IDENTITY_TOKEN_FILE nor the variables of EKS Pod Identity are set; \
+         on Kubernetes, give the ServiceAccount a role and create the pod again"
+    )]
+    NoIdentity,
+    /// The token would leave the machine unencrypted.
+    #[error(
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI must be an https URL, or name loopback or the EKS Pod Identity agent"
+    )]
+    PodIdentityAgent,
     /// The credentials cannot be read.
     #[error("cannot read the credentials in {}: {why}", .path.display())]
     Credentials {
@@ -77,6 +90,18 @@ impl fmt::Display for Location {
     }
 }
 
+/// Where the credentials come from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CredentialSource {
+    /// Access keys in a file of `NAME=VALUE` lines, or in a directory with a file for each name.
+    Keys(PathBuf),
+    /// The token that the environment names, with the variables of the AWS SDKs for a web identity or for EKS Pod Identity.
+    WebIdentity {
+        /// The URL of STS; `None` for the store's own endpoint, or for that of the region at AWS.
+        sts_endpoint: Option<String>,
+    },
+}
+
 /// How to reach a bucket.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
@@ -88,46 +113,55 @@ pub struct Config {
     pub region: String,
     /// Whether the bucket is part of the host name although there is an `endpoint`.
     pub is_virtual_hosted: bool,
-    /// A file of `NAME=VALUE` lines, or a directory with a file for each name.
-    pub credentials: PathBuf,
+    /// The credentials.
+    pub credentials: CredentialSource,
     /// PEM certificates that are trusted instead of Mozilla's roots.
     pub ca: Option<PathBuf>,
+    /// The proxy; `None` for direct connections, whatever the environment says.
+    pub proxy: Option<Proxy>,
+    /// A file with `USER:PASSWORD` for the proxy.
+    pub proxy_credentials: Option<PathBuf>,
 }
 
 impl Config {
     /// The server, for messages.
-    pub(crate) fn server(&self) -> String {
+    pub(crate) fn server_name(&self) -> String {
         self.endpoint.clone().unwrap_or_else(|| format!("AWS S3 in {}", self.region))
     }
 
-    pub(crate) fn client(&self) -> Result<Client, ConfigError> {
-        if let Some(endpoint) = self.endpoint.as_ref().filter(|endpoint| !is_server(endpoint)) {
-            return Err(ConfigError::Endpoint(endpoint.clone()));
+    /// The URL that requests for objects go to, without a path.
+    pub(crate) fn url(&self) -> Result<String, ConfigError> {
+        let url = self.url_of("s3", self.endpoint.as_deref())?;
+        let has_bucket_in_host = self.is_virtual_hosted || self.endpoint.is_none();
+        Ok(if has_bucket_in_host {
+            url.replacen("://", &format!("://{}.", self.location.bucket), 1)
+        } else {
+            url
+        })
+    }
+
+    /// The URL of STS, without a path. The token for a private store goes to AWS only if `given` says so.
+    pub(crate) fn sts_url(&self, given: Option<&str>) -> Result<String, ConfigError> {
+        self.url_of("sts", given.or(self.endpoint.as_deref()))
+    }
+
+    fn url_of(&self, service: &str, endpoint: Option<&str>) -> Result<String, ConfigError> {
+        let region = &self.region;
+        let country = if region.starts_with("cn-") { ".cn" } else { "" };
+        let at_aws = format!("https://{service}.{region}.amazonaws.com{country}");
+        match endpoint {
+            _ if region.bytes().any(|byte| !byte.is_ascii_graphic()) => {
+                Err(ConfigError::Region(region.clone()))
+            }
+            Some(url) if is_server(url) => Ok(url.trim_end_matches('/').into()),
+            Some(url) => Err(ConfigError::Endpoint(url.into())),
+            None if is_server(&at_aws) => Ok(at_aws),
+            None => Err(ConfigError::Region(region.clone())),
         }
-        let keys = KeyFiles(self.credentials.clone());
-        keys.read()?;
-        let trust =
-            TrustStore::empty().with_native_roots(false).with_pem_certificate(roots(self.ca.as_deref())?);
-        let tls = TlsContext::builder().with_trust_store(trust).build().expect("the builder checks nothing");
-        let http = aws_smithy_http_client::Builder::new().tls_provider(Provider::Rustls(CryptoMode::AwsLc));
-        let mut config = aws_sdk_s3::Config::builder()
-            .behavior_version(BehaviorVersion::v2026_01_12())
-            .http_client(http.tls_context(tls).build_https())
-            .region(Region::new(self.region.clone()))
-            .force_path_style(self.endpoint.is_some() && !self.is_virtual_hosted)
-            .credentials_provider(keys)
-            .identity_cache(IdentityCache::no_cache())
-            .retry_config(RetryConfig::disabled())
-            .timeout_config(TimeoutConfig::disabled())
-            .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
-            .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
-            .response_checksum_validation(ResponseChecksumValidation::WhenRequired);
-        config.set_endpoint_url(self.endpoint.clone());
-        Ok(Client::from_conf(config.build()))
     }
 }
 
-fn is_server(url: &str) -> bool {
+pub(crate) fn is_server(url: &str) -> bool {
     let host = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"))
@@ -138,7 +172,7 @@ fn is_server(url: &str) -> bool {
 }
 
 /// The trusted certificates as PEM. The SDK panics on an invalid one, so they are parsed here first.
-fn roots(file: Option<&Path>) -> Result<String, ConfigError> {
+pub(crate) fn roots(file: Option<&Path>) -> Result<String, ConfigError> {
     let certificates: Vec<CertificateDer<'_>> = match file {
         None => webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec(),
         Some(path) => {

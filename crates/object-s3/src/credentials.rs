@@ -1,22 +1,88 @@
-//! Access keys from a file or a mounted Secret. They are read for each request, so they can be replaced at any time.
+//! The credentials that sign a request. Access keys are read for each attempt, so they can be replaced at any time.
+
+mod web_identity;
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::{ProvideCredentials, future};
+use tokio::time::Instant;
 
-use crate::config::ConfigError;
+use self::web_identity::WebIdentity;
+use crate::config::{Config, ConfigError, CredentialSource};
+use crate::errors::{Cause, Failure};
+use crate::locked;
+use crate::network::Network;
 
 const NAMES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
+/// The credentials of a store. They are fetched before an attempt instead of by the SDK, which would hide why that has failed.
+pub(crate) struct Keys {
+    source: Source,
+    prepared: Prepared,
+}
+
+enum Source {
+    Files(KeyFiles),
+    WebIdentity(Box<WebIdentity>),
+}
+
+/// The latest credentials, for the SDK.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Prepared(Arc<Mutex<Option<Credentials>>>);
+
+impl Keys {
+    pub(crate) fn new(config: &Config, network: &Network<'_>) -> Result<Keys, ConfigError> {
+        let source = match &config.credentials {
+            CredentialSource::Keys(path) => {
+                let files = KeyFiles(path.clone());
+                files.read()?;
+                Source::Files(files)
+            }
+            CredentialSource::WebIdentity { sts_endpoint } => {
+                Source::WebIdentity(Box::new(WebIdentity::new(config, sts_endpoint.as_deref(), network)?))
+            }
+        };
+        Ok(Keys { source, prepared: Prepared::default() })
+    }
+
+    pub(crate) fn provider(&self) -> Prepared {
+        self.prepared.clone()
+    }
+
+    /// Gives the SDK valid credentials for the next attempt.
+    pub(crate) async fn prepare(&self) -> Result<(), Failure> {
+        let credentials = match &self.source {
+            Source::Files(files) => {
+                files.read().map_err(|error| Failure::new(Cause::Lasting, error.to_string()))?
+            }
+            Source::WebIdentity(identity) => identity.credentials().await?,
+        };
+        *locked(&self.prepared.0) = Some(credentials);
+        Ok(())
+    }
+
+    /// Notes that the store has refused the credentials of an attempt that began at `time`. Returns whether new ones can be had.
+    pub(crate) fn discard(&self, time: Instant) -> bool {
+        let Source::WebIdentity(identity) = &self.source else { return false };
+        identity.discard(time);
+        true
+    }
+}
+
+/// The SDK panics on a header that it cannot encode.
+fn is_header_value(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
 /// A file of `NAME=VALUE` lines, or a directory with a file for each name.
-#[derive(Debug)]
-pub(crate) struct KeyFiles(pub(crate) PathBuf);
+struct KeyFiles(PathBuf);
 
 impl KeyFiles {
-    pub(crate) fn read(&self) -> Result<Credentials, ConfigError> {
+    fn read(&self) -> Result<Credentials, ConfigError> {
         let wrong = |why: String| ConfigError::Credentials { path: self.0.clone(), why };
         let values = match self.0.is_dir() {
             true => NAMES.map(|name| fs::read_to_string(self.0.join(name)).ok()),
@@ -29,8 +95,7 @@ impl KeyFiles {
             Some(value?.trim().trim_matches(['"', '\'']).to_owned()).filter(|value| !value.is_empty())
         });
         match values {
-            // The SDK panics on a header that it cannot encode.
-            _ if values.iter().flatten().any(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) => {
+            _ if !values.iter().flatten().all(|value| is_header_value(value)) => {
                 Err(wrong("a value contains a blank or a character that is not ASCII".into()))
             }
             [Some(id), Some(secret), token] => Ok(Credentials::new(id, secret, token, None, "file")),
@@ -45,12 +110,14 @@ fn value_in(text: &str, name: &str) -> Option<String> {
     pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
 }
 
-impl ProvideCredentials for KeyFiles {
+impl ProvideCredentials for Prepared {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,
     {
-        future::ProvideCredentials::ready(self.read().map_err(CredentialsError::invalid_configuration))
+        future::ProvideCredentials::ready(
+            locked(&self.0).clone().ok_or_else(CredentialsError::not_loaded_no_source),
+        )
     }
 }
 

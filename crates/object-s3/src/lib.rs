@@ -1,48 +1,82 @@
 //! An [`ObjectStore`] behind the S3 API.
 //!
-//! `aws-config` is not linked, so nothing reads the environment or asks an instance metadata address. Endpoint, credentials and
-//! trusted certificates come from [`Config`] alone.
+//! The SDK encodes and signs requests. Retries, timeouts and credentials are handled here, because they must also cover the body
+//! of a response. `aws-config` is not linked, so nothing asks an instance metadata address, and the environment has an effect
+//! only where [`Config`] says so.
 //!
 //! | module | has |
 //! |---|---|
-//! | `config` | the settings, and the client that they give |
-//! | `credentials` | access keys, read anew for each request |
+//! | `config` | the settings |
+//! | `network`, `proxy` | connections, their trusted certificates and their proxy |
+//! | `credentials` | access keys from a file or from a web identity |
+//! | `download`, `upload` | GET; PUT and its verification |
+//! | `retry`, `progress` | which failures are repeated, and when; timeouts on a lack of progress |
 //! | `errors` | what a failed request means, and what to do about it |
+//! | `behavior` | checksums, versioning and lifecycle rules, for `holdfast bucket check` |
 
+mod behavior;
 mod config;
 mod credentials;
+mod download;
 mod errors;
+mod network;
+mod progress;
+mod proxy;
+mod retry;
+#[cfg(test)]
+mod tests;
+mod upload;
 
 use std::ops::Range;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aws_sdk_s3::Client;
-use object::{ObjectError, ObjectFuture, ObjectStore};
+use object::{Behavior, ObjectError, ObjectFuture, ObjectStore};
 
-pub use config::{Config, ConfigError, Location};
-use errors::explain;
+pub use config::{Config, ConfigError, CredentialSource, Location};
+use credentials::Keys;
+use errors::{Action, Failure};
+use network::{Network, Server};
+pub use proxy::Proxy;
+use retry::Repeat;
+use upload::Uploads;
 
-/// The timeout of a request without its body, and the slowest rate at which that may travel.
-const TIMEOUT: Duration = Duration::from_secs(10);
-const BYTES_PER_SECOND: u64 = 512 << 10;
-
-/// The size that is assumed for an object that is read whole.
-const WHOLE_OBJECT: u64 = 8 << 20;
+/// Looks up an environment variable. An empty one counts as missing.
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// A prefix of an S3 bucket.
 #[derive(Clone)]
-pub struct S3Store {
+pub struct S3Store(Arc<Inner>);
+
+struct Inner {
+    config: Config,
+    server: Server,
     client: Client,
-    config: Arc<Config>,
+    keys: Keys,
+    uploads: Uploads,
 }
 
 impl S3Store {
-    /// Checks the settings and the files that they name. Sends no request.
+    /// Checks the settings, and the files and environment variables that they name. Sends no request.
     pub fn open(config: Config) -> Result<S3Store, ConfigError> {
-        Ok(S3Store { client: config.client()?, config: Arc::new(config) })
+        let environment = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        S3Store::open_in(&Network::new(&config, &environment)?, config)
     }
 
+    fn open_in(network: &Network<'_>, config: Config) -> Result<S3Store, ConfigError> {
+        let server = network.server(&config.url()?, config.server_name())?;
+        let keys = Keys::new(&config, network)?;
+        let client = network::client(&config, &server, keys.provider());
+        Ok(S3Store(Arc::new(Inner { config, server, client, keys, uploads: Uploads::default() })))
+    }
+
+    fn write(&self, name: &str, bytes: Vec<u8>, repeat: Repeat) -> ObjectFuture<()> {
+        let (inner, key) = (Arc::clone(&self.0), self.0.key(name));
+        Box::pin(async move { inner.put(&key, bytes.into(), repeat).await })
+    }
+}
+
+impl Inner {
     fn key(&self, name: &str) -> String {
         match self.config.location.prefix.as_str() {
             "" => name.to_owned(),
@@ -50,80 +84,51 @@ impl S3Store {
         }
     }
 
-    fn within<T>(
-        &self,
-        bytes: u64,
-        request: impl Future<Output = Result<T, ObjectError>> + Send + 'static,
-    ) -> ObjectFuture<T> {
-        let (timeout, config) =
-            (TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND), Arc::clone(&self.config));
-        Box::pin(async move {
-            tokio::time::timeout(timeout, request).await.unwrap_or_else(|_| {
-                Err(ObjectError::Unavailable(format!(
-                    "{} did not answer within {timeout:?}",
-                    config.server()
-                )))
-            })
-        })
+    fn bucket(&self) -> &str {
+        &self.config.location.bucket
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), ObjectError> {
+        let attempt = || async {
+            let request = self.client.delete_object().bucket(self.bucket()).key(key);
+            self.answer(Action::Delete, request.send()).await
+        };
+        match self.retrying(Repeat::Always, attempt).await {
+            Ok(_) | Err(Failure { error: ObjectError::NotFound, .. }) => Ok(()),
+            Err(failure) => Err(failure.error),
+        }
     }
 }
 
 impl ObjectStore for S3Store {
     fn location(&self) -> String {
-        self.config.location.to_string()
+        self.0.config.location.to_string()
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
-        let (wanted, config) =
-            (range.as_ref().map(|range| range.end - range.start), Arc::clone(&self.config));
-        let header = range.map(|range| format!("bytes={}-{}", range.start, range.end - 1));
-        let request =
-            self.client.get_object().bucket(&config.location.bucket).key(self.key(name)).set_range(header);
-        self.within(wanted.unwrap_or(WHOLE_OBJECT), async move {
-            let mut answer =
-                request.send().await.map_err(|error| explain(&config, "s3:GetObject", &error))?;
-            let announced = answer.content_length.and_then(|length| u64::try_from(length).ok());
-            let mut bytes = Vec::with_capacity(wanted.unwrap_or(0) as usize);
-            let cut_off =
-                || ObjectError::Unavailable(format!("a response of {} was cut off", config.server()));
-            while let Some(part) = answer.body.try_next().await.map_err(|_| cut_off())? {
-                bytes.extend_from_slice(&part);
-            }
-            match (bytes.len() as u64, wanted) {
-                (got, _) if announced.is_some_and(|announced| announced != got) => Err(cut_off()),
-                (got, Some(wanted)) if got < wanted => Err(ObjectError::Unreadable(errors::SHORT.into())),
-                (got, Some(wanted)) if got > wanted => {
-                    Err(ObjectError::Unavailable(format!("{} ignores the range of a GET", config.server())))
-                }
-                _ => Ok(bytes),
-            }
-        })
+        let (inner, key) = (Arc::clone(&self.0), self.0.key(name));
+        Box::pin(async move { inner.get(&key, range).await })
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
-        let (len, config) = (bytes.len() as u64, Arc::clone(&self.config));
-        let crc = aws_smithy_types::base64::encode(checksum::crc32c(&bytes).to_be_bytes());
-        let request = self.client.put_object().bucket(&config.location.bucket).key(self.key(name));
-        // The signed checksum protects the body, at a fraction of the cost of SHA-256.
-        let request = request.checksum_crc32_c(crc).body(bytes.into()).customize().disable_payload_signing();
-        self.within(len, async move {
-            match request.send().await.map_err(|error| explain(&config, "s3:PutObject", &error)) {
-                Err(error @ (ObjectError::NotFound | ObjectError::Unreadable(_))) => {
-                    Err(ObjectError::Unavailable(error.to_string()))
-                }
-                done => done.map(drop),
-            }
-        })
+        self.write(name, bytes, Repeat::Always)
+    }
+
+    fn replace(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
+        self.write(name, bytes, Repeat::IfRefused)
     }
 
     fn delete(&self, name: &str) -> ObjectFuture<()> {
-        let config = Arc::clone(&self.config);
-        let request = self.client.delete_object().bucket(&config.location.bucket).key(self.key(name));
-        self.within(0, async move {
-            match request.send().await.map_err(|error| explain(&config, "s3:DeleteObject", &error)) {
-                Ok(_) | Err(ObjectError::NotFound) => Ok(()),
-                Err(error) => Err(error),
-            }
-        })
+        let (inner, key) = (Arc::clone(&self.0), self.0.key(name));
+        Box::pin(async move { inner.delete(&key).await })
     }
+
+    fn behavior(&self, scratch: &str) -> ObjectFuture<Behavior> {
+        let (inner, key) = (Arc::clone(&self.0), self.0.key(scratch));
+        Box::pin(async move { inner.behavior(&key).await })
+    }
+}
+
+fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+    lock.lock().unwrap_or_else(PoisonError::into_inner)
 }

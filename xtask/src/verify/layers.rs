@@ -31,7 +31,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("aws-sdk-s3", &["object-s3"]),
     // It would ask instance metadata addresses for credentials.
     ("aws-config", &[]),
-    ("tokio-rustls", &["enroll", "identity", "operator", "rpc", "s3-gateway"]),
+    ("tokio-rustls", &["enroll", "identity", "object-s3", "operator", "rpc", "s3-gateway"]),
     ("kube", &["k8s-api", "operator"]),
     ("k8s-openapi", &["k8s-api", "operator"]),
     ("tonic", &["csi-driver"]),

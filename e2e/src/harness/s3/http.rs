@@ -6,6 +6,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use md5::{Digest, Md5};
+
+/// Only uploads up to this size are compared with their MD5, which saves processor time.
+const CHECKED_MAX: usize = 4096;
+
 pub(super) struct Request {
     pub(super) method: String,
     path: String,
@@ -15,7 +22,13 @@ pub(super) struct Request {
 }
 
 fn response(status: u16, body: &[u8]) -> Vec<u8> {
-    [format!("HTTP/1.1 {status} -\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(), body].concat()
+    response_with(status, "", body)
+}
+
+/// Each of the `headers` has its line break.
+fn response_with(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
+    [format!("HTTP/1.1 {status} -\r\n{headers}Content-Length: {}\r\n\r\n", body.len()).as_bytes(), body]
+        .concat()
 }
 
 /// The response with an error of S3.
@@ -77,7 +90,11 @@ impl Request {
         if name.contains("..") || !objects.join(name.split('/').next().unwrap_or_default()).is_dir() {
             return Ok(error(404, "NoSuchBucket"));
         }
+        let is_damaged =
+            |md5| self.body.len() <= CHECKED_MAX && BASE64_STANDARD.encode(Md5::digest(&self.body)) != md5;
         Ok(match (self.method.as_str(), File::open(&path)) {
+            _ if path.is_dir() => error(501, "NotImplemented"),
+            ("PUT", _) if self.header("content-md5").is_some_and(is_damaged) => error(400, "BadDigest"),
             ("PUT", _) => {
                 let new = objects.join(format!("new-{:?}", std::thread::current().id()));
                 fs::create_dir_all(path.parent().unwrap_or(objects))?;
@@ -99,7 +116,12 @@ impl Request {
                 };
                 let mut bytes = vec![0; len as usize];
                 file.read_exact_at(&mut bytes, range.start)?;
-                response(status, &bytes)
+                let part = format!(
+                    "Content-Range: bytes {}-{}/{size}\r\n",
+                    range.start,
+                    range.end.saturating_sub(1)
+                );
+                response_with(status, if status == 206 { &part } else { "" }, &bytes)
             }
             ("GET", Err(_)) => error(404, "NoSuchKey"),
             _ => error(405, "MethodNotAllowed"),
