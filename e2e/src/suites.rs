@@ -119,6 +119,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::versitygw", Full, |run, tally| system::bucket::run(run, tally, true)),
         suite("bucket::procedures", Full, system::bucket::procedures),
         suite("bucket::recovery", Full, system::bucket::recovery::run),
+        suite("bucket::losses", Full, system::bucket::losses::run),
         suite("bucket::stream", Full, system::bucket::stream::run),
         suite("bucket::outage", Full, system::bucket::long_outage),
         suite("snapshots::postgres", Full, postgres::from_snapshots),

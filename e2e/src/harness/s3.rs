@@ -44,6 +44,10 @@ pub enum Fault {
     ReadOnly,
     /// It gets an internal error if it reads a blob.
     BrokenBlobs,
+    /// It exceeds the quota if it is a PUT, for as long as the object with this file exists.
+    FullWhile(&'static Path),
+    /// It is denied if it deletes the object with this file.
+    Held(&'static Path),
 }
 
 #[derive(Default)]
@@ -156,9 +160,14 @@ impl S3 {
         self.shared.faulted.load(Relaxed)
     }
 
+    /// The directory with the files of the objects.
+    pub fn prefix(&self) -> PathBuf {
+        self.shared.objects.join(BUCKET).join("prefix")
+    }
+
     /// The files of all blobs with file data.
     pub fn blobs(&self) -> anyhow::Result<Vec<PathBuf>> {
-        let (mut blobs, mut pending) = (Vec::new(), vec![self.shared.objects.join(BUCKET).join("prefix")]);
+        let (mut blobs, mut pending) = (Vec::new(), vec![self.prefix()]);
         while let Some(path) = pending.pop() {
             if path.is_dir() {
                 pending.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
@@ -198,6 +207,8 @@ impl Shared {
             let fault = self.fault().filter(|fault| match fault {
                 Fault::ReadOnly => request.method != "GET",
                 Fault::BrokenBlobs => request.reads_blob(&self.objects),
+                Fault::FullWhile(file) => request.method == "PUT" && file.exists(),
+                Fault::Held(file) => request.method == "DELETE" && request.names(file),
                 _ => true,
             });
 
@@ -209,7 +220,8 @@ impl Shared {
             let answer = match (fault, self.upstream) {
                 (Some(Fault::Outage | Fault::Hang), _) => break,
                 (Some(Fault::NoBlobs), _) if request.body.starts_with(b"HFBLOB") => break,
-                (Some(Fault::ReadOnly), _) => error(403, "AccessDenied"),
+                (Some(Fault::ReadOnly | Fault::Held(_)), _) => error(403, "AccessDenied"),
+                (Some(Fault::FullWhile(_)), _) => error(403, "QuotaExceeded"),
                 (Some(Fault::BrokenBlobs), _) => error(500, "InternalError"),
                 (Some(Fault::Refused(status, code)), _) => error(status, code),
                 (_, Some(upstream)) => request.forward(upstream)?,

@@ -2,6 +2,8 @@
 
 mod cluster;
 mod faults;
+mod garbage;
+pub mod losses;
 mod procedures;
 mod rebuild;
 pub mod recovery;

@@ -37,6 +37,11 @@ pub(super) fn error(status: u16, code: &str) -> Vec<u8> {
 }
 
 impl Request {
+    /// Whether it is about the object with this file.
+    pub(super) fn names(&self, file: &Path) -> bool {
+        file.ends_with(self.path.trim_start_matches('/'))
+    }
+
     /// Whether it is a GET of a blob in the directory `objects`.
     pub(super) fn reads_blob(&self, objects: &Path) -> bool {
         let (file, mut magic) = (File::open(objects.join(self.path.trim_start_matches('/'))), [0; 6]);
