@@ -2,7 +2,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `ownership` | claiming the prefix, and the numbers of new objects |
+//! | `ownership` | one writer for the prefix, and the names of new objects |
 //! | `inherit` | the objects that a restored backup does not know |
 //! | `mirrors` | which volumes are mirrored, and the search for their existing extents |
 //! | `uploads` | blobs of waiting extents |
@@ -37,6 +37,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use types::{ObjectId, VolumeId};
 
+pub use self::ownership::OrderError;
 use crate::feed::Feed;
 use crate::locked;
 use crate::objects::Bucket;
@@ -112,6 +113,8 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
     /// Times and sizes.
     pub settings: Settings,
+    /// This process.
+    pub writer: crate::Writer,
 }
 
 /// Why a step has failed.
@@ -160,7 +163,7 @@ enum Task {
 struct Shared {
     parts: Parts,
     feed: Arc<Mutex<Feed>>,
-    numbers: tokio::sync::Mutex<ownership::Numbers>,
+    ownership: ownership::Tenure,
     /// The open objects that are in use. Garbage collection abandons all others.
     held: Arc<Mutex<BTreeSet<ObjectId>>>,
     /// The volumes for whose data recovery points wait; `None` until they are known.
@@ -196,7 +199,7 @@ impl Keeper {
         let shared = Arc::new(Shared {
             parts,
             feed,
-            numbers: Default::default(),
+            ownership: ownership::Tenure::default(),
             held: Arc::default(),
             covered: Mutex::default(),
             figures,
@@ -255,6 +258,7 @@ impl Shared {
                     self.parts.driver.offload().ownership = Ownership::Owned;
                     tokio::select! {
                         biased;
+                        Err(why) = self.answer_probes() => Some(why),
                         Err(why) = self.follow_mirrors() => Some(why),
                         Err(why) = self.upload_all() => Some(why),
                         Err(why) = self.make_points() => Some(why),

@@ -6,7 +6,8 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `objects`, `root` | the names of objects; the owner and the roots |
+//! | `objects`, `root` | the names of objects; the roots |
+//! | `owner`, `writer` | who may write under the prefix, and whether it runs; what tells a process from its copy |
 //! | `blob`, `changes` | the formats of file data and of changed rows |
 //! | `gateway`, `cache` | verified reads and uploads of extents; the cache on the node's disk |
 //! | `feed` | what has changed since the last recovery point, and which extents wait for their upload |
@@ -23,9 +24,11 @@ mod feed;
 mod gateway;
 mod keeper;
 mod objects;
+mod owner;
 mod presence;
 mod recovery;
 mod root;
+mod writer;
 
 use std::fmt;
 use std::path::Path;
@@ -41,9 +44,11 @@ use uuid::Uuid;
 pub use changes::{decode_rows, encode_rows};
 pub use check::{CheckError, Checked, Finding, check};
 pub use gateway::LocalGateway;
-pub use keeper::{Keeper, MetadataSource, Observer, Parts, Settings};
+pub use keeper::{Keeper, MetadataSource, Observer, OrderError, Parts, Settings};
 pub use objects::{Bucket, ROOTS, Root};
+pub use owner::probe::{Liveness, probe_owner};
 pub use recovery::{Recovery, RecoveryError};
+pub use writer::Writer;
 
 /// The bucket of a process, as its flags give it.
 #[derive(Clone)]

@@ -1,36 +1,24 @@
-//! The names of the objects under the prefix, and the two kinds that have fixed names: the owner and the roots.
+//! The names of the objects under the prefix, and the roots, which have fixed names.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use codec::RecoveryKey;
 use futures_util::future::try_join_all;
 use object::{ObjectError, ObjectStore};
-use serde::{Deserialize, Serialize};
 use store::Checksummed;
 use types::ObjectId;
 use uuid::Uuid;
 
 use crate::blob;
+use crate::owner::{OWNER, Owner};
 pub use crate::root::Root;
 
 /// The number of roots, which take turns.
 pub const ROOTS: usize = 4;
 
-const OWNER: &str = "owner";
-
 /// The version of the owner and of a root.
 pub(crate) const FORMAT: u32 = 1;
-
-/// Who may write under the prefix.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Owner {
-    pub(crate) format: u32,
-    pub(crate) cluster: Uuid,
-    /// The latest generations, each with the number below which it may have written objects. The highest one owns the prefix.
-    pub(crate) generations: BTreeMap<u32, u32>,
-}
 
 /// What is under the name of a root.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,7 +39,7 @@ pub struct Bucket {
 }
 
 /// `None` for an object that does not exist.
-fn if_there<T>(found: Result<T, ObjectError>) -> Result<Option<T>, ObjectError> {
+pub(crate) fn if_there<T>(found: Result<T, ObjectError>) -> Result<Option<T>, ObjectError> {
     match found {
         Err(ObjectError::NotFound) => Ok(None),
         found => found.map(Some),
@@ -64,7 +52,7 @@ pub(crate) fn root_name(slot: usize) -> String {
 
 /// `None` if there is none, or if it is damaged.
 pub(crate) async fn owner(store: &dyn ObjectStore) -> Result<Option<Owner>, ObjectError> {
-    Ok(if_there(store.get(OWNER, None).await)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+    crate::owner::read(store, OWNER).await
 }
 
 pub(crate) async fn root(
@@ -127,11 +115,6 @@ impl Bucket {
             Err(error @ ObjectError::Unavailable(_)) => Err(error),
             read => Ok(read.ok()),
         }
-    }
-
-    pub(crate) async fn put_owner(&self, generations: BTreeMap<u32, u32>) -> Result<(), ObjectError> {
-        let owner = Owner { format: FORMAT, cluster: self.cluster, generations };
-        self.store.put(OWNER, serde_json::to_vec(&owner).expect("numbers and text")).await
     }
 
     pub(crate) async fn put_root(

@@ -165,18 +165,12 @@ impl Recovery {
 
     /// The highest generation that has owned the prefix.
     pub async fn latest_generation(&self) -> Result<u32, RecoveryError> {
-        let owner = objects::owner(self.bucket.store.as_ref()).await?;
-        Ok(owner
-            .and_then(|owner| owner.generations.into_keys().next_back())
-            .unwrap_or(0)
-            .max((self.root.cut >> 32) as u32))
+        let latest = crate::owner::latest_generation(self.bucket.store.as_ref()).await?;
+        Ok(latest.max((self.root.cut >> 32) as u32))
     }
 
-    /// Gives the prefix to the rebuilt cluster. The old one, if it still runs, stops before its next root or deletion.
+    /// Gives the prefix to the rebuilt cluster. The old one, if it still runs, stops before its next upload, root or deletion.
     pub async fn take_over(&self, generation: u32) -> Result<(), RecoveryError> {
-        let owner = objects::owner(self.bucket.store.as_ref()).await?;
-        let mut generations = owner.map(|owner| owner.generations).unwrap_or_default();
-        generations.entry(generation).or_default();
-        Ok(self.bucket.put_owner(generations).await?)
+        Ok(crate::owner::hand_over(&self.bucket, generation).await?)
     }
 }

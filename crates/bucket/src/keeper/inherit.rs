@@ -89,7 +89,17 @@ impl Shared {
             .zip(places)
             .filter(|(extent, _)| live.contains(&(extent.id, extent.stored_len, extent.content_crc)));
         let extents: Vec<_> = needed.map(|(_, place)| place).collect();
-        Ok(if extents.is_empty() {
+        // After a lost turn, the row is open for one volume, while the winner has written a blob of another one.
+        let is_other_volume = match extents.first() {
+            Some((first, _)) => {
+                let row = self.look_up(namespace::objects_from(object, 1)).await?;
+                row.iter().any(|(id, row)| {
+                    *id == object && row.state == ObjectState::Open && row.volume != first.volume
+                })
+            }
+            None => false,
+        };
+        Ok(if extents.is_empty() || is_other_volume {
             bury
         } else {
             BucketChange::Reattach { generation, object, bytes, extents }

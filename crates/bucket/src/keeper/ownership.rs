@@ -1,119 +1,74 @@
-//! Claiming the prefix, and the numbers of new objects.
+//! Makes sure that only one installation writes to the prefix.
+//!
+//! | module | has |
+//! |---|---|
+//! | `turns`, `record` | the protocol that stops a second writer, and its state in the rows |
+//! | `decision` | whether a starting leader may use the prefix |
+//! | `names` | the names of new objects |
+//! | `refusal`, `orders` | why a prefix is not written, and the administrator's ways out |
 //!
 //! The owner names the numbers that a generation may use before any of them is used. So a rebuilt cluster knows every object that its
 //! recovery point does not, and needs no listing.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+mod decision;
+mod names;
+mod orders;
+mod record;
+mod refusal;
+#[cfg(test)]
+mod tests;
+mod turns;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use namespace::{Answer, BucketChange, ObjectState, PlacementAnswer, PlacementQuery, Query};
 use object::ObjectError;
-use types::{ObjectId, VolumeId};
+use planted_bugs::Bug;
+use types::ObjectId;
 
-use super::{Shared, Trouble, unexpected};
-use crate::locked;
-use crate::objects::{self, FORMAT, Slot};
+use self::decision::Facts;
+pub(super) use self::names::Held;
+pub use self::orders::OrderError;
+use self::orders::Orders;
+use self::record::Record;
+use self::refusal::{Failure, Refusal};
+use self::turns::{Context, Ledger, RESERVED, Turns};
+use super::{Shared, Task, Trouble, unexpected};
+use crate::objects::{self, ROOTS};
+use crate::owner::probe::{self, Liveness};
+use crate::owner::{CLAIM, Generations, OWNER, Registers};
+use crate::{locked, seconds};
 
-/// Numbers that are reserved at a time.
-const RESERVED: u32 = 64;
-
-/// The generations that the owner remembers.
-const GENERATIONS_MAX: usize = 16;
-
-/// The numbers of this generation.
+/// The state of this module.
 #[derive(Default)]
-pub(super) struct Numbers {
-    generation: u32,
-    next: u32,
-    /// As they were last written to the owner.
-    generations: BTreeMap<u32, u32>,
+pub(super) struct Tenure {
+    turns: tokio::sync::Mutex<Turns>,
+    /// The ID of the next object.
+    next: tokio::sync::Mutex<u64>,
+    /// The names that wait for a turn.
+    waiting: Mutex<BTreeSet<ObjectId>>,
+    orders: Arc<Mutex<Orders>>,
+    /// A turn has found one of its names in use.
+    is_contested: AtomicBool,
+    /// [`Record::keep_until`] by the monotonic clock, in case the time of day is set forward.
+    keep_until: Mutex<Duration>,
 }
 
-/// An open object that is in use, until this is dropped.
-pub(super) struct Held {
-    pub(super) id: ObjectId,
-    all: Arc<Mutex<BTreeSet<ObjectId>>>,
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        locked(&self.all).remove(&self.id);
-    }
-}
-
-impl Shared {
-    /// Makes sure that the prefix is this cluster's, and that the rows know every object in it.
-    pub(super) async fn claim(&self) -> Result<(), Trouble> {
-        self.parts.driver.require_level().await.map_err(|error| Trouble::Passing(error.to_string()))?;
-        let generation = match self.parts.service.read(Query::Placement(PlacementQuery::State)).await? {
-            Answer::Placement(PlacementAnswer::State(state)) => state.restored,
-            other => return Err(unexpected(&other)),
-        };
-        let mut generations = match self.owner(generation).await? {
-            Some(generations) => generations,
-            None => self.check_data_is_here().await.map(|()| BTreeMap::new())?,
-        };
-        let roots = objects::roots(self.parts.bucket.store.as_ref(), &self.parts.key).await?;
-        let known = self.look_up(namespace::bucket_counters()).await?;
-        let is_later = |slot: &Slot| match slot {
-            Slot::Root(root) => root.cut > known.cut(),
-            Slot::Unreadable => known.cut() == 0,
-            Slot::Empty => false,
-        };
-        if generation == known.generation && roots.iter().any(is_later) {
-            let why = "it has recovery points that are newer than this cluster's metadata; rebuild from it, or choose another prefix";
-            return Err(Trouble::Refused(why.into()));
-        }
-        if generation > known.generation {
-            self.inherit(&known, &generations, generation).await?;
-        }
-        self.change(BucketChange::Adopt { generation }).await?;
-        let next = self.look_up(namespace::bucket_counters()).await?.next;
-        generations.entry(generation).or_default();
-        while generations.len() > GENERATIONS_MAX {
-            generations.pop_first();
-        }
-        let mut numbers = self.numbers.lock().await;
-        *numbers = Numbers { generation, next, generations };
-        self.reserve(&mut numbers).await?;
-        self.figures().refusal = None;
-        Ok(())
-    }
-
-    /// The generations in the owner, if there is one. Fails if it is another cluster's, or a later generation's.
-    async fn owner(&self, generation: u32) -> Result<Option<BTreeMap<u32, u32>>, Trouble> {
-        let Some(owner) = objects::owner(self.parts.bucket.store.as_ref()).await? else { return Ok(None) };
-        let why = match owner.generations.keys().next_back() {
-            _ if owner.cluster != self.parts.bucket.cluster => {
-                format!(
-                    "it belongs to cluster {}; choose another prefix, or rebuild that cluster from it",
-                    owner.cluster
-                )
-            }
-            _ if owner.format > FORMAT => "a newer release has written it; upgrade".to_owned(),
-            Some(latest) if *latest > generation => {
-                "a rebuild or a restore of this cluster has taken it over; stop this cluster".to_owned()
-            }
-            _ => return Ok(Some(owner.generations)),
-        };
-        Err(Trouble::Refused(why))
-    }
-
-    /// Fails unless the prefix is still this cluster's. Writes the owner again if it has been lost or replaced by an older one.
-    pub(super) async fn confirm_owner(&self) -> Result<(), Trouble> {
-        let numbers = self.numbers.lock().await;
-        match self.owner(numbers.generation).await? {
-            Some(found) if found.get(&numbers.generation) >= numbers.generations.get(&numbers.generation) => {
-                return Ok(());
-            }
-            Some(_) => {}
-            None => self.check_data_is_here().await?,
-        }
-        Ok(self.parts.bucket.put_owner(numbers.generations.clone()).await?)
+impl Ledger for Shared {
+    async fn save(&self, record: &Record) -> Result<(), Trouble> {
+        self.parts
+            .driver
+            .put_record(record::KEY, record)
+            .await
+            .map_err(|error| Trouble::Passing(error.to_string()))
     }
 
     /// A prefix without an owner is the wrong one if it lacks the cluster's blobs.
-    async fn check_data_is_here(&self) -> Result<(), Trouble> {
+    async fn check_data_is_here(&self) -> Result<(), Failure> {
         let (bucket, mut first, mut missing) = (&self.parts.bucket, ObjectId(0), 0);
         while missing < 3
             && let Some(page) = self.next_objects(&mut first).await?
@@ -125,32 +80,206 @@ impl Shared {
                 }
             }
         }
-        let why = "it lacks the data that this cluster has uploaded; configure the former bucket and prefix again, or set all volumes \
-                   to the tier local";
-        if missing == 0 { Ok(()) } else { Err(Trouble::Refused(why.into())) }
+        if missing == 0 { Ok(()) } else { Err(Refusal::LacksData.into()) }
+    }
+}
+
+impl Shared {
+    /// Makes sure that the prefix is this installation's, and that the rows know every object in it.
+    pub(super) async fn claim(&self) -> Result<(), Trouble> {
+        self.parts.driver.offload().orders = Some(orders::handler(&self.ownership.orders));
+        locked(&self.ownership.waiting).clear();
+        let outcome = self.try_claim().await;
+        self.conclude(outcome).await
     }
 
-    async fn reserve(&self, numbers: &mut Numbers) -> Result<(), Trouble> {
-        let mut generations = numbers.generations.clone();
-        let reserved = generations.entry(numbers.generation).or_default();
-        *reserved = numbers.next.saturating_add(RESERVED).max(*reserved);
-        self.parts.bucket.put_owner(generations.clone()).await?;
-        numbers.generations = generations;
+    async fn try_claim(&self) -> Result<(), Failure> {
+        let (bucket, key) = (&self.parts.bucket, &self.parts.key);
+        self.parts.driver.require_level().await.map_err(|error| Trouble::Passing(error.to_string()))?;
+        let restored = match self
+            .parts
+            .service
+            .read(Query::Placement(PlacementQuery::State))
+            .await
+            .map_err(Trouble::from)?
+        {
+            Answer::Placement(PlacementAnswer::State(state)) => state.restored,
+            other => return Err(unexpected(&other).into()),
+        };
+        let mut record: Record = self.parts.driver.record(record::KEY).unwrap_or_default();
+        let found = Registers::of(bucket).await?;
+        let roots = objects::roots(bucket.store.as_ref(), key).await?;
+        let counters = self.look_up(namespace::bucket_counters()).await?;
+        let (is_ordered, may_change_key) = {
+            let orders = self.orders();
+            (orders.take_over, orders.change_key)
+        };
+        let facts = Facts {
+            cluster: bucket.cluster,
+            writer: &self.parts.writer,
+            restored,
+            counters,
+            record: &record,
+            found: &found,
+            roots: &roots,
+            is_contested: self.ownership.is_contested.load(Ordering::Relaxed),
+        };
+        facts.check_identity(key.fingerprint(), may_change_key)?;
+        let plan = facts.plan(is_ordered)?;
+        if plan.must_probe && self.is_other_alive(&found, &record).await? {
+            record.outlived = Some(restored);
+            self.save(&record).await?;
+            return Err(Refusal::OwnerAlive.into());
+        }
+
+        let (generation, is_takeover) = (plan.generation, plan.generation > counters.generation);
+        self.prepare(&mut record, generation, is_takeover, &found);
+        let next = if is_takeover { 0 } else { counters.next };
+        let generations = Generations::from([(generation, next.saturating_add(RESERVED))]);
+        let mut turns = self.ownership.turns.lock().await;
+        *turns = Turns { record, generations, won: None };
+        match turns.take(&self.context(), &[]).await {
+            // Deletions may make room, and nothing is uploaded without a turn.
+            Err(Failure::Trouble(Trouble::Full(_))) if !is_takeover && found.newest().is_some() => {}
+            outcome => outcome?,
+        }
+        self.ownership.is_contested.store(false, Ordering::Relaxed);
+        *self.orders() = Orders::default();
+        self.figures().refusal = None;
+        if is_takeover {
+            tracing::info!(generation, is_ordered, "took over the prefix in the bucket");
+            self.inherit(&counters, &turns.generations, generation).await?;
+        }
+        self.change(BucketChange::Adopt { generation }).await?;
+        let next = self.look_up(namespace::bucket_counters()).await?.next;
+        *self.ownership.next.lock().await = ObjectId::new(generation, next).0;
+        if may_change_key {
+            tracing::info!("changed the recovery key");
+            let mut figures = self.figures();
+            (figures.roots_wanted, figures.are_roots_stale) = (ROOTS, true);
+        }
         Ok(())
     }
 
-    /// Records a new object, whose PUT may then be sent. It is also a [barrier](Shared::barrier).
-    pub(super) async fn begin(&self, volume: VolumeId) -> Result<Held, Trouble> {
-        let mut numbers = self.numbers.lock().await;
-        if numbers.generations.get(&numbers.generation) <= Some(&numbers.next) {
-            self.owner(numbers.generation).await?;
-            self.reserve(&mut numbers).await?;
+    async fn is_other_alive(&self, found: &Registers, record: &Record) -> Result<bool, ObjectError> {
+        if planted_bugs::is(Bug::OwnerIgnoresWriter) {
+            return Ok(false);
         }
-        let held = Held { id: ObjectId::new(numbers.generation, numbers.next), all: Arc::clone(&self.held) };
-        numbers.next = numbers.next.saturating_add(1);
-        locked(&self.held).insert(held.id);
-        // Under the lock, so that every number below the rows' counter has had its row.
-        self.change(BucketChange::Begin { object: held.id, volume }).await?;
-        Ok(held)
+        let (store, clock) = (self.parts.bucket.store.as_ref(), self.parts.clock.as_ref());
+        Ok(probe::ask(store, clock, found, |stamp| record.knows(stamp)).await? == Liveness::Alive)
+    }
+
+    /// Sets the record up for the first turn in a generation.
+    fn prepare(&self, record: &mut Record, generation: u32, is_takeover: bool, found: &Registers) {
+        if generation != record.generation || found.newest().is_none() || !record.has_series() {
+            match found.newest().and_then(|owner| owner.writer) {
+                Some(stamp) if planted_bugs::is(Bug::RestoreSharesGeneration) => {
+                    record.start_series(stamp.series, stamp.turn)
+                }
+                _ => record.start_series((self.parts.writer.entropy)(), 0),
+            }
+        }
+        let grace = self.parts.settings.grace;
+        let latest = seconds(self.parts.clock.now()) + grace.as_secs();
+        if is_takeover {
+            *locked(&self.ownership.keep_until) = self.elapsed() + grace;
+        }
+        // The clock may have been ahead when the time was stored.
+        record.keep_until = if is_takeover { latest } else { record.keep_until.min(latest) };
+        (record.generation, record.key, record.outlived) =
+            (generation, Some(self.parts.key.fingerprint()), None);
+    }
+
+    /// Fails unless the prefix is still this installation's. Writes the owner again if it was lost or replaced by an older one.
+    pub(super) async fn confirm_owner(&self) -> Result<(), Trouble> {
+        let mut turns = self.ownership.turns.lock().await;
+        let found = Registers::of(&self.parts.bucket).await?;
+        let mut outcome = turns.record.check_both(self.parts.bucket.cluster, &found).map_err(Failure::from);
+        let is_intact =
+            found.owner.as_ref().is_some_and(|owner| owner.writer == turns.won) && found.claim.is_some();
+        if outcome.is_ok() && !is_intact {
+            outcome = unless_full(turns.take(&self.context(), &[]).await);
+            for (name, found) in [(OWNER, &found.owner), (CLAIM, &found.claim)] {
+                if outcome.is_ok() && found.is_none() && turns.won.is_some() {
+                    self.note_lost(name);
+                }
+            }
+        }
+        self.conclude(outcome).await
+    }
+
+    /// Whether objects may be deleted now. It takes a turn, so call it only if there is something to delete.
+    ///
+    /// It is false for the grace period after a takeover, in which the previous owner can take the prefix back. A bucket that is too
+    /// full for a turn permits deletions as long as it shows no other writer.
+    pub(super) async fn may_delete(&self) -> Result<bool, Trouble> {
+        let mut turns = self.ownership.turns.lock().await;
+        let kept_until = *locked(&self.ownership.keep_until);
+        if seconds(self.parts.clock.now()) < turns.record.keep_until || self.elapsed() < kept_until {
+            return Ok(false);
+        }
+        let outcome = unless_full(turns.take(&self.context(), &[]).await);
+        self.conclude(outcome).await.map(|()| true)
+    }
+
+    /// Answers each probe with a turn. That also tells an idle owner of a takeover.
+    pub(super) async fn answer_probes(&self) -> Result<Infallible, String> {
+        let (poll, mut answered) = (probe::poll_interval(self.parts.settings.rpo), None);
+        let mut pause = poll;
+        loop {
+            self.sleep(pause).await;
+            let is_done = self.judge(Task::Claim, self.answer_probe(&mut answered).await)?.is_some();
+            pause = if is_done { poll } else { poll / 2 };
+        }
+    }
+
+    async fn answer_probe(&self, answered: &mut Option<Vec<u8>>) -> Result<(), Trouble> {
+        let probe = probe::receive(self.parts.bucket.store.as_ref()).await?;
+        if probe != *answered {
+            let outcome = self.ownership.turns.lock().await.take(&self.context(), &[]).await;
+            self.conclude(outcome).await?;
+            *answered = probe;
+        }
+        Ok(())
+    }
+
+    /// Notes a refusal for the administrator's orders.
+    async fn conclude(&self, outcome: Result<(), Failure>) -> Result<(), Trouble> {
+        let refusal = match outcome {
+            Ok(()) => return Ok(()),
+            Err(Failure::Trouble(trouble)) => return Err(trouble),
+            Err(Failure::Refused(refusal)) => refusal,
+            Err(Failure::NameInUse) => {
+                self.ownership.is_contested.store(true, Ordering::Relaxed);
+                Refusal::OtherWriter
+            }
+        };
+        // A deposed leader does not know the stamps of its successor, and fails here.
+        self.barrier().await?;
+        let mut orders = self.orders();
+        orders.refusal = Some(refusal);
+        orders.take_over &= refusal.remedy().is_some();
+        Err(Trouble::Refused(refusal.to_string()))
+    }
+
+    fn context(&self) -> Context<'_, Shared> {
+        Context {
+            bucket: &self.parts.bucket,
+            writer: &self.parts.writer,
+            clock: self.parts.clock.as_ref(),
+            poll: probe::poll_interval(self.parts.settings.rpo),
+            ledger: self,
+        }
+    }
+
+    fn orders(&self) -> MutexGuard<'_, Orders> {
+        locked(&self.ownership.orders)
+    }
+}
+
+fn unless_full(outcome: Result<(), Failure>) -> Result<(), Failure> {
+    match outcome {
+        Err(Failure::Trouble(Trouble::Full(_))) => Ok(()),
+        outcome => outcome,
     }
 }

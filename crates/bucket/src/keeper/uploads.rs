@@ -95,7 +95,7 @@ impl Shared {
     /// Writes one blob with those of these extents that are in no blob yet, or else with the live ones that are in one of `replaced`.
     pub(super) async fn upload(&self, ids: &[ExtentId], replaced: &[ObjectId]) -> Result<Unread, Trouble> {
         let Some(first) = ids.first() else { return Ok(Unread::new()) };
-        let held = self.begin(first.volume).await?;
+        let held = self.allot(first.volume).await?;
         let rows = self.look_up(namespace::stored_extents(ids.iter().copied())).await?;
         let (mut extents, mut unread) = (Vec::new(), Unread::new());
         for row in self.still_wanted(ids, rows, replaced) {
@@ -117,6 +117,7 @@ impl Shared {
         let (_, gateway) = gateways
             .get(turn % gateways.len().max(1))
             .ok_or(Trouble::Passing("no agent is available".into()))?;
+        self.win_name(&held).await?;
         let left_out =
             gateway.upload(held.id, extents).await.map_err(|error| Trouble::Passing(error.to_string()))?;
         if left_out.is_empty() {

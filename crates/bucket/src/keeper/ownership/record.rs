@@ -1,0 +1,110 @@
+//! What the rows remember about this installation's turns. A new leader or a restarted process continues from it.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::refusal::Refusal;
+use crate::objects::FORMAT;
+use crate::owner::{Owner, Registers, Stamp};
+
+/// The key of the replicated record.
+pub(super) const KEY: &str = "bucket/writer";
+
+/// The most attempts since the last win whose tokens are remembered. Older ones count as superseded.
+const ATTEMPTS_MAX: usize = 256;
+
+/// The series that are remembered, for late PUTs and for a return to a former prefix.
+const SERIES_MAX: usize = 4;
+
+/// The turns of one generation in one prefix.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Series {
+    id: u64,
+    /// A stamp up to this turn is this installation's own, or one of a copy that has lost against it.
+    won: u64,
+    /// The tokens of the attempts since.
+    attempts: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    /// The generation in which this installation writes.
+    pub(super) generation: u32,
+    /// The current one is the last.
+    series: Vec<Series>,
+    /// The fingerprint of the recovery key.
+    pub(super) key: Option<u64>,
+    /// Nothing is deleted before this time, in seconds since 1970, so that the previous owner can take the prefix back.
+    pub(super) keep_until: u64,
+    /// Another installation has answered a probe, while the metadata had this generation. Without this note, a copy would take
+    /// the prefix as soon as the original restarts.
+    pub(super) outlived: Option<u32>,
+}
+
+impl Record {
+    pub(super) fn has_series(&self) -> bool {
+        !self.series.is_empty()
+    }
+
+    pub(super) fn start_series(&mut self, id: u64, won: u64) {
+        self.series.push(Series { id, won, attempts: Vec::new() });
+        self.series.drain(..self.series.len().saturating_sub(SERIES_MAX));
+    }
+
+    /// Notes an attempt, and returns its series and its turn.
+    pub(super) fn attempt(&mut self, token: u64) -> (u64, u64) {
+        let series = self.series.last_mut().expect("a claim starts a series");
+        if series.attempts.len() == ATTEMPTS_MAX {
+            series.attempts.remove(0);
+            series.won += 1;
+        }
+        series.attempts.push(token);
+        (series.id, series.won + series.attempts.len() as u64)
+    }
+
+    /// Forgets the last attempt, which the store has rejected. Such a fault can last for days.
+    pub(super) fn withdraw(&mut self) {
+        self.series.last_mut().and_then(|series| series.attempts.pop());
+    }
+
+    /// Notes that the last attempt has won.
+    pub(super) fn win(&mut self) {
+        if let Some(series) = self.series.last_mut() {
+            series.won += std::mem::take(&mut series.attempts).len() as u64;
+        }
+    }
+
+    /// Whether this installation has written a stamp, or has superseded it.
+    pub(super) fn knows(&self, stamp: &Stamp) -> bool {
+        planted_bugs::is(planted_bugs::Bug::OwnerIgnoresWriter)
+            || self.series.iter().any(|series| {
+                series.id == stamp.series
+                    && (stamp.turn <= series.won || series.attempts.contains(&stamp.token))
+            })
+    }
+
+    /// Fails if an owner or a claim shows another writer. Release 0.2 leaves no stamp, and may lead during an upgrade.
+    pub(super) fn check(&self, cluster: Uuid, found: &Owner) -> Result<(), Refusal> {
+        check_cluster(cluster, found)?;
+        match found.writer {
+            _ if found.generation() > self.generation => Err(Refusal::TakenOver),
+            Some(stamp) if found.generation() == self.generation && !self.knows(&stamp) => {
+                Err(Refusal::OtherWriter)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_both(&self, cluster: Uuid, found: &Registers) -> Result<(), Refusal> {
+        found.owner.iter().chain(&found.claim).try_for_each(|found| self.check(cluster, found))
+    }
+}
+
+pub(super) fn check_cluster(cluster: Uuid, found: &Owner) -> Result<(), Refusal> {
+    match found {
+        _ if found.cluster != cluster => Err(Refusal::OtherCluster(found.cluster)),
+        _ if found.format > FORMAT => Err(Refusal::NewerFormat),
+        _ => Ok(()),
+    }
+}
