@@ -4,7 +4,8 @@
 //! - A *stray* belongs to a live extent, but is not where the row says: its slot has moved, its extent was relocated, or a put
 //!   or a move failed. It is deleted only after every copy at the row's location was read and found right. A copy that is
 //!   missing there is made from the stray, which also brings back data that has moved since a restored backup was taken.
-//!   Without space for that copy the stray is *homeless*, and the job `restore` gives its extent another group.
+//!   Without space for that copy the stray is *homeless*, and the job `restore` gives its extent another group. So is a
+//!   stray on a disk from before a rebuild, whose extent has lost its group and is not in the bucket.
 //! - Everything else stays.
 //!
 //! The metadata service is always asked after the fragments were listed.
@@ -17,8 +18,8 @@ use futures_util::future::join_all;
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, ExtentRow, Query, SlotState};
 use store::{
-    DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, PutError, ReadError,
-    Recode, Source,
+    BucketError, DeleteError, DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, PutError,
+    ReadError, Recode, Source,
 };
 use types::{ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 
@@ -196,8 +197,10 @@ impl Cleanup<'_> {
                 }
             }
         }
-        if !matches!(self.scope, Scope::Gather(_)) && homeless.iter().any(|(id, row)| id.layout > row.layout)
-        {
+        let needs_search = |(id, row): &(FragmentId, ExtentRow)| {
+            id.layout > row.layout || self.driver.group(row.group).is_none()
+        };
+        if !matches!(self.scope, Scope::Gather(_)) && homeless.iter().any(needs_search) {
             self.driver.hints().has_homeless = true;
         }
         let ids =
@@ -323,6 +326,23 @@ impl Cleanup<'_> {
             || stray.layout > row.layout && above_reserve(presence.space(disk)) < row.stored_len.into()
     }
 
+    /// The use of a fragment whose extent has no group: it has left for the bucket, or a rebuild has dropped its group.
+    async fn use_without_group(&self, fragment: FragmentId, row: &ExtentRow) -> Use {
+        if !row.is_offloaded() {
+            return Use::Homeless;
+        }
+        // An eviction has verified the blob. A rebuild has not, and after a restore the row may name a blob that was
+        // deleted once the extent had returned to the disks.
+        if fragment.layout <= row.layout && self.driver.group(fragment.group).is_some() {
+            return Use::Redundant;
+        }
+        match self.driver.read_blob(row, 1).await {
+            Ok(_) => Use::Redundant,
+            Err(BucketError::Lost(_)) => Use::Homeless,
+            Err(BucketError::Unavailable(_)) => Use::Needed,
+        }
+    }
+
     /// Makes the copies that the row's location lacks from `fragment`, and returns whether that is of further use.
     async fn use_of(
         &self,
@@ -331,11 +351,7 @@ impl Cleanup<'_> {
         row: &ExtentRow,
     ) -> Result<Use, SweepError> {
         let Some(home) = self.driver.group(row.group) else {
-            // After a restore, the row may name a blob that was deleted once the extent had returned to the disks.
-            let is_older = fragment.layout <= row.layout;
-            let is_in_bucket =
-                row.is_offloaded() && (is_older || self.driver.read_blob(row, 1).await.is_ok());
-            return Ok(if is_in_bucket { Use::Redundant } else { Use::Needed });
+            return Ok(self.use_without_group(fragment, row).await);
         };
         let (is_whole, gathers) = (home.held() == home.slots.len(), self.gathers(home.id));
         // The old shard of a moved slot is of no use beside its copy, even if the extent is lost.

@@ -1,4 +1,5 @@
-//! Gives another group to extents that the search after a restore has found, but for which their own group has no space.
+//! Gives another group to extents that the search after a restore has found, but for which their own group has no space, or
+//! whose group a rebuild has dropped.
 //!
 //! The extent is relocated from its strays, which are deleted at once. If no group of its redundancy has space, it gets the
 //! redundancy in which it was found. That frees as much as it takes, so the disks need space for only one extent. A change of
@@ -35,11 +36,12 @@ pub(super) async fn rehome(
     let sources = copies::anywhere(driver, stray).await;
     let mut view = driver.view();
     let home = view.find_group(row.group);
-    let Some((home, found)) = home.zip(redundancy_of(&sources)) else { return Ok(()) };
-    let own = home.redundancy();
+    let Some(found) = redundancy_of(&sources) else { return Ok(()) };
+    let wanted = || driver.scheme_for(&row).unwrap_or(Redundancy::copies(driver.default_copies()));
+    let own = home.map_or_else(wanted, GroupView::redundancy);
     let has_room = |(group, room): (&GroupView, u64)| footprint(&row, group.redundancy()) <= room;
     let is_roomy = best_group(&view, own).is_some_and(has_room);
-    let scheme = if !is_roomy && may_keep(&view, home, &row, found).await { found } else { own };
+    let scheme = if !is_roomy && may_keep(&view, home, &row, own, found).await { found } else { own };
     if scheme != own && driver.hints().found_schemes.insert(scheme) {
         driver.provide(scheme).await?;
         view = driver.view();
@@ -78,13 +80,21 @@ fn redundancy_of(sources: &[Source]) -> Option<Redundancy> {
 }
 
 /// Whether the redundancy in which an extent was found saves space, and survives as many losses as the extent does now.
-async fn may_keep(view: &View, home: &GroupView, row: &ExtentRow, found: Redundancy) -> bool {
+async fn may_keep(
+    view: &View,
+    home: Option<&GroupView>,
+    row: &ExtentRow,
+    own: Redundancy,
+    found: Redundancy,
+) -> bool {
     let size = |scheme: Redundancy| u64::from(scheme.fragment_len(row.stored_len)) * scheme.width() as u64;
     // An unavailable disk may hold more fragments, which would be deleted when it returns.
     let all_work = view.disks.iter().all(|disk| disk.works || disk.is_retired || disk.slots == 0);
-    all_work
-        && size(found) < size(home.redundancy())
-        && fragments_at_home(view, home, &[*row]).await[0] <= usize::from(home.needed) + found.tolerated()
+    if !all_work || size(found) >= size(own) {
+        return false;
+    }
+    let Some(home) = home else { return true };
+    fragments_at_home(view, home, &[*row]).await[0] <= usize::from(home.needed) + found.tolerated()
 }
 
 /// For each of a group's extents, the number of its fragments that the working disks of the group have.
