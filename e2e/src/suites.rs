@@ -122,6 +122,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::losses", Full, system::bucket::losses::run),
         suite("bucket::stream", Full, system::bucket::stream::run),
         suite("bucket::outage", Full, system::bucket::long_outage),
+        suite("bucket::load", Full, system::bucket::load::run),
         suite("snapshots::postgres", Full, postgres::from_snapshots),
         suite("volumes::cluster", Full, system::volumes::in_cluster),
         suite("nfs::protocol", Gate, system::nfs::protocol::run),

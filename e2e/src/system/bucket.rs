@@ -3,6 +3,7 @@
 mod cluster;
 mod faults;
 mod garbage;
+pub mod load;
 pub mod losses;
 mod procedures;
 mod rebuild;
