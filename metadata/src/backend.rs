@@ -52,7 +52,7 @@ pub struct Backend {
     snapshots: Keeper,
     meter: Arc<Meter>,
     /// The keeper of the bucket, if there is one.
-    bucket: Option<::bucket::Keeper>,
+    bucket: Option<bucket::Keeping>,
     /// The leases of shared mounts, once mounts are served.
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.

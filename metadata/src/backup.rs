@@ -51,6 +51,11 @@ impl Backup {
         Backup { head, visit: Box::new(|each| merge::visit(partitions, each)) }
     }
 
+    /// The same for a recovery point, which keeps the partitions' cluster rows apart: see [`namespace::key_in_point`].
+    pub(crate) fn of_point(head: Head, partitions: Vec<meta_raft::FrozenRows>) -> Backup {
+        Backup { head, visit: Box::new(|each| merge::visit_apart(partitions, each)) }
+    }
+
     /// Of a service that does not run, as its next start would find it; `None` if it never held anything.
     pub fn of_stopped(offline: Offline, cluster: [u8; 16], made: Nanos) -> Option<Backup> {
         let position = offline.report().last?;

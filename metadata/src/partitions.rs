@@ -12,6 +12,7 @@
 //! | `link` | on the main leader: its calls to one partition, and whether that partition is up |
 //! | `coordinator`, `contact` | on the main leader: growth and the balance of leaders; the task that keeps in touch with one partition |
 //! | `router` | on the main leader: all partitions as one metadata service |
+//! | `unified` | on the main leader: all partitions as one namespace, for the keeper of the bucket |
 //! | `report` | on the main leader: the partitions in the status document |
 
 mod contact;
@@ -23,6 +24,7 @@ mod link;
 pub(crate) mod local;
 mod report;
 mod router;
+mod unified;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -32,6 +34,7 @@ use namespace::{Answer, Lookup, Reply};
 pub(crate) use coordinator::{Coordinator, Surroundings};
 pub(crate) use host::Host;
 pub(crate) use router::Access;
+pub(crate) use unified::{Lags, Observed};
 
 fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)

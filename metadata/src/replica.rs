@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meta_client::CallError;
-use meta_raft::{Group, LeaveError, LsmView, Member, Members, Space, Standing, Stopped};
+use meta_raft::{Group, LeaveError, LsmView, Member, Members, Position, RowStore, Space, Standing, Stopped};
 use namespace::RowsError;
 use tokio::sync::watch;
 use types::{Epoch, Nanos};
@@ -138,6 +138,16 @@ impl Replica {
     /// The index of the last entry that it has applied.
     pub(crate) fn applied(&self) -> u64 {
         self.0.partition.figures().applied.map_or(0, |position| position.index)
+    }
+
+    /// The position of the last snapshot that has replaced its rows.
+    pub(crate) fn installed(&self) -> Option<Position> {
+        self.0.rows.installed()
+    }
+
+    /// Waits until the batch that it is applying is visible.
+    pub(crate) fn settle(&self) {
+        self.0.rows.settle();
     }
 
     /// Why it has stopped, if it has.

@@ -11,6 +11,7 @@ use namespace::{Answer, Command, Envelope, Partitions, PlacementChange, Query, R
 use types::Nanos;
 
 use crate::backup::{Backup, Head};
+use crate::changed_keys::ChangedRows;
 use crate::figures::Figures;
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::running::{Leading, Running};
@@ -138,6 +139,11 @@ impl Service {
         self.running.rows.observe(observer);
     }
 
+    /// The rows that have changed since a cut of the bucket, if they are known.
+    pub(crate) fn changed_since(&self, cut: u64) -> Option<ChangedRows> {
+        self.running.changed_since(cut)
+    }
+
     /// Whether it answers; it does from the moment it was opened until it stops.
     pub fn is_ready(&self) -> bool {
         !self.leading.is_over()
@@ -199,7 +205,8 @@ impl Service {
         self.freeze(cluster, made).map(|(head, rows)| Backup::of_frozen(head, rows))
     }
 
-    fn freeze(&self, cluster: [u8; 16], made: Nanos) -> Result<(Head, FrozenRows), CallError> {
+    /// The rows of this partition as they are now.
+    pub(crate) fn freeze(&self, cluster: [u8; 16], made: Nanos) -> Result<(Head, FrozenRows), CallError> {
         let rows = &self.running.rows;
         // After the freeze: the level never falls, so that of the frozen rows is no higher.
         let frozen = rows.freeze().and_then(|frozen| Ok((frozen, rows.feature_level()?)));

@@ -194,7 +194,7 @@ pub enum Request {
     },
 }
 
-/// Which metadata partition a new volume gets. A volume that uses the bucket is always in partition 0.
+/// Which metadata partition a new volume gets. Below feature level 2, a volume that uses the bucket is in partition 0.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "kebab-case")]
 pub enum PartitionChoice {

@@ -107,7 +107,7 @@ pub async fn make_volume(
         Reply::Failed(Errno::ENODEV) => bail!("cannot create the volume: {}", types::Tier::NO_BUCKET),
         Reply::Failed(Errno::EXDEV) => bail!(
             "cannot create the volume in that metadata partition: it must be one that `holdfast metadata partitions` shows \
-             as serving, and 0 for a volume that uses the bucket"
+             as serving, and below feature level 2 it must be 0 for a volume that uses the bucket"
         ),
         Reply::Failed(errno) => bail!("cannot create the volume: {errno}"),
         other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),

@@ -1,37 +1,55 @@
 //! Runs the keeper of the bucket on the rows of the metadata service.
 
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
-use bucket::{Bucket, Keeper, MetadataSource, Observer, Options, Parts, Settings};
+use bucket::{Bucket, Keeper, MetadataSource, Observer, Options, Parts, Settings, Writer};
 use clock::Clock;
 use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
+use meta_client::MetaService;
+use namespace::Batch;
+use placement::Driver;
 use status::bucket::BucketReport;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use types::Tier;
 
 use super::Backend;
 use crate::Service;
+use crate::partitions::{Coordinator, Lags, Observed};
 
 /// How long a shutdown waits for a last recovery point.
 const LAST_POINT: Duration = Duration::from_secs(20);
 
+/// The pause between two looks at the replicas of the partitions, and after an attempt to transfer the leadership.
+const WATCH_EVERY: Duration = Duration::from_millis(500);
+const YIELD_EVERY: Duration = Duration::from_secs(10);
+
 struct Source {
     service: Arc<Service>,
+    /// All partitions, on a cluster's leader.
+    partitions: Option<Arc<Observed>>,
     cluster: [u8; 16],
     clock: Arc<dyn Clock>,
 }
 
 impl MetadataSource for Source {
     fn observe(&self, observer: Observer) {
-        self.service.observe(observer);
+        match &self.partitions {
+            Some(partitions) => partitions.observe(observer),
+            None => self.service.observe(observer),
+        }
     }
 
     fn backup(&self) -> mpsc::Receiver<Vec<u8>> {
         let (sender, parts) = mpsc::channel(2);
-        let Ok(backup) = self.service.backup_alone(self.cluster, self.clock.now()) else { return parts };
+        let backup = match &self.partitions {
+            Some(partitions) => partitions.backup(self.cluster, self.clock.now()),
+            None => self.service.backup_alone(self.cluster, self.clock.now()),
+        };
+        let Ok(backup) = backup else { return parts };
         tokio::task::spawn_blocking(move || {
             let send =
                 |part| sender.blocking_send(part).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
@@ -42,14 +60,121 @@ impl MetadataSource for Source {
         });
         parts
     }
+
+    fn changed_since(&self, cut: u64) -> mpsc::Receiver<Batch> {
+        let (sender, batches) = mpsc::channel(2);
+        let (service, partitions) = (Arc::clone(&self.service), self.partitions.clone());
+        tokio::spawn(async move {
+            let changed = match partitions {
+                Some(partitions) => partitions.changed_since(cut).await,
+                None => service.changed_since(cut).map(|rows| vec![rows]),
+            };
+            let Some(changed) = changed else { return };
+            tokio::task::spawn_blocking(move || {
+                let send = |batch| sender.blocking_send(batch).is_ok();
+                let is_complete = (0..).zip(changed).all(|(partition, rows)| {
+                    rows.visit(&mut |batch| send(Observed::in_point(partition, batch)))
+                });
+                is_complete && send(Batch::new())
+            });
+        });
+        batches
+    }
+}
+
+/// Starts a keeper on a service and its rows.
+type Start = Box<dyn Fn(Arc<dyn MetaService>, Option<Arc<Observed>>) -> Keeper + Send + Sync>;
+
+/// The keeper of one leadership. It is replaced when the replicas of the partitions change.
+pub(super) struct Keeping {
+    keeper: Arc<Mutex<Arc<Keeper>>>,
+    lags: Arc<Lags>,
+    watching: Option<JoinHandle<()>>,
+}
+
+/// What it takes to start a keeper for all partitions.
+struct Starter {
+    start: Start,
+    coordinator: Arc<Coordinator>,
+    driver: Arc<Driver>,
+    lags: Arc<Lags>,
+}
+
+impl Starter {
+    fn start(&self) -> (Arc<Observed>, Arc<Keeper>) {
+        let observed = Observed::new(&self.coordinator, &self.lags);
+        let service = Arc::new(observed.service());
+        let (weak, keeper) = (Arc::downgrade(&service), (self.start)(service, Some(Arc::clone(&observed))));
+        let mut offload = self.driver.offload();
+        let is_in_cut = offload.is_needed.take();
+        // In this order: once the death is visible, the keeper has seen it.
+        offload.is_needed = Some(Arc::new(move |id| {
+            weak.upgrade().is_some_and(|service| service.may_be_alive(id))
+                || is_in_cut.as_ref().is_some_and(|is_in_cut| is_in_cut(id))
+        }));
+        (observed, Arc::new(keeper))
+    }
+
+    async fn watch(self, mut observed: Arc<Observed>, keeper: Weak<Mutex<Arc<Keeper>>>) {
+        loop {
+            tokio::time::sleep(WATCH_EVERY).await;
+            if observed.is_outdated() {
+                let Some(keeper) = keeper.upgrade() else { return };
+                tracing::info!(
+                    "the metadata partitions have changed, so the keeper of the bucket starts again"
+                );
+                let started = self.start();
+                observed = started.0;
+                *keeper.lock().unwrap_or_else(PoisonError::into_inner) = started.1;
+            }
+            observed.measure_lag();
+            if observed.yield_if_incomplete().await {
+                tokio::time::sleep(YIELD_EVERY).await;
+            }
+        }
+    }
+}
+
+impl Keeping {
+    fn start(backend: &Backend, start: Start) -> Keeping {
+        let lags = Arc::<Lags>::default();
+        let Some(coordinator) = backend.partitions.clone() else {
+            let keeper = Arc::new(Mutex::new(Arc::new(start(backend.service.clone(), None))));
+            return Keeping { keeper, lags, watching: None };
+        };
+        let starter =
+            Starter { start, coordinator, driver: Arc::clone(&backend.driver), lags: Arc::clone(&lags) };
+        let (observed, keeper) = starter.start();
+        let keeper = Arc::new(Mutex::new(keeper));
+        let watching = Some(tokio::spawn(starter.watch(observed, Arc::downgrade(&keeper))));
+        Keeping { keeper, lags, watching }
+    }
+
+    fn keeper(&self) -> Arc<Keeper> {
+        Arc::clone(&self.keeper.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn report(&self) -> BucketReport {
+        let mut report = self.keeper().report();
+        self.lags.amend(&mut report, Instant::now());
+        report
+    }
+}
+
+impl Drop for Keeping {
+    fn drop(&mut self) {
+        self.watching.iter().for_each(JoinHandle::abort);
+    }
 }
 
 impl Backend {
     /// Keeps the bucket current, if there is one. `has_disks`: the disks are in this process, which is then their gateway.
+    /// `is_failover`: it has followed another leader before. A cluster's leader sets its partitions first.
     pub fn with_bucket(
         self,
         options: Option<&Options>,
         has_disks: bool,
+        is_failover: bool,
         dir: &DataDir,
         clock: &Arc<dyn Clock>,
         tuning: &Tuning,
@@ -63,26 +188,36 @@ impl Backend {
         if let Some(grace) = tuning.bucket_grace_ms.map(Duration::from_millis) {
             (settings.grace, settings.collect_every) = (grace, grace / 4);
         }
-        let keeper = Keeper::start(Parts {
-            bucket: Bucket { store: Arc::clone(&options.store), cluster },
-            key,
-            driver: Arc::clone(&self.driver),
-            gateway: has_disks.then(|| options.gateway(cluster, dir.path(), Arc::clone(clock))),
-            service: self.service.clone(),
-            source: Arc::new(Source {
-                service: Arc::clone(&self.service),
+        settings.keep_deleted = settings.grace * u32::from(options.keep_deleted_days);
+        let gateway = has_disks.then(|| options.gateway(cluster, dir.path(), Arc::clone(clock)));
+        let (store, clock) = (Arc::clone(&options.store), Arc::clone(clock));
+        let (driver, rows) = (Arc::clone(&self.driver), Arc::clone(&self.service));
+        let writer = Writer::of_directory(dir.path(), is_failover);
+        let start: Start = Box::new(move |service, partitions| {
+            let source = Source {
+                service: Arc::clone(&rows),
+                partitions,
                 cluster: *cluster.as_bytes(),
-                clock: Arc::clone(clock),
-            }),
-            clock: Arc::clone(clock),
-            settings,
+                clock: Arc::clone(&clock),
+            };
+            Keeper::start(Parts {
+                bucket: Bucket { store: Arc::clone(&store), cluster },
+                key: key.clone(),
+                driver: Arc::clone(&driver),
+                gateway: gateway.clone(),
+                service,
+                source: Arc::new(source),
+                clock: Arc::clone(&clock),
+                settings,
+                writer: writer.clone(),
+            })
         });
-        Backend { bucket: Some(keeper), ..self }
+        Backend { bucket: Some(Keeping::start(&self, start)), ..self }
     }
 
     /// Makes a recovery point with every change, unless that takes long.
     pub async fn make_last_point(&self) {
-        if let Some(keeper) = &self.bucket
+        if let Some(keeper) = self.bucket.as_ref().map(Keeping::keeper)
             && !keeper.catch_up(LAST_POINT).await
         {
             tracing::warn!("the bucket lacks the latest changes; they are uploaded after the next start");
@@ -91,7 +226,7 @@ impl Backend {
 
     /// The state of the bucket, and what needs attention.
     pub(super) fn bucket_report(&self) -> (Option<BucketReport>, Option<String>) {
-        if let Some(report) = self.bucket.as_ref().map(Keeper::report) {
+        if let Some(report) = self.bucket.as_ref().map(Keeping::report) {
             let warning = report.warning();
             return (Some(report), warning);
         }

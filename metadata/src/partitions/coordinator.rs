@@ -118,9 +118,10 @@ impl Coordinator {
                 Arc::new(Remote::new(Arc::new(wire), Arc::new(SystemClock::new())))
             })
         };
-        let replica = Arc::clone(replica);
+        let (replica, main) = (Arc::clone(replica), Arc::clone(replica));
+        let level = move || main.figures().partition.feature_level;
         let peek = move |partition, query: &_| replica.siblings().peek(partition, query);
-        let routes = Routes::new(division, (1..PARTITIONS_MAX).map(link).collect(), peek);
+        let routes = Routes::new(division, (1..PARTITIONS_MAX).map(link).collect(), peek, level);
         Ok(Prepared { routes, wire, addresses, own, term })
     }
 

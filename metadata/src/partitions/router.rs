@@ -45,6 +45,8 @@ pub(super) struct Routes {
     links: Vec<Arc<Link>>,
     /// Answers from this process's replica of a partition.
     peek: Peek,
+    /// The cluster's feature level.
+    level: Box<dyn Fn() -> u32 + Send + Sync>,
     /// The highest open layout that partition 0 has reported.
     layout: AtomicU32,
     /// Held from the check that a name is free until it is taken.
@@ -58,9 +60,11 @@ impl Routes {
         division: Partitions,
         links: Vec<Arc<Link>>,
         peek: impl Fn(u8, &Query) -> Option<Answer> + Send + Sync + 'static,
+        level: impl Fn() -> u32 + Send + Sync + 'static,
     ) -> Arc<Routes> {
         let (layout, naming, turn) = Default::default();
-        Arc::new(Routes { division: Mutex::new(division), links, peek: Box::new(peek), layout, naming, turn })
+        let (peek, level) = (Box::new(peek), Box::new(level));
+        Arc::new(Routes { division: Mutex::new(division), links, peek, level, layout, naming, turn })
     }
 
     pub(super) fn division(&self) -> Partitions {

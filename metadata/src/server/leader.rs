@@ -116,15 +116,10 @@ impl Leading {
         });
         let level = LevelRaiser::start(replica, Arc::clone(&nodes)).await;
         let store = Arc::clone(&service);
-        let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning).with_bucket(
-            bucket.as_ref(),
-            false,
-            dir,
-            clock,
-            tuning,
-        );
-        let backend =
-            backend.with_partitions(Arc::clone(&partitions)).with_protection(dir.path(), clock).await;
+        let backend = Backend::start(dir, service, driver, clock, *scrub_days, tuning)
+            .with_partitions(Arc::clone(&partitions))
+            .with_bucket(bucket.as_ref(), false, is_failover, dir, clock, tuning);
+        let backend = backend.with_protection(dir.path(), clock).await;
         let asked = match backend.service_for_mounts().await {
             Ok(asked) => asked,
             Err(error) => {

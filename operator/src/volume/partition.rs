@@ -24,7 +24,7 @@ fn namespace_of(volume: &Volume) -> Option<&str> {
 }
 
 /// Follows the oldest volume of the namespace, because a key leads elsewhere once partitions have been added. Volumes that
-/// use the bucket count last: they are in partition 0, wherever the others are.
+/// use the bucket count last: release 0.2 put them in partition 0, wherever the others were.
 fn among(namespace: &str, all: &[Arc<Volume>]) -> PartitionChoice {
     let neighbors = all.iter().filter(|one| !one.spec.erase && namespace_of(one) == Some(namespace));
     let ranked = neighbors.filter_map(|one| {

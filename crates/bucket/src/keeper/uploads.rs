@@ -95,6 +95,10 @@ impl Shared {
     /// Writes one blob with those of these extents that are in no blob yet, or else with the live ones that are in one of `replaced`.
     pub(super) async fn upload(&self, ids: &[ExtentId], replaced: &[ObjectId]) -> Result<Unread, Trouble> {
         let Some(first) = ids.first() else { return Ok(Unread::new()) };
+        if !self.parts.service.is_reachable(first.volume) {
+            // Its partition must not hold up the uploads of the others.
+            return Ok(ids.iter().map(|id| (*id, true)).collect());
+        }
         let held = self.allot(first.volume).await?;
         let rows = self.look_up(namespace::stored_extents(ids.iter().copied())).await?;
         let (mut extents, mut unread) = (Vec::new(), Unread::new());

@@ -24,13 +24,13 @@ use crate::rows::{Batch, Rows, RowsError, Write};
 /// Rows that are read at a time.
 const PAGE: usize = 4_096;
 
-/// Which partition has a key of a recovery point.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// Which partition has a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyHome {
     /// That of this volume.
     Volume(VolumeId),
-    /// This one, under this key.
-    Partition(u8, Vec<u8>),
+    /// Partition 0. The others may have a row of their own under the same key.
+    Main,
     /// Any one, but no second.
     Any,
 }
@@ -41,10 +41,7 @@ impl KeyHome {
         match KeyReader::open(key) {
             Some((volume, ..)) if volume != keys::CLUSTER => KeyHome::Volume(volume),
             _ if is_unique(key) => KeyHome::Any,
-            _ => {
-                let (partition, key) = original(key).unwrap_or_else(|| (0, key.to_vec()));
-                KeyHome::Partition(partition, key)
-            }
+            _ => KeyHome::Main,
         }
     }
 }

@@ -34,10 +34,11 @@ impl Driver {
         if new.tier != volume.options.tier && !self.offload().is_configured && new.tier != Tier::Local {
             return Err(Refusal::Invalid(format!("cannot change volume {name}: {}", Tier::NO_BUCKET)));
         }
-        if new.tier != Tier::Local && self.service().partition_of(volume.id) != 0 {
-            return Err(Refusal::Invalid(format!(
-                "cannot change volume {name}: only volumes in metadata partition 0 can use the bucket; create a volume with \
-                 this tier, and copy the files to it"
+        let is_elsewhere = self.service().partition_of(volume.id) != 0;
+        if new.tier != Tier::Local && is_elsewhere && self.level() < namespace::BUCKET_EVERYWHERE_LEVEL {
+            return Err(Refusal::Later(format!(
+                "cannot change volume {name} yet: outside metadata partition 0, the bucket needs feature level 2; complete the \
+                 upgrade first"
             )));
         }
         if let Some(cold) = new.cold_redundancy.filter(|cold| volume.options.cold_redundancy != Some(*cold)) {

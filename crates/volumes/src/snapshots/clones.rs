@@ -134,9 +134,9 @@ async fn from_snapshot(
         Ok(other) => Err(unexpected(other)),
         Err(Errno::EEXIST) => Err(exists(name)),
         Err(Errno::EXDEV) => Err(Refusal::new(
-            Kind::Invalid,
-            "a clone is in the metadata partition of its source, and only volumes in partition 0 can use the bucket; copy \
-             the files to a new volume instead",
+            Kind::Later,
+            "a clone is in the metadata partition of its source, and outside partition 0 the bucket needs feature level 2; \
+             complete the upgrade first",
         )),
         Err(Errno::ENODEV) => Err(Refusal::new(Kind::Invalid, types::Tier::NO_BUCKET)),
         Err(Errno::EAGAIN) => Err(Refusal::new(

@@ -241,7 +241,7 @@ pub fn set_tier(world: &mut World) -> Played {
     let name = world.choose_volume(State::Live);
     let Some(name) = name.filter(|_| world.bucket.is_some()) else { return Ok(Skipped) };
     let tier = world.random.pick(&TIERS);
-    // Only the first metadata partition can use the bucket.
+    // Below feature level 2, only the first metadata partition can use the bucket.
     Ok(world.attempt(&format!("policy set {name} --tier {tier}"))?.map_or(Skipped, |_| Done))
 }
 

@@ -29,7 +29,7 @@ fn name_taken_by(command: &Command) -> Option<Query> {
     }
 }
 
-/// Whether a command gives a volume a tier. The rows of the bucket are in partition 0, so its volumes must be there too.
+/// Whether a command gives a volume a tier.
 fn needs_bucket(command: &Command) -> bool {
     match command {
         Command::CreateWithOptions { options, .. }
@@ -51,8 +51,8 @@ impl Router {
         let home = envelope.volume().map(|volume| division.of(volume));
         let is_misplaced = match (&envelope.command, &affinity) {
             (_, Affinity::Partition(partition)) if *partition >= division.count => true,
-            (command, Affinity::Partition(1..)) => needs_bucket(command),
-            (command, _) if home > Some(0) && needs_bucket(command) => true,
+            (command, Affinity::Partition(1..)) => self.needs_partition_0(command),
+            (command, _) if home > Some(0) && self.needs_partition_0(command) => true,
             (Command::Snapshot(change), _) => {
                 change.volumes().iter().any(|id| Some(division.of(*id)) != home)
             }
@@ -87,10 +87,17 @@ impl Router {
                 send(self.of(ids.first().map_or(0, |id| division.of(id.volume))), envelope)
             }
             Command::Placement(
-                change @ (PlacementChange::Relocate { .. } | PlacementChange::Relabel { .. }),
+                change @ (PlacementChange::Relocate { .. }
+                | PlacementChange::Relabel { .. }
+                | PlacementChange::Bucket(BucketChange::Evict { .. } | BucketChange::Detach { .. })),
             ) => Box::pin(async move { router.change_extents(change, send).await }),
             _ => send(self.of(home.unwrap_or(0)), envelope),
         }
+    }
+
+    /// Release 0.2 keeps only partition 0 in the bucket, and one of its replicas may lead until the feature level has risen.
+    fn needs_partition_0(&self, command: &Command) -> bool {
+        needs_bucket(command) && (self.routes.level)() < namespace::BUCKET_EVERYWHERE_LEVEL
     }
 
     /// Registers a node in the other partitions. One that is down learns of it before it serves again.
@@ -121,7 +128,7 @@ impl Router {
             (Some(owner), Some(home)) if owner != home => return Ok(Reply::Failed(Errno::EEXIST)),
             // The owner answers a repeated creation as it answered the first.
             (Some(partition), _) | (None, Some(partition)) => partition,
-            (None, None) if needs_bucket(&envelope.command) => 0,
+            (None, None) if self.needs_partition_0(&envelope.command) => 0,
             (None, None) => self.choose(affinity),
         };
         send(self.of(partition), envelope).await
@@ -155,6 +162,16 @@ impl Router {
             PlacementChange::Relabel { extents } => {
                 for (partition, extents) in self.routes.split(extents, |one| one.extent.volume) {
                     shares.push((partition, PlacementChange::Relabel { extents }));
+                }
+            }
+            PlacementChange::Bucket(BucketChange::Evict { extents }) => {
+                for (partition, extents) in self.routes.split(extents, |row| row.id.volume) {
+                    shares.push((partition, PlacementChange::Bucket(BucketChange::Evict { extents })));
+                }
+            }
+            PlacementChange::Bucket(BucketChange::Detach { extents }) => {
+                for (partition, extents) in self.routes.split(extents, |row| row.id.volume) {
+                    shares.push((partition, PlacementChange::Bucket(BucketChange::Detach { extents })));
                 }
             }
             other => shares.push((0, other)),

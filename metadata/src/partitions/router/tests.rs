@@ -25,10 +25,14 @@ struct Cluster {
 impl Cluster {
     /// With `has_replicas`, this process can read the rows of a partition that is down.
     async fn new(has_replicas: bool) -> Cluster {
+        Cluster::at_level(1, has_replicas).await
+    }
+
+    async fn at_level(level: u32, has_replicas: bool) -> Cluster {
         let parts: Vec<Arc<MemoryService>> = (0..PARTITIONS_MAX).map(|_| Arc::default()).collect();
         let change = |at: usize, change| assert_eq!(parts[at].run(Command::Placement(change)), Reply::Done);
         let old = parts[0].create_volume("old", 1);
-        (0..4).for_each(|at| change(at, PlacementChange::RaiseLevel { level: 1 }));
+        (0..4).for_each(|at| change(at, PlacementChange::RaiseLevel { level }));
         change(0, PlacementChange::Partitions(PartitionChange::Request(4)));
         change(0, PlacementChange::Partitions(PartitionChange::Use(4)));
         let row = look_up(namespace::lookup_partitions(), |query| parts[0].read(query)).await.expect("a row");
@@ -43,7 +47,7 @@ impl Cluster {
             let answer = replicas[usize::from(partition)].read(query.clone());
             futures_util::FutureExt::now_or_never(answer)?.ok().filter(|_| has_replicas)
         };
-        Cluster { routes: Routes::new(row, links, peek), parts, old }
+        Cluster { routes: Routes::new(row, links, peek, move || level), parts, old }
     }
 
     fn router(&self, access: Access) -> Arc<dyn MetaService> {
@@ -118,6 +122,18 @@ async fn what_needs_one_partition_is_refused_across_two() {
         panic!("no volume");
     };
     assert_eq!(cluster.routes.division().of(tiered), 0);
+}
+
+#[tokio::test]
+async fn from_level_2_on_a_volume_with_a_tier_can_be_in_any_partition() {
+    let cluster = Cluster::at_level(2, true).await;
+    let other = cluster.volume("other", Affinity::Partition(2)).await;
+    for (name, affinity, expected) in [("a", Affinity::Partition(1), 1), ("b", Affinity::Beside(other), 2)] {
+        let Ok(Reply::Volume(id)) = cluster.create(name, Tier::Mirror, affinity).await else {
+            panic!("no volume")
+        };
+        assert_eq!(cluster.routes.division().of(id), expected);
+    }
 }
 
 #[tokio::test]

@@ -36,7 +36,7 @@ fn rebuilt(worlds: &[World]) -> MemoryRows {
             let write = Write::Put(world.rows.get(&key).unwrap().unwrap());
             let renamed = key_in_point(partition, &key);
             if let Some(renamed) = &renamed {
-                assert_eq!(KeyHome::of(renamed), KeyHome::Partition(partition, key.clone()));
+                assert_eq!(KeyHome::of(&key), KeyHome::Main);
                 assert_eq!(RowChange::of(renamed, &write), RowChange::of(&key, &write));
             }
             let key = renamed.unwrap_or(key);
