@@ -36,7 +36,9 @@ mod volume;
 
 pub use admin::{KubeArgs, ServerArg, StatusArgs, SyncArgs, TopArgs, TopColumn};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
-pub use bucket::{BucketArgs, BucketWhat, CacheArgs, HeatArgs, RebuildArgs, RecoveryArgs, StoreArgs};
+pub use bucket::{
+    BucketArgs, BucketWhat, CacheArgs, HeatArgs, OrderArgs, RebuildArgs, RecoveryArgs, StoreArgs,
+};
 pub use cert::{CertArgs, CertWhat, RoleArg};
 pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
 pub use conflict::{ConflictArgs, ConflictWhat, KeepArg};
@@ -151,7 +153,7 @@ pub enum Command {
     Policy(PolicyArgs),
     /// Show how much data of each volume is hot, warm, cold or only in the bucket.
     Heat(HeatArgs),
-    /// Check the settings of an S3 bucket.
+    /// Check the settings of an S3 bucket, take it over, or change its recovery key.
     Bucket(BucketArgs),
     /// Rebuild a cluster that has lost all disks and metadata from its bucket.
     ///

@@ -1,4 +1,6 @@
-//! `holdfast bucket check`, and the options of a process that has a bucket.
+//! `holdfast bucket`, and the options of a process that has a bucket.
+
+mod orders;
 
 use std::fs;
 use std::path::Path;
@@ -12,6 +14,7 @@ use codec::RecoveryKey;
 use daemon::runtime::on_this_thread;
 use object::ObjectStore;
 use object_s3::{Config, CredentialSource, S3Store};
+use status::admin::BucketOrder;
 use status::bucket::{BucketReport, BucketState};
 use types::ByteSize;
 
@@ -20,7 +23,17 @@ use crate::output::print_line;
 use crate::text::{count, escaped, span};
 
 /// Runs a subcommand of `bucket`.
-pub fn run(BucketWhat::Check(args): &BucketWhat) -> anyhow::Result<ExitCode> {
+pub fn run(what: &BucketWhat) -> anyhow::Result<ExitCode> {
+    let (order, args) = match what {
+        BucketWhat::Check(args) => return check(args),
+        BucketWhat::TakeOver(args) => (BucketOrder::TakeOver, args),
+        BucketWhat::ChangeKey(args) => (BucketOrder::ChangeKey, args),
+    };
+    on_this_thread()?.block_on(orders::run(order, args))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn check(args: &StoreArgs) -> anyhow::Result<ExitCode> {
     let store = store(args)?.context("give --bucket")?;
     let checked = on_this_thread()?.block_on(bucket::check(store.as_ref()))?;
     for finding in &checked.findings {

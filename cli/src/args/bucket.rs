@@ -103,6 +103,27 @@ pub enum BucketWhat {
     /// it may. It exits with 1 if the bucket cannot be used, and with 0 after warnings.
     #[command(mut_arg("bucket", |arg| arg.required(true)))]
     Check(StoreArgs),
+    /// Take the bucket from a rebuild, a restore or a copy of this cluster.
+    ///
+    /// Run it on the installation whose bucket is refused, for example to undo a takeover. The other installation deletes nothing
+    /// that this one needs for a day after it has taken the bucket.
+    TakeOver(OrderArgs),
+    /// Accept the new recovery key with which the metadata leader was restarted.
+    ///
+    /// Until then, the bucket is refused. Afterwards, the former key opens no new recovery point.
+    ChangeKey(OrderArgs),
+}
+
+/// Arguments of `bucket take-over` and `bucket change-key`.
+#[derive(clap::Args, Debug)]
+pub struct OrderArgs {
+    /// The server.
+    #[command(flatten)]
+    pub server: ServerArg,
+
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// Arguments of `rebuild`.
