@@ -118,6 +118,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::cluster", Gate, system::bucket::in_cluster),
         suite("bucket::versitygw", Full, |run, tally| system::bucket::run(run, tally, true)),
         suite("bucket::procedures", Full, system::bucket::procedures),
+        suite("bucket::owner", Full, system::bucket::owner::run),
         suite("bucket::recovery", Full, system::bucket::recovery::run),
         suite("bucket::losses", Full, system::bucket::losses::run),
         suite("bucket::stream", Full, system::bucket::stream::run),

@@ -5,6 +5,7 @@ mod faults;
 mod garbage;
 pub mod load;
 pub mod losses;
+pub mod owner;
 mod procedures;
 mod rebuild;
 pub mod recovery;
