@@ -339,7 +339,7 @@ impl Cleanup<'_> {
         match self.driver.read_blob(row, 1).await {
             Ok(_) => Use::Redundant,
             Err(BucketError::Lost(_)) => Use::Homeless,
-            Err(BucketError::Unavailable(_)) => Use::Needed,
+            Err(_) => Use::Needed,
         }
     }
 
