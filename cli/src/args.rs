@@ -25,6 +25,7 @@ mod operator;
 mod parse;
 mod quota;
 #[cfg(test)]
+mod rebuild;
 mod reference;
 mod replication;
 mod session;
@@ -36,9 +37,7 @@ mod volume;
 
 pub use admin::{KubeArgs, ServerArg, StatusArgs, SyncArgs, TopArgs, TopColumn};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
-pub use bucket::{
-    BucketArgs, BucketWhat, CacheArgs, HeatArgs, OrderArgs, RebuildArgs, RecoveryArgs, StoreArgs,
-};
+pub use bucket::{BucketArgs, BucketWhat, CacheArgs, HeatArgs, OrderArgs, RecoveryArgs, StoreArgs};
 pub use cert::{CertArgs, CertWhat, RoleArg};
 pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
 pub use conflict::{ConflictArgs, ConflictWhat, KeepArg};
@@ -57,6 +56,7 @@ pub use metadata::{BackupArgs, MetadataArgs, MetadataWhat, ReleaseArgs, RestoreA
 pub use offline::{DumpArgs, DumpWhat, FsckArgs};
 pub use operator::{OperatorArgs, OperatorWhat};
 pub use quota::{Limit, OwnerArg, QuotaArgs, QuotaOf, QuotaWhat};
+pub use rebuild::RebuildArgs;
 pub use replication::{
     Named, ReplicationArgs, ReplicationWhat, ReplicatorArgs, SiteArgs, SiteRoleArg, SiteWhat,
 };
@@ -158,8 +158,10 @@ pub enum Command {
     /// Rebuild a cluster that has lost all disks and metadata from its bucket.
     ///
     /// The command brings back the newest recovery point, with all volumes and snapshots, and takes the bucket over from the old
-    /// cluster. File data stays in the bucket and is read from there. The exit code is 1 if a volume with the tier mirror or s3-only
-    /// lacks data; the directory can be used even then.
+    /// cluster. It asks first; without a terminal, it fails if the old cluster is running. File data stays in the bucket and is read
+    /// from there. The exit code is 1 if the bucket lacks something that it should have; the directory can be used even then.
+    ///
+    /// If the disks are intact, use `holdfast metadata restore --bucket` instead.
     Rebuild(RebuildArgs),
     /// Control the scrub, which periodically verifies all stored data.
     Scrub(ScrubArgs),

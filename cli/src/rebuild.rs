@@ -1,47 +1,63 @@
 //! `holdfast rebuild`: turns the newest recovery point of a bucket into a data directory.
+//!
+//! The metadata is built and checked beside its final place. Only then is the prefix taken over, so a rebuild that fails leaves the
+//! old installation alone. A drill takes nothing over, and its metadata says that it must never write to the bucket.
 
+pub(crate) mod blobs;
 mod outcome;
+mod points;
+pub(crate) mod takeover;
 mod unpack;
 
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::BufReader;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use bucket::{Recovery, RecoveryError};
-use clock::{Clock, SystemClock};
+use bucket::Bucket;
+use clock::SystemClock;
 use daemon::data_dir::{DataDir, Found, SetupState, inspect};
 use daemon::tuning::Tuning;
-use metadata::{Offline, Options, Restored, Service, owner};
-use tokio::runtime::Runtime;
+use metadata::{Offline, Options, Reader, Restored, owner};
+use namespace::{Command, PlacementChange, RowsMut};
 use types::{Epoch, VolumeId};
+use uuid::Uuid;
 use volumes::FixedSizes;
 
-use self::outcome::Outcome;
-use self::unpack::unpack;
+use self::outcome::{Origin, Outcome};
+pub(crate) use self::points::Points;
 use crate::args::RebuildArgs;
-use crate::output::{note, print};
-use crate::restore::{NO_NODE, Seen, pass_over};
+use crate::output::print;
+use crate::progress::Progress;
+use crate::restore::{NO_NODE, Seen, advance, runtime};
 use crate::server::print_json;
-use crate::text::{count, time};
+
+/// What is rebuilt.
+enum Source<'a> {
+    Bucket(Points),
+    /// A metadata backup, for a drill.
+    Backup(&'a Path),
+}
 
 /// Rebuilds, or rehearses it.
 pub fn run(args: &RebuildArgs) -> anyhow::Result<ExitCode> {
     let store = crate::bucket::store(&args.store)?.context("give --bucket")?;
-    let key = crate::bucket::recovery_key(&args.recovery_key)?;
     args.data.as_deref().map(must_be_new).transpose()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("cannot start a runtime")?;
-    let found = runtime.block_on(Recovery::find(Arc::clone(&store), &key));
-    let (points, unreadable) = found.with_context(|| format!("cannot rebuild from {}", store.location()))?;
-    if unreadable > 0 {
-        note(format_args!(
-            "warning: {} cannot be opened, and may be newer than the one that is used",
-            count(unreadable as u64, "recovery point")
-        ));
+    let runtime = runtime()?;
+    let source = match (&args.backup, &args.recovery_key) {
+        (Some(file), _) => crate::backup::verify(file).map(|_| Source::Backup(file))?,
+        (None, Some(key)) => Source::Bucket(Points::find(&runtime, Arc::clone(&store), key)?),
+        (None, None) => bail!("give --recovery-key"),
+    };
+    let takes_over = !args.rehearse && !args.read_only;
+    if let Source::Bucket(points) = &source
+        && takes_over
+        && !args.yes
+    {
+        takeover::confirm(&runtime, points)?;
     }
     let scratch;
     let path = match &args.data {
@@ -54,19 +70,41 @@ pub fn run(args: &RebuildArgs) -> anyhow::Result<ExitCode> {
     let mut dir = DataDir::create(path, NO_NODE)?;
     ensure!(dir.identity().state == SetupState::Creating, "{} is in use", path.display());
     dir.clear_unfinished()?;
-    let (point, restored, generation) = newest_usable(&runtime, &points, path)?;
-    let rows = Offline::open(restored.path()).context("cannot read the rebuilt metadata")?;
-    let outcome = runtime.block_on(Outcome::of(point, &rows))?;
+
+    let options =
+        Options { reclaim: false, ..Options::tuned(&Tuning::from_env()?, Arc::new(SystemClock::new()))? };
+    let (origin, restored, taken) = match &source {
+        Source::Bucket(points) => {
+            let (point, restored) = points.unpack(&runtime, path, &options, args.allow_older)?;
+            (Origin::of(point.root()), restored, takes_over.then_some(point))
+        }
+        Source::Backup(file) => {
+            let (origin, restored) = without_disks(file, path, &options)?;
+            (origin, restored, None)
+        }
+    };
+    let latest = taken.map(|point| runtime.block_on(takeover::latest_generation(point))).transpose()?;
+    let seen = Seen { epoch: Epoch(latest.unwrap_or(0)), ..Seen::default() };
+    let marks = if args.read_only { marks_of_a_drill() } else { Vec::new() };
+    let generation = advance(&runtime, &restored, options, seen, marks)?;
+
+    let (cluster, rows) = (origin.cluster, Offline::open(restored.path()));
+    let (bucket, rows) = (Bucket { store, cluster }, rows.context("cannot read the rebuilt metadata")?);
+    let blobs = runtime.block_on(blobs::check(&bucket, &rows, args.skip_check))?;
+    let outcome = Outcome::of(&origin, &rows, &bucket, blobs, restored.lost_partitions(), args.read_only)?;
     drop(rows);
     if !args.rehearse {
         // The new disks must not change their sizes.
         outcome.volumes.iter().try_for_each(|volume| FixedSizes::of(path).set(VolumeId(volume.id), true))?;
-        runtime.block_on(point.take_over(generation)).context("cannot take the bucket over")?;
+        if let Some(point) = taken {
+            runtime.block_on(takeover::take_over(point, generation))?;
+        }
+        if args.read_only {
+            owner::mark_drill(path)?;
+        }
         restored.install()?;
         owner::mark_rebuilt(path)?;
-        dir.update(|identity| {
-            (identity.cluster, identity.state) = (point.root().cluster, SetupState::Ready)
-        })?;
+        dir.update(|identity| (identity.cluster, identity.state) = (cluster, SetupState::Ready))?;
     }
     if args.json { print_json(&outcome) } else { print(outcome.text(args.data.as_deref())) }?;
     Ok(if outcome.is_as_promised() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -76,7 +114,8 @@ fn must_be_new(data: &Path) -> anyhow::Result<()> {
     match inspect(data)? {
         Found::Ours(identity) if identity.state == SetupState::Ready => {
             bail!(
-                "{} is the data directory of cluster {}; give a missing or empty directory",
+                "{} is the data directory of cluster {}; give a missing or empty directory, or if its disks are intact, \
+                 use `holdfast metadata restore --bucket`",
                 data.display(),
                 identity.cluster
             )
@@ -85,36 +124,23 @@ fn must_be_new(data: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Builds the metadata of the newest point whose objects are intact. Also returns its new generation.
-fn newest_usable<'a>(
-    runtime: &Runtime,
-    points: &'a [Recovery],
-    data: &Path,
-) -> anyhow::Result<(&'a Recovery, Restored, u32)> {
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let options = Options { reclaim: false, ..Options::tuned(&Tuning::from_env()?, Arc::clone(&clock))? };
-    for point in points {
-        let restored = match unpack(runtime, point, data, &options) {
-            Err(error) if matches!(error.downcast_ref(), Some(RecoveryError::Damaged(_))) => {
-                note(format_args!(
-                    "warning: skipping the recovery point of {}: {error}",
-                    time(point.root().time)
-                ));
-                continue;
-            }
-            unpacked => unpacked.context("cannot read the recovery point")?,
-        };
-        let service = Service::open(restored.path(), options).context("cannot open the rebuilt metadata")?;
-        runtime.block_on(async {
-            let seen = Seen { epoch: Epoch(point.latest_generation().await?), ..Seen::default() };
-            pass_over(&service, seen, clock.now()).await?;
-            let stopped = service.close().await;
-            ensure!(stopped.closed, "the rebuilt metadata service failed: {stopped}");
-            Ok(())
-        })?;
-        drop(service);
-        let generation = namespace::generation(&Offline::open(restored.path())?)?;
-        return Ok((point, restored, generation.0));
-    }
-    bail!("every recovery point has a missing or damaged object; put those objects back")
+/// Release 0.2 would ignore the record and take the bucket over. It refuses to start at the raised feature level.
+fn marks_of_a_drill() -> Vec<Command> {
+    let level = PlacementChange::RaiseLevel { level: namespace::FEATURE_LEVEL };
+    let record = PlacementChange::PutRecord { key: placement::DRILL.into(), value: Some(b"true".to_vec()) };
+    [level, record].map(Command::Placement).into()
+}
+
+/// Builds the metadata of a backup for an installation that has only the bucket.
+fn without_disks(file: &Path, data: &Path, options: &Options) -> anyhow::Result<(Origin, Restored)> {
+    let cannot = || format!("cannot read {}", file.display());
+    let input = File::open(file).with_context(cannot)?;
+    let size = input.metadata().with_context(cannot)?.len();
+    let backup = Reader::open(BufReader::with_capacity(1 << 20, input)).with_context(cannot)?;
+    let (cluster, time) = (Uuid::from_bytes(backup.head().cluster), backup.head().taken() / 1_000_000);
+    let mut progress = Progress::new("bytes of metadata");
+    let mut amend = |rows: &mut dyn RowsMut| namespace::leave_disks(rows, &BTreeMap::new());
+    let built =
+        Restored::build_amended(data, options, backup, &mut amend, &mut |done| progress.at(done, size));
+    Ok((Origin { cluster, time, covered: Vec::new() }, built.with_context(cannot)?))
 }

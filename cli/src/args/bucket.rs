@@ -1,4 +1,4 @@
-//! Arguments of `bucket`, `rebuild` and `heat`, and the flags that give a process its bucket.
+//! Arguments of `bucket` and `heat`, and the flags that give a process its bucket.
 
 use std::path::PathBuf;
 
@@ -124,33 +124,6 @@ pub struct OrderArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
-}
-
-/// Arguments of `rebuild`.
-#[derive(Parser, Debug)]
-#[command(mut_arg("bucket", |arg| arg.required(true)))]
-pub struct RebuildArgs {
-    /// New data directory, for `holdfast up` or `holdfast metadata serve`; it must be missing or empty.
-    #[arg(long, value_name = "DIR", required_unless_present = "rehearse")]
-    pub data: Option<PathBuf>,
-
-    /// Only show what a rebuild would bring back. Nothing is changed, so the cluster can keep running.
-    ///
-    /// The metadata is unpacked in a temporary directory under $TMPDIR.
-    #[arg(long, conflicts_with = "data")]
-    pub rehearse: bool,
-
-    /// The bucket.
-    #[command(flatten)]
-    pub store: StoreArgs,
-
-    /// File with the cluster's recovery key.
-    #[arg(long, value_name = "FILE")]
-    pub recovery_key: PathBuf,
-
-    /// Print JSON instead of text.
-    #[arg(long)]
-    pub json: bool,
 }
 
 /// Arguments of `heat`.

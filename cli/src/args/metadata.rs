@@ -109,7 +109,7 @@ pub enum MetadataWhat {
         #[arg(long, required = true)]
         give_up_others: bool,
     },
-    /// Replace the metadata of a data directory with a backup.
+    /// Replace the metadata of a data directory with a backup, or with the newest recovery point of its bucket.
     ///
     /// Files return to their state at the time of the backup, but data that has been freed since is not
     /// restored. On one machine, the command lists the affected files. In a cluster, stop all replicas, restore
@@ -263,13 +263,34 @@ pub struct ReleaseArgs {
 
 /// Arguments of `metadata restore`.
 #[derive(Parser, Debug)]
+#[command(mut_arg("bucket", |arg| {
+    let help = "Restore the newest recovery point under this prefix of an S3 bucket, instead of a file";
+    arg.requires("recovery_key").help(help).long_help(help)
+}))]
 pub struct RestoreArgs {
     /// Backup file, or - for standard input.
-    pub file: PathBuf,
+    #[arg(required_unless_present = "bucket", conflicts_with_all = ["bucket", "recovery_key", "allow_older", "yes"])]
+    pub file: Option<PathBuf>,
 
     /// Data directory to restore into; stop the process that uses it first.
     ///
     /// A missing or empty directory becomes a metadata replica of the backup's cluster.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
+
+    /// The bucket.
+    #[command(flatten)]
+    pub store: super::StoreArgs,
+
+    /// File with the cluster's recovery key; required with --bucket.
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key: Option<PathBuf>,
+
+    /// Use an older recovery point if the store keeps failing to return the newest.
+    #[arg(long)]
+    pub allow_older: bool,
+
+    /// Take the bucket over without asking.
+    #[arg(long)]
+    pub yes: bool,
 }

@@ -1,28 +1,42 @@
 //! What a recovery point brings back, and what it lacks.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use bucket::Recovery;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use namespace::{Answer, ObjectState, Query, Rows, query};
+use bucket::{BlobCheck, Bucket, Root};
+use namespace::{Answer, Query, Rows, query};
 use placement::check::offline::Faults;
 use serde::Serialize;
-use types::{ByteSize, ObjectId, VolumeId};
+use status::admin::{CheckPage, FileFault};
+use status::text::listed;
+use types::{ByteSize, VolumeId};
 use uuid::Uuid;
 
 use crate::damage::{self, Damage};
-use crate::progress::Progress;
 use crate::table::Table;
 use crate::text::{count, escaped, time};
 
-/// Blobs that are looked for at a time, and rows of objects that are read at a time.
-const AT_ONCE: usize = 16;
-const PAGE: u32 = 1_024;
-
-/// The most damaged files of a volume that the text lists.
+/// The most damaged files of a volume, and the most unreadable files and blobs, that the text lists.
 const LISTED_MAX: usize = 20;
+
+const MAY_RETURN: &str =
+    "the files keep their blobs, and can be read once the store returns those; delete none of them";
+
+/// The recovery point or the backup that was rebuilt.
+pub(super) struct Origin {
+    pub(super) cluster: Uuid,
+    /// Seconds since 1970.
+    pub(super) time: u64,
+    /// The volumes all of whose data should be in the bucket.
+    pub(super) covered: Vec<u32>,
+}
+
+impl Origin {
+    pub(super) fn of(root: &Root) -> Origin {
+        Origin { cluster: root.cluster, time: root.time, covered: root.covered.clone() }
+    }
+}
 
 #[derive(Serialize)]
 pub(super) struct Outcome {
@@ -31,6 +45,14 @@ pub(super) struct Outcome {
     recovery_point: u64,
     pub(super) volumes: Vec<Volume>,
     missing_blobs: usize,
+    /// The names of the blobs that the store did not return, each with the reason.
+    unreadable_blobs: BTreeMap<String, String>,
+    unchecked_blobs: usize,
+    /// Why the check of the blobs has stopped before its end.
+    check_error: Option<String>,
+    /// The metadata partitions that the recovery point lacks.
+    lost_partitions: Vec<u8>,
+    is_read_only: bool,
     /// Inconsistencies of the metadata.
     problems: Vec<String>,
     #[serde(flatten)]
@@ -51,10 +73,15 @@ pub(super) struct Volume {
 }
 
 impl Outcome {
-    /// Checks the rebuilt rows, and looks for each blob that they name.
-    pub(super) async fn of(point: &Recovery, rows: &dyn Rows) -> anyhow::Result<Outcome> {
-        let (root, missing) =
-            (point.root(), missing_blobs(point, rows).await.context("cannot check the blobs")?);
+    /// Checks the rebuilt rows, and names the files that lack data.
+    pub(super) fn of(
+        origin: &Origin,
+        rows: &dyn Rows,
+        bucket: &Bucket,
+        blobs: BlobCheck,
+        lost_partitions: &[u8],
+        is_read_only: bool,
+    ) -> anyhow::Result<Outcome> {
         let Answer::Volumes(mut all) = query(rows, &Query::Volumes)? else {
             bail!("unexpected result of the volume query")
         };
@@ -70,9 +97,12 @@ impl Outcome {
         for volume in all.iter().filter(|volume| volume.holds_data()) {
             let mut lost_bytes = 0;
             namespace::extents(rows, volume.id, &mut |row, is_alive| {
-                if is_alive && row.blob.is_none_or(|blob| missing.contains(&blob.object)) {
+                if is_alive && row.blob.is_none_or(|blob| blobs.missing.contains(&blob.object)) {
                     faults.note(row.id, 1, 0, 0);
                     lost_bytes += u64::from(row.stored_len);
+                } else if is_alive && row.blob.is_some_and(|blob| blobs.unreadable.contains_key(&blob.object))
+                {
+                    faults.note(row.id, 1, 0, 1);
                 }
                 true
             })?;
@@ -81,12 +111,12 @@ impl Outcome {
                 id: volume.id.0,
                 tier: volume.options.tier.as_str(),
                 used_bytes: volume.used,
-                is_covered: root.covered.contains(&volume.id.0),
+                is_covered: origin.covered.contains(&volume.id.0),
                 lost_bytes,
                 damaged_files: Vec::new(),
             });
         }
-        let damage = Damage::from(faults.list(rows).context("cannot list the damaged files")?);
+        let damage = Damage::from(without_disks(faults.list(rows).context("cannot list the damaged files")?));
         let mut lost: HashMap<&str, Vec<String>> = HashMap::new();
         damage
             .lost_files()
@@ -95,10 +125,15 @@ impl Outcome {
             volume.damaged_files = lost.remove(volume.name.as_str()).unwrap_or_default();
         }
         Ok(Outcome {
-            cluster: root.cluster,
-            recovery_point: root.time,
+            cluster: origin.cluster,
+            recovery_point: origin.time,
             volumes,
-            missing_blobs: missing.len(),
+            missing_blobs: blobs.missing.len(),
+            unreadable_blobs: blobs.unreadable.into_iter().map(|(id, why)| (bucket.name(id), why)).collect(),
+            unchecked_blobs: blobs.unchecked,
+            check_error: blobs.stopped,
+            lost_partitions: lost_partitions.to_vec(),
+            is_read_only,
             problems,
             damage,
         })
@@ -108,6 +143,9 @@ impl Outcome {
     pub(super) fn is_as_promised(&self) -> bool {
         self.problems.is_empty()
             && self.missing_blobs == 0
+            && self.unreadable_blobs.is_empty()
+            && self.check_error.is_none()
+            && self.lost_partitions.is_empty()
             && self.volumes.iter().all(|volume| !volume.is_covered || volume.lost_bytes == 0)
     }
 
@@ -134,8 +172,14 @@ impl Outcome {
                     .then(|| format!("volume {} has more damaged files; --json lists all", escaped(name))),
             );
         }
+        lines.extend(self.unreadable_lines());
         lines.extend(self.damage.notes());
         lines.extend(self.damage.skipped.iter().map(|what| escaped(&format!("not checked: {what}"))));
+        if self.unchecked_blobs > 0 {
+            let why = self.check_error.as_deref().unwrap_or("--skip-check was given");
+            let blobs = count(self.unchecked_blobs as u64, "blob");
+            lines.push(escaped(&format!("not checked: {blobs} ({why}); `holdfast fsck` looks for them")));
+        }
         lines.push(
             "not checked: the checksums of file data in the bucket, which every read verifies".to_owned(),
         );
@@ -143,9 +187,29 @@ impl Outcome {
             (self.missing_blobs > 0)
                 .then(|| format!("the bucket lacks {}", count(self.missing_blobs as u64, "blob"))),
         );
+        if !self.lost_partitions.is_empty() {
+            lines.push(format!(
+                "lost: all volumes of these metadata partitions: {}; the recovery point contains only partition 0, so only a \
+                 metadata backup can bring them back",
+                listed(&self.lost_partitions)
+            ));
+        }
+        if self.volumes.iter().any(|volume| !volume.is_covered && volume.lost_bytes > 0) && !self.is_read_only
+        {
+            lines.push(
+                "data that is not in the bucket is lost only with its disks; if they are intact, use `holdfast metadata restore \
+                 --bucket` instead"
+                    .to_owned(),
+            );
+        }
         let point = format!("cluster {} as of {}", self.cluster, time(self.recovery_point));
         lines.push(match data {
             None => format!("a rebuild would bring back {point}; nothing was changed"),
+            Some(data) if self.is_read_only => format!(
+                "rebuilt {point} for a drill; it never changes the bucket\nstart `holdfast up` with --data {}, the same bucket and \
+                 empty disks",
+                data.display()
+            ),
             Some(data) => format!(
                 "rebuilt {point}\nstart `holdfast up` or `holdfast metadata serve` with --data {}, the same bucket and empty disks",
                 data.display()
@@ -153,31 +217,28 @@ impl Outcome {
         });
         format!("{table}{}\n", lines.join("\n"))
     }
+
+    /// The blobs that the store did not return, and their files.
+    fn unreadable_lines(&self) -> Vec<String> {
+        let blob = |(name, why)| escaped(&format!("cannot read blob {name}: {why}"));
+        let files: Vec<_> =
+            self.damage.files.iter().filter(|file| file.fault == FileFault::Missing).collect();
+        let mut lines: Vec<String> = self.unreadable_blobs.iter().take(LISTED_MAX).map(blob).collect();
+        lines.extend(files.iter().take(LISTED_MAX).map(|file| damage::line(file, damage::by_volume)));
+        if files.len().max(self.unreadable_blobs.len()) > LISTED_MAX {
+            lines.push("more blobs or files cannot be read; --json lists all".to_owned());
+        }
+        lines
+    }
 }
 
-async fn missing_blobs(point: &Recovery, rows: &dyn Rows) -> anyhow::Result<BTreeSet<ObjectId>> {
-    let (mut missing, mut first, mut done, mut progress) =
-        (BTreeSet::new(), ObjectId(0), 0, Progress::new("objects checked"));
-    loop {
-        let (question, parse) = namespace::objects_from(first, PAGE);
-        let Answer::Rows(found) = query(rows, &question)? else {
-            bail!("unexpected result of the object query")
-        };
-        let page = parse(&found)?;
-        let Some((last, _)) = page.last() else { return Ok(missing) };
-        (first, done) = (ObjectId(last.0 + 1), done + page.len() as u64);
-        let stored = page.into_iter().filter(|(_, object)| object.state == ObjectState::Stored);
-        let looks = stored.map(|(id, object)| async move {
-            point.has_blob(id, object.bytes).await.map(|has| (!has).then_some(id))
-        });
-        missing.extend(
-            stream::iter(looks)
-                .buffer_unordered(AT_ONCE)
-                .try_collect::<Vec<_>>()
-                .await?
-                .into_iter()
-                .flatten(),
-        );
-        progress.at(done, done);
+/// Rewords a check in which an unreadable blob has stood in for an unavailable disk.
+fn without_disks(mut page: CheckPage) -> CheckPage {
+    let files = page.files.iter_mut().map(|file| &mut file.fault);
+    let faults = files.chain(page.snapshots.iter_mut().map(|snapshot| &mut snapshot.fault));
+    for fault in faults.filter(|fault| **fault == FileFault::Unavailable) {
+        *fault = FileFault::Missing;
+        page.may_return = vec![MAY_RETURN.to_owned()];
     }
+    page
 }

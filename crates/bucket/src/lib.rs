@@ -14,9 +14,11 @@
 //! | `keeper` | the leader's tasks: ownership, uploads, recovery points, garbage collection and compaction |
 //! | `presence` | whether an object is there |
 //! | `recovery` | reading a recovery point |
+//! | `blob_check` | looking for all blobs of a recovery point |
 //! | `check` | `holdfast bucket check` |
 
 mod blob;
+mod blob_check;
 mod cache;
 mod changes;
 mod check;
@@ -41,6 +43,7 @@ use object::ObjectStore;
 use store::Gateway;
 use uuid::Uuid;
 
+pub use blob_check::BlobCheck;
 pub use changes::{decode_rows, encode_rows};
 pub use check::{CheckError, Checked, Finding, check};
 pub use gateway::LocalGateway;

@@ -1,0 +1,56 @@
+//! Arguments of `rebuild`.
+
+use std::path::PathBuf;
+
+use clap::Parser;
+
+use super::StoreArgs;
+
+/// Arguments of `rebuild`.
+#[derive(Parser, Debug)]
+#[command(mut_arg("bucket", |arg| arg.required(true)))]
+pub struct RebuildArgs {
+    /// New data directory, for `holdfast up` or `holdfast metadata serve`; it must be missing or empty.
+    #[arg(long, value_name = "DIR", required_unless_present = "rehearse")]
+    pub data: Option<PathBuf>,
+
+    /// Only show what a rebuild would bring back. Nothing is changed, so the cluster can keep running.
+    ///
+    /// The metadata is unpacked in a temporary directory under $TMPDIR.
+    #[arg(long, conflicts_with = "data")]
+    pub rehearse: bool,
+
+    /// Rebuild for a drill, or to fetch single files, while the cluster keeps running.
+    ///
+    /// Neither this command nor the rebuilt installation ever changes the bucket, so read-only credentials are enough.
+    #[arg(long, conflicts_with = "rehearse")]
+    pub read_only: bool,
+
+    /// With --read-only, use this metadata backup instead of the newest recovery point, to fetch files that were deleted since.
+    #[arg(long, value_name = "FILE", requires = "read_only", conflicts_with_all = ["allow_older", "rehearse"])]
+    pub backup: Option<PathBuf>,
+
+    /// Take the bucket over without asking.
+    #[arg(long)]
+    pub yes: bool,
+
+    /// Do not look for each blob of file data, which takes one request per blob.
+    #[arg(long)]
+    pub skip_check: bool,
+
+    /// Use an older recovery point if the store keeps failing to return the newest.
+    #[arg(long)]
+    pub allow_older: bool,
+
+    /// The bucket.
+    #[command(flatten)]
+    pub store: StoreArgs,
+
+    /// File with the cluster's recovery key.
+    #[arg(long, value_name = "FILE", required_unless_present = "backup")]
+    pub recovery_key: Option<PathBuf>,
+
+    /// Print JSON instead of text.
+    #[arg(long)]
+    pub json: bool,
+}

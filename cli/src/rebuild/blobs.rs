@@ -1,0 +1,53 @@
+//! Looks for every blob that the rebuilt rows name.
+
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use bucket::{BlobCheck, Bucket};
+use clock::SystemClock;
+use namespace::{Answer, ObjectState, Rows, query};
+use types::ObjectId;
+
+use crate::output::note;
+use crate::progress::Progress;
+
+/// Rows of objects that are read at a time.
+const PAGE: u32 = 1_024;
+
+/// Without a terminal, as in the log of a pod, a line reports the progress this often.
+const LINE_EVERY: Duration = Duration::from_secs(15);
+
+/// Checks the blobs, or only counts them if the check `is_skipped`.
+pub(crate) async fn check(bucket: &Bucket, rows: &dyn Rows, is_skipped: bool) -> anyhow::Result<BlobCheck> {
+    let blobs = stored(rows)?;
+    if is_skipped {
+        return Ok(BlobCheck { unchecked: blobs.len(), ..BlobCheck::default() });
+    }
+    let (mut bar, mut last_line) = (Progress::new("blobs checked"), Instant::now());
+    let has_bar = std::io::stderr().is_terminal();
+    let mut progress = |done: usize| {
+        bar.at(done as u64, blobs.len() as u64);
+        if !has_bar && last_line.elapsed() >= LINE_EVERY {
+            note(format_args!("checked {done} of {} blobs", blobs.len()));
+            last_line = Instant::now();
+        }
+    };
+    Ok(BlobCheck::run(bucket, &blobs, &SystemClock::new(), &mut progress).await)
+}
+
+/// The blobs that are in use, with their sizes.
+fn stored(rows: &dyn Rows) -> anyhow::Result<Vec<(ObjectId, u32)>> {
+    let (mut blobs, mut first) = (Vec::new(), ObjectId(0));
+    loop {
+        let (question, parse) = namespace::objects_from(first, PAGE);
+        let Answer::Rows(found) = query(rows, &question)? else {
+            bail!("unexpected result of the object query")
+        };
+        let page = parse(&found)?;
+        let Some((last, _)) = page.last() else { return Ok(blobs) };
+        first = ObjectId(last.0 + 1);
+        let stored = page.into_iter().filter(|(_, object)| object.state == ObjectState::Stored);
+        blobs.extend(stored.map(|(id, object)| (id, object.bytes)));
+    }
+}

@@ -1,0 +1,89 @@
+//! Chooses the recovery point for a rebuild or a restore.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use bucket::{Recovery, RecoveryError, Root};
+use codec::RecoveryKey;
+use metadata::{Options, Restored};
+use object::ObjectStore;
+use tokio::runtime::Runtime;
+
+use super::unpack::unpack;
+use crate::output::note;
+use crate::text::{count, escaped, time};
+
+/// The recovery points of a prefix.
+pub(crate) struct Points {
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) key: RecoveryKey,
+    /// The newest first. There is at least one.
+    all: Vec<Recovery>,
+}
+
+impl Points {
+    /// Reads the roots with the recovery key in `key_file`.
+    pub(crate) fn find(
+        runtime: &Runtime,
+        store: Arc<dyn ObjectStore>,
+        key_file: &Path,
+    ) -> anyhow::Result<Points> {
+        let key = crate::bucket::recovery_key(key_file)?;
+        let found = runtime.block_on(Recovery::find(Arc::clone(&store), &key));
+        let (all, unreadable) = found.with_context(|| format!("cannot rebuild from {}", store.location()))?;
+        if unreadable > 0 {
+            note(format_args!(
+                "warning: {} cannot be opened, and may be newer than the one that is used",
+                count(unreadable as u64, "recovery point")
+            ));
+        }
+        Ok(Points { store, key, all })
+    }
+
+    /// The same for an installation whose disks are intact.
+    pub(crate) fn with_disks(self) -> Points {
+        Points { all: self.all.into_iter().map(Recovery::with_disks).collect(), ..self }
+    }
+
+    /// The root of the newest point.
+    pub(crate) fn newest(&self) -> &Root {
+        self.all[0].root()
+    }
+
+    /// Builds the metadata of the newest point that is intact, in the directory `data`. A point that the store fails to return may
+    /// be readable later, so it is passed over only if `allows_older`.
+    pub(crate) fn unpack(
+        &self,
+        runtime: &Runtime,
+        data: &Path,
+        options: &Options,
+        allows_older: bool,
+    ) -> anyhow::Result<(&Recovery, Restored)> {
+        for point in &self.all {
+            let error = match unpack(runtime, point, data, options) {
+                Ok(restored) => {
+                    for name in point.fallbacks() {
+                        note(format_args!(
+                            "warning: object {} cannot be read; the recovery point is complete without it",
+                            escaped(&name)
+                        ));
+                    }
+                    return Ok((point, restored));
+                }
+                Err(error) => error,
+            };
+            let when = time(point.root().time);
+            match error.downcast_ref() {
+                Some(RecoveryError::Unavailable(_)) if !allows_older => bail!(
+                    "cannot read the recovery point of {when}: {error}; try again, or add --allow-older to give it up"
+                ),
+                Some(RecoveryError::Damaged(_) | RecoveryError::Unavailable(_)) => {
+                    note(format_args!("warning: skipping the recovery point of {when}: {error}"));
+                }
+                _ => return Err(error.context("cannot read the recovery point")),
+            }
+        }
+        bail!("every recovery point has a missing or damaged object; put those objects back")
+    }
+}
