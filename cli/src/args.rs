@@ -24,8 +24,8 @@ mod offline;
 mod operator;
 mod parse;
 mod quota;
-#[cfg(test)]
 mod rebuild;
+#[cfg(test)]
 mod reference;
 mod replication;
 mod session;
