@@ -7,7 +7,8 @@
 //! | `mirrors` | which volumes are mirrored, and the search for their existing extents |
 //! | `uploads` | blobs of waiting extents |
 //! | `points` | recovery points |
-//! | `collect` | garbage collection, compaction and the scrub of blobs |
+//! | `collect` | garbage collection and compaction |
+//! | `verify` | the search for lost objects, and their replacement |
 //! | `drill` | an installation that only reads the bucket |
 //! | `report` | what gateways have seen, and the status |
 
@@ -19,6 +20,7 @@ mod ownership;
 mod points;
 mod report;
 mod uploads;
+mod verify;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -157,6 +159,7 @@ enum Task {
     Mirror,
     Read,
     Collect,
+    Verify,
 }
 
 /// The state of the tasks.
@@ -205,6 +208,7 @@ impl Keeper {
             figures,
             points: points::Points::default(),
         });
+        verify::offer_search(&shared);
         let running = Arc::clone(&shared);
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -228,7 +232,7 @@ impl Keeper {
             let has_failed = {
                 let mut figures = shared.figures();
                 figures.is_hurried = true;
-                !figures.errors.is_empty()
+                figures.errors.keys().any(|task| *task != Task::Verify)
             };
             if has_failed || shared.elapsed() >= began + patience {
                 return false;
@@ -263,6 +267,7 @@ impl Shared {
                         Err(why) = self.upload_all() => Some(why),
                         Err(why) = self.make_points() => Some(why),
                         Err(why) = self.collect_all() => Some(why),
+                        Err(why) = self.verify_all() => Some(why),
                     }
                 }
                 Ok(None) => None,

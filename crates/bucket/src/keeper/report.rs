@@ -8,12 +8,16 @@ use extents::Placement;
 use futures_util::future::join_all;
 use status::bucket::{BucketReport, BucketState};
 
+use super::verify::Findings;
 use super::{Shared, Task};
 
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// The most hot extents and damaged blobs that are remembered.
-const REMEMBERED_MAX: usize = 1 << 16;
+pub(super) const REMEMBERED_MAX: usize = 1 << 16;
+
+/// The state is no longer `current` once the roots have been unreadable for so many recovery point objectives.
+const UNREAD_MAX: u32 = 3;
 
 /// What the tasks tell each other and the status. Times are by the monotonic clock.
 #[derive(Default)]
@@ -36,6 +40,9 @@ pub(super) struct Figures {
     pub(super) roots_wanted: usize,
     /// The roots may differ from those that this leader has written.
     pub(super) are_roots_stale: bool,
+    pub(super) findings: Findings,
+    /// The dead objects whose deletion the store denies.
+    pub(super) undeletable: u64,
     pub(super) syncing: Vec<String>,
     pub(super) blobs: u64,
     pub(super) blob_bytes: u64,
@@ -49,6 +56,25 @@ pub(super) struct Figures {
 impl Figures {
     pub(super) fn new(began: Duration) -> Figures {
         Figures { began, ..Figures::default() }
+    }
+
+    /// Whether a task is failing because the bucket is full.
+    pub(super) fn lacks_room(&self) -> bool {
+        self.errors.keys().any(|task| self.is_full.get(task) == Some(&true))
+    }
+
+    /// The state of a bucket that is written and has lost nothing.
+    fn timeliness(&self, now: Duration, rpo: Duration) -> BucketState {
+        let is_recent = self.current_at.is_some_and(|at| now <= at + rpo);
+        let read_at = self.findings.read_at;
+        let is_unread =
+            self.errors.contains_key(&Task::Verify) && now > read_at.unwrap_or(self.began) + UNREAD_MAX * rpo;
+        match self.current_at {
+            None if now <= self.began + rpo => BucketState::Starting,
+            _ if !is_recent || is_unread => BucketState::Behind,
+            _ if read_at.is_none() => BucketState::Starting,
+            _ => BucketState::Current,
+        }
     }
 
     /// Counts up, so that gateways take turns.
@@ -77,7 +103,8 @@ impl Shared {
                 let room =
                     [offload.hot.len(), offload.damaged.len()].map(|len| REMEMBERED_MAX.saturating_sub(len));
                 offload.hot.extend(report.hot.into_iter().take(room[0]));
-                offload.damaged.extend(report.damaged.into_iter().take(room[1]));
+                let new = report.damaged.into_iter().take(room[1]).filter(|id| offload.damaged.insert(*id));
+                figures.findings.lost_objects += new.count() as u64;
                 (figures.fetched, figures.cached) =
                     (figures.fetched + report.fetched, figures.cached + report.cached);
                 figures.errors.extend(report.error.map(|error| (Task::Read, error)));
@@ -87,14 +114,16 @@ impl Shared {
 
     pub(super) fn report(&self) -> BucketReport {
         let damaged_blobs = self.parts.driver.offload().damaged.len() as u64;
+        let is_drill = self.parts.driver.is_drill();
         let (backlog_bytes, _) = self.feed().backlog();
         let (now, rpo, figures) = (self.elapsed(), self.parts.settings.rpo, self.figures());
         let age = figures.current_at.map(|at| now.saturating_sub(at));
-        let state = match age {
-            _ if figures.refusal.is_some() => BucketState::Refused,
-            Some(age) if age <= rpo => BucketState::Current,
-            None if now <= figures.began + rpo => BucketState::Starting,
-            _ => BucketState::Behind,
+        let Findings { damaged_metadata, lost_objects, verified_at, .. } = figures.findings;
+        let state = match figures.refusal {
+            _ if is_drill => BucketState::ReadOnly,
+            Some(_) => BucketState::Refused,
+            None if damaged_blobs + damaged_metadata > 0 => BucketState::Damaged,
+            None => figures.timeliness(now, rpo),
         };
         BucketReport {
             location: self.parts.bucket.store.location(),
@@ -111,7 +140,33 @@ impl Shared {
             fetched_reads: figures.fetched,
             cached_reads: figures.cached,
             failures: figures.failures,
-            ..BucketReport::default()
+            damaged_metadata,
+            lost_objects,
+            undeletable_objects: figures.undeletable,
+            is_full: figures.lacks_room(),
+            verified_age_seconds: verified_at.map(|at| now.saturating_sub(at).as_secs()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BucketState, Duration, Figures, Task};
+
+    #[test]
+    fn a_recovery_point_is_current_only_while_its_roots_can_be_read() {
+        let (at, mut figures) = (Duration::from_secs, Figures::default());
+        let state = |figures: &mut Figures, now| {
+            figures.current_at = Some(at(now));
+            figures.timeliness(at(now), at(60))
+        };
+        assert_eq!(state(&mut figures, 1), BucketState::Starting);
+        figures.findings.read_at = Some(at(2));
+        assert_eq!(state(&mut figures, 3), BucketState::Current);
+        figures.errors.insert(Task::Verify, "no such bucket".into());
+        assert_eq!(
+            [182, 183].map(|now| state(&mut figures, now)),
+            [BucketState::Current, BucketState::Behind]
+        );
     }
 }

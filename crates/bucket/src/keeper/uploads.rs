@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use namespace::{BucketChange, ExtentRow};
 use placement::Readable;
-use store::Origin;
+use store::{BucketError, Origin};
 use types::{ExtentId, ObjectId};
 
 use super::{IDLE, RETRY, Shared, Task, Trouble};
@@ -122,8 +122,10 @@ impl Shared {
             .get(turn % gateways.len().max(1))
             .ok_or(Trouble::Passing("no agent is available".into()))?;
         self.win_name(&held).await?;
-        let left_out =
-            gateway.upload(held.id, extents).await.map_err(|error| Trouble::Passing(error.to_string()))?;
+        let left_out = gateway.upload(held.id, extents).await.map_err(|error| match error {
+            BucketError::Full(why) => Trouble::Full(why),
+            error => Trouble::Passing(error.to_string()),
+        })?;
         if left_out.is_empty() {
             // The gateway has verified the blob only against its own settings.
             if self.parts.bucket.blob_size(held.id).await? != Some(bytes as u32) {
