@@ -4,6 +4,7 @@
 //! disks' journals replayed in memory, and changes nothing. In a cluster, a directory holds only the rows or only disks;
 //! [`online`] compares the two through the running leader, or through a running `holdfast up`.
 
+mod bucket;
 mod online;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ use serde::Serialize;
 use store::DiskId;
 use types::{ByteSize, ExtentId, VolumeId};
 
-use crate::args::FsckArgs;
+use crate::args::{FsckArgs, StoreArgs};
 use crate::damage::{self, Damage};
 use crate::output::{print, print_line};
 use crate::progress::Progress;
@@ -60,9 +61,42 @@ pub struct Findings {
     pub garbage_bytes: u64,
     /// Extents that are only in the bucket, and were not read.
     pub offloaded_extents: u64,
+    /// Whether every blob was looked for in the bucket.
+    pub is_bucket_checked: bool,
+    /// The blobs that are missing or damaged.
+    pub damaged_blobs: u64,
     /// What this kind of check does not cover, and how to check it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_checked: Option<String>,
+}
+
+impl Findings {
+    fn note_damaged_blobs(&mut self, blobs: u64) {
+        self.damaged_blobs = blobs;
+        self.problems.extend((blobs > 0).then(|| {
+            format!(
+                "missing or damaged blobs in the bucket: {blobs}; data that the disks still have is uploaded again"
+            )
+        }));
+    }
+
+    fn list_damage(&mut self, faults: Faults, rows: &dyn Rows) -> anyhow::Result<()> {
+        self.damage = faults.list(rows).context("cannot list the damaged files")?.into();
+        self.damaged_files = self.damage.lost_files().map(damage::by_path).collect();
+        self.lines = self.damage.lines(damage::by_path);
+        Ok(())
+    }
+
+    /// What was not checked in the bucket.
+    fn bucket_gap(&self) -> Option<String> {
+        let what = match (self.is_bucket_checked, self.offloaded_extents) {
+            (_, 0) if !self.uses_bucket => return None,
+            (true, _) => return Some("checksums in the bucket, which every read verifies".to_owned()),
+            (false, 0) => "the copies in the bucket".to_owned(),
+            (false, extents) => format!("{} that only the bucket has", crate::text::count(extents, "extent")),
+        };
+        Some(format!("{what}; `holdfast fsck` looks for them on a running leader, or with --bucket"))
+    }
 }
 
 /// How to check the files of a cluster.
@@ -84,7 +118,9 @@ pub fn run(args: &FsckArgs) -> anyhow::Result<ExitCode> {
         })
     };
     let findings = match args.server.data() {
-        Some(data) if !is_running(data)? => runtime.block_on(check(&DataDir::open(data)?, &tuning))?,
+        Some(data) if !is_running(data)? => {
+            runtime.block_on(check(&DataDir::open(data)?, &args.store, &tuning))?
+        }
         _ => runtime.block_on(online::check(&Server::of(&args.server)?))?,
     };
     if args.json {
@@ -117,16 +153,7 @@ fn for_people(findings: &Findings) -> String {
             ByteSize(findings.garbage_bytes)
         )),
     }
-    if findings.offloaded_extents > 0 {
-        let extents = crate::text::count(findings.offloaded_extents, "extent");
-        text.push_str(&format!(
-            "not checked: {extents} that only the bucket has; `holdfast rebuild --rehearse` looks for them\n"
-        ));
-    } else if findings.uses_bucket {
-        text.push_str(
-            "not checked: the copies in the bucket; `holdfast rebuild --rehearse` looks for them\n",
-        );
-    }
+    text.extend(findings.bucket_gap().map(|what| format!("not checked: {what}\n")));
     text.push_str(&match findings.problems.len() {
         0 if findings.not_checked.is_some() || findings.uses_bucket => {
             "no problems in what was checked\n".to_string()
@@ -138,7 +165,7 @@ fn for_people(findings: &Findings) -> String {
     text
 }
 
-async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
+async fn check(dir: &DataDir, store: &StoreArgs, tuning: &Tuning) -> anyhow::Result<Findings> {
     let mut findings = Findings::default();
     if dir.identity().state == SetupState::Creating {
         // The first start was interrupted, so the directory never held data.
@@ -161,7 +188,10 @@ async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
     }
     let rows: &dyn Rows = &offline;
     check_rows(rows, &mut findings)?;
+    let missing =
+        bucket::check(crate::bucket::store(store)?, dir.identity().cluster, rows, &mut findings).await?;
     if owner == Owner::Replica {
+        bucket::name_files(rows, &missing, &mut findings)?;
         findings.not_checked = Some(format!("file data, which is on the agents' disks; {CHECK_ONLINE}"));
         return Ok(findings);
     }
@@ -174,7 +204,7 @@ async fn check(dir: &DataDir, tuning: &Tuning) -> anyhow::Result<Findings> {
         anyhow::bail!("unexpected result of the placement group query");
     };
     let groups = agent.groups(group_rows);
-    check_extents(rows, &agent, &groups, &mut findings).await?;
+    check_extents(rows, &agent, &groups, &missing, &mut findings).await?;
     agent.close().await.context("cannot close the disks")?;
     Ok(findings)
 }
@@ -264,6 +294,7 @@ async fn check_extents(
     rows: &dyn Rows,
     agent: &NodeAgent,
     groups: &[Group],
+    missing: &bucket::Missing,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     let (mut lacking, mut out_of_reach) = (BTreeMap::<DiskId, u64>::new(), BTreeMap::<DiskId, u64>::new());
@@ -276,7 +307,10 @@ async fn check_extents(
         namespace::extents(rows, volume, &mut |row, alive| {
             findings.uses_bucket |= alive && row.blob.is_some();
             match alive {
-                true if row.is_offloaded() => findings.offloaded_extents += 1,
+                true if row.is_offloaded() => {
+                    findings.offloaded_extents += 1;
+                    faults.note(row.id, 1, missing.spares(&row).into(), 0);
+                }
                 true => live.push(row),
                 false => {}
             }
@@ -289,7 +323,7 @@ async fn check_extents(
             // It was deleted or evicted after the restored backup. The next start reads it from the bucket.
             let is_freed =
                 |problem: &Problem| matches!(problem, Problem::Unreadable { .. }) && !problem.is_corruption();
-            if row.blob.is_some()
+            if missing.spares(row)
                 && faults.is_bucket_unknown()
                 && !problems.is_empty()
                 && problems.iter().all(is_freed)
@@ -297,7 +331,7 @@ async fn check_extents(
                 findings.offloaded_extents += 1;
                 continue;
             }
-            if row.blob.is_none() && !problems.is_empty() {
+            if !missing.spares(row) && !problems.is_empty() {
                 let group = groups.iter().find(|group| group.id == row.group);
                 let (needed, slots) = group.map_or((1, 0), |group| (group.needed.into(), group.slots.len()));
                 let silent =
@@ -317,9 +351,7 @@ async fn check_extents(
         }
     }
     damage::search_disks(&mut faults, agent, |extent| corrupt.contains(&extent));
-    findings.damage = faults.list(rows).context("cannot list the damaged files")?.into();
-    findings.damaged_files = findings.damage.lost_files().map(damage::by_path).collect();
-    findings.lines = findings.damage.lines(damage::by_path);
+    findings.list_damage(faults, rows)?;
     let lacks =
         |(disk, count): (&DiskId, &u64)| format!("disk {disk} is missing its copies of {count} extents");
     findings.problems.extend(lacking.iter().map(lacks));

@@ -12,6 +12,10 @@ pub struct FsckArgs {
     #[command(flatten)]
     pub server: super::ServerArg,
 
+    /// The bucket of a stopped data directory. A running server checks its own.
+    #[command(flatten)]
+    pub store: super::StoreArgs,
+
     /// Print JSON instead of text.
     #[arg(long)]
     pub json: bool,

@@ -14,7 +14,9 @@ pub(super) async fn check(server: &Server) -> anyhow::Result<Findings> {
 }
 
 fn findings(checked: CheckPage) -> Findings {
-    let CheckPage { extents, degraded, offloaded, is_extended, .. } = checked;
+    let CheckPage {
+        extents, degraded, offloaded, is_extended, blobs, damaged_blobs, is_bucket_checked, ..
+    } = checked;
     let damage = Damage::from(checked);
     let (lost, others): (Vec<&FaultyFile>, Vec<_>) =
         damage.files.iter().partition(|file| file.fault == FileFault::Lost);
@@ -24,25 +26,30 @@ fn findings(checked: CheckPage) -> Findings {
         let extents = count(degraded, "readable extent");
         problems.push(format!("copies of {extents} are missing; `holdfast status` shows the rebuild"));
     }
-    let mut rest =
-        "checksums, which the scrub verifies, any bucket, and the consistency of the metadata, which \
-                    `holdfast fsck` checks on a stopped data directory"
-            .to_owned();
+    let bucket = if is_bucket_checked { "" } else { "any bucket, " };
+    let mut rest = format!(
+        "checksums, which the scrub verifies, {bucket}and the consistency of the metadata, which `holdfast fsck` checks on a \
+         stopped data directory"
+    );
     match is_extended {
         true => problems.extend(damage.skipped.iter().map(|what| escaped(&format!("cannot check {what}")))),
         // That is no fault of the cluster, so the exit code stays as it was in that release.
         false => rest.extend(damage.skipped.iter().map(|what| format!("; {what}"))),
     }
-    Findings {
+    let mut findings = Findings {
         problems,
         damaged_files: damage.lost_files().map(by_volume).collect(),
         lines: lost.into_iter().map(|file| line(file, by_volume)).chain(damage.notes()).collect(),
         extents,
         offloaded_extents: offloaded,
         not_checked: Some(rest),
+        is_bucket_checked,
+        uses_bucket: blobs > 0,
         damage,
         ..Findings::default()
-    }
+    };
+    findings.note_damaged_blobs(damaged_blobs);
+    findings
 }
 
 #[cfg(test)]
@@ -74,6 +81,16 @@ mod tests {
         let snapshots =
             vec![DamagedSnapshot { volume: "v".into(), name: "s".into(), fault: FileFault::Lost }];
         assert_eq!(counts(CheckPage { snapshots, ..page(files) }), (1, 0), "the present file is intact");
+    }
+
+    #[test]
+    fn a_bucket_is_checked_or_named_as_unchecked() {
+        let text = |page| for_people(&findings(page));
+        let unchecked = text(CheckPage { offloaded: 2, ..page(vec![]) });
+        assert!(unchecked.contains("not checked: 2 extents that only the bucket has"), "{unchecked}");
+        let checked = CheckPage { offloaded: 2, blobs: 1, is_bucket_checked: true, ..page(vec![]) };
+        assert!(!text(checked.clone()).contains("any bucket"));
+        assert_eq!(findings(CheckPage { damaged_blobs: 1, ..checked }).problems.len(), 1);
     }
 
     #[test]
