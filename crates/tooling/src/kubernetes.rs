@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::Context;
 
-use crate::go_tools::{self, Module};
-use crate::shell;
+use crate::conda::prebuilt;
+use crate::go_tools::Module;
 
 /// The newest Kubernetes that conda-forge has. It is older than the version in `e2e/tools`, so both get tested.
 const KUBERNETES: &str = "1.34.3";
@@ -38,35 +37,4 @@ pub fn binaries(from_source: bool) -> anyhow::Result<PathBuf> {
 pub fn helm() -> anyhow::Result<PathBuf> {
     let prebuilt = prebuilt(&format!("helm-{HELM}"), &[format!("kubernetes-helm={HELM}")])?;
     Ok(prebuilt.map_or_else(|| Module::Helm.build(), Ok)?.join("helm"))
-}
-
-/// Installs packages into the cache once, and returns the directory of their binaries, or `None` if they are unavailable.
-fn prebuilt(name: &str, packages: &[String]) -> anyhow::Result<Option<PathBuf>> {
-    let prefix = go_tools::cache()?.join(name);
-    let complete = prefix.join("complete");
-    if !complete.exists() {
-        if shell::output(Command::new("micromamba").arg("--version")).is_err() {
-            return Ok(None);
-        }
-        println!("== installing {} into {}", packages.join(" "), prefix.display());
-        if prefix.exists() {
-            fs::remove_dir_all(&prefix).context("remove an interrupted installation")?;
-        }
-        let mut create = Command::new("micromamba");
-        create.args([
-            "create",
-            "--yes",
-            "--quiet",
-            "--override-channels",
-            "--channel",
-            "conda-forge",
-            "--prefix",
-        ]);
-        if let Err(error) = shell::read(create.arg(&prefix).args(packages)) {
-            println!("building from source instead: {error:#}");
-            return Ok(None);
-        }
-        fs::write(&complete, "").context("mark the installation as complete")?;
-    }
-    Ok(Some(prefix.join("bin")))
 }

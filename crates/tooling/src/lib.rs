@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `tree`, `shell` | paths in the checkout; running other programs |
 //! | `build`, `image` | builds of the `holdfast` binary; the container image |
-//! | `setup`, `kubernetes`, `go_tools` | installation of the packages, test programs and Kubernetes binaries that tests need |
+//! | `setup`, `kubernetes`, `conda`, `go_tools` | installation of the packages, test programs and Kubernetes binaries that tests need |
 //! | `suite`, `tally`, `seed` | test suites and their tiers; their results; the `--seed` flag |
 
 pub mod build;
+pub mod conda;
 pub mod go_tools;
 pub mod image;
 pub mod kubernetes;

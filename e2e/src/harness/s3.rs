@@ -1,9 +1,10 @@
 //! An S3 endpoint for tests, which counts requests and injects faults.
 //!
 //! It answers from files itself, or passes requests on to versitygw, which also checks their signatures and checksums. Either way, an
-//! object is the file of its name, so tests can damage it.
+//! object is the file of its name, so tests can damage it. That does not hold in front of MinIO.
 
 mod http;
+mod minio;
 mod versitygw;
 
 use std::fs::{self, File};
@@ -19,6 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 
 use self::http::{Request, error};
+use self::minio::Minio;
 pub use self::versitygw::Versitygw;
 
 /// The name of the bucket, and the access key.
@@ -40,6 +42,8 @@ pub enum Fault {
     Outage,
     /// The same, but only if it uploads a blob.
     NoBlobs,
+    /// One in twenty meets one of the faults in [`FLAKY`], which take turns.
+    EveryTwentieth,
     /// It is denied, unless it is a GET.
     ReadOnly,
     /// It gets an internal error if it reads a blob.
@@ -50,12 +54,16 @@ pub enum Fault {
     Held(&'static Path),
 }
 
+const FLAKY: [Fault; 4] =
+    [Fault::Refused(503, "SlowDown"), Fault::Outage, Fault::Refused(500, "InternalError"), Fault::Truncate];
+
 #[derive(Default)]
 struct Shared {
     objects: PathBuf,
     upstream: Option<SocketAddr>,
     fault: Mutex<Option<Fault>>,
 
+    requests: AtomicU64,
     gets: AtomicU64,
     faulted: AtomicU64,
     has_ended: AtomicBool,
@@ -68,6 +76,7 @@ pub struct S3 {
     shared: Arc<Shared>,
     /// The server behind it, if there is one.
     pub versitygw: Option<Versitygw>,
+    _minio: Option<Minio>,
 }
 
 /// Writes the key files to `dir`. Returns the flags of an agent, and the further flag of a process with metadata.
@@ -97,6 +106,21 @@ impl S3 {
 
     /// The same at an address in the network namespace that `network` names.
     pub fn start_in(dir: &Path, network: &Path, address: SocketAddr, is_real: bool) -> anyhow::Result<S3> {
+        S3::serve(dir, S3::listen_in(network, address)?, is_real)
+    }
+
+    /// The same in front of MinIO.
+    pub fn before_minio(dir: &Path, network: &Path, address: SocketAddr) -> anyhow::Result<S3> {
+        fs::create_dir_all(dir.join("objects").join(BUCKET))?;
+        S3::serve_before(
+            dir,
+            S3::listen_in(network, address)?,
+            None,
+            Some(Minio::start(&dir.join("objects"))?),
+        )
+    }
+
+    fn listen_in(network: &Path, address: SocketAddr) -> anyhow::Result<TcpListener> {
         let network = File::open(network).context("open a network")?;
         let bind = thread::spawn(move || {
             rustix::thread::move_into_link_name_space(
@@ -105,11 +129,7 @@ impl S3 {
             )?;
             TcpListener::bind(address)
         });
-        S3::serve(
-            dir,
-            bind.join().map_err(|_| anyhow!("it panicked"))?.context("listen for S3 requests")?,
-            is_real,
-        )
+        bind.join().map_err(|_| anyhow!("it panicked"))?.context("listen for S3 requests")
     }
 
     /// The same on a socket of the caller.
@@ -117,9 +137,21 @@ impl S3 {
         let objects = dir.join("objects");
         fs::create_dir_all(objects.join(BUCKET))?;
         let versitygw = is_real.then(|| Versitygw::start(&objects)).transpose()?;
+        S3::serve_before(dir, listener, versitygw, None)
+    }
+
+    fn serve_before(
+        dir: &Path,
+        listener: TcpListener,
+        versitygw: Option<Versitygw>,
+        minio: Option<Minio>,
+    ) -> anyhow::Result<S3> {
         let shared = Arc::new(Shared {
-            objects,
-            upstream: versitygw.as_ref().map(|server| server.address),
+            objects: dir.join("objects"),
+            upstream: versitygw
+                .as_ref()
+                .map(|server| server.address)
+                .or(minio.as_ref().map(|server| server.address)),
             ..Shared::default()
         });
         let (address, serving) = (listener.local_addr()?, Arc::clone(&shared));
@@ -132,7 +164,7 @@ impl S3 {
                 }
             }
         });
-        Ok(S3 { dir: dir.to_owned(), address, shared, versitygw })
+        Ok(S3 { dir: dir.to_owned(), address, shared, versitygw, _minio: minio })
     }
 
     /// Where it listens.
@@ -204,7 +236,14 @@ impl Shared {
         while let Some(request) =
             Request::read(&mut reader, &mut client)?.filter(|_| !self.has_ended.load(Relaxed))
         {
-            let fault = self.fault().filter(|fault| match fault {
+            let number = self.requests.fetch_add(1, Relaxed) as usize;
+            let fault = match self.fault() {
+                Some(Fault::EveryTwentieth) => {
+                    number.is_multiple_of(20).then(|| FLAKY[number / 20 % FLAKY.len()])
+                }
+                fault => fault,
+            };
+            let fault = fault.filter(|fault| match fault {
                 Fault::ReadOnly => request.method != "GET",
                 Fault::BrokenBlobs => request.reads_blob(&self.objects),
                 Fault::FullWhile(file) => request.method == "PUT" && file.exists(),

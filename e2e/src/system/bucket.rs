@@ -6,6 +6,7 @@ mod garbage;
 pub mod load;
 pub mod losses;
 pub mod owner;
+pub mod partitions;
 mod procedures;
 mod rebuild;
 pub mod recovery;

@@ -2,7 +2,7 @@ use std::fs;
 use std::path::Path;
 
 use meta_client::MetaService;
-use namespace::{Command, Envelope, Reply};
+use namespace::{Command, Envelope, PartitionChange, PlacementChange, Reply};
 use types::{Epoch, Nanos};
 
 use super::service::{bytes_of, disk, options, rows_of};
@@ -105,4 +105,19 @@ async fn a_backup_with_rows_of_another_table_is_refused() {
     let (folder, ..) = history().await;
     let (foreign, _) = written(&[(vec![0, 0, 0, 0, 0, b'A'], vec![1; 24])]);
     assert!(matches!(build(folder.path(), &foreign), Err(RestoreError::Table { table: 0 })));
+}
+
+#[tokio::test]
+async fn the_rows_of_partition_0_alone_say_which_partitions_are_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    Service::create(folder.path(), &options()).unwrap();
+    let service = Service::open(folder.path(), options()).unwrap();
+    let steps = [PartitionChange::Request(4), PartitionChange::Use(3)].map(PlacementChange::Partitions);
+    for change in [PlacementChange::RaiseLevel { level: 1 }].into_iter().chain(steps) {
+        let command = Command::Placement(change);
+        assert_eq!(service.call(Envelope { slot: None, command }).await.unwrap(), Reply::Done);
+    }
+    let backup = bytes_of(service.backup_alone([7; 16], Nanos(5)).unwrap(), || {});
+    let new = tempfile::tempdir().unwrap();
+    assert_eq!(build(new.path(), &backup).unwrap().lost_partitions(), [1, 2]);
 }
