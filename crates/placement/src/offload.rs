@@ -119,9 +119,18 @@ impl Driver {
         self.records().has(DRILL)
     }
 
-    /// The volumes all of whose extents belong in the bucket: those that ask for it, and those whose data such clones share.
+    /// The volumes all of whose extents belong in the bucket. So do the extents that they share with their ancestors.
     pub fn mirrored(&self) -> BTreeSet<VolumeId> {
         self.schemes().mirrored.clone()
+    }
+
+    /// For each of these volumes, the volumes whose extents it may share.
+    pub fn ancestors_of(&self, volumes: &BTreeSet<VolumeId>) -> BTreeMap<VolumeId, Vec<VolumeId>> {
+        let schemes = self.schemes();
+        volumes
+            .iter()
+            .map(|volume| (*volume, schemes.ancestors.get(volume).cloned().unwrap_or_default()))
+            .collect()
     }
 
     /// The volumes with data that stays on the disks because uploads fail.

@@ -1,22 +1,30 @@
 //! Which volumes are mirrored, and the search for those of their extents that the feed has not seen.
 //!
 //! A volume is *covered* once a search has ended. From then on recovery points wait for its data, under later leaders too.
+//! A clone is not covered before those of its ancestors that are mirrored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use namespace::{Answer, BucketChange, PlacementAnswer, PlacementQuery, Query};
+use namespace::{Answer, BucketChange, MapPosition, PlacementAnswer, PlacementQuery, Query};
 use types::VolumeId;
 
 use super::{IDLE, RETRY, Shared, Task, Trouble, unexpected};
-use crate::feed::Search;
+use crate::feed::{Search, Sources};
 use crate::locked;
 
-/// Extent rows per step of a search.
+/// Rows per step of a search.
 const LOOK: u32 = 4_096;
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+
+/// `ancestors` has an entry for each mirrored volume.
+fn sources(ancestors: &BTreeMap<VolumeId, Vec<VolumeId>>) -> Sources {
+    let unmirrored =
+        |all: &[VolumeId]| all.iter().filter(|one| !ancestors.contains_key(one)).copied().collect();
+    ancestors.iter().map(|(volume, all)| (*volume, unmirrored(all))).collect()
+}
 
 impl Shared {
     pub(super) async fn follow_mirrors(&self) -> Result<Infallible, String> {
@@ -39,8 +47,10 @@ impl Shared {
     /// Whether exactly the mirrored volumes were covered at the last step, and none has to be searched again.
     fn is_all_covered(&self) -> bool {
         let mirrored = self.parts.driver.mirrored();
+        let sources = sources(&self.parts.driver.ancestors_of(&mirrored));
         let (covered, feed) = (locked(&self.covered), self.feed());
         covered.as_ref() == Some(&mirrored)
+            && feed.sources == sources
             && feed.mirrored.keys().eq(&mirrored)
             && feed.mirrored.values().all(|search| *search == Search::Done)
     }
@@ -48,6 +58,7 @@ impl Shared {
     /// Returns whether a search has more to do.
     async fn mirror_step(&self) -> Result<bool, Trouble> {
         let mirrored = self.parts.driver.mirrored();
+        let ancestors = self.parts.driver.ancestors_of(&mirrored);
         let mut covered: BTreeSet<VolumeId> =
             self.look_up(namespace::covered_volumes()).await?.into_iter().collect();
         // A volume stops being covered before its extents are forgotten.
@@ -63,18 +74,22 @@ impl Shared {
             mirrored
                 .iter()
                 .for_each(|volume| _ = feed.mirrored.entry(*volume).or_insert(Search::After(None)));
+            feed.set_sources(sources(&ancestors));
             *known = Some(covered.clone());
             feed.mirrored.iter().map(|(volume, search)| (*volume, *search, feed.overflows)).collect()
         };
         let mut has_more = false;
         for (volume, search, overflows) in searches {
+            let is_ahead =
+                ancestors[&volume].iter().any(|other| mirrored.contains(other) && !covered.contains(other));
             match search {
-                Search::Done if covered.contains(&volume) => {}
+                Search::Done if covered.contains(&volume) || is_ahead => {}
                 Search::Done => {
                     self.change(BucketChange::Cover { volume, is_covered: true }).await?;
                     has_more = true;
                 }
                 Search::After(_) if !self.feed().has_room(volume) => {}
+                Search::Shared(from) => has_more |= self.search_shared(volume, from, overflows).await?,
                 Search::After(after) => {
                     if after.is_none() {
                         self.barrier().await?;
@@ -92,8 +107,11 @@ impl Shared {
                         .filter(|row| row.blob.is_none())
                         .for_each(|row| feed.queue(row.id, row.stored_len));
                     if feed.overflows == overflows {
-                        feed.mirrored
-                            .insert(volume, next.map_or(Search::Done, |next| Search::After(Some(next))));
+                        let has_sources =
+                            feed.sources.get(&volume).is_some_and(|sources| !sources.is_empty());
+                        let then =
+                            if has_sources { Search::Shared(MapPosition::START) } else { Search::Done };
+                        feed.mirrored.insert(volume, next.map_or(then, |next| Search::After(Some(next))));
                     }
                     has_more = true;
                 }
@@ -101,6 +119,36 @@ impl Shared {
         }
         self.name_syncing(mirrored.difference(&covered).copied().collect()).await?;
         Ok(has_more)
+    }
+
+    /// Queues the extents of its sources that the next map rows of a clone name. Returns whether there was room for that.
+    async fn search_shared(
+        &self,
+        clone: VolumeId,
+        from: MapPosition,
+        overflows: u64,
+    ) -> Result<bool, Trouble> {
+        {
+            let feed = self.feed();
+            if !feed.with_sources(&BTreeSet::from([clone])).into_iter().all(|volume| feed.has_room(volume)) {
+                return Ok(false);
+            }
+        }
+        let query = PlacementQuery::Uses { volume: clone, from, look: LOOK };
+        let answer = self.parts.service.read(Query::Placement(query)).await?;
+        let Answer::Placement(PlacementAnswer::Uses { uses, next }) = answer else {
+            return Err(unexpected(&answer));
+        };
+        let mut feed = self.feed();
+        for row in uses.into_iter().map(|used| used.extent) {
+            if row.blob.is_none() && feed.is_of_source(clone, row.id) {
+                feed.queue(row.id, row.stored_len);
+            }
+        }
+        if feed.overflows == overflows {
+            feed.mirrored.insert(clone, next.map_or(Search::Done, Search::Shared));
+        }
+        Ok(true)
     }
 
     async fn name_syncing(&self, volumes: Vec<VolumeId>) -> Result<(), Trouble> {

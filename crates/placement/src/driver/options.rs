@@ -23,6 +23,8 @@ pub(crate) struct Tiers {
     pub(crate) all: Arc<TierMap>,
     /// Those with a cold redundancy.
     pub(crate) cold: Arc<TierMap>,
+    /// The ancestors of mirrored clones. What they have in the bucket stays there, because a clone may share it.
+    pub(crate) shared: Arc<BTreeSet<VolumeId>>,
 }
 
 /// The volumes whose data may still be read, as their rows have them.
@@ -157,9 +159,11 @@ impl Followed {
         schemes.mirrored.clear();
         schemes.ancestors.clear();
         schemes.of_clones.clear();
+        let mut shared = BTreeSet::<VolumeId>::new();
         for (id, (options, ancestors)) in &self.volumes {
             if options.tier.uploads_all() {
-                schemes.mirrored.extend(ancestors.iter().chain([id]));
+                schemes.mirrored.insert(*id);
+                shared.extend(ancestors);
             }
             schemes.ancestors.extend((!ancestors.is_empty()).then(|| (*id, ancestors.clone())));
             // Shared extents keep their label while a path of a clone asks for it, or a clone that has more than their owner.
@@ -180,7 +184,7 @@ impl Followed {
             }
         }
         let tier = |(id, options): (&VolumeId, &VolumeOptions)| {
-            let is_shared_with_a_mirror = options.tier == Tier::Local && schemes.mirrored.contains(id);
+            let is_shared_with_a_mirror = options.tier == Tier::Local && shared.contains(id);
             (
                 *id,
                 (if is_shared_with_a_mirror { Tier::Mirror } else { options.tier }, options.cold_redundancy),
@@ -189,6 +193,6 @@ impl Followed {
         let all: TierMap = schemes.volumes.iter().map(tier).collect();
         let cold =
             all.iter().filter(|(_, (_, cold))| cold.is_some()).map(|(id, tier)| (*id, *tier)).collect();
-        schemes.tiers = Tiers { all: Arc::new(all), cold: Arc::new(cold) };
+        schemes.tiers = Tiers { all: Arc::new(all), cold: Arc::new(cold), shared: Arc::new(shared) };
     }
 }

@@ -287,8 +287,12 @@ impl Jobs {
         }
         if !work.detach.is_empty() {
             self.driver
-                .change(PlacementChange::Bucket(BucketChange::Detach { extents: work.detach }))
+                .change(PlacementChange::Bucket(BucketChange::Detach { extents: work.detach.clone() }))
                 .await?;
+            // The keeper cannot tell from these rows whether a mirrored clone needs them.
+            let shared = Arc::clone(&self.driver.schemes().tiers.shared);
+            let needed = work.detach.iter().filter(|row| shared.contains(&row.id.volume));
+            self.driver.offload().wanted.extend(needed.map(|row| (row.id, row.stored_len)));
         }
         if is_owned && !work.evict.is_empty() {
             self.tiering.is_unfinished |= !self.relocator.evict(&work.evict).await?;
