@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use bucket::{Bucket, Keeper, LocalGateway, Parts, Settings};
+use bucket::{Bucket, Keeper, LocalGateway, Parts, Settings, Writer};
 use codec::RecoveryKey;
 use extents::Extents;
 use extents::memory::MemoryStore;
@@ -23,6 +23,7 @@ use crate::objects::Objects;
 pub(crate) const SETTINGS: Settings = Settings {
     rpo: Duration::from_secs(6),
     grace: Duration::from_secs(32),
+    keep_deleted: Duration::ZERO,
     collect_every: Duration::from_secs(5),
     blob_bytes: 24 << 10,
 };
@@ -50,7 +51,6 @@ pub(crate) fn content(id: ExtentId, len: u32) -> Vec<u8> {
 pub(crate) struct Leader {
     pub(crate) driver: Arc<Driver>,
     _background: Background,
-    #[cfg_attr(not(test), expect(dead_code, reason = "it works until it is dropped"))]
     pub(crate) keeper: Keeper,
 }
 
@@ -59,6 +59,7 @@ impl Leader {
         service: &Service,
         (disk, store): &(DiskId, Arc<MemoryStore>),
         objects: &Objects,
+        writer: Writer,
     ) -> anyhow::Result<Leader> {
         let (shared, clock) = (Arc::new(service.clone()), Arc::new(service.clock));
         let patience = AbsenceTimeouts { cold: Duration::ZERO, ..AbsenceTimeouts::default() };
@@ -76,14 +77,15 @@ impl Leader {
             source: shared,
             clock,
             settings: SETTINGS,
+            writer,
         });
         Ok(Leader { driver, _background: background, keeper })
     }
 }
 
 /// Creates the volumes with their empty files. Returns the files, which have the same numbers in each.
-pub(crate) fn create_volumes(service: &Service) -> anyhow::Result<Vec<Ino>> {
-    service.run(None, Command::Placement(PlacementChange::RaiseLevel { level: 1 }))?;
+pub(crate) fn create_volumes(service: &Service, level: u32) -> anyhow::Result<Vec<Ino>> {
+    service.run(None, Command::Placement(PlacementChange::RaiseLevel { level }))?;
     for tier in [Tier::Mirror, Tier::S3Only, Tier::Tier] {
         let options = VolumeOptions { tier, ..VolumeOptions::default() };
         let name = format!("v{}", tier as u8).into();

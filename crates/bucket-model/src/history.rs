@@ -1,79 +1,146 @@
 //! The random events of one seed.
+//!
+//! | module | has |
+//! |---|---|
+//! | `writers` | rebuilds, copies, takeovers and restores |
+//! | `damage` | lost objects, denied deletions and a full bucket |
+//! | `checks` | what must hold during a history, and at its end |
 
+mod checks;
+mod damage;
 #[cfg(test)]
 mod tests;
+mod writers;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use bucket::Writer;
 use clock::Clock;
 use extents::memory::MemoryStore;
 use heat::Temperature;
 use namespace::{Answer, Command, MemoryRows, Query, Reply, SnapshotChange, SnapshotId, SnapshotQuery};
+use placement::Ownership;
 use random::Random;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use store::DiskId;
 use tokio::time::{Instant, sleep};
-use types::{Epoch, ExtentId, Ino, Nanos};
+use types::{ExtentId, Ino};
 
-use crate::cluster::{Leader, Mount, SETTINGS, VOLUMES, content, create_volumes};
+use crate::cluster::{Leader, Mount, VOLUMES, create_volumes};
 use crate::metadata::{PausedClock, Service};
 use crate::objects::Objects;
 use crate::verdict::{self, Files};
 use crate::{Counts, locked};
 
+/// The steps of a history without a theme.
 const STEPS: u32 = 240;
 const CHECK_EVERY: u32 = 16;
+
+/// A history with a theme has so many episodes, with so many steps before, between and after them.
+const EPISODES: u32 = 2;
+const STEPS_BETWEEN: u32 = 30;
 
 /// The size of every extent, so that a write replaces all of a file.
 const EXTENT: u32 = 8 << 10;
 
+/// What happens in a history beside the usual events.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Theme {
+    /// Nothing, but the history is longer.
+    Usual,
+    /// A copy of the installation is started.
+    Copy,
+    /// A rebuild takes the prefix from the running installation, which may take it back.
+    Takeover,
+    /// Backups of the metadata are restored.
+    Restore,
+    /// The store loses objects.
+    Loss,
+    /// The store denies deletions.
+    Hold,
+    /// The bucket is full.
+    Quota,
+    /// Any of these, in turn.
+    Mixed,
+}
+
+impl Theme {
+    const ALL: [Theme; 8] = [
+        Theme::Usual,
+        Theme::Copy,
+        Theme::Takeover,
+        Theme::Restore,
+        Theme::Loss,
+        Theme::Hold,
+        Theme::Quota,
+        Theme::Mixed,
+    ];
+
+    /// The theme of a seed.
+    pub fn of(seed: u64) -> Theme {
+        Theme::ALL[(seed % Theme::ALL.len() as u64) as usize]
+    }
+}
+
 /// Runs the history of a seed, and adds its events to `counts`.
 pub fn run(seed: u64, counts: &mut Counts) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    let theme = Theme::of(seed);
     let history = async {
         let mut world = World::new(seed).await?;
-        for step in 0..STEPS {
-            world.step().await.with_context(|| format!("step {step}"))?;
-            if step % CHECK_EVERY == 0 {
-                world.check().await.with_context(|| format!("after step {step}"))?;
-            }
+        world.steps(if theme == Theme::Usual { STEPS } else { STEPS_BETWEEN }).await?;
+        for number in (0..EPISODES).filter(|_| theme != Theme::Usual) {
+            let theme = if theme == Theme::Mixed { world.random.pick(&Theme::ALL[1..7]) } else { theme };
+            world.episode(theme).await.with_context(|| format!("episode {number}, {theme:?}"))?;
+            world.steps(STEPS_BETWEEN).await.with_context(|| format!("after episode {number}, {theme:?}"))?;
         }
         world.finish().await.context("at the end")?;
-        world.counts.insert("compactions", locked(&world.service.state).compactions);
-        let of_store = locked(&world.objects.0).counts.clone();
-        world
-            .counts
-            .into_iter()
-            .chain(of_store)
-            .for_each(|(event, count)| *counts.entry(event).or_default() += count);
+        world.objects.count("compactions", locked(&world.service.state).compactions);
+        let events = locked(&world.objects.0).counts.clone();
+        events.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
         anyhow::Ok(())
     };
-    runtime.block_on(history).with_context(|| format!("seed {seed}"))
+    runtime.block_on(history).with_context(|| format!("seed {seed} ({theme:?})"))
 }
 
+/// Each state of an installation's files, with the second in which it began.
+type Timeline = Vec<(u64, Files)>;
+
+type Disk = (DiskId, Arc<MemoryStore>);
+
+/// A running installation. Several may use the same objects.
 struct World {
     random: Random,
     objects: Objects,
     service: Service,
-    disk: (DiskId, Arc<MemoryStore>),
+    disk: Disk,
+    /// See [`Writer::place`].
+    place: u64,
     leader: Leader,
     /// The last deposed leader, which has not noticed yet.
     deposed: Option<Leader>,
     mounts: Vec<Mount>,
     files: Vec<Ino>,
     snapshots: VecDeque<SnapshotId>,
-    incarnation: u64,
-    /// Each state of the files, with the second in which it began.
-    states: Vec<(u64, Files)>,
-    /// Extents that were lost with the disks, because their volume was not covered.
+    states: Timeline,
+    /// Extents that were lost with the disks, or that a restored backup names in vain.
     lost: BTreeSet<ExtentId>,
-    counts: Counts,
+    /// The `states` and the `lost` extents of installations that have ended, whose roots may still be there.
+    ended: Vec<(Timeline, BTreeSet<ExtentId>)>,
 }
 
-fn new_disk(number: u64) -> (DiskId, Arc<MemoryStore>) {
+/// What an installation starts with.
+struct Start {
+    service: Service,
+    disk: Disk,
+    place: u64,
+    lost: BTreeSet<ExtentId>,
+}
+
+fn new_disk(number: u64) -> Disk {
     (DiskId(u128::from(number).to_le_bytes()), Arc::new(MemoryStore::new(1 << 30)))
 }
 
@@ -81,28 +148,44 @@ impl World {
     async fn new(seed: u64) -> anyhow::Result<World> {
         let mut random = Random::new(seed);
         let objects = Objects::new(random.draw(), Some(random.pick(&[0, 2, 5, 10])));
-        let (service, disk) = (Service::new(MemoryRows::default(), PausedClock(Instant::now())), new_disk(1));
-        let files = create_volumes(&service)?;
-        let (leader, mounts) =
-            (Leader::start(&service, &disk, &objects).await?, Mount::open_all(&service, 2)?);
-        let (snapshots, states, lost, counts) = Default::default();
+        let service = Service::new(MemoryRows::default(), PausedClock(Instant::now()));
+        let files = create_volumes(&service, random.pick(&[1, 2]))?;
+        let start = Start { service, disk: new_disk(1), place: 1, lost: BTreeSet::new() };
+        World::start(start, random, objects, files).await
+    }
+
+    async fn start(
+        start: Start,
+        mut random: Random,
+        objects: Objects,
+        files: Vec<Ino>,
+    ) -> anyhow::Result<World> {
+        let Start { service, disk, place, lost } = start;
+        // Each start is later than the one before it.
+        let mounts = Mount::open_all(&service, 2 + service.clock.elapsed().as_millis() as u64)?;
+        let states = vec![(
+            service.clock.now().0 as u64 / 1_000_000_000,
+            verdict::files(&locked(&service.state).rows)?,
+        )];
+        let writer = Writer::seeded(place, random.draw());
+        let leader = Leader::start(&service, &disk, &objects, writer).await?;
+        let (deposed, snapshots, ended) = Default::default();
         let mut world = World {
             random,
             objects,
             service,
             disk,
+            place,
             leader,
-            deposed: None,
+            deposed,
             mounts,
             files,
             snapshots,
-            incarnation: 2,
             states,
             lost,
-            counts,
+            ended,
         };
-        world.note_state()?;
-        Ok(world)
+        world.list_snapshots().map(|()| world)
     }
 
     fn rows(&self) -> MemoryRows {
@@ -115,35 +198,94 @@ impl World {
         Ok(())
     }
 
-    async fn step(&mut self) -> anyhow::Result<()> {
-        let (volume, ino) = (self.random.below(VOLUMES.len() as u64) as usize, self.random.pick(&self.files));
-        let event = match self.random.below(200) {
-            0..=159 => self.overwrite(volume, ino).await.map(|()| "overwrites")?,
-            160..=174 => self.mounts[volume].truncate(&self.service, ino).map(|()| "truncates")?,
-            175..=180 => self.take_snapshot(volume).map(|()| "snapshots")?,
-            181..=186 => {
-                let tier = self.random.pick(&["local", "tier", "mirror", "s3-only"]);
-                self.set_tier(volume, tier, None).await.map(|()| "changes of the tier")?
+    /// Takes random steps, and checks the roots now and then.
+    async fn steps(&mut self, count: u32) -> anyhow::Result<()> {
+        for step in 0..count {
+            let stepped = match self.random.below(200) {
+                0 => self.lose_everything().await,
+                1 | 2 => {
+                    let outage = Duration::from_secs(self.random.pick(&[3, 10, 45]));
+                    locked(&self.objects.0).away_until = Instant::now() + outage;
+                    self.objects.count("outages", 1);
+                    Ok(())
+                }
+                _ => self.work(1).await,
+            };
+            stepped.with_context(|| format!("step {step}"))?;
+            if step % CHECK_EVERY == 0 {
+                self.check().await.with_context(|| format!("after step {step}"))?;
             }
-            187..=192 => {
-                self.disk.1.set_temperature(self.random.pick(&[
-                    Temperature::Cold,
-                    Temperature::Cold,
-                    Temperature::Hot,
-                ]));
-                "changes of the temperature"
-            }
-            193..=196 => self.change_leader().await.map(|()| "changes of the leader")?,
-            197 | 198 => {
-                locked(&self.objects.0).away_until =
-                    Instant::now() + Duration::from_secs(self.random.pick(&[3, 10, 45]));
-                "outages"
-            }
-            _ => self.lose_everything().await?,
+        }
+        Ok(())
+    }
+
+    /// Does what users do, and changes the leader. Each step takes less than a second.
+    async fn work(&mut self, steps: u64) -> anyhow::Result<()> {
+        for _ in 0..steps {
+            let (volume, ino) =
+                (self.random.below(VOLUMES.len() as u64) as usize, self.random.pick(&self.files));
+            let event = match self.random.below(197) {
+                0..=159 => self.overwrite(volume, ino).await.map(|()| "overwrites")?,
+                160..=174 => self.mounts[volume].truncate(&self.service, ino).map(|()| "truncates")?,
+                175..=180 => self.take_snapshot(volume).map(|()| "snapshots")?,
+                181..=186 => {
+                    let tier = self.random.pick(&["local", "tier", "mirror", "s3-only"]);
+                    self.set_tier(volume, tier, None).await.map(|()| "changes of the tier")?
+                }
+                187..=192 => {
+                    let temperature =
+                        self.random.pick(&[Temperature::Cold, Temperature::Cold, Temperature::Hot]);
+                    self.disk.1.set_temperature(temperature);
+                    "changes of the temperature"
+                }
+                _ => self.change_leader().await.map(|()| "changes of the leader")?,
+            };
+            self.objects.count(event, 1);
+            self.note_state()?;
+            let pause = Duration::from_millis(self.random.below(1_000));
+            self.pass(pause).await?;
+        }
+        Ok(())
+    }
+
+    /// After each episode the faults pause, and recovery points must resume.
+    async fn episode(&mut self, theme: Theme) -> anyhow::Result<()> {
+        let faults = locked(&self.objects.0).fault_percent;
+        let played = match theme {
+            Theme::Copy => self.start_copy().await,
+            Theme::Takeover => self.rebuild_beside().await,
+            Theme::Restore => self.restore_backups().await,
+            Theme::Loss => self.lose_objects().await,
+            Theme::Hold => self.hold_objects().await,
+            Theme::Quota => self.fill_bucket().await,
+            Theme::Usual | Theme::Mixed => Ok(()),
         };
-        *self.counts.entry(event).or_default() += 1;
-        self.note_state()?;
-        self.pass(Duration::from_millis(self.random.clone().below(1_000))).await
+        self.check_names().and(played)?;
+        self.await_current().await?;
+        locked(&self.objects.0).fault_percent = faults;
+        self.check().await
+    }
+
+    /// Ends the random faults and an outage. Returns the share of requests that met a fault.
+    fn calm(&self) -> Option<u64> {
+        let mut store = locked(&self.objects.0);
+        store.away_until = Instant::now();
+        store.fault_percent.replace(0)
+    }
+
+    /// Overwrites all files of a volume.
+    async fn fill(&mut self, volume: usize) -> anyhow::Result<()> {
+        for ino in self.files.clone() {
+            self.overwrite(volume, ino).await?;
+            self.note_state()?;
+        }
+        Ok(())
+    }
+
+    /// Truncates all files of a volume.
+    fn empty(&mut self, volume: usize) -> anyhow::Result<()> {
+        self.files.iter().try_for_each(|ino| self.mounts[volume].truncate(&self.service, *ino))?;
+        self.note_state()
     }
 
     async fn overwrite(&mut self, volume: usize, ino: Ino) -> anyhow::Result<()> {
@@ -161,7 +303,14 @@ impl World {
 
     async fn change_leader(&mut self) -> anyhow::Result<()> {
         self.service = self.service.elect();
-        let leader = Leader::start(&self.service, &self.disk, &self.objects).await?;
+        // Another replica takes over, or the same one restarts.
+        let is_successor =
+            self.random.percent(50) && self.leader.driver.offload().ownership == Ownership::Owned;
+        if is_successor {
+            self.place = self.random.draw();
+        }
+        let writer = Writer { is_successor, ..Writer::seeded(self.place, self.random.draw()) };
+        let leader = Leader::start(&self.service, &self.disk, &self.objects, writer).await?;
         self.deposed = Some(std::mem::replace(&mut self.leader, leader));
         Ok(())
     }
@@ -175,7 +324,7 @@ impl World {
 
     /// Takes a snapshot, and deletes the oldest of three.
     fn take_snapshot(&mut self, volume: usize) -> anyhow::Result<()> {
-        let name = format!("s{}", self.states.len()).into();
+        let name = format!("s{}", self.random.draw()).into();
         self.service.run(
             None,
             Command::Snapshot(SnapshotChange::Create { name, volumes: vec![(VOLUMES[volume], true)] }),
@@ -212,109 +361,5 @@ impl World {
         }
         sleep(time).await;
         Ok(())
-    }
-
-    /// Rebuilds from the newest root, on a new disk. Requests of the old cluster may still arrive.
-    async fn lose_everything(&mut self) -> anyhow::Result<&'static str> {
-        let Some(point) = verdict::points(&self.objects.frozen()).await?.into_iter().next() else {
-            return Ok("rebuilds that came too early");
-        };
-        let (mut rows, now) = (verdict::rebuild(&point).await?, self.service.clock.now());
-        let skipped = namespace::skip_used_numbers(&rows, now)?.context("the clock is wrong")?;
-        rows.commit(&skipped);
-        self.lost
-            .extend(verdict::live_extents(&rows)?.iter().filter(|row| row.blob.is_none()).map(|row| row.id));
-        let compactions = locked(&self.service.elect().state).compactions;
-        self.service = Service::new(rows, self.service.clock);
-        locked(&self.service.state).compactions = compactions;
-        let epoch = Epoch(point.latest_generation().await?);
-        self.service.run(None, Command::Restored { epoch, sessions: Vec::new(), keep_until: Nanos(0) })?;
-        self.incarnation += 1;
-        (self.disk, self.mounts) =
-            (new_disk(self.incarnation), Mount::open_all(&self.service, self.incarnation)?);
-        self.note_state()?;
-        (self.leader, self.deposed) = (Leader::start(&self.service, &self.disk, &self.objects).await?, None);
-        self.list_snapshots().map(|()| "rebuilds")
-    }
-
-    /// Checks the live rows and every root against the objects of this moment.
-    async fn check(&mut self) -> anyhow::Result<()> {
-        let (objects, clock) = (self.objects.frozen(), self.service.clock);
-        verdict::check_rows(&self.rows(), &objects, clock).await.context("the live rows")?;
-        for point in verdict::points(&objects).await? {
-            self.check_point(&point, &objects)
-                .await
-                .with_context(|| format!("the root {:?}", point.root()))?;
-            *self.counts.entry("roots rebuilt").or_default() += 1;
-        }
-        Ok(())
-    }
-
-    async fn check_point(&self, point: &bucket::Recovery, objects: &Objects) -> anyhow::Result<()> {
-        let (root, rows) = (point.root(), verdict::rebuild(point).await?);
-        verdict::check_rows(&rows, objects, self.service.clock).await?;
-        for row in verdict::live_extents(&rows)?.iter().filter(|row| root.covered.contains(&row.id.volume.0))
-        {
-            ensure!(
-                row.blob.is_some() || self.lost.contains(&row.id),
-                "extent {} of a covered volume is not in the bucket",
-                row.id
-            );
-        }
-        let first = self.states.iter().rposition(|(began, _)| *began < root.time).unwrap_or(0);
-        let (mut then, files) = (
-            self.states[first..].iter().take_while(|(began, _)| *began <= root.time),
-            verdict::files(&rows)?,
-        );
-        ensure!(then.any(|(_, state)| *state == files), "its files are not those of its time");
-        Ok(())
-    }
-
-    /// Ends the faults, reads all data, and deletes it.
-    async fn finish(&mut self) -> anyhow::Result<()> {
-        self.deposed = None;
-        {
-            let mut store = locked(&self.objects.0);
-            (store.fault_percent, store.away_until) = (Some(0), Instant::now());
-        }
-        self.pass(4 * SETTINGS.rpo).await?;
-        self.check().await?;
-        let newest =
-            verdict::points(&self.objects.frozen()).await?.into_iter().next().context("there is no root")?;
-        ensure!(
-            verdict::files(&verdict::rebuild(&newest).await?)? == verdict::files(&self.rows())?,
-            "the newest root lacks changes"
-        );
-        for id in
-            verdict::live_extents(&self.rows())?.iter().map(|row| row.id).filter(|id| !self.lost.contains(id))
-        {
-            let Answer::Extents(rows) = self.service.ask(&Query::ExtentRows { ids: vec![id] })? else {
-                bail!("no row")
-            };
-            let read =
-                self.mounts[id.volume.0 as usize - 1].extents(&self.leader).read(&rows[0], 0..EXTENT).await;
-            ensure!(
-                read.with_context(|| format!("read {:?}", rows[0]))? == content(id, EXTENT),
-                "extent {id} differs"
-            );
-            *self
-                .counts
-                .entry(if rows[0].is_offloaded() { "reads from the bucket" } else { "reads from the disk" })
-                .or_default() += 1;
-        }
-        for mount in &mut self.mounts {
-            self.files.iter().try_for_each(|ino| mount.truncate(&self.service, *ino))?;
-        }
-        self.delete_snapshots(0)?;
-        self.note_state()?;
-        let mut left = Ok(());
-        for _ in 0..12 {
-            self.pass(SETTINGS.grace / 2).await?;
-            left = verdict::check_nothing_leaks(&self.rows(), &self.objects.frozen()).await;
-            if left.is_ok() {
-                break;
-            }
-        }
-        left.and(self.check().await)
     }
 }

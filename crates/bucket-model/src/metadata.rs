@@ -1,5 +1,6 @@
 //! The rows in memory, the service of one leader, and the simulated clock.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +10,8 @@ use bucket::{MetadataSource, Observer};
 use clock::Clock;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
-    Answer, BucketChange, Command, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, SlotRef, Write,
+    Answer, Batch, BucketChange, Command, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply,
+    SlotRef, Write,
 };
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -45,6 +47,8 @@ pub(crate) struct State {
     pub(crate) rows: MemoryRows,
     observer: Option<Observer>,
     term: u64,
+    /// Each cut, with the keys that were written from it until the next one.
+    journal: Vec<(u64, BTreeSet<Vec<u8>>)>,
     /// Blobs that have taken extents over from other blobs.
     pub(crate) compactions: u64,
 }
@@ -59,11 +63,16 @@ pub(crate) struct Service {
 
 impl Service {
     pub(crate) fn new(rows: MemoryRows, clock: PausedClock) -> Service {
-        Service {
-            state: Arc::new(Mutex::new(State { rows, observer: None, term: 0, compactions: 0 })),
-            term: 0,
-            clock,
-        }
+        let state = State { rows, observer: None, term: 0, journal: Vec::new(), compactions: 0 };
+        Service { state: Arc::new(Mutex::new(state)), term: 0, clock }
+    }
+
+    /// The service of a copy of the data directory.
+    pub(crate) fn duplicate(&self) -> Service {
+        let state = locked(&self.state);
+        let copy = Service::new(state.rows.clone(), self.clock);
+        locked(&copy.state).journal = state.journal.clone();
+        copy
     }
 
     /// Deposes this leader, and returns the service of the next one.
@@ -82,10 +91,16 @@ impl Service {
         {
             state.compactions += u64::from(rows.iter().any(|row| row.blob.is_some()));
         }
+        let is_cut =
+            matches!(envelope.command, Command::Placement(PlacementChange::Bucket(BucketChange::Cut)));
         let entry = Entry { time: self.clock.now(), commands: vec![envelope] };
         let (batch, mut replies) =
             namespace::apply(&state.rows, &entry).with_context(|| format!("apply {entry:?}"))?;
         state.observer.iter().for_each(|observer| observer(&batch));
+        state.journal.extend(namespace::cut_of(&batch).filter(|_| is_cut).map(|cut| (cut, BTreeSet::new())));
+        if let Some((_, keys)) = state.journal.last_mut() {
+            keys.extend(batch.iter().map(|(key, _)| key.clone()));
+        }
         state.rows.commit(&batch);
         Ok(replies.remove(0))
     }
@@ -129,6 +144,20 @@ impl MetaService for Service {
 impl MetadataSource for Service {
     fn observe(&self, observer: Observer) {
         locked(&self.state).observer = Some(observer);
+    }
+
+    /// Every third leader has no journal.
+    fn changed_since(&self, cut: u64) -> mpsc::Receiver<Batch> {
+        let (state, (sender, receiver)) = (locked(&self.state), mpsc::channel(2));
+        let first = state.journal.iter().position(|(number, _)| *number == cut);
+        if let Some(first) = first.filter(|_| self.term % 3 != 2) {
+            let keys: BTreeSet<_> = state.journal[first..].iter().flat_map(|(_, keys)| keys).collect();
+            let write = |key: &Vec<u8>| state.rows.0.get(key).cloned().map_or(Write::Delete, Write::Put);
+            for batch in [keys.into_iter().map(|key| (key.clone(), write(key))).collect(), Batch::new()] {
+                sender.try_send(batch).expect("there is room");
+            }
+        }
+        receiver
     }
 
     fn backup(&self) -> mpsc::Receiver<Vec<u8>> {

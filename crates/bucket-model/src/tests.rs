@@ -5,20 +5,29 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use planted_bugs::{Bug, plant};
 
-use crate::{Counts, run};
+use crate::{Counts, Theme, run};
 
 /// What the histories must include between them.
-const EVENTS: [&str; 10] = [
+const EVENTS: [&str; 19] = [
     "changes of the leader",
     "changes of the tier",
     "compactions",
+    "copies",
     "DELETEs",
+    "denied DELETEs",
     "late requests",
+    "lost blobs",
+    "lost metadata",
     "lost requests",
     "outages",
+    "PUTs to a full bucket",
     "reads from the bucket",
     "rebuilds",
+    "restores",
+    "second restores",
     "snapshots",
+    "takeovers",
+    "undone takeovers",
 ];
 
 pub(crate) fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
@@ -30,7 +39,7 @@ pub(crate) fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
 
 /// `HOLDFAST_SEEDS=FIRST..END` chooses others.
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("HOLDFAST_SEEDS") else { return 0..20 };
+    let Ok(text) = std::env::var("HOLDFAST_SEEDS") else { return 0..24 };
     let parsed = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
     parsed.expect("HOLDFAST_SEEDS is FIRST..END")
 }
@@ -42,14 +51,22 @@ fn every_root_rebuilds_and_nothing_leaks() {
         seeds().filter_map(|seed| run(seed, &mut counts).err()).map(|error| format!("{error:#}")).collect();
     println!("seeds {:?}: {counts:?}", seeds());
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(EVENTS.iter().all(|event| counts.get(event) > Some(&0)), "some event never happened");
+    let missing: Vec<_> = EVENTS.iter().filter(|event| counts.get(*event) <= Some(&0)).collect();
+    assert!(missing.is_empty(), "these events never happened: {missing:?}");
 }
 
 #[test]
 fn each_planted_bug_is_caught() {
     for bug in Bug::ALL.into_iter().filter(|bug| bug.is_in_bucket()) {
         let _turn = with_bug(Some(bug));
-        let caught = (0..60).find_map(|seed| run(seed, &mut Counts::new()).err());
+        let theme = match bug {
+            Bug::OwnerIgnoresWriter => Theme::Copy,
+            Bug::RestoreSharesGeneration => Theme::Restore,
+            Bug::OneCopyOfMetadata | Bug::RootsUnverified => Theme::Loss,
+            _ => Theme::Usual,
+        };
+        let mut seeds = (0..).filter(|seed| Theme::of(*seed) == theme).take(60);
+        let caught = seeds.find_map(|seed| run(seed, &mut Counts::new()).err());
         println!(
             "{bug:?}: {:.300}",
             format!("{:#}", caught.unwrap_or_else(|| panic!("{bug:?} was not caught")))

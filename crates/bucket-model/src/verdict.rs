@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use bucket::{LocalGateway, Recovery, RecoveryError};
-use namespace::{Answer, ExtentRow, MemoryRows, ObjectState, Rows};
+use namespace::{Answer, ExtentRow, Lookup, MemoryRows, ObjectState, Rows};
 use store::{Gateway, Reader};
 use types::{ExtentId, Ino, ObjectId, VolumeId};
 
 use crate::cluster::{VOLUMES, bucket, content, key};
 use crate::locked;
 use crate::metadata::PausedClock;
-use crate::objects::Objects;
+use crate::objects::{Objects, is_numbered};
 
 /// The extent of each file that has one.
 pub(crate) type Files = Vec<(Ino, ExtentId)>;
@@ -44,6 +44,9 @@ pub(crate) fn live_extents(rows: &dyn Rows) -> anyhow::Result<Vec<ExtentRow>> {
 pub(crate) async fn points(objects: &Objects) -> anyhow::Result<Vec<Recovery>> {
     match Recovery::find(Arc::new(objects.clone()), &key()).await {
         Ok((points, 0)) => Ok(points),
+        Ok((points, _)) if locked(&objects.0).excused.iter().any(|name| name.starts_with("root/")) => {
+            Ok(points)
+        }
         Err(RecoveryError::Empty) => Ok(Vec::new()),
         other => bail!("a root does not open: {:?}", other.err()),
     }
@@ -60,7 +63,7 @@ pub(crate) async fn rebuild(point: &Recovery) -> anyhow::Result<MemoryRows> {
     Ok(rows)
 }
 
-/// The rows are consistent, and every live extent that has a blob is in it.
+/// The rows are consistent, and every live extent that has a blob is in it, unless the blob is excused.
 pub(crate) async fn check_rows(
     rows: &MemoryRows,
     objects: &Objects,
@@ -72,7 +75,9 @@ pub(crate) async fn check_rows(
     }
     let gateway = LocalGateway::new(bucket(objects), None, Arc::new(clock));
     for row in live_extents(rows)? {
-        let Some(at) = row.blob else { continue };
+        let Some(at) = row.blob.filter(|at| !objects.is_excused(&bucket(objects).name(at.object))) else {
+            continue;
+        };
         let read = gateway.read(extents::checksummed(&row), at, 0..row.stored_len, Reader::Cluster).await;
         ensure!(
             read.with_context(|| format!("extent {}", row.id))? == content(row.id, row.stored_len),
@@ -83,29 +88,31 @@ pub(crate) async fn check_rows(
     Ok(())
 }
 
-/// Every object has a row, no blob has one, and hardly any metadata is left that no root names.
+/// Every object has a row, no blob has one, and hardly any metadata is left that no root names. Objects
+/// under a hold may stay.
 pub(crate) async fn check_nothing_leaks(rows: &MemoryRows, objects: &Objects) -> anyhow::Result<()> {
-    const LEFTOVERS_MAX: usize = 32;
-    let (query, parse) = namespace::objects_from(ObjectId(0), u32::MAX);
-    let Answer::Rows(found) = namespace::query(rows, &query)? else { bail!("no objects") };
-    let (known, bucket) = (parse(&found)?, bucket(objects));
+    const LEFTOVERS_MAX: usize = 64;
+    let (mut known, bucket) =
+        (look_up(rows, namespace::objects_from(ObjectId(0), u32::MAX))?, bucket(objects));
+    let names: BTreeSet<String> = known.iter().map(|(id, _)| bucket.name(*id)).collect();
+    known.retain(|(id, _)| !locked(&objects.0).held.contains(&bucket.name(*id)));
     if let Some(blob) =
         known.iter().find(|(_, object)| object.volume != VolumeId(0) || object.state == ObjectState::Stored)
     {
         bail!("a blob is left: {blob:?}");
     }
-    let names: BTreeSet<String> = known.iter().map(|(id, _)| bucket.name(*id)).collect();
-    let is_known = |name: &&String| names.contains(*name) || *name == "owner" || name.starts_with("root/");
+    let is_known = |name: &&String| names.contains(*name) || !is_numbered(name);
     if let Some(name) = locked(&objects.0).objects.keys().find(|name| !is_known(name)) {
         bail!("object {name} has leaked");
     }
     let points = points(objects).await?;
-    let named: BTreeSet<u64> = points
-        .iter()
-        .flat_map(|point| point.root().base.iter().chain(&point.root().changes))
-        .copied()
-        .collect();
+    let named: BTreeSet<u64> = points.iter().flat_map(|point| point.root().objects()).collect();
     let left = known.iter().filter(|(id, _)| !named.contains(&id.0)).count();
     ensure!(left <= LEFTOVERS_MAX, "{left} objects are left that no root names");
     Ok(())
+}
+
+pub(crate) fn look_up<T>(rows: &MemoryRows, (query, parse): Lookup<T>) -> anyhow::Result<T> {
+    let Answer::Rows(found) = namespace::query(rows, &query)? else { bail!("no rows") };
+    Ok(parse(&found)?)
 }

@@ -8,15 +8,16 @@ use bucket::LocalGateway;
 use extents::Placement;
 use extents::memory::MemoryStore;
 use heat::Temperature;
-use namespace::{Command, ExtentRow};
+use namespace::{Command, ExtentRow, SnapshotChange};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use store::FragmentStore;
 use tokio::time::Instant;
-use types::{Epoch, Nanos};
+use types::{Epoch, Nanos, Tier, VolumeOptions};
 use uuid::Uuid;
 
 use super::{World, new_disk};
 use crate::cluster::{SETTINGS, VOLUMES, bucket, content};
+use crate::metadata::Service;
 use crate::objects::Objects;
 use crate::{locked, verdict};
 
@@ -39,13 +40,6 @@ impl World {
     /// Waits long enough for garbage to be deleted.
     async fn settle(&self) -> anyhow::Result<()> {
         self.pass(4 * SETTINGS.grace).await
-    }
-
-    async fn fill(&mut self, volume: usize) -> anyhow::Result<()> {
-        for ino in self.files.clone() {
-            self.overwrite(volume, ino).await?;
-        }
-        Ok(())
     }
 
     /// Checks that all extents of a volume are in the expected place, and can be read.
@@ -83,7 +77,7 @@ async fn restore_after_offload(world: &mut World, meanwhile: fn(&mut [u8])) -> a
     ensure!(world.disk.1.fragments() == 0, "the data has not left the disk");
     change_blobs(world, meanwhile)?;
 
-    locked(&world.service.state).rows = backup;
+    world.service = Service::new(backup, world.service.elect().clock);
     let restored = Command::Restored { epoch: Epoch(100), sessions: Vec::new(), keep_until: Nanos(0) };
     world.service.run(None, restored)?;
     world.change_leader().await?;
@@ -138,6 +132,53 @@ fn a_volume_leaves_the_bucket_only_with_intact_copies_on_the_disks() -> anyhow::
         world.set_tier(MIRROR, "local", None).await?;
         world.settle().await?;
         world.expect(MIRROR, "only on the disk", |row| row.blob.is_none()).await
+    })
+}
+
+#[test]
+fn a_mirrored_clone_uploads_only_what_it_shares() -> anyhow::Result<()> {
+    ["local", "mirror"].into_iter().try_for_each(|first_tier| {
+        with_world(async |world| {
+            world.set_tier(MIRROR, first_tier, None).await?;
+            world.settle().await?;
+            // The uploads of a mirrored source are still waiting when it becomes local.
+            locked(&world.objects.0).away_until = Instant::now() + SETTINGS.grace;
+            world.fill(MIRROR).await?;
+            let shared: Vec<_> = verdict::live_extents(&world.rows())?.iter().map(|row| row.id).collect();
+            world.take_snapshot(MIRROR)?;
+            let options = VolumeOptions { tier: Tier::Mirror, ..VolumeOptions::default() };
+            let clone = SnapshotChange::Clone {
+                source: world.snapshots[0],
+                name: "clone".into(),
+                limit: 1 << 30,
+                options,
+            };
+            world.service.run(None, Command::Snapshot(clone))?;
+            world.pass(SETTINGS.grace / 2).await?;
+            world.set_tier(MIRROR, "local", None).await?;
+            world.pass(SETTINGS.rpo).await?;
+            world.fill(MIRROR).await?;
+            for event in ["the clone", "a change of the leader", "the loss of all blobs"] {
+                match event {
+                    "a change of the leader" => world.change_leader().await?,
+                    "the loss of all blobs" => {
+                        locked(&world.objects.0).objects.retain(|_, bytes| !bytes.starts_with(b"HFBLOB"))
+                    }
+                    _ => {}
+                }
+                world.settle().await?;
+                let objects = world.objects.frozen();
+                let point =
+                    verdict::points(&objects).await?.into_iter().next().context("there is no root")?;
+                ensure!(point.root().covered.contains(&4), "the clone is not covered after {event}");
+                let rows = verdict::rebuild(&point).await?;
+                verdict::check_rows(&rows, &objects, world.service.clock).await?;
+                for row in verdict::live_extents(&rows)? {
+                    ensure!(row.blob.is_some() == shared.contains(&row.id), "after {event}: {row:?}");
+                }
+            }
+            Ok(())
+        })
     })
 }
 

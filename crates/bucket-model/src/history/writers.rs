@@ -1,0 +1,244 @@
+//! Other installations that use the prefix: rebuilds, copies, takeovers and restores.
+//!
+//! An installation that has lost the prefix is promised its blobs for one grace period. So each episode chooses the installation
+//! that continues, and ends the others, well within that time. The one that continues must have lost nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bucket::Recovery;
+use clock::Clock;
+use namespace::{Command, MemoryRows};
+use random::Random;
+use status::bucket::BucketState;
+use tokio::time::Instant;
+use types::{Epoch, Nanos};
+
+use super::checks::PATIENCE;
+use super::{Disk, Start, World, new_disk};
+use crate::cluster::{SETTINGS, key};
+use crate::metadata::Service;
+use crate::{locked, verdict};
+
+/// An episode goes back to a state of the metadata only if it is younger than this. The rest of the grace period is for late requests.
+const RETURN_WITHIN: Duration = Duration::from_secs(SETTINGS.grace.as_secs() * 3 / 4);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl World {
+    /// Starts another installation with the same bucket.
+    async fn start_other(&mut self, start: Start) -> anyhow::Result<World> {
+        World::start(start, Random::new(self.random.draw()), self.objects.clone(), self.files.clone()).await
+    }
+
+    /// Stops another installation for good. Its requests may still arrive.
+    fn end(&mut self, other: World) {
+        self.objects.count("compactions", locked(&other.service.elect().state).compactions);
+        self.ended.extend(other.ended);
+        self.ended.push((other.states, other.lost));
+    }
+
+    /// Stops this installation for good, and continues as another one.
+    fn become_other(&mut self, other: World) {
+        let old = std::mem::replace(self, other);
+        self.end(old);
+    }
+
+    fn duplicate_disk(&self) -> Disk {
+        (self.disk.0, Arc::new(self.disk.1.duplicate()))
+    }
+
+    /// The service of restored rows.
+    fn restored(&self, mut rows: MemoryRows, epoch: Option<Epoch>) -> anyhow::Result<Service> {
+        if epoch.is_some() {
+            let skipped = namespace::skip_used_numbers(&rows, self.service.clock.now())?;
+            rows.commit(&skipped.context("the clock is wrong")?);
+        }
+        let (service, epoch) = (Service::new(rows, self.service.clock), epoch.unwrap_or(Epoch(0)));
+        service.run(None, Command::Restored { epoch, sessions: Vec::new(), keep_until: Nanos(0) })?;
+        Ok(service)
+    }
+
+    /// Rebuilds from the newest root on a new disk, as the command does. `None` if there is no root yet.
+    async fn rebuild(&mut self) -> anyhow::Result<Option<Start>> {
+        let Some(point) = verdict::points(&self.objects.frozen()).await?.into_iter().next() else {
+            return Ok(None);
+        };
+        let rows = verdict::rebuild(&point).await?;
+        let live = verdict::live_extents(&rows)?;
+        let lost = live.iter().filter(|row| row.blob.is_none()).map(|row| row.id).collect();
+        let service = self.restored(rows, Some(Epoch(point.latest_generation().await?)))?;
+        let place = self.random.draw();
+        Ok(Some(Start { service, disk: new_disk(place), place, lost }))
+    }
+
+    /// Gives the prefix to a rebuild, and repeats the requests that fail.
+    async fn hand_over(&self, to: &Start) -> anyhow::Result<()> {
+        let (generation, began) = (namespace::generation(&locked(&to.service.state).rows)?.0, Instant::now());
+        loop {
+            let taken = async {
+                let (points, _) = Recovery::find(Arc::new(self.objects.clone()), &key()).await?;
+                points[0].take_over(generation).await
+            };
+            match taken.await {
+                Err(_) if began.elapsed() < PATIENCE => self.service.clock.sleep(SECOND / 4).await,
+                taken => return taken.context("take the prefix over"),
+            }
+        }
+    }
+
+    /// Loses the disk and the metadata, and rebuilds. Requests of the old cluster may still arrive.
+    pub(super) async fn lose_everything(&mut self) -> anyhow::Result<()> {
+        let Some(start) = self.rebuild().await? else { return Ok(()) };
+        self.service.elect();
+        self.hand_over(&start).await?;
+        let rebuilt = self.start_other(start).await?;
+        self.become_other(rebuilt);
+        self.objects.count("rebuilds", 1);
+        Ok(())
+    }
+
+    /// Both installations work in turns.
+    async fn work_beside(&mut self, other: &mut World, steps: u64) -> anyhow::Result<()> {
+        for _ in 0..steps {
+            if self.random.percent(50) { self.work(1).await? } else { other.work(1).await? }
+        }
+        Ok(())
+    }
+
+    /// Ends the faults, and has both installations write until one is refused.
+    async fn await_refusal(&mut self, other: &mut World) -> anyhow::Result<()> {
+        self.calm();
+        let began = Instant::now();
+        while self.state() != BucketState::Refused && other.state() != BucketState::Refused {
+            ensure!(began.elapsed() < 10 * SETTINGS.rpo, "two installations use the prefix");
+            self.check_names()?;
+            self.work(1).await?;
+            other.work(1).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until this installation owns the prefix, and orders a takeover whenever it is refused.
+    async fn insist(&mut self) -> anyhow::Result<()> {
+        self.calm();
+        // A late request of the other installation may take the prefix away again.
+        for _ in 0..2 * SETTINGS.rpo.as_secs() + crate::objects::LATE_MAX / 1_000 {
+            if self.state() == BucketState::Refused && self.leader.keeper.take_over().is_ok() {
+                self.objects.count("ordered takeovers", 1);
+            }
+            self.work(1).await?;
+            self.pass(SECOND / 2).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts a copy of the data directory, or a clone of the machine, at once or later.
+    pub(super) async fn start_copy(&mut self) -> anyhow::Result<()> {
+        let faults = locked(&self.objects.0).fault_percent;
+        let is_settled = self.random.percent(50);
+        if is_settled {
+            self.await_current().await?;
+            self.pass(SETTINGS.rpo * 2).await?;
+            locked(&self.objects.0).fault_percent = faults;
+        }
+        let place = if self.random.percent(50) { self.place } else { self.random.draw() };
+        let (service, disk, lost) = (self.service.duplicate(), self.duplicate_disk(), self.lost.clone());
+        let (copied, head_start, beside) =
+            (Instant::now(), self.random.pick(&[0, 0, 6]), self.random.below(12));
+        self.work(head_start).await?;
+        let mut copy = self.start_other(Start { service, disk, place, lost }).await?;
+        let started = Instant::now();
+        self.objects.count("copies", 1);
+        self.work_beside(&mut copy, beside).await?;
+        self.await_refusal(&mut copy).await?;
+
+        let is_refused = self.state() == BucketState::Refused;
+        let can_tell = place != self.place && is_settled && faults == Some(0);
+        ensure!(
+            !(is_refused && can_tell),
+            "a copy in another place has taken the prefix from the running original"
+        );
+        let keeps_copy = match self.random.percent(30) {
+            _ if is_refused && started.elapsed() > RETURN_WITHIN => true,
+            true if !is_refused => copied.elapsed() < RETURN_WITHIN,
+            keeps_copy => keeps_copy,
+        };
+        if keeps_copy {
+            self.become_other(copy)
+        } else {
+            self.end(copy)
+        }
+        self.check().await?;
+        self.insist().await
+    }
+
+    /// Rebuilds beside the running installation, which must yield. It may then take the prefix back.
+    pub(super) async fn rebuild_beside(&mut self) -> anyhow::Result<()> {
+        // The command reads a recent root, and takes the prefix within seconds.
+        locked(&self.objects.0).away_until = Instant::now();
+        let Some(start) = self.rebuild().await? else { return Ok(()) };
+        let began = Instant::now();
+        self.hand_over(&start).await?;
+        let (mut rebuilt, beside) = (self.start_other(start).await?, self.random.below(20));
+        self.objects.count("takeovers", 1);
+        self.work_beside(&mut rebuilt, beside).await?;
+        self.await_refusal(&mut rebuilt).await?;
+        if self.random.percent(40) || began.elapsed() > RETURN_WITHIN {
+            self.become_other(rebuilt);
+            return self.check().await;
+        }
+        self.objects.count("undone takeovers", 1);
+        if self.random.percent(50) {
+            // The rebuilt installation is left running, and must yield in its turn.
+            rebuilt.await_current().await?;
+            if began.elapsed() > RETURN_WITHIN {
+                self.become_other(rebuilt);
+                return Ok(());
+            }
+            self.insist().await?;
+            rebuilt.work(4).await?;
+            rebuilt.fill(0).await?;
+            self.pass(2 * SETTINGS.rpo).await?;
+            ensure!(rebuilt.state() == BucketState::Refused, "the rebuild has kept the prefix");
+        }
+        self.end(rebuilt);
+        self.check().await?;
+        self.insist().await
+    }
+
+    /// Restores a backup of the metadata. Often the wrong one is restored and started first, which leaves the disk as it was, so
+    /// that both restores get the same generation.
+    pub(super) async fn restore_backups(&mut self) -> anyhow::Result<()> {
+        let mut backups = Vec::new();
+        for _ in 0..2 {
+            backups.push((self.rows(), self.lost.clone()));
+            let steps = self.random.below(7);
+            self.work(steps).await?;
+        }
+        if self.random.percent(50) {
+            backups.reverse();
+        }
+        let alive: BTreeSet<_> = verdict::live_extents(&self.rows())?.iter().map(|row| row.id).collect();
+        let (disk, is_twice) = (self.disk.clone(), self.random.percent(60));
+        self.service.elect();
+        let scratch = self.duplicate_disk();
+        for ((rows, mut lost), disk) in backups.into_iter().zip([scratch, disk]).skip(usize::from(!is_twice))
+        {
+            // The disk has dropped what was deleted since the backup.
+            let live = verdict::live_extents(&rows)?;
+            lost.extend(
+                live.iter().filter(|row| row.blob.is_none() && !alive.contains(&row.id)).map(|row| row.id),
+            );
+            let start = Start { service: self.restored(rows, None)?, disk, place: self.place, lost };
+            let restored = self.start_other(start).await?;
+            self.become_other(restored);
+            let steps = self.random.below(12);
+            self.work(steps).await?;
+        }
+        self.objects.count(if is_twice { "second restores" } else { "restores" }, 1);
+        self.check().await
+    }
+}
