@@ -1,7 +1,6 @@
 //! Takes a prefix from the installation that owns it, after asking.
 
 use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bucket::{Liveness, Recovery};
@@ -11,17 +10,13 @@ use tokio::runtime::Runtime;
 use super::Points;
 use crate::text::{escaped, time};
 
-/// The store does not repeat a PUT that replaces an object, so a step is attempted this often.
-const ATTEMPTS: u32 = 6;
-const PAUSE: Duration = Duration::from_millis(500);
-
 const FOR_A_DRILL: &str = "for a drill or for single files, use `holdfast rebuild --read-only`";
 
 /// Fails unless the takeover is wanted. A terminal is always asked. A script may take over only from an owner that does not answer.
 pub(crate) fn confirm(runtime: &Runtime, points: &Points) -> anyhow::Result<()> {
     let (location, root, clock) = (escaped(&points.store.location()), points.newest(), SystemClock::new());
     let liveness = runtime
-        .block_on(repeated(|| bucket::probe_owner(points.store.as_ref(), &points.key, &clock)))
+        .block_on(bucket::probe_owner(points.store.as_ref(), &points.key, &clock))
         .with_context(|| format!("cannot take {location} over ({FOR_A_DRILL})"))?;
     let (cluster, newest) = (root.cluster, time(root.time));
     let state = match (liveness, io::stdin().is_terminal()) {
@@ -52,20 +47,10 @@ pub(crate) fn confirm(runtime: &Runtime, points: &Points) -> anyhow::Result<()> 
 
 /// The highest generation that has owned the prefix.
 pub(crate) async fn latest_generation(point: &Recovery) -> anyhow::Result<u32> {
-    repeated(|| point.latest_generation()).await.context("cannot read the owner of the bucket")
+    point.latest_generation().await.context("cannot read the owner of the bucket")
 }
 
 /// Gives the prefix to the metadata of this generation.
 pub(crate) async fn take_over(point: &Recovery, generation: u32) -> anyhow::Result<()> {
     point.take_over(generation).await.context("cannot take the bucket over")
-}
-
-async fn repeated<T, E, F: Future<Output = Result<T, E>>>(attempt: impl Fn() -> F) -> Result<T, E> {
-    for _ in 1..ATTEMPTS {
-        if let Ok(done) = attempt().await {
-            return Ok(done);
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-    attempt().await
 }
