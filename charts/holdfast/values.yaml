@@ -212,6 +212,7 @@ cluster:
     # The bucket and a prefix that no other cluster uses, for example `s3://backups/holdfast`.
     bucket: ""
     # Secret in the release's namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `recoveryKey`.
+    # With `webIdentity`, it needs only `recoveryKey`.
     secretName: ""
     # URL of the S3 server. If empty, AWS.
     endpoint: ""
@@ -221,6 +222,22 @@ cluster:
     virtualHosted: false
     # Trust the certificates in the Secret's key `ca.crt` instead of the public ones.
     privateCA: false
+    # Use temporary credentials for the pods' ServiceAccount instead of access keys.
+    webIdentity: false
+    # The role that `webIdentity` assumes. If empty, the one that the platform gives to the pods.
+    roleARN: ""
+    # The audience of the token of `webIdentity`. If empty, `sts.amazonaws.com` with `roleARN`, and otherwise the platform's token.
+    tokenAudience: ""
+    # URL of the STS server for `webIdentity`. If empty, `endpoint`, or AWS STS in `region`.
+    stsEndpoint: ""
+    # Annotations of the ServiceAccounts of the metadata replicas and the agents, for example `eks.amazonaws.com/role-arn`.
+    serviceAccountAnnotations: {}
+    # URL of an HTTP proxy for the S3 and STS servers, or `env` for the pods' `HTTPS_PROXY` and `NO_PROXY`. If empty, none.
+    proxy: ""
+    # Log in to `proxy` with the `USER:PASSWORD` in the Secret's key `proxyCredentials`.
+    proxyCredentials: false
+    # The days for which deleted and overwritten data stays in the bucket, from 1 to 3650. If empty, 1.
+    keepDeletedDays: ""
     # The most seconds of changes that a rebuild may lose, from 2 to 3600. If empty, 60.
     rpoSeconds: ""
     # Space on each storage node for data that was read from the bucket. If empty, 1Gi.

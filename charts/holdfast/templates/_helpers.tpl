@@ -108,7 +108,7 @@ resources:
 {{/* The non-empty entries of a map as YAML, with numbers as strings. Renders nothing if all entries are empty. */}}
 {{- define "holdfast.given" -}}
 {{- range $key, $value := . }}
-{{- if has $key (list "nodeSelector" "annotations") }}
+{{- if has $key (list "nodeSelector" "annotations" "serviceAccountAnnotations") }}
 {{- /* An empty string is a valid label value. */}}
 {{- with $value }}
 {{ $key }}:
@@ -118,13 +118,13 @@ resources:
 {{- /* An empty list means no tolerations, while an omitted field selects the operator's default. */}}
 tolerations:
   {{- toYaml $value | nindent 2 }}
-{{- else if has $key (list "replicas" "partitions" "threads" "intervalMinutes" "keep" "periodDays" "rpoSeconds") }}
+{{- else if has $key (list "replicas" "partitions" "threads" "intervalMinutes" "keep" "periodDays" "rpoSeconds" "keepDeletedDays") }}
 {{- with $value }}
 {{ $key }}: {{ int . }}
 {{- end }}
 {{- else if and (eq $key "paused") (kindIs "bool" $value) }}
 paused: {{ $value }}
-{{- else if has $key (list "virtualHosted" "privateCA" "enabled") }}
+{{- else if has $key (list "virtualHosted" "privateCA" "webIdentity" "proxyCredentials" "enabled") }}
 {{- if $value }}
 {{ $key }}: true
 {{- end }}

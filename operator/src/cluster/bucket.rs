@@ -75,9 +75,13 @@ fn value<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {
 /// An entry that is needed to reach the bucket, and that the Secret lacks.
 fn missing_credential(store: &ObjectStore, secret: &Secret) -> Option<&'static str> {
     let ca = (store.private_ca == Some(true)).then_some("ca.crt");
+    let login =
+        (store.proxy.is_some() && store.proxy_credentials == Some(true)).then_some("proxyCredentials");
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
         .into_iter()
+        .filter(|_| store.web_identity != Some(true))
         .chain(ca)
+        .chain(login)
         .find(|key| value(secret, key).is_empty())
 }
 
@@ -155,6 +159,15 @@ mod tests {
         api.reply(&format!("DELETE {COPY}"), json!({}));
         clean_up(&Cluster::new("hf", Default::default()), &operator).await.expect("deleted");
         assert_eq!(api.changes()[0].what, format!("DELETE {COPY}"));
+    }
+
+    #[test]
+    fn a_web_identity_needs_no_access_key() {
+        let secret = from_value(json!({"data": {"recoveryKey": "YWFh".repeat(11)}})).expect("a Secret");
+        let mut store = ObjectStore { web_identity: Some(true), ..ObjectStore::default() };
+        assert_eq!(problem(&store, Some(&secret)), None);
+        (store.proxy, store.proxy_credentials) = (Some("env".into()), Some(true));
+        assert_eq!(problem(&store, Some(&secret)).as_deref(), Some("it lacks the key proxyCredentials"));
     }
 
     #[tokio::test]

@@ -184,11 +184,9 @@ pub fn disruption_budget(cluster: &Cluster) -> PodDisruptionBudget {
 
 /// A component's ServiceAccount. It identifies the pods to the CA and has no RBAC permissions.
 pub fn service_account(cluster: &Cluster, component: Component) -> ServiceAccount {
-    ServiceAccount {
-        metadata: component_meta(cluster, component.as_str()),
-        automount_service_account_token: Some(false),
-        ..ServiceAccount::default()
-    }
+    let mut metadata = component_meta(cluster, component.as_str());
+    metadata.annotations = object_store::account_annotations(cluster, component);
+    ServiceAccount { metadata, automount_service_account_token: Some(false), ..ServiceAccount::default() }
 }
 
 /// Formats `host:port`, with an IPv6 address in brackets.

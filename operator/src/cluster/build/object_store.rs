@@ -1,7 +1,12 @@
-//! The Secret and the flags of the bucket.
+//! The Secret, the web identity and the flags of the bucket.
 
-use k8s_api::Cluster;
-use k8s_openapi::api::core::v1::{PodSpec, Secret, SecretVolumeSource, Volume, VolumeMount};
+use std::collections::BTreeMap;
+
+use k8s_api::{Cluster, ObjectStore};
+use k8s_openapi::api::core::v1::{
+    EnvVar, PodSpec, ProjectedVolumeSource, Secret, SecretVolumeSource, ServiceAccountTokenProjection,
+    Volume, VolumeMount, VolumeProjection,
+};
 
 use super::{Component, name, object_meta};
 
@@ -10,9 +15,12 @@ const VOLUME: &str = "bucket";
 /// Where the Secret is mounted.
 const MOUNT: &str = "/var/run/holdfast-bucket";
 
+const TOKEN_VOLUME: &str = "bucket-token";
+const TOKEN_MOUNT: &str = "/var/run/holdfast-bucket-token";
+
 /// The entries of the user's Secret that agents get.
-const AGENT_ENTRIES: [&str; 4] =
-    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "ca.crt"];
+const AGENT_ENTRIES: [&str; 5] =
+    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "ca.crt", "proxyCredentials"];
 
 /// The name of the agents' Secret.
 pub fn agent_secret_name(cluster: &Cluster) -> String {
@@ -29,6 +37,41 @@ pub fn agent_secret(cluster: &Cluster, original: &Secret) -> Secret {
     Secret { metadata, data: Some(data), ..Secret::default() }
 }
 
+/// The annotations of a component's ServiceAccount, by which a platform gives its pods a role.
+pub fn account_annotations(cluster: &Cluster, component: Component) -> Option<BTreeMap<String, String>> {
+    let store = cluster.spec.object_store.as_ref().filter(|_| component != Component::Client)?;
+    Some(store.service_account_annotations.clone()).filter(|annotations| !annotations.is_empty())
+}
+
+/// Mounts a token for STS, unless that is left to the platform.
+fn add_token(pod: &mut PodSpec, store: &ObjectStore) {
+    if store.role_arn.is_none() && store.token_audience.is_none() {
+        return;
+    }
+    let audience = store.token_audience.as_deref().unwrap_or("sts.amazonaws.com");
+    let token = ServiceAccountTokenProjection {
+        path: "token".into(),
+        audience: Some(audience.into()),
+        expiration_seconds: Some(3600),
+    };
+    let sources =
+        vec![VolumeProjection { service_account_token: Some(token), ..VolumeProjection::default() }];
+    let projected =
+        Some(ProjectedVolumeSource { sources: Some(sources), ..ProjectedVolumeSource::default() });
+    pod.volumes.get_or_insert_default().push(Volume {
+        name: TOKEN_VOLUME.into(),
+        projected,
+        ..Volume::default()
+    });
+    let container = &mut pod.containers[0];
+    let mount = VolumeMount { read_only: Some(true), ..super::pods::mount(TOKEN_VOLUME, TOKEN_MOUNT) };
+    container.volume_mounts.get_or_insert_default().push(mount);
+    let variable = |name: &str, value| EnvVar { name: name.into(), value: Some(value), value_from: None };
+    let environment = container.env.get_or_insert_default();
+    environment.push(variable("AWS_WEB_IDENTITY_TOKEN_FILE", format!("{TOKEN_MOUNT}/token")));
+    environment.extend(store.role_arn.clone().map(|role| variable("AWS_ROLE_ARN", role)));
+}
+
 /// Gives the bucket to the pod of a metadata replica or an agent. Clients read through the agents, and get no credentials.
 pub fn add(pod: &mut PodSpec, cluster: &Cluster, component: Component) {
     let Some(store) = cluster.spec.object_store.as_ref().filter(|_| component != Component::Client) else {
@@ -42,6 +85,10 @@ pub fn add(pod: &mut PodSpec, cluster: &Cluster, component: Component) {
         secret: Some(secret),
         ..Volume::default()
     });
+    let has_identity = store.web_identity == Some(true);
+    if has_identity {
+        add_token(pod, store);
+    }
     let container = &mut pod.containers[0];
     let mount = VolumeMount {
         name: VOLUME.into(),
@@ -51,7 +98,13 @@ pub fn add(pod: &mut PodSpec, cluster: &Cluster, component: Component) {
     };
     container.volume_mounts.get_or_insert_default().push(mount);
     let command = container.command.get_or_insert_default();
-    command.extend([format!("--bucket={}", store.bucket), format!("--s3-credentials={MOUNT}")]);
+    command.push(format!("--bucket={}", store.bucket));
+    if has_identity {
+        command.push("--s3-web-identity".into());
+        command.extend(store.sts_endpoint.as_ref().map(|url| format!("--s3-sts-endpoint={url}")));
+    } else {
+        command.push(format!("--s3-credentials={MOUNT}"));
+    }
     command.extend(store.endpoint.as_ref().map(|url| format!("--s3-endpoint={url}")));
     command.extend(store.region.as_ref().map(|region| format!("--s3-region={region}")));
     command.extend(
@@ -59,9 +112,15 @@ pub fn add(pod: &mut PodSpec, cluster: &Cluster, component: Component) {
             .then(|| "--s3-virtual-hosted".into()),
     );
     command.extend((store.private_ca == Some(true)).then(|| format!("--s3-ca={MOUNT}/ca.crt")));
+    if let Some(proxy) = &store.proxy {
+        command.push(format!("--s3-proxy={proxy}"));
+        let login = format!("--s3-proxy-credentials={MOUNT}/proxyCredentials");
+        command.extend((store.proxy_credentials == Some(true)).then_some(login));
+    }
     if component == Component::Metadata {
         command.push(format!("--recovery-key={MOUNT}/recoveryKey"));
         command.extend(store.rpo_seconds.map(|seconds| format!("--rpo-seconds={seconds}")));
+        command.extend(store.keep_deleted_days.map(|days| format!("--keep-deleted-days={days}")));
     } else {
         command.extend(
             store
@@ -100,6 +159,41 @@ mod tests {
         );
         assert_eq!(command(Component::Agent), "--bucket=s3://b/p --s3-credentials= --bucket-cache=1024");
         assert_eq!(command(Component::Client), "");
+    }
+
+    #[test]
+    fn a_web_identity_and_a_proxy_reach_the_pods() {
+        let store = json!({
+            "bucket": "s3://b/p", "secretName": "s3", "webIdentity": true, "stsEndpoint": "https://sts.test",
+            "serviceAccountAnnotations": {"a": "b"}, "proxy": "http://relay.test", "proxyCredentials": true, "keepDeletedDays": 7,
+        });
+        let mut cluster = Cluster::new("hf", Default::default());
+        cluster.spec.object_store = serde_json::from_value(store).expect("a spec");
+        let pod = |cluster: &Cluster| {
+            let mut pod = PodSpec { containers: vec![Container::default()], ..PodSpec::default() };
+            super::add(&mut pod, cluster, Component::Metadata);
+            pod
+        };
+        let container = pod(&cluster).containers.remove(0);
+        assert_eq!(
+            container.command.unwrap_or_default().join(" ").replace(super::MOUNT, ""),
+            "--bucket=s3://b/p --s3-web-identity --s3-sts-endpoint=https://sts.test --s3-proxy=http://relay.test \
+             --s3-proxy-credentials=/proxyCredentials --recovery-key=/recoveryKey --keep-deleted-days=7"
+        );
+        assert_eq!(container.env, None, "the platform adds the token");
+        let is_annotated = [Component::Metadata, Component::Agent, Component::Client].map(|component| {
+            super::super::service_account(&cluster, component).metadata.annotations.is_some()
+        });
+        assert_eq!(is_annotated, [true, true, false]);
+
+        cluster.spec.object_store.as_mut().expect("a store").role_arn = Some("arn:role".into());
+        let pod = json!(pod(&cluster));
+        let (container, token) =
+            (&pod["containers"][0], &pod["volumes"][1]["projected"]["sources"][0]["serviceAccountToken"]);
+        assert_eq!(token["audience"], "sts.amazonaws.com");
+        let directory = container["volumeMounts"][0]["mountPath"].as_str().expect("a mount");
+        assert_eq!(container["env"][0]["value"], format!("{directory}/token"));
+        assert_eq!(container["env"][1], json!({"name": "AWS_ROLE_ARN", "value": "arn:role"}));
     }
 
     #[test]
