@@ -43,6 +43,9 @@ const CHECK_EVERY: u32 = 16;
 const EPISODES: u32 = 2;
 const STEPS_BETWEEN: u32 = 30;
 
+/// The variants of an episode take turns, so that a few seeds have them all.
+const VARIANTS: u64 = 4;
+
 /// The size of every extent, so that a write replaces all of a file.
 const EXTENT: u32 = 8 << 10;
 
@@ -94,7 +97,9 @@ pub fn run(seed: u64, counts: &mut Counts) -> anyhow::Result<()> {
         world.steps(if theme == Theme::Usual { STEPS } else { STEPS_BETWEEN }).await?;
         for number in (0..EPISODES).filter(|_| theme != Theme::Usual) {
             let theme = if theme == Theme::Mixed { world.random.pick(&Theme::ALL[1..7]) } else { theme };
-            world.episode(theme).await.with_context(|| format!("episode {number}, {theme:?}"))?;
+            let variant =
+                (seed / Theme::ALL.len() as u64 * u64::from(EPISODES) + u64::from(number)) % VARIANTS;
+            world.episode(theme, variant).await.with_context(|| format!("episode {number}, {theme:?}"))?;
             world.steps(STEPS_BETWEEN).await.with_context(|| format!("after episode {number}, {theme:?}"))?;
         }
         world.finish().await.context("at the end")?;
@@ -249,15 +254,15 @@ impl World {
     }
 
     /// After each episode the faults pause, and recovery points must resume.
-    async fn episode(&mut self, theme: Theme) -> anyhow::Result<()> {
+    async fn episode(&mut self, theme: Theme, variant: u64) -> anyhow::Result<()> {
         let faults = locked(&self.objects.0).fault_percent;
         let played = match theme {
-            Theme::Copy => self.start_copy().await,
-            Theme::Takeover => self.rebuild_beside().await,
-            Theme::Restore => self.restore_backups().await,
-            Theme::Loss => self.lose_objects().await,
+            Theme::Copy => self.start_copy(variant).await,
+            Theme::Takeover => self.rebuild_beside(variant).await,
+            Theme::Restore => self.restore_backups(variant).await,
+            Theme::Loss => self.lose_objects(variant).await,
             Theme::Hold => self.hold_objects().await,
-            Theme::Quota => self.fill_bucket().await,
+            Theme::Quota => self.fill_bucket(variant).await,
             Theme::Usual | Theme::Mixed => Ok(()),
         };
         self.check_names().and(played)?;

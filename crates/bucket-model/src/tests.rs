@@ -8,7 +8,7 @@ use planted_bugs::{Bug, plant};
 use crate::{Counts, Theme, run};
 
 /// What the histories must include between them.
-const EVENTS: [&str; 19] = [
+const EVENTS: [&str; 18] = [
     "changes of the leader",
     "changes of the tier",
     "compactions",
@@ -24,7 +24,6 @@ const EVENTS: [&str; 19] = [
     "reads from the bucket",
     "rebuilds",
     "restores",
-    "second restores",
     "snapshots",
     "takeovers",
     "undone takeovers",
@@ -39,7 +38,7 @@ pub(crate) fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
 
 /// `HOLDFAST_SEEDS=FIRST..END` chooses others.
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("HOLDFAST_SEEDS") else { return 0..24 };
+    let Ok(text) = std::env::var("HOLDFAST_SEEDS") else { return 0..16 };
     let parsed = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
     parsed.expect("HOLDFAST_SEEDS is FIRST..END")
 }

@@ -1,8 +1,9 @@
 //! Faults of the store that last: lost objects, denied deletions and a full bucket.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use bucket::Root;
 use status::bucket::BucketState;
 use types::ObjectId;
@@ -17,7 +18,7 @@ impl World {
     /// Waits for a recovery point, and for all late requests, which could bring an object back.
     async fn quiesce(&self) -> anyhow::Result<Root> {
         self.calm();
-        self.pass(std::time::Duration::from_millis(LATE_MAX)).await?;
+        self.pass(Duration::from_millis(LATE_MAX)).await?;
         self.await_current().await?;
         let points = verdict::points(&self.objects.frozen()).await?;
         Ok(points.first().context("there is no root")?.root().clone())
@@ -36,11 +37,11 @@ impl World {
         }
     }
 
-    pub(super) async fn lose_objects(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn lose_objects(&mut self, variant: u64) -> anyhow::Result<()> {
         let root = self.quiesce().await?;
         let object = self.random.pick(&root.objects().collect::<Vec<_>>());
-        match self.random.below(6) {
-            0 | 1 => self.lose_blob().await,
+        match variant {
+            1 => self.lose_blob().await,
             2 => {
                 let fixed: Vec<String> = locked(&self.objects.0)
                     .objects
@@ -97,7 +98,7 @@ impl World {
                 return Ok(());
             }
         }
-        anyhow::bail!("it is not replaced: {:?}", self.leader.keeper.report())
+        bail!("it is not replaced: {:?}", self.leader.keeper.report())
     }
 
     /// What the disk still has is uploaded again. If anything else is lost, the status says so until its files are deleted.
@@ -129,7 +130,7 @@ impl World {
                 return self.delete_snapshots(0);
             }
         }
-        anyhow::bail!("{:?} are in a lost blob: {:?}", in_blob(self)?, self.leader.keeper.report())
+        bail!("{:?} are in a lost blob: {:?}", in_blob(self)?, self.leader.keeper.report())
     }
 
     /// Puts some objects under a hold, which lasts until the end of the history. All other garbage must be deleted.
@@ -145,7 +146,7 @@ impl World {
     }
 
     /// The bucket reaches its quota while uploads wait. Then files are deleted, which must make room.
-    pub(super) async fn fill_bucket(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn fill_bucket(&mut self, variant: u64) -> anyhow::Result<()> {
         self.delete_snapshots(0)?;
         for volume in 0..VOLUMES.len() {
             let tier = self.random.pick(&["mirror", "s3-only"]);
@@ -153,14 +154,14 @@ impl World {
             self.fill(volume).await?;
         }
         self.quiesce().await?;
-        if self.random.percent(70) {
+        if variant < 2 || self.random.percent(50) {
             // Without older garbage, only the deleted files can make room.
             self.pass(3 * SETTINGS.grace).await?;
         }
         {
             let store = &mut *locked(&self.objects.0);
             let bytes = store.usage() + self.random.pick(&[0, 0, EXTENT as usize / 2]);
-            store.quota = Some(Quota { bytes, is_strict: self.random.percent(50), is_reached: false });
+            store.quota = Some(Quota { bytes, is_strict: variant % 2 == 1, is_reached: false });
         }
         for ino in self.files.clone().into_iter().take(2) {
             self.overwrite(0, ino).await?;

@@ -20,6 +20,7 @@ use super::checks::PATIENCE;
 use super::{Disk, Start, World, new_disk};
 use crate::cluster::{SETTINGS, key};
 use crate::metadata::Service;
+use crate::objects::LATE_MAX;
 use crate::{locked, verdict};
 
 /// An episode goes back to a state of the metadata only if it is younger than this. The rest of the grace period is for late requests.
@@ -125,7 +126,7 @@ impl World {
     async fn insist(&mut self) -> anyhow::Result<()> {
         self.calm();
         // A late request of the other installation may take the prefix away again.
-        for _ in 0..2 * SETTINGS.rpo.as_secs() + crate::objects::LATE_MAX / 1_000 {
+        for _ in 0..2 * SETTINGS.rpo.as_secs() + LATE_MAX / 1_000 {
             if self.state() == BucketState::Refused && self.leader.keeper.take_over().is_ok() {
                 self.objects.count("ordered takeovers", 1);
             }
@@ -136,16 +137,23 @@ impl World {
     }
 
     /// Starts a copy of the data directory, or a clone of the machine, at once or later.
-    pub(super) async fn start_copy(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn start_copy(&mut self, variant: u64) -> anyhow::Result<()> {
         let faults = locked(&self.objects.0).fault_percent;
-        let is_settled = self.random.percent(50);
+        let is_settled = variant == 0 || self.random.percent(50);
         if is_settled {
             self.await_current().await?;
             self.pass(SETTINGS.rpo * 2).await?;
             locked(&self.objects.0).fault_percent = faults;
         }
-        let place = if self.random.percent(50) { self.place } else { self.random.draw() };
+        let place = if variant % 2 == 1 { self.place } else { self.random.draw() };
         let (service, disk, lost) = (self.service.duplicate(), self.duplicate_disk(), self.lost.clone());
+        if variant == 2 && self.random.percent(50) {
+            // The directory was moved. It needs no order, although it is in another place.
+            self.service.elect();
+            let moved = self.start_other(Start { service, disk, place, lost }).await?;
+            self.become_other(moved);
+            return Ok(());
+        }
         let (copied, head_start, beside) =
             (Instant::now(), self.random.pick(&[0, 0, 6]), self.random.below(12));
         self.work(head_start).await?;
@@ -176,7 +184,7 @@ impl World {
     }
 
     /// Rebuilds beside the running installation, which must yield. It may then take the prefix back.
-    pub(super) async fn rebuild_beside(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn rebuild_beside(&mut self, variant: u64) -> anyhow::Result<()> {
         // The command reads a recent root, and takes the prefix within seconds.
         locked(&self.objects.0).away_until = Instant::now();
         let Some(start) = self.rebuild().await? else { return Ok(()) };
@@ -186,12 +194,12 @@ impl World {
         self.objects.count("takeovers", 1);
         self.work_beside(&mut rebuilt, beside).await?;
         self.await_refusal(&mut rebuilt).await?;
-        if self.random.percent(40) || began.elapsed() > RETURN_WITHIN {
+        if variant == 3 || began.elapsed() > RETURN_WITHIN {
             self.become_other(rebuilt);
             return self.check().await;
         }
         self.objects.count("undone takeovers", 1);
-        if self.random.percent(50) {
+        if variant == 1 {
             // The rebuilt installation is left running, and must yield in its turn.
             rebuilt.await_current().await?;
             if began.elapsed() > RETURN_WITHIN {
@@ -211,7 +219,7 @@ impl World {
 
     /// Restores a backup of the metadata. Often the wrong one is restored and started first, which leaves the disk as it was, so
     /// that both restores get the same generation.
-    pub(super) async fn restore_backups(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn restore_backups(&mut self, variant: u64) -> anyhow::Result<()> {
         let mut backups = Vec::new();
         for _ in 0..2 {
             backups.push((self.rows(), self.lost.clone()));
@@ -221,8 +229,19 @@ impl World {
         if self.random.percent(50) {
             backups.reverse();
         }
+        if variant == 3
+            && let Some(point) = verdict::points(&self.objects.frozen()).await?.into_iter().next()
+            && point.root().cut >> 32
+                == verdict::look_up(&self.rows(), namespace::bucket_counters())?.cut() >> 32
+        {
+            // The recovery point serves as the backup.
+            backups[1] = (verdict::rebuild(&point.with_disks()).await?, self.lost.clone());
+        }
         let alive: BTreeSet<_> = verdict::live_extents(&self.rows())?.iter().map(|row| row.id).collect();
-        let (disk, is_twice) = (self.disk.clone(), self.random.percent(60));
+        let (disk, is_twice) = (self.disk.clone(), variant < 2 || self.random.percent(30));
+        if variant == 0 {
+            self.calm();
+        }
         self.service.elect();
         let scratch = self.duplicate_disk();
         for ((rows, mut lost), disk) in backups.into_iter().zip([scratch, disk]).skip(usize::from(!is_twice))
@@ -235,10 +254,10 @@ impl World {
             let start = Start { service: self.restored(rows, None)?, disk, place: self.place, lost };
             let restored = self.start_other(start).await?;
             self.become_other(restored);
-            let steps = self.random.below(12);
+            let steps = self.random.below(12) + if variant == 0 { 12 } else { 0 };
             self.work(steps).await?;
         }
-        self.objects.count(if is_twice { "second restores" } else { "restores" }, 1);
+        self.objects.count("restores", 1 + u64::from(is_twice));
         self.check().await
     }
 }
