@@ -54,6 +54,12 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             tally
                 .test("released", &format!("bucket of {release}"), || features::rebuilds(&scratch, &fixture));
         }
+        if run.full && fixture.join(features::ARCHIVE).exists() {
+            let scratch = run.scratch("prefix")?;
+            tally.test("released", &format!("prefix of {release} is continued"), || {
+                features::continues(&scratch, &fixture)
+            });
+        }
         if run.full && fixture.join(replicated::ARCHIVE).exists() {
             let scratch = run.scratch("sites")?;
             tally

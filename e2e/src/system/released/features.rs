@@ -4,8 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use serde_json::Value;
 use tooling::{shell, tree};
 
 use super::listing::{self, Listing};
@@ -58,6 +60,16 @@ impl Machine {
         let disks = self.up.data.join("disks");
         self.up.args.extend((0..3).map(|number| format!("--disk={}/disk-{number}", disks.display())));
         Ok(fs::create_dir_all(disks)?)
+    }
+
+    /// Erases the machine, and rebuilds it from its bucket.
+    fn rebuild(&self) -> anyhow::Result<()> {
+        fs::remove_dir_all(&self.up.data)?;
+        let (store, recovery_key) = self.s3.flags()?;
+        let mut rebuild = Command::new(tree::holdfast());
+        rebuild.args(["rebuild", "--yes", "--data"]).arg(&self.up.data).args(store).arg(recovery_key);
+        shell::read(&mut rebuild)?;
+        Ok(fs::create_dir_all(self.up.data.join("disks"))?)
     }
 
     fn start<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Served> {
@@ -187,15 +199,54 @@ pub fn opens(scratch: &Path, fixture: &Path) -> anyhow::Result<()> {
 pub fn rebuilds(scratch: &Path, fixture: &Path) -> anyhow::Result<()> {
     unpack_archive(&fixture.join(ARCHIVE), scratch)?;
     let mut machine = Machine::prepare(scratch, &tree::holdfast())?;
-    fs::remove_dir_all(&machine.up.data)?;
-    let (store, recovery_key) = machine.s3.flags()?;
-    let mut rebuild = Command::new(tree::holdfast());
-    shell::read(rebuild.args(["rebuild", "--data"]).arg(&machine.up.data).args(store).arg(recovery_key))?;
+    machine.rebuild()?;
     machine.name_disks()?;
     let served = machine.start([])?;
     machine.ask(&["volume clone mirrored@first of-mirrored --read-only"])?;
     served.stop()?;
     let served = machine.start(IN_BUCKET)?;
     listing::compare(&recorded(fixture, &IN_BUCKET)?, &machine.list(IN_BUCKET)?)?;
+    served.stop().map(drop)
+}
+
+/// Continues the fixture's prefix: after an upgrade, after the feature level has risen, and after a rebuild. A last rebuild must
+/// return the files of all four stages.
+pub fn continues(scratch: &Path, fixture: &Path) -> anyhow::Result<()> {
+    const WITHIN: Duration = Duration::from_secs(90);
+    unpack_archive(&fixture.join(ARCHIVE), scratch)?;
+    let mut machine = Machine::prepare(scratch, &tree::holdfast())?;
+    machine.name_disks()?;
+    let (volumes, mut expected) = (&IN_BUCKET[..2], Listing::new());
+    let old: Vec<_> = machine.s3.blobs()?.into_iter().map(|path| (fs::read(&path).ok(), path)).collect();
+    ensure!(!old.is_empty(), "the fixture has no blob");
+    let is_raised =
+        |status: &Value| status["metadata"]["feature_level"] == status["metadata"]["supported_level"];
+    for stage in ["upgraded", "raised", "rebuilt"] {
+        match stage {
+            "raised" => machine.up.tuning = "rollback_ms=100".into(),
+            "rebuilt" => machine.rebuild()?,
+            _ => {}
+        }
+        let served = machine.start(volumes.iter().copied())?;
+        let status = served.status_until(WITHIN, stage, |status| {
+            Ok(status["bucket"]["state"] == "current" && (stage == "upgraded" || is_raised(status)))
+        })?;
+        ensure!(stage != "upgraded" || !is_raised(&status), "the feature level has risen at once");
+        for volume in volumes {
+            write_synced(&machine.mount(volume).join(stage), &content(stage, 50_000))?;
+        }
+        expected = machine.list(volumes.iter().copied())?;
+        catch_up(&served)?;
+        served.stop()?;
+        for (bytes, path) in &old {
+            ensure!(fs::read(path).ok() == *bytes, "{} has changed in the stage {stage}", path.display());
+        }
+    }
+    machine.rebuild()?;
+    let served = machine.start(volumes.iter().copied())?;
+    let found = machine.list(volumes.iter().copied())?;
+    listing::compare(&expected, &found)?;
+    let mut released = recorded(fixture, volumes)?.into_iter().filter(|line| line.contains("/kept"));
+    ensure!(released.all(|line| found.contains(&line)), "a file of the release has changed");
     served.stop().map(drop)
 }
