@@ -18,7 +18,7 @@ use types::{Dseq, Ino, SessionId, VolumeId};
 use crate::server::Common;
 use crate::volume::Volume;
 
-/// How long the use of a blocked file waits, counted while mounts are asked to replay it. That takes milliseconds if the disks work.
+/// How long the use of a blocked file waits, counted while some mount polls or waits for it. That takes milliseconds if the disks work.
 const OVERDUE: Duration = Duration::from_secs(15);
 
 /// The blocked files, each with the session that logged its intents.
@@ -30,7 +30,7 @@ const ASK_NEXT: Duration = Duration::from_millis(500);
 /// The mounts are asked again if none was left to ask for this long. Each of them polls more often.
 const ASK_AGAIN: Duration = Duration::from_millis(1500);
 
-/// If no mount could be asked for this long, all were away, and those that return get the whole time.
+/// If no mount has polled or waited for this long, all were away, and those that return get the whole time.
 const ALL_AWAY: Duration = Duration::from_secs(5);
 
 /// Asks the mounts in turn, because one may be dying, cut off from the disks, or too old to understand the request.
@@ -38,7 +38,8 @@ const ALL_AWAY: Duration = Duration::from_secs(5);
 pub(crate) struct Rota {
     asked: BTreeSet<SessionId>,
     last: Option<Duration>,
-    /// Since when mounts have been asked without a break.
+    /// When a mount last polled or waited for a blocked file, and since when that has happened without a break.
+    heard: Option<Duration>,
     since: Duration,
 }
 
@@ -49,9 +50,7 @@ impl Rota {
         if waited >= ASK_AGAIN {
             self.asked.clear();
         }
-        if waited >= ALL_AWAY {
-            self.since = now;
-        }
+        self.hear(now);
         let asks = waited >= ASK_NEXT && self.asked.insert(session);
         if asks {
             self.last = Some(now);
@@ -59,9 +58,16 @@ impl Rota {
         asks
     }
 
+    /// Notes that a mount is there. One without leases never polls, so only its requests show that.
+    pub(crate) fn hear(&mut self, now: Duration) {
+        if self.heard.replace(now).is_none_or(|heard| now >= heard + ALL_AWAY) {
+            self.since = now;
+        }
+    }
+
     /// Whether the mounts have had their time for a replay.
     pub(crate) fn is_exhausted(&self, now: Duration) -> bool {
-        self.last.is_some_and(|last| now < last + ALL_AWAY) && now >= self.since + OVERDUE
+        self.heard.is_some_and(|heard| now < heard + ALL_AWAY) && now >= self.since + OVERDUE
     }
 }
 
@@ -96,7 +102,7 @@ impl Volume {
         let blocked = self.common.blocked_files(self.id, &open).await?;
         reported.retain(|ino| blocked.contains_key(ino));
         for (ino, logger) in
-            blocked.iter().filter(|(ino, _)| self.is_overdue(**ino) && reported.insert(**ino))
+            blocked.iter().filter(|(ino, _)| self.has_waited_enough(**ino) && reported.insert(**ino))
         {
             tracing::error!(
                 volume = %self.id,
@@ -109,8 +115,12 @@ impl Volume {
         Ok(())
     }
 
-    /// Whether a file has been blocked for so long that its use fails instead of waiting.
+    /// Notes a request for a file. Returns whether that has been blocked for so long that its use fails instead of waiting.
     pub(crate) fn is_overdue(self: &Arc<Self>, ino: Ino) -> bool {
+        self.note_use_if_blocked(ino) && self.has_waited_enough(ino)
+    }
+
+    fn has_waited_enough(self: &Arc<Self>, ino: Ino) -> bool {
         self.with(|table, now| table.blocked_for(ino, now)).is_some_and(|span| span >= OVERDUE)
             && self.has_asked_enough()
     }

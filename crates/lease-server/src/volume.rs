@@ -173,6 +173,16 @@ impl Volume {
         state.table.blocked() > 0 && state.rota.asks(session, self.common.now())
     }
 
+    /// Returns whether a file that a mount asks for is blocked.
+    pub(crate) fn note_use_if_blocked(&self, ino: Ino) -> bool {
+        let (mut state, now) = (self.state(), self.common.now());
+        let is_blocked = state.table.blocked_for(ino, now).is_some();
+        if is_blocked {
+            state.rota.hear(now);
+        }
+        is_blocked
+    }
+
     /// Whether mounts have been asked to replay the blocked files for long enough.
     pub(crate) fn has_asked_enough(&self) -> bool {
         self.state().rota.is_exhausted(self.common.now())

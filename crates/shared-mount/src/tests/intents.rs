@@ -166,6 +166,27 @@ async fn the_use_of_a_blocked_file_fails_when_its_replay_is_overdue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lone_mount_that_never_polls_waits_for_a_blocked_file_no_longer() {
+    let (world, writer) = World::with_intents().await;
+    let service = world.leases.clone().expect("a lease server");
+    let _old = SharedSession::open(service.clone(), world.volume, 7, 1).await.expect("a session");
+    let ino = writer.logged_file("file", &pattern(9_000, 1)).await;
+    world.evict(&writer).await;
+    sleep(LONG).await;
+    let (began, map) =
+        (Instant::now(), Query::Map { volume: world.volume, ino, start: 0, end: 9_000, max: 16 });
+    let read = async {
+        loop {
+            if let Ok(answer) = service.read(map.clone()).await {
+                return answer;
+            }
+        }
+    };
+    assert_eq!(timeout(LONG, read).await, Ok(Answer::Failed(Errno::EIO)));
+    assert!((15..17).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn mounts_that_replay_at_once_apply_overlapping_writes_once_and_in_order() {
     for seed in 0..4 {
         let (world, writer) = World::with_intents().await;
