@@ -8,6 +8,7 @@ mod access;
 pub(crate) mod threads;
 
 use std::fs;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clock::Clock;
@@ -81,6 +82,9 @@ const ASYNCHRONOUS: &[libc::c_long] = &[
 const LOOKS: u32 = 1_000;
 const LOOK: Duration = Duration::from_millis(1);
 
+/// The most ancestors of a caller that are looked up.
+const ANCESTORS_MAX: usize = 32;
+
 /// What /proc tells of a process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Process {
@@ -118,8 +122,21 @@ impl Ctx {
 
     /// Whether the caller is a thread of the kernel, such as its NFS server. The threads of io_uring belong to their processes.
     pub fn is_kernel_thread(self) -> bool {
-        fs::read_to_string(format!("/proc/{}/stat", self.pid))
-            .is_ok_and(|stat| flags_of(&stat).is_some_and(|flags| flags & KERNEL_THREAD != 0))
+        is_visible(self.pid)
+            && fs::read_to_string(format!("/proc/{}/stat", self.pid))
+                .is_ok_and(|stat| flags_of(&stat).is_some_and(|flags| flags & KERNEL_THREAD != 0))
+    }
+
+    /// Whether the caller is a thread of this process.
+    pub fn is_thread_of(self, process: u32) -> bool {
+        self.pid != 0 && self.pid == process
+            || is_visible(self.pid)
+                && fs::exists(format!("/proc/{process}/task/{}", self.pid)).unwrap_or(false)
+    }
+
+    /// The parent of the caller's process, its parent and so on, as far as they can be seen.
+    pub fn ancestors(self) -> impl Iterator<Item = u32> {
+        std::iter::successors(parent_of(self.pid), |pid| parent_of(*pid)).take(ANCESTORS_MAX)
     }
 
     /// Whether the caller waits for chown(2) or one of its kind; `None` if that cannot be seen.
@@ -151,7 +168,7 @@ impl Ctx {
 
     /// The caller's proc_pid_syscall(5), once it sleeps.
     async fn syscall(self, clock: &dyn Clock) -> Option<String> {
-        if self.pid == 0 {
+        if !is_visible(self.pid) {
             return None;
         }
         for _ in 0..LOOKS {
@@ -170,6 +187,37 @@ impl Ctx {
             named => named == 0,
         }
     }
+}
+
+/// Whether /proc knows a request's thread by this ID. A /proc of another PID namespace would show a stranger under it.
+fn is_visible(tid: u32) -> bool {
+    static IS_OWN: OnceLock<bool> = OnceLock::new();
+    let check = || {
+        let is_own = match fs::read("/proc/self/status") {
+            Ok(status) => is_of_own_namespace(&String::from_utf8_lossy(&status)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
+            // A lack of memory or descriptors passes.
+            Err(_) => return false,
+        };
+        if IS_OWN.set(is_own).is_ok() && !is_own {
+            tracing::warn!(
+                "cannot see the programs that use a mount: /proc does not belong to this PID namespace; mount one that does"
+            );
+        }
+        is_own
+    };
+    tid != 0 && IS_OWN.get().copied().unwrap_or_else(check)
+}
+
+/// Whether a process is in the PID namespace of the /proc that shows this status. `NSpid` lists its IDs from there down to its own.
+fn is_of_own_namespace(status: &str) -> bool {
+    field_of(status, "NSpid").is_none_or(|ids| ids.split_ascii_whitespace().count() == 1)
+}
+
+/// The parent of a thread's process, if both can be seen.
+fn parent_of(tid: u32) -> Option<u32> {
+    let status = is_visible(tid).then(|| fs::read(format!("/proc/{tid}/status")))?.ok()?;
+    field_of(&String::from_utf8_lossy(&status), "PPid")?.trim().parse().ok().filter(|parent| *parent != 0)
 }
 
 /// Whether a line of proc_pid_syscall(5) names one of these calls.
@@ -207,7 +255,7 @@ fn field_of<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 impl Process {
     /// `None` if it is not visible from here.
     fn look(pid: u32) -> Option<Process> {
-        if pid == 0 {
+        if !is_visible(pid) {
             return None;
         }
         let process = Process::parse(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)?;
@@ -238,7 +286,7 @@ mod tests {
     use futures_util::FutureExt;
     use namespace::Cred;
 
-    use super::{CAP_FSETID, KERNEL_THREAD, Process, UNNAMED, flags_of, has_mapped_ids};
+    use super::{CAP_FSETID, KERNEL_THREAD, Process, UNNAMED, flags_of, has_mapped_ids, is_of_own_namespace};
     use crate::Ctx;
 
     fn ctx(uid: u32, pid: u32) -> Ctx {
@@ -295,6 +343,22 @@ mod tests {
     fn a_thread_of_the_kernel_is_told_from_a_program() {
         assert_eq!(flags_of("2 (a) b) S 0 0 0 0 -1 2129984 0 0"), Some(KERNEL_THREAD | 0x8040));
         assert!(!ctx(0, std::process::id()).is_kernel_thread() && !ctx(0, 0).is_kernel_thread());
+    }
+
+    #[test]
+    fn a_proc_of_another_pid_namespace_is_recognized() {
+        let statuses = ["Pid:\t7\nNSpid:\t7\n", "Pid:\t7\n", "Pid:\t4711\nNSpid:\t4711\t7\n"];
+        assert_eq!(statuses.map(is_of_own_namespace), [true, true, false]);
+    }
+
+    #[test]
+    fn the_process_and_the_ancestors_of_a_thread_are_found() {
+        let path = std::fs::read_link("/proc/thread-self").expect("its directory");
+        let caller = ctx(0, path.file_name().and_then(|tid| tid.to_str()?.parse().ok()).expect("its ID"));
+        let parent = std::os::unix::process::parent_id();
+        assert!(caller.is_thread_of(std::process::id()) && !caller.is_thread_of(parent));
+        assert_eq!(caller.ancestors().next(), Some(parent));
+        assert!(!ctx(0, 0).is_thread_of(0) && ctx(0, 0).ancestors().next().is_none());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 use std::{fs, io};
 
-use super::{CREATIONS, RENAMES, field_of};
+use super::{CREATIONS, RENAMES, field_of, is_visible};
 
 /// System calls that remove a name.
 const REMOVALS: &[libc::c_long] = &[
@@ -52,6 +52,9 @@ pub struct ProcThreads;
 
 impl Threads for ProcThreads {
     fn state(&self, tid: u32) -> Option<ThreadState> {
+        if !is_visible(tid) {
+            return None;
+        }
         // Not proc_pid_stat(5), which waits while the thread is in execve(2), where it may wait for this mount.
         let read = |name| {
             fs::read(format!("/proc/{tid}/{name}")).map(|text| String::from_utf8_lossy(&text).into_owned())
@@ -69,7 +72,7 @@ impl Threads for ProcThreads {
     }
 
     fn call(&self, tid: u32) -> Option<Call> {
-        parse_call(&fs::read_to_string(format!("/proc/{tid}/syscall")).ok()?)
+        parse_call(&is_visible(tid).then(|| fs::read_to_string(format!("/proc/{tid}/syscall")))?.ok()?)
     }
 }
 
