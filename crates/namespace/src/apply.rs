@@ -260,6 +260,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         Command::Unlock { ino, owner, start, last } => {
             locks::unlock(tx, slot.session, *ino, *owner, *start, *last)
         }
+        Command::ResumeFrom { fenced, locks } => crate::fenced::resume(tx, slot.session, *fenced, locks),
         Command::UnpinAll { inos } => sessions::unpin_all(tx, inos, slot.session),
         Command::ReserveInodes => lease::reserve_inodes(tx),
         Command::SetSessionKind(kind) => gateway::set_kind(tx, slot.session, *kind),
@@ -314,6 +315,7 @@ fn is_for_readers(tx: &Tx<'_, '_>, command: &Command) -> Result<bool, RowsError>
         | Command::UnpinAll { .. }
         | Command::Lock { .. }
         | Command::Unlock { .. }
+        | Command::ResumeFrom { .. }
         | Command::SetSessionKind(_)
         | Command::ForRequest { .. } => true,
         _ => false,

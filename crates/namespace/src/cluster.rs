@@ -47,6 +47,7 @@ pub(crate) fn register_node(over: &mut Overlay<'_>, node: u64, incarnation: u64)
         for session in spent {
             sessions::end(over, volume, session);
         }
+        crate::fenced::forget_node(over, volume, node)?;
     }
     Ok(Reply::Done)
 }

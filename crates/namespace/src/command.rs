@@ -237,6 +237,10 @@ pub enum Command {
     /// As `CloseSession`, but leaves a [record](crate::FenceRecord) with which a shared mount resumes. From feature level 2 on.
     #[allow(missing_docs)] // the fields are those of `CloseSession`
     FenceSession { volume: VolumeId, session: SessionId },
+    /// A shared mount has resumed in this session. It gets back the `locks` of its `fenced` session, except where a conflicting
+    /// lock was granted in between, and the record is deleted. Without a record nothing happens.
+    #[allow(missing_docs)]
+    ResumeFrom { fenced: SessionId, locks: Vec<(Ino, LockOwner)> },
     /// Changes what mounts keep for their volume's storage policy. Idempotent.
     Policy(VolumeId, SessionId, crate::PolicyChange),
     /// Records the highest lease that a shared session may hold, so that the next leader waits for it. From feature level 1 on.

@@ -148,7 +148,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             _ => body::<Trashed>(value),
         },
         kind::LOCK => match LockKey::of(key) {
-            Some(LockKey::Held { .. }) => body::<Held>(value),
+            Some(LockKey::Held { .. } | LockKey::Courtesy { .. }) => body::<Held>(value),
             Some(LockKey::Queued { .. }) => body::<Waiting>(value),
             Some(LockKey::Owned { .. }) => body::<Owned>(value),
             Some(LockKey::Waits { .. }) => body::<Place>(value),

@@ -50,12 +50,15 @@ pub(crate) const FOR_REQUEST: u8 = 52;
 
 /// The tags of commands that no other command holds: those that hold commands themselves, and those that a release may not know
 /// which knows the one around them.
-pub(crate) const STANDS_ALONE: [u8; 9] =
-    [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, PUBLISH, SET_SESSION_KIND, PLACEMENT, SNAPSHOT, POLICY];
+pub(crate) const STANDS_ALONE: [u8; 10] =
+    [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, RESUME_FROM, PUBLISH, SET_SESSION_KIND, PLACEMENT, SNAPSHOT, POLICY];
 
 /// The tags of [`Command::Lock`] and [`Command::Unlock`].
 const LOCK: u8 = 48;
 const UNLOCK: u8 = 49;
+
+/// The tag of [`Command::ResumeFrom`].
+const RESUME_FROM: u8 = 56;
 
 /// The tags of [`Command::Publish`] and [`Command::SetSessionKind`].
 const PUBLISH: u8 = 74;
@@ -161,7 +164,9 @@ fn version_of(commands: &[Envelope]) -> u8 {
     let is_extended = |command: &Command| match command {
         Command::Intent(intent) => intent.cipher.is_some(),
         Command::FenceSession { .. } | Command::ReopenBeside { .. } | Command::RecordScope { .. } => true,
-        command => matches!(command, Command::JoinShared { .. } | Command::Replay(_)),
+        command => {
+            matches!(command, Command::JoinShared { .. } | Command::Replay(_) | Command::ResumeFrom { .. })
+        }
     };
     let version = |envelope: &Envelope| match envelope.command {
         ref command if is_extended(command) => WITH_EXTENDED_INTENTS,
@@ -375,6 +380,7 @@ wire_enum!(Command {
     53 => Intent(intent),
     54 => ReserveInodes,
     55 => Replay(replay),
+    56 => ResumeFrom { fenced, locks },
     86 => TwoWay(volume, change),
     70 => SetQuota { dir, bytes, inodes },
     71 => RemoveQuota { dir },

@@ -35,6 +35,7 @@ impl Command {
             | Command::Reopen { .. }
             | Command::ReopenBeside { .. }
             | Command::FenceSession { .. }
+            | Command::ResumeFrom { .. }
             | Command::RecordLeases { .. }
             | Command::RecordScope { .. }
             | Command::SetSessionKind(_)

@@ -2,22 +2,27 @@
 //!
 //! The record is also the permission to resume. A session that is closed in any other way, such as by an eviction, leaves none.
 //! Closing a session that was fenced withdraws the permission.
+//!
+//! A record is deleted, with its [courtesy locks](crate::locks::courtesy), when its mount has resumed or its node restarts. Those of
+//! nodes that never return are deleted by later fences.
 
+use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
-use types::{Ino, SessionId, VolumeId};
+use types::{Ino, Nanos, SessionId, VolumeId};
 
 use crate::command::Reply;
 use crate::gateway::SessionKind;
 use crate::keys::{self, KeyReader, kind};
 use crate::lock::{LockOwner, LockRange};
+use crate::locks::courtesy;
 use crate::locks::keys::{self as lock_keys, LockKey, class};
 use crate::overlay::Overlay;
 use crate::query::{Query, SessionInfo};
 use crate::row::lock::{Held, Owned};
 use crate::row::session::{Session, Slot};
-use crate::rows::RowsError;
-use crate::tx::{Outcome, Tx};
+use crate::rows::{Rows, RowsError};
+use crate::tx::{Fail, Outcome, Tx};
 use crate::wire::wire_struct;
 use crate::{row, sessions};
 
@@ -30,6 +35,12 @@ const RECORDS_PER_NODE: usize = 4;
 /// The most locked ranges in a record. A session with more leaves no record, because its mount could not report their loss.
 const RANGES_MAX: usize = 8_192;
 
+/// A record that is this old may be deleted, in seconds.
+const AGE_MAX: i64 = 30 * 24 * 3600;
+
+/// How many other records each fence checks for their age. More than one, so that they are deleted faster than they are added.
+const AGES_CHECKED: usize = 16;
+
 /// `j`, by node and session: the state of a session when it was fenced.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FenceRecord {
@@ -39,6 +50,8 @@ pub struct FenceRecord {
     pub replies: Vec<(u64, Reply)>,
     /// The locks that it held.
     pub locks: Vec<LostLock>,
+    /// When it was fenced.
+    pub time: Nanos,
 }
 
 /// The locks that one owner had on one file.
@@ -56,7 +69,7 @@ pub struct LostLock {
     pub ranges: Vec<LockRange>,
 }
 
-wire_struct!(FenceRecord { journal_seq, replies, locks });
+wire_struct!(FenceRecord { journal_seq, replies, locks, time });
 wire_struct!(LostLock { ino, owner, handle, pid, ranges });
 
 /// Closes a session. That of a shared mount leaves a record.
@@ -65,12 +78,13 @@ pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     if let Some(open) = open.filter(|open| open.is_shared && open.kind() == SessionKind::Mount)
         && let Some(locks) = locks_of(tx, session)?
     {
-        let of_node = keys::with(tx.id, kind::FENCED, &[&open.node.to_be_bytes()]);
-        let older = keys::numbers_under(&*tx.over, &of_node, usize::MAX)?;
+        let older = keys_under(&*tx.over, &of_node(tx.id, open.node))?;
         for oldest in older.iter().rev().skip(RECORDS_PER_NODE - 1) {
-            tx.over.delete(key(tx.id, open.node, SessionId(*oldest)));
+            delete(tx.over, tx.id, oldest)?;
         }
-        let mut record = FenceRecord { locks, ..FenceRecord::default() };
+        delete_aged(tx, open.node)?;
+        courtesy::keep(tx, session, &locks);
+        let mut record = FenceRecord { locks, time: tx.now, ..FenceRecord::default() };
         let slots = keys::slots(tx.id, session);
         row::scan(&*tx.over, &slots, &keys::after(&slots), false, &mut |key, slot: Slot| {
             if key.last() == Some(&JOURNAL_SLOT) {
@@ -86,16 +100,61 @@ pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
 
 /// Closes a session for good: if it was fenced before, its record is deleted.
 pub(crate) fn close(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
-    use crate::rows::Rows;
-    let (prefix, mut found) = (keys::prefix(tx.id, kind::FENCED), None);
-    tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
-        found = (keys::last_u64(key) == session.0).then(|| key.to_vec());
-        found.is_none()
-    })?;
-    if let Some(key) = found {
-        tx.over.delete(key);
+    let all = keys_under(&*tx.over, &keys::prefix(tx.id, kind::FENCED))?;
+    if let Some(key) = all.iter().find(|key| keys::last_u64(key) == session.0) {
+        delete(tx.over, tx.id, key)?;
     }
     sessions::close(tx, session)
+}
+
+/// See [`Command::ResumeFrom`](crate::Command::ResumeFrom). A session finds only the records of its own node.
+pub(crate) fn resume(
+    tx: &mut Tx<'_, '_>,
+    session: SessionId,
+    fenced: SessionId,
+    wanted: &[(Ino, LockOwner)],
+) -> Outcome<Reply> {
+    let open: Session = tx.get(&keys::session(tx.id, session))?.ok_or(Fail::Fenced)?;
+    let key = key(tx.id, open.node, fenced);
+    if let Some(record) = tx.get::<FenceRecord>(&key)? {
+        let wanted: BTreeSet<(Ino, LockOwner)> = wanted.iter().copied().collect();
+        let locks = record.locks.iter().filter(|lock| wanted.contains(&(lock.ino, lock.owner)));
+        courtesy::restore(tx, fenced, session, locks)?;
+        delete(tx.over, tx.id, &key)?;
+    }
+    Ok(Reply::Done)
+}
+
+/// Deletes a record and its courtesy locks.
+fn delete(over: &mut Overlay<'_>, volume: VolumeId, key: &[u8]) -> Result<(), RowsError> {
+    if let Some(record) = row::get::<FenceRecord>(&*over, key)? {
+        courtesy::forget(over, volume, SessionId(keys::last_u64(key)), &record.locks);
+        over.delete(key.to_vec());
+    }
+    Ok(())
+}
+
+/// Deletes the old ones among the records that follow those of `node`. Node IDs are random, so each record gets its turn.
+fn delete_aged(tx: &mut Tx<'_, '_>, node: u64) -> Result<(), RowsError> {
+    let (mut all, start) = (keys_under(&*tx.over, &keys::prefix(tx.id, kind::FENCED))?, of_node(tx.id, node));
+    let before = all.partition_point(|key| *key < start);
+    all.rotate_left(before);
+    for key in all.iter().take(AGES_CHECKED) {
+        let record = row::get::<FenceRecord>(&*tx.over, key)?;
+        if record.is_some_and(|record| tx.now.secs() - record.time.secs() > AGE_MAX) {
+            delete(tx.over, tx.id, key)?;
+        }
+    }
+    Ok(())
+}
+
+fn keys_under(rows: &dyn Rows, prefix: &[u8]) -> Result<Vec<Vec<u8>>, RowsError> {
+    let mut found = Vec::new();
+    rows.scan(prefix, &keys::after(prefix), false, &mut |key, _| {
+        found.push(key.to_vec());
+        true
+    })?;
+    Ok(found)
 }
 
 /// `None` if there are too many.
@@ -122,14 +181,17 @@ fn locks_of(tx: &Tx<'_, '_>, session: SessionId) -> Result<Option<Vec<LostLock>>
 
 /// Deletes all records of a volume whose files are about to be replaced, so that no mount resumes with the old ones open.
 pub(crate) fn forget_all(over: &mut Overlay<'_>, volume: VolumeId) -> Result<(), RowsError> {
-    use crate::rows::Rows;
-    let (prefix, mut found) = (keys::prefix(volume, kind::FENCED), Vec::new());
-    over.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {
-        found.push(key.to_vec());
-        true
-    })?;
-    found.into_iter().for_each(|key| over.delete(key));
-    Ok(())
+    let all = keys_under(&*over, &keys::prefix(volume, kind::FENCED))?;
+    all.iter().try_for_each(|key| delete(over, volume, key))
+}
+
+/// Deletes the records of a node that has restarted. Its earlier mounts can open no session.
+pub(crate) fn forget_node(over: &mut Overlay<'_>, volume: VolumeId, node: u64) -> Result<(), RowsError> {
+    keys_under(&*over, &of_node(volume, node))?.iter().try_for_each(|key| delete(over, volume, key))
+}
+
+fn of_node(volume: VolumeId, node: u64) -> Vec<u8> {
+    keys::with(volume, kind::FENCED, &[&node.to_be_bytes()])
 }
 
 fn key(volume: VolumeId, node: u64, session: SessionId) -> Vec<u8> {
@@ -143,7 +205,7 @@ pub fn row_of_fence_record(session: &SessionInfo) -> Query {
 
 /// Asks for all records that a node has of a volume; [`fenced_sessions`] reads the answer.
 pub fn rows_of_fence_records(volume: VolumeId, node: u64) -> Query {
-    let from = keys::with(volume, kind::FENCED, &[&node.to_be_bytes()]);
+    let from = of_node(volume, node);
     Query::Rows { to: keys::after(&from), from, max: RECORDS_PER_NODE as u32 }
 }
 

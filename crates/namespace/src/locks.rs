@@ -4,6 +4,7 @@
 //! waits for, are the same after a restart. Locks and requests of a session that is over do not count, and go with it.
 
 pub(crate) mod answer;
+pub(crate) mod courtesy;
 mod deadlock;
 pub(crate) mod keys;
 pub(crate) mod ranges;
@@ -87,13 +88,18 @@ impl FileLocks {
         self.holders.iter().position(|holder| holder.party == party)
     }
 
+    fn ranges(&self) -> usize {
+        self.holders.iter().map(|holder| holder.held.ranges.len()).sum()
+    }
+
     /// Another lock takes at most two ranges more.
     fn has_room(&self) -> bool {
-        self.holders.iter().map(|holder| holder.held.ranges.len()).sum::<usize>() + 2 <= RANGES_MAX
+        self.ranges() + 2 <= RANGES_MAX
     }
 
     /// Gives a lock that nothing excludes to its owner. Whether the owner had any on the file before.
     fn grant(&mut self, tx: &mut Tx<'_, '_>, session: SessionId, lock: &Lock) -> Outcome<bool> {
+        courtesy::revoke(tx, self.ino, lock)?;
         let party = (session, lock.owner.id);
         let (at, had_some) = match self.place_of(party) {
             Some(at) => (at, true),

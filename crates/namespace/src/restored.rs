@@ -95,6 +95,7 @@ fn volume(over: &mut Overlay<'_>, id: VolumeId, last: Option<SessionId>) -> Outc
     for session in open {
         sessions::end(over, id, session);
     }
+    crate::fenced::forget_all(over, id)?;
     Ok(SessionId(session))
 }
 

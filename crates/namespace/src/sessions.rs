@@ -173,6 +173,9 @@ pub(crate) fn begin(
         return Err(Errno::ENOSPC.into());
     }
     let epoch = next_epoch(tx)?;
+    if !is_shared {
+        locks::courtesy::revoke_all(tx.over, tx.id)?;
+    }
     tx.volume.next_session = SessionId(id.0 + 1);
     let session =
         Session { epoch, node, incarnation, settled: 0, nonce, is_shared, leases: Lease::None, kind: None };

@@ -137,6 +137,7 @@ fn owner_of(command: &Command) -> Owner {
         | Command::UnpinAll { .. }
         | Command::Lock { .. }
         | Command::Unlock { .. }
+        | Command::ResumeFrom { .. }
         | Command::ForRequest { .. }
         | Command::ReserveInodes
         | Command::TwoWay(..)

@@ -42,6 +42,11 @@ impl Check<'_> {
                     None => continue,
                 },
                 LockKey::Granted { session, .. } => (session, None),
+                // It outlasts its session.
+                LockKey::Courtesy { .. } => {
+                    self.one::<Held>(&key)?;
+                    continue;
+                }
             };
             if !sessions.contains(&session) {
                 self.problem(&key, Fault::NoSession);

@@ -19,6 +19,8 @@ pub(crate) mod class {
     pub(crate) const WAITS: u8 = 4;
     /// By session: a request that has waited and got its lock, and was not told yet.
     pub(crate) const GRANTED: u8 = 5;
+    /// What an owner had locked when its session was fenced.
+    pub(crate) const COURTESY: u8 = 6;
 }
 
 /// The classes of rows that a session has.
@@ -35,13 +37,21 @@ pub(crate) fn is_of_class(key: &[u8], class: u8) -> bool {
     rest.byte() == Some(class)
 }
 
-/// All rows of a class, HELD or QUEUE, of one file, for locks of one kind.
+/// All rows of a class, HELD, QUEUE or COURTESY, of one file, for locks of one kind.
 pub(crate) fn of_file(volume: VolumeId, class: u8, ino: Ino, of: LockKind) -> Vec<u8> {
     with(volume, kind::LOCK, &[&[class], &ino.0.to_be_bytes(), &[of as u8]])
 }
 
 pub(crate) fn held(volume: VolumeId, ino: Ino, session: SessionId, owner: LockOwner) -> Vec<u8> {
-    let mut key = of_file(volume, class::HELD, ino, owner.kind);
+    of_owner(volume, class::HELD, ino, session, owner)
+}
+
+pub(crate) fn courtesy(volume: VolumeId, ino: Ino, session: SessionId, owner: LockOwner) -> Vec<u8> {
+    of_owner(volume, class::COURTESY, ino, session, owner)
+}
+
+fn of_owner(volume: VolumeId, class: u8, ino: Ino, session: SessionId, owner: LockOwner) -> Vec<u8> {
+    let mut key = of_file(volume, class, ino, owner.kind);
     key.extend_from_slice(&session.0.to_be_bytes());
     key.extend_from_slice(&owner.id.to_be_bytes());
     key
@@ -95,6 +105,7 @@ pub(crate) enum LockKey {
     Owned { session: SessionId, ino: Ino, owner: LockOwner },
     Waits { session: SessionId, id: u64, request: u64 },
     Granted { session: SessionId, request: u64 },
+    Courtesy { ino: Ino, session: SessionId, owner: LockOwner },
 }
 
 impl LockKey {
@@ -114,6 +125,10 @@ impl LockKey {
                 let (kind, session) = (kind_of(rest.byte()?)?, SessionId(rest.u64()?));
                 LockKey::Held { ino, session, owner: LockOwner { kind, id: rest.u64()? } }
             }
+            class::COURTESY => {
+                let (kind, session) = (kind_of(rest.byte()?)?, SessionId(rest.u64()?));
+                LockKey::Courtesy { ino, session, owner: LockOwner { kind, id: rest.u64()? } }
+            }
             class::QUEUE => LockKey::Queued { ino, kind: kind_of(rest.byte()?)?, number: rest.u64()? },
             class::OWNED => {
                 let (ino, kind) = (Ino(rest.u64()?), kind_of(rest.byte()?)?);
@@ -131,6 +146,9 @@ impl fmt::Display for LockKey {
         match self {
             LockKey::Held { ino, session, owner: LockOwner { kind, id } } => {
                 write!(f, "lock ino {ino} {kind:?} session {session} owner {id:x}")
+            }
+            LockKey::Courtesy { ino, session, owner: LockOwner { kind, id } } => {
+                write!(f, "courtesy lock ino {ino} {kind:?} session {session} owner {id:x}")
             }
             LockKey::Queued { ino, kind, number } => {
                 write!(f, "lock queue ino {ino} {kind:?} number {number}")

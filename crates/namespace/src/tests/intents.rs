@@ -260,6 +260,13 @@ fn version_13_as_it_was_written() {
         ),
         (Command::FenceSession { volume: VOLUME, session }, "1e 01000000 0300000000000000"),
         (
+            Command::ResumeFrom {
+                fenced: session,
+                locks: vec![(Ino(9), crate::LockOwner { kind: crate::LockKind::Flock, id: 5 })],
+            },
+            "38 0300000000000000 01000000 0900000000000000 02 0500000000000000",
+        ),
+        (
             Command::ReopenBeside { volume: VOLUME, session, epoch: types::Epoch(2), nonce: 1 },
             "1f 01000000 0300000000000000 02000000 0100000000000000",
         ),

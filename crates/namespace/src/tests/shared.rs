@@ -1,5 +1,7 @@
 //! Volumes that several sessions have at a time.
 
+mod courtesy;
+
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -166,7 +168,8 @@ fn only_a_fenced_session_leaves_a_record_and_a_node_keeps_four() {
         world.service(Command::FenceSession { volume: VOLUME, session: mount.session.session });
     }
     let locks = vec![crate::LostLock { ino: file.ino, owner, handle: 6, pid: 7, ranges: vec![range] }];
-    let expected = crate::FenceRecord { journal_seq: 0, replies: vec![(44, reply)], locks };
+    let time = record(&world, &fenced.session).unwrap().time;
+    let expected = crate::FenceRecord { journal_seq: 0, replies: vec![(44, reply)], locks, time };
     assert_eq!((record(&world, &fenced.session), record(&world, &evicted.session)), (Some(expected), None));
     assert_eq!(fenced.run(&mut world, Command::ReserveInodes), Reply::Fenced);
     world.assert_sound();

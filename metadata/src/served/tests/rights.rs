@@ -142,6 +142,7 @@ fn with_slot() -> Vec<Command> {
         },
         Command::Unlock { ino, owner: OWNER, start: 0, last: 1 },
         Command::ForRequest { request: 1, command: Plain(Box::new(Command::Unpin { ino })) },
+        Command::ResumeFrom { fenced: SESSION, locks: vec![(ino, OWNER)] },
         Command::ReserveInodes,
         Command::SetSessionKind(namespace::SessionKind::Locks),
         Command::Publish(namespace::Publish {

@@ -1,0 +1,89 @@
+//! Courtesy locks: those of a fenced session, for as long as nobody else has had a conflicting lock (RFC 8881, section 8.4.3).
+//!
+//! They exclude nobody. Every grant of a conflicting lock deletes them instead, so a row that is still there proves that its owner
+//! may have its locks back. An exclusive mount keeps its locks in its own kernel, so opening one deletes all of them.
+
+use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
+use alloc::vec::Vec;
+use types::{Errno, Ino, SessionId, VolumeId};
+
+use super::keys::{self, class};
+use super::{FileLocks, Holder, RANGES_MAX};
+use crate::fenced::LostLock;
+use crate::keys as row_keys;
+use crate::lock::Lock;
+use crate::overlay::Overlay;
+use crate::row;
+use crate::row::lock::{Held, Owned};
+use crate::rows::{Rows, RowsError};
+use crate::tx::{Fail, Outcome, Tx};
+
+/// Keeps the locks of a session that is being fenced.
+pub(crate) fn keep(tx: &mut Tx<'_, '_>, fenced: SessionId, locks: &[LostLock]) {
+    for LostLock { ino, owner, pid, ranges, .. } in locks.iter().filter(|lock| !lock.ranges.is_empty()) {
+        tx.put(keys::courtesy(tx.id, *ino, fenced, *owner), &Held { pid: *pid, ranges: ranges.clone() });
+    }
+}
+
+/// Deletes what is left of them.
+pub(crate) fn forget(over: &mut Overlay<'_>, volume: VolumeId, fenced: SessionId, locks: &[LostLock]) {
+    locks.iter().for_each(|lock| over.delete(keys::courtesy(volume, lock.ino, fenced, lock.owner)));
+}
+
+/// Deletes all courtesy locks of a volume.
+pub(crate) fn revoke_all(over: &mut Overlay<'_>, volume: VolumeId) -> Result<(), RowsError> {
+    let (prefix, mut found) = (keys::of_class(volume, class::COURTESY), Vec::new());
+    over.scan(&prefix, &row_keys::after(&prefix), false, &mut |key, _| {
+        found.push(key.to_vec());
+        true
+    })?;
+    found.into_iter().for_each(|key| over.delete(key));
+    Ok(())
+}
+
+/// A lock is granted. Each owner with a conflicting courtesy lock loses all of its locks on the file.
+pub(super) fn revoke(tx: &mut Tx<'_, '_>, ino: Ino, lock: &Lock) -> Result<(), RowsError> {
+    let (prefix, mut found) = (keys::of_file(tx.id, class::COURTESY, ino, lock.owner.kind), Vec::new());
+    row::scan(&*tx.over, &prefix, &row_keys::after(&prefix), false, &mut |key, held: Held| {
+        if held.ranges.iter().any(|range| range.excludes(&lock.range)) {
+            found.push(key.to_vec());
+        }
+        true
+    })?;
+    found.into_iter().for_each(|key| tx.over.delete(key));
+    Ok(())
+}
+
+/// Gives `session` those of a fenced session's locks that were not revoked, and whose files still have a name.
+pub(crate) fn restore<'a>(
+    tx: &mut Tx<'_, '_>,
+    fenced: SessionId,
+    session: SessionId,
+    locks: impl Iterator<Item = &'a LostLock>,
+) -> Outcome<()> {
+    let mut files = BTreeMap::new();
+    for &LostLock { ino, owner, handle, .. } in locks {
+        let Some(held) = tx.get::<Held>(&keys::courtesy(tx.id, ino, fenced, owner))? else { continue };
+        match tx.inode(ino).map(|inode| inode.nlink) {
+            // The new session does not keep a removed file.
+            Ok(0) | Err(Fail::Errno(Errno::ESTALE)) => continue,
+            Ok(_) => {}
+            Err(error) => return Err(error),
+        }
+        let file = match files.entry((ino, owner.kind)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(FileLocks::read(tx.over, tx.id, ino, owner.kind)?),
+        };
+        let party = (session, owner.id);
+        if file.place_of(party).is_none()
+            && file.ranges() + held.ranges.len() <= RANGES_MAX
+            && held.ranges.iter().all(|range| file.is_free(party, *range))
+        {
+            tx.put(keys::held(tx.id, ino, session, owner), &held);
+            tx.put(keys::owned(tx.id, session, ino, owner), &Owned { handle });
+            file.holders.push(Holder { party, held });
+        }
+    }
+    Ok(())
+}
