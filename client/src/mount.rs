@@ -43,8 +43,9 @@ impl Mount {
         recovery: Option<Arc<Recovery>>,
         cached: Weak<CachedMount>,
     ) -> Mount {
-        let recovery =
-            recovery.map(|recovery| (Arc::clone(&recovery), tokio::spawn(recovery.run(Arc::clone(&volume)))));
+        let recovery = recovery.map(|recovery| {
+            (Arc::clone(&recovery), tokio::spawn(recovery.run(Arc::clone(&volume), kernel.background_room())))
+        });
         Mount { kernel, volume, recovery, cached }
     }
 

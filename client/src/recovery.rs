@@ -2,11 +2,14 @@
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use meta_client::{OpenSessionError, find_fence_record};
+use clock::Clock;
+use fuse::BackgroundRoom;
+use meta_client::{CallError, OpenSessionError, find_fence_record};
 use namespace::FenceRecord;
 use shared_mount::Resumable;
 use vfs::Loss;
@@ -20,6 +23,15 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// How long calls wait while the volume has an exclusive session, which may only be committing the intents of lost mounts.
 const BUSY_MAX: Duration = Duration::from_secs(120);
+
+/// How long an engine that is starting retries one mount. Its other mounts wait meanwhile.
+const START_MAX: Duration = Duration::from_secs(15);
+
+/// While pages are dropped, the kernel may have this many more background requests than calls are paused. Some may not be read yet.
+const SPARE_REQUESTS: usize = 64;
+
+/// How often that number is adjusted.
+const RECOUNT: Duration = Duration::from_millis(100);
 
 /// Gives the holder the arena of a new session, in the place of the last one.
 pub type KeepArena = Arc<dyn Fn(BorrowedFd<'_>) -> io::Result<()> + Send + Sync>;
@@ -77,7 +89,7 @@ impl Recovery {
     }
 
     /// Replaces each session that is fenced, until one ends in another way.
-    pub(crate) async fn run(self: Arc<Self>, current: Arc<Current>) {
+    pub(crate) async fn run(self: Arc<Self>, current: Arc<Current>, room: BackgroundRoom) {
         loop {
             self.filesystem.until_over().await;
             let _replacing = self.replacing.lock().await;
@@ -89,7 +101,7 @@ impl Recovery {
                 tracing::error!(volume, "the mount has lost access to its volume; remount the volume");
                 return self.filesystem.stop_resuming();
             };
-            if let Err(error) = Box::pin(self.replace(&current, record)).await {
+            if let Err(error) = Box::pin(self.replace(&current, record, &room)).await {
                 let error = format!("{:#}", anyhow::Error::new(error));
                 tracing::error!(volume, error, "cannot resume a fenced mount; remount the volume");
                 return self.filesystem.stop_resuming();
@@ -104,7 +116,12 @@ impl Recovery {
         self.filesystem.stop_resuming();
     }
 
-    async fn replace(&self, current: &Current, mut record: FenceRecord) -> Result<(), StartError> {
+    async fn replace(
+        &self,
+        current: &Current,
+        mut record: FenceRecord,
+        room: &BackgroundRoom,
+    ) -> Result<(), StartError> {
         let old = current.get();
         self.filesystem.drain().await;
         old.abandon().await;
@@ -114,23 +131,12 @@ impl Recovery {
         let vfs = Arc::clone(&old.vfs);
         let loss = crate::start::blocking(move || Loss::of_mount(&vfs, record)).await??;
         let lost = old.vfs.figures().lost.max(loss.files() as u64);
-        self.drop_pages().await?;
-        let began = self.options.clock.elapsed();
-        let volume = loop {
-            let waited = self.options.clock.elapsed() - began;
-            match shared::reopen(&self.options, old.session.info(), &loss).await {
-                Err(error) if may_pass(&error, waited) && !self.is_stopping.load(Ordering::Acquire) => {
-                    let error = format!("{:#}", anyhow::Error::new(error));
-                    request_id::warn_limited!(
-                        volume = self.options.volume,
-                        error,
-                        "cannot resume a fenced mount yet; retrying"
-                    );
-                    self.options.clock.sleep(RETRY).await;
-                }
-                volume => break volume?,
-            }
-        };
+        self.drop_pages(room).await?;
+        let SessionOptions { clock, volume, .. } = &self.options;
+        let may_retry =
+            |error: &StartError, waited| may_pass(error, waited) && !self.is_stopping.load(Ordering::Acquire);
+        let reopen = || shared::reopen(&self.options, old.session.info(), &loss);
+        let volume = retry(clock.as_ref(), volume, may_retry, reopen).await?;
         let running = self.resume(volume, loss).await?;
         *current.volume.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(running);
         current.note_resume(lost);
@@ -138,15 +144,28 @@ impl Recovery {
     }
 
     /// Drops the kernel's pages. The holder must get no new arena before: the next engine would take them for current.
-    pub(crate) async fn drop_pages(&self) -> Result<(), StartError> {
-        if let Some(mut table) = self.kernel.open_files()? {
-            self.filesystem.drop_pages(&mut table, &self.kernel.notify()).await;
+    ///
+    /// The kernel writes dirty pages first, and that needs a background request. Paused asynchronous I/O may have them all.
+    pub(crate) async fn drop_pages(&self, room: &BackgroundRoom) -> Result<(), StartError> {
+        let Some(mut table) = self.kernel.open_files()? else { return Ok(()) };
+        let notify = self.kernel.notify();
+        let mut dropped = pin!(self.filesystem.drop_pages(&mut table, &notify));
+        loop {
+            room.set(self.filesystem.paused_calls() + SPARE_REQUESTS);
+            if tokio::time::timeout(RECOUNT, dropped.as_mut()).await.is_ok() {
+                break;
+            }
         }
+        room.set(0);
         Ok(())
     }
 
     /// Serves the mount with a new session, which is closed after an error.
-    pub(crate) async fn resume(&self, volume: OpenVolume, loss: Loss) -> Result<RunningVolume, StartError> {
+    pub(crate) async fn resume(
+        &self,
+        volume: OpenVolume,
+        mut loss: Loss,
+    ) -> Result<RunningVolume, StartError> {
         let clock = Arc::clone(&self.options.clock);
         let kept = (self.keep)(volume.arena.as_fd()).map_err(StartError::Keep);
         let shared =
@@ -157,10 +176,13 @@ impl Recovery {
                     return Err(error);
                 }
             };
+        let locks = loss.locks.len();
+        self.filesystem.restore_locks(&shared, &mut loss).await;
         tracing::warn!(
             volume = self.options.volume,
             session = %volume.session.info().session,
             files_with_lost_changes = loss.files(),
+            restored_locks = locks - loss.locks.len(),
             lost_locks = loss.locks.len(),
             "resumed a fenced mount in a new session"
         );
@@ -170,17 +192,78 @@ impl Recovery {
     }
 }
 
+/// Repeats `reopen` for as long as `may_retry` accepts its error and the time since the first attempt.
+pub(crate) async fn retry<T, F: Future<Output = Result<T, StartError>>>(
+    clock: &dyn Clock,
+    volume: &str,
+    may_retry: impl Fn(&StartError, Duration) -> bool,
+    reopen: impl Fn() -> F,
+) -> Result<T, StartError> {
+    let began = clock.elapsed();
+    loop {
+        let waited = clock.elapsed() - began;
+        match reopen().await {
+            Err(error) if may_retry(&error, waited) => {
+                let error = format!("{:#}", anyhow::Error::new(error));
+                request_id::warn_limited!(volume, error, "cannot resume a fenced mount yet; retrying");
+            }
+            opened => return opened,
+        }
+        clock.sleep(RETRY).await;
+    }
+}
+
+/// As [`may_pass`], for an engine that is starting. Without the metadata service it could serve no other mount either.
+pub(crate) fn may_pass_at_start(error: &StartError, waited: Duration) -> bool {
+    may_pass(error, waited) && (waited < START_MAX || matches!(error, StartError::Call(CallError::Lost(_))))
+}
+
 /// Whether a new session may succeed later.
 fn may_pass(error: &StartError, waited: Duration) -> bool {
     match error {
         StartError::CommitIntents { .. } | StartError::Replay { .. } | StartError::WriteBackClient { .. } => {
             true
         }
-        StartError::Call(meta_client::CallError::Lost(_)) => true,
+        StartError::Call(CallError::Lost(_)) => true,
         StartError::Session { source: OpenSessionError::Busy { .. }, .. } => waited < BUSY_MAX,
         StartError::Session { source, .. } => {
             matches!(source, OpenSessionError::HasIntents | OpenSessionError::Refused(types::Errno::EAGAIN))
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use clock::SimClock;
+    use types::{Errno, Nanos};
+
+    use super::{CallError, OpenSessionError, StartError, may_pass_at_start, retry};
+
+    /// Whether a starting engine gets a session that fails so many times, and its number of attempts.
+    async fn start(failures: u32, error: fn() -> StartError) -> (bool, u32) {
+        let attempts = Cell::new(0);
+        let reopen = || {
+            attempts.set(attempts.get() + 1);
+            std::future::ready(if attempts.get() > failures { Ok(()) } else { Err(error()) })
+        };
+        (retry(&SimClock::new(Nanos(0)), "v", may_pass_at_start, reopen).await.is_ok(), attempts.get())
+    }
+
+    fn refused(source: OpenSessionError) -> StartError {
+        StartError::Session { volume: "v".into(), source }
+    }
+
+    #[tokio::test]
+    async fn a_starting_engine_retries_what_may_pass_but_keeps_no_other_mount_waiting_for_long() {
+        assert_eq!(start(3, || refused(OpenSessionError::Busy { node: 1 })).await, (true, 4));
+        assert_eq!(start(3, || refused(OpenSessionError::RollingBack)).await, (false, 1));
+        assert_eq!(
+            start(99, || StartError::Replay { volume: "v".into(), errno: Errno::EIO }).await,
+            (false, 16)
+        );
+        assert_eq!(start(99, || StartError::Call(CallError::Lost("away".into()))).await, (true, 100));
     }
 }

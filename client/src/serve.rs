@@ -69,7 +69,7 @@ impl Opened {
             (Some(recovery), Some(loss)) => {
                 let lost = loss.files() as u64;
                 let resumed = async {
-                    recovery.drop_pages().await?;
+                    recovery.drop_pages(&kernel.background_room()).await?;
                     recovery.resume(volume, loss).await
                 };
                 let current =

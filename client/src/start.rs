@@ -19,7 +19,7 @@ use types::{Consistency, Errno, VolumeId, VolumeOptions};
 use vfs::{DiskReservations, Loss, Memory, Parts, Vfs};
 
 use crate::keys::{Keys, UnlockError};
-use crate::recovery::KeepArena;
+use crate::recovery::{KeepArena, may_pass_at_start, retry};
 use crate::shared;
 
 /// Extents that one engine may number.
@@ -359,7 +359,8 @@ pub async fn resume(mount: MountOptions, left: Left) -> Result<Opened, StartErro
     };
     let Some(record) = find_fence_record(options.service.as_ref(), info).await else { return Err(error) };
     let loss = blocking(move || Loss::of_arena(arena.as_fd(), record)).await??;
-    match Box::pin(shared::reopen(options, info, &loss)).await {
+    let reopen = || shared::reopen(options, info, &loss);
+    match Box::pin(retry(options.clock.as_ref(), &options.volume, may_pass_at_start, reopen)).await {
         Ok(volume) => Ok(Opened::new(mount, volume, Some(loss))),
         // Another node has the volume, or it was replaced.
         Err(refusal @ StartError::Session { .. }) => {

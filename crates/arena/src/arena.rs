@@ -452,6 +452,30 @@ impl Arena {
         errors.replace(memory, ino, errno)
     }
 
+    /// Takes back the last late error of an inode, which no handle may have seen. `previous` is the error before it.
+    pub fn withdraw_late_error(&self, ino: Ino, previous: Errno) -> Result<(), MemoryFailed> {
+        let State { memory, errors, .. } = &mut *self.write();
+        errors.withdraw(memory, ino, previous)
+    }
+
+    /// Notes that the mount has begun to leave this arena for a new one. Returns whether an earlier engine had begun already.
+    pub fn abandon(&self) -> Result<bool, MemoryFailed> {
+        crate::inherited::abandon(&mut self.write().memory)
+    }
+
+    /// Stores the replies of earlier sessions in a new arena.
+    ///
+    /// # Panics
+    /// If they are longer than [`INHERITED_MAX`](crate::INHERITED_MAX).
+    pub fn set_inherited_replies(&self, replies: &[u8]) -> Result<(), MemoryFailed> {
+        crate::inherited::write(&mut self.write().memory, replies)
+    }
+
+    /// What [`Arena::set_inherited_replies`] has stored.
+    pub fn inherited_replies(&self) -> Result<Vec<u8>, MemoryFailed> {
+        crate::inherited::read(&self.read().memory)
+    }
+
     /// The inodes whose last late error is `errno`.
     pub fn files_with_late_error(&self, errno: Errno) -> Vec<Ino> {
         self.read().errors.with_errno(errno)

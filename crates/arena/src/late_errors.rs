@@ -20,11 +20,13 @@ pub struct LateError {
     pub errno: Option<Errno>,
 }
 
-/// The table of late errors. When it is full, further inodes share one entry that counts for every inode: then an
+/// The table of late errors. When it is full, its entries are folded into one that counts for every inode: then an
 /// error may be reported once too often, never once too little.
 #[derive(Debug, Default)]
 pub(crate) struct LateErrors {
     own: HashMap<Ino, (u64, LateError)>,
+    /// The unused entries below the highest that was used.
+    free: Vec<u64>,
     shared: LateError,
 }
 
@@ -35,13 +37,51 @@ impl LateErrors {
     }
 
     pub(crate) fn raise(&mut self, memory: &mut Memory, ino: Ino, errno: Errno) -> Result<(), MemoryFailed> {
-        let next = self.own.len() as u64 + 1;
-        let (ino, entry, count) = match self.own.get(&ino) {
-            Some((entry, error)) => (ino, *entry, error.count),
-            None if next < ENTRIES => (ino, next, 0),
-            None => (Ino(0), 0, self.shared.count),
+        if !self.own.contains_key(&ino) && self.own.len() as u64 + 1 == ENTRIES {
+            self.fold(memory, errno)?;
+        }
+        let (entry, count) = match self.own.get(&ino) {
+            Some((entry, error)) => (*entry, error.count),
+            None => (self.free.last().copied().unwrap_or(self.own.len() as u64 + 1), 0),
         };
-        self.store(memory, (ino, entry), count.wrapping_add(1), errno)
+        if entry < ENTRIES {
+            self.store(memory, (ino, entry), count.wrapping_add(1), errno)?;
+            self.free.pop_if(|free| *free == entry);
+        }
+        Ok(())
+    }
+
+    /// Raises the shared count above the count of every inode, and frees their entries. Otherwise each further error would reach
+    /// all open files. Entries with `ENOLCK` stay, because they also mark lost locks.
+    fn fold(&mut self, memory: &mut Memory, errno: Errno) -> Result<(), MemoryFailed> {
+        let folded = self.own.iter().filter(|(_, (_, error))| error.errno != Some(Errno::ENOLCK));
+        let mut folded: Vec<(u64, Ino, u32)> =
+            folded.map(|(ino, (entry, error))| (*entry, *ino, error.count)).collect();
+        let highest = folded.iter().map(|(.., count)| *count).max().unwrap_or(0);
+        self.store(memory, (Ino(0), 0), self.shared.count.wrapping_add(highest).wrapping_add(1), errno)?;
+        folded.sort_unstable();
+        folded.into_iter().rev().try_for_each(|(entry, ino, _)| self.remove(memory, ino, entry))
+    }
+
+    fn remove(&mut self, memory: &mut Memory, ino: Ino, entry: u64) -> Result<(), MemoryFailed> {
+        memory.write(ERRORS.0 + entry * ENTRY, &[0; ENTRY as usize], &[])?;
+        self.own.remove(&ino);
+        self.free.push(entry);
+        Ok(())
+    }
+
+    /// Undoes the last [`LateErrors::raise`] of an inode that has an entry.
+    pub(crate) fn withdraw(
+        &mut self,
+        memory: &mut Memory,
+        ino: Ino,
+        previous: Errno,
+    ) -> Result<(), MemoryFailed> {
+        match self.own.get(&ino).copied() {
+            Some((entry, LateError { count: 1, .. })) => self.remove(memory, ino, entry),
+            Some((entry, error)) => self.store(memory, (ino, entry), error.count.wrapping_sub(1), previous),
+            None => Ok(()),
+        }
     }
 
     /// Changes the last error of an inode that has an entry, but not its count.
@@ -69,7 +109,7 @@ impl LateErrors {
 
     /// Writes the table into the memory of a new arena.
     pub(crate) fn copy_to(&self, memory: &mut Memory) -> Result<LateErrors, MemoryFailed> {
-        let mut copy = LateErrors::default();
+        let mut copy = LateErrors { free: self.free.clone(), ..LateErrors::default() };
         let own = self.own.iter().map(|(ino, (entry, error))| ((*ino, *entry), *error));
         for (place, error) in own.chain([((Ino(0), 0), self.shared)]) {
             if let Some(errno) = error.errno {
@@ -106,6 +146,7 @@ impl LateErrors {
         for (entry, bytes) in bytes.chunks_exact(ENTRY as usize).enumerate() {
             let errno = u32_at(bytes, 12) as i32;
             if errno == 0 {
+                errors.free.extend((entry > 0).then_some(entry as u64));
                 continue;
             }
             let error = LateError { count: u32_at(bytes, 8), errno: Some(Errno(errno)) };
@@ -114,6 +155,9 @@ impl LateErrors {
                 _ => drop(errors.own.insert(Ino(u64_at(bytes, 0)), (entry as u64, error))),
             }
         }
+        let highest = errors.own.values().map(|(entry, _)| *entry).max().unwrap_or(0);
+        errors.free.retain(|entry| *entry < highest);
+        errors.free.shrink_to_fit();
         Ok(errors)
     }
 }

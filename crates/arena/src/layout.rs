@@ -23,8 +23,8 @@ pub(crate) const HEAD: u64 = 80;
 pub(crate) const ERRORS: (u64, u64) = (0x91_0000, 0x1_0000);
 /// Where the first chunk lies.
 pub(crate) const CHUNKS_AT: u64 = 0x100_0000;
-/// Where a later version keeps requests in flight.
-const REQUESTS: (u64, u64) = (0x1_0000, 0x10_0000);
+/// Where the replies of earlier sessions lie.
+pub(crate) const INHERITED: (u64, u64) = (0x1_0000, 0x10_0000);
 /// Where the command slots lie; an exclusive mount uses the first.
 pub(crate) const SLOTS: (u64, u64) = (0x11_0000, 0x40_0000);
 /// Where the journal lies.
@@ -143,7 +143,7 @@ impl Header {
         put(48, &self.geometry.capacity.to_le_bytes());
         put(56, &self.geometry.chunk_bytes.to_le_bytes());
         put(60, &self.geometry.chunks().to_le_bytes());
-        for (n, (at, len)) in [REQUESTS, SLOTS, JOURNAL, ERRORS].into_iter().enumerate() {
+        for (n, (at, len)) in [INHERITED, SLOTS, JOURNAL, ERRORS].into_iter().enumerate() {
             put(64 + 16 * n, &at.to_le_bytes());
             put(72 + 16 * n, &len.to_le_bytes());
         }

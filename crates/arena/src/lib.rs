@@ -18,6 +18,7 @@
 //! | `journal`, `ring` | the journal of commands (write-back log); the ring of its entries |
 //! | `evidence` | idempotence after a failover: which writes were already applied |
 //! | `late_errors` | write-back errors, kept until each open handle has reported them |
+//! | `inherited` | the replies that a shared mount carries from a fenced session to the next one |
 //! | `recover`, `recover_journal` | recovery of writes and of commands after an engine crash |
 //! | `layout`, `entry` | the formats of records and of journal entries |
 
@@ -26,6 +27,7 @@ mod chunks;
 mod entry;
 mod evidence;
 mod index;
+mod inherited;
 mod journal;
 mod late_errors;
 mod layout;
@@ -40,6 +42,7 @@ mod tests;
 
 pub use arena::{AcceptError, Arena, CreateError, Options, RECORD_MAX, Write};
 pub use index::{Record, Summary};
+pub use inherited::INHERITED_MAX;
 pub use journal::{AppendError, CommandJournal, Entry, RanEntry};
 pub use late_errors::LateError;
 pub use layout::{LayoutError, Owner};

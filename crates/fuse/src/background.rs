@@ -11,8 +11,8 @@
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use fuse_mount::{BACKGROUND_MAX, BackgroundControl};
@@ -128,6 +128,36 @@ impl BackgroundLimit {
             control.wake(reads.saturating_sub(reads_before).min(2 * HEADROOM))?;
             reads_before = reads;
             tokio::time::sleep(if limit > limit_before { INTERVAL_WHILE_RISING } else { INTERVAL }).await;
+        }
+    }
+}
+
+/// Makes room for waiting requests other than reads, so that the kernel can still write dirty pages.
+pub struct BackgroundRoom {
+    limit: Weak<BackgroundLimit>,
+    requests: AtomicUsize,
+}
+
+impl BackgroundRoom {
+    pub(crate) fn new(limit: Weak<BackgroundLimit>) -> BackgroundRoom {
+        BackgroundRoom { limit, requests: AtomicUsize::new(0) }
+    }
+
+    /// Counts so many requests as waiting reads, in the place of the last number. The limit is raised before this returns, because
+    /// a raise does not send the requests that the kernel has queued already (`fuse_conn_max_background_write` in fs/fuse/control.c).
+    pub fn set(&self, requests: usize) {
+        let before = self.requests.swap(requests, Ordering::SeqCst);
+        let Some(limit) = self.limit.upgrade() else { return };
+        (requests..before).for_each(|_| limit.end_read());
+        (before..requests).for_each(|_| limit.begin_read());
+        // The task reports a failure.
+        if requests > before
+            && let Ok(mut control) = BackgroundControl::open(limit.device.as_fd(), limit.dev)
+        {
+            let wanted = next_limit(control.limit(), limit.reads(), limit.max);
+            if wanted > control.limit() {
+                let _ = control.set_limit(wanted);
+            }
         }
     }
 }

@@ -31,6 +31,7 @@ mod session;
 mod shards;
 mod users;
 
+pub use background::BackgroundRoom;
 pub use channel::{ReaderLimits, drop_names, prune, send_notices, still_known};
 pub use figures::{BUCKETS, Failures, Figures, LATENCY_BOUNDS_US, OpFigures, OpKind};
 pub use fuse_mount::{MountError, check_mount_point, sync};

@@ -11,7 +11,7 @@ use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use vfs::Filesystem;
 
-use crate::background::BackgroundLimit;
+use crate::background::{BackgroundLimit, BackgroundRoom};
 use crate::channel::{self, ReaderLimits};
 use crate::figures::Figures;
 use crate::pages::PageCoherence;
@@ -66,6 +66,7 @@ pub struct Session {
     figures: Arc<Figures>,
     ended: watch::Receiver<Option<Ended>>,
     filesystem: Weak<dyn Filesystem>,
+    background: Weak<BackgroundLimit>,
 }
 
 impl Session {
@@ -98,14 +99,19 @@ impl Session {
         let (served, filesystem) = (Arc::clone(&filesystem), Arc::downgrade(&filesystem));
         let background = BackgroundLimit::new(kept, runtime.clone())
             .map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
-        let readers = readers.into();
+        let (readers, limit) = (readers.into(), Arc::downgrade(&background));
         let server =
             Server::new(served, runtime, Arc::clone(&figures), background, readers.min, kept.was_served);
         let ended = channel::take_over(server, kept, readers)?;
         if kept.agreed.is_shared() {
             fuse_mount::mark_bind_mounts(fuse_mount::Watched::Device(kept.place.dev));
         }
-        Ok(Session { place: kept.place.clone(), figures, ended, filesystem })
+        Ok(Session { place: kept.place.clone(), figures, ended, filesystem, background: limit })
+    }
+
+    /// A means to raise the kernel's limit on background requests.
+    pub fn background_room(&self) -> BackgroundRoom {
+        BackgroundRoom::new(Weak::clone(&self.background))
     }
 
     /// Stores all writes, including the kernel's dirty pages, as syncfs(2) would if the kernel passed it on.

@@ -16,7 +16,7 @@ use namespace::{
     granted_requests, granted_to, locked_by, locked_files,
 };
 use tokio::sync::{Notify, OnceCell, RwLock};
-use types::{Errno, Ino};
+use types::{Errno, Ino, SessionId};
 use vfs::{Ctx, Handle, Outcome, errno};
 
 use crate::mount::SharedMount;
@@ -159,6 +159,24 @@ impl SharedMount {
     /// repeated. No call may be running.
     pub fn retain_known_locks(&self, locks: &mut Vec<LostLock>) {
         locks.retain(|lock| self.locks.find(lock.ino, lock.owner).is_none_or(|owned| owned.is_told));
+    }
+
+    /// Asks for these locks of the mount's fenced session; [`SharedMount::has_locks`] then shows which it got. No call may have been
+    /// served yet.
+    pub(crate) async fn take_over_locks(
+        &self,
+        fenced: SessionId,
+        locks: Vec<(Ino, LockOwner)>,
+    ) -> Result<(), Errno> {
+        match self.call_lock(Command::ResumeFrom { fenced, locks }).await? {
+            Reply::Done => self.find_locks().await,
+            other => Err(errno::of_wrong_reply(&other)),
+        }
+    }
+
+    /// Whether an owner may have locks on a file.
+    pub(crate) fn has_locks(&self, ino: Ino, owner: LockOwner) -> bool {
+        self.locks.find(ino, owner).is_some()
     }
 
     /// A signal reached the caller of a request. If that waits for a lock it ends soon: with the lock, or with `EINTR`.

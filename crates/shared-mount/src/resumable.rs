@@ -8,11 +8,11 @@
 //! 2. [`Resumable::drain`], then end the tasks of the old mount, call [`SharedMount::retain_known_locks`], and take its [`Loss`].
 //! 3. [`Resumable::drop_pages`].
 //! 4. Open a session with [`Loss::replies`] and [`Loss::next_arena`], and build a mount that knows of an earlier engine.
-//! 5. [`Resumable::resume`].
+//! 5. Give the holder that arena, then [`Resumable::restore_locks`] and [`Resumable::resume`].
 //!
 //! | module | has |
 //! |---|---|
-//! | `lost_locks` | errors for programs whose locks ended with the session |
+//! | `lost_locks` | restoring the locks of a fenced session; errors for programs whose locks stay lost |
 //! | `stale_pages` | the invalidation of the kernel's pages between two sessions |
 
 mod lost_locks;
@@ -66,6 +66,8 @@ struct Paused {
     accepted: Vec<u64>,
     /// Running requests that a mount has answered early. They must not be repeated.
     interrupted: BTreeSet<u64>,
+    /// The files whose dirty pages were refused.
+    unwritten: BTreeSet<Ino>,
     /// The kernel is still resending the requests of an earlier engine.
     awaits_resends: bool,
 }
@@ -118,6 +120,11 @@ impl Resumable {
         is_last && mount.is_none_or(|mount| mount.is_over())
     }
 
+    /// How many calls wait for the next mount.
+    pub fn paused_calls(&self) -> usize {
+        self.paused().calls.len()
+    }
+
     /// Resolves when the present session is over. Cancel safe.
     pub async fn until_over(&self) {
         if let Some(mount) = self.mount() {
@@ -142,6 +149,7 @@ impl Resumable {
             loss.accepted.sort_unstable();
             paused.accepted = loss.accepted;
             paused.forget_answered();
+            paused.unwritten.clear();
         }
         self.change(|current| current.mount = Some(mount));
     }
@@ -199,7 +207,7 @@ impl Resumable {
     /// Lets a call wait for the next mount, or fails it.
     fn pause(&self, op: &Op, ctx: Ctx) -> Result<Pause<'_>, Errno> {
         let mut paused = self.paused();
-        let fill = stale_pages::admit(op, &paused)?;
+        let fill = stale_pages::admit(op, &mut paused)?;
         let key = paused.next_key;
         paused.next_key += 1;
         let truncates = match op {

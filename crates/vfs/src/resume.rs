@@ -25,6 +25,11 @@ impl Vfs {
         let mut vfs = Vfs::new(parts);
         vfs.table.was_before();
         vfs.resumed = true;
+        let inherited = crate::shared::inherited_replies(&vfs.arena).map_err(|error| {
+            tracing::error!(%error, "cannot read the replies of earlier sessions");
+            Errno::EIO
+        })?;
+        vfs.volume.session.inherit_replies(inherited);
         vfs.space.refresh(&vfs.volume).await?;
         match vfs.leases() {
             // A write lease is returned only after the file's records are gone.

@@ -9,12 +9,14 @@
 //! | `write_through` | writes that are durable when they return |
 //! | `replay` | replay of the intents that another shared mount has left behind |
 //! | `loss`, `discard`, `unreported` | what a fenced session has lost; giving up one file's writes; losses that no call has returned |
+//! | `inherited` | the replies of fenced sessions, which the arena keeps |
 //! | `privileges` | removal of file capabilities when data changes |
 //! | `compact` | compaction of small writes beside other writers |
 
 mod buffer;
 mod compact;
 mod discard;
+mod inherited;
 mod loss;
 mod privileges;
 mod replay;
@@ -28,6 +30,7 @@ use types::{Dseq, Errno, Ino};
 pub(crate) use self::buffer::credit_for;
 pub(crate) use self::compact::Pieces;
 pub use self::discard::Backlog;
+pub(crate) use self::inherited::inherited_replies;
 pub(crate) use self::loss::LOCKS_LOST;
 pub use self::loss::{LockLoss, Loss, LossError};
 pub(crate) use self::unreported::Unreported;

@@ -191,8 +191,29 @@ fn late_errors_count_and_share_an_entry_when_the_table_is_full() {
         assert_eq!(arena.raise_late_error(Ino(ino), Errno::EIO).expect("raised").count, 1);
     }
     assert_eq!(arena.late_error(Ino(8)).count, 0, "the table is just full");
-    let shared = arena.raise_late_error(Ino(8), Errno::EDQUOT).expect("raised");
-    assert_eq!(shared, LateError { count: 1, errno: Some(Errno::EDQUOT) });
-    assert_eq!(arena.late_error(Ino(9)).count, 1, "an inode without an entry has the error too");
-    assert_eq!(arena.late_error(Ino(7)).count, 3);
+    arena.replace_late_error(Ino(200), Errno::ENOLCK).expect("replaced");
+    let raised = arena.raise_late_error(Ino(8), Errno::EDQUOT).expect("raised");
+    assert_eq!(raised, LateError { count: 4, errno: Some(Errno::EDQUOT) });
+    let counts = [7, 9, 100].map(|ino| arena.late_error(Ino(ino)).count);
+    assert_eq!(counts, [3; 3], "every inode has a count that it never had before");
+
+    // The entries are free again, also for the next engine.
+    let (arena, _) = crate::Arena::recover(super::fd_of(&arena)).expect("an arena");
+    for ino in 10_000..10_000 + 4093 {
+        assert_eq!(arena.raise_late_error(Ino(ino), Errno::EIO).expect("raised").count, 4);
+    }
+    let (arena, _) = crate::Arena::recover(super::fd_of(&arena)).expect("an arena");
+    assert_eq!([8, 9, 10_000].map(|ino| arena.late_error(Ino(ino)).count), [4, 3, 4]);
+    assert_eq!(arena.files_with_late_error(Errno::ENOLCK), [Ino(200)]);
+}
+
+#[test]
+fn a_withdrawn_late_error_leaves_no_trace() {
+    let arena = small();
+    let before = arena.raise_late_error(Ino(7), Errno::ENOSPC).expect("raised");
+    for ino in (7..5_000).map(Ino) {
+        arena.raise_late_error(ino, Errno::ENOLCK).expect("raised");
+        arena.withdraw_late_error(ino, Errno::ENOSPC).expect("withdrawn");
+    }
+    assert_eq!([7, 8].map(|ino| arena.late_error(Ino(ino))), [before, LateError::default()]);
 }

@@ -89,6 +89,20 @@ fn reads_proceed_while_500_others_wait() {
 }
 
 #[test]
+fn room_for_other_requests_is_made_at_once_and_taken_back() {
+    let Some((mount, kept)) = mount(2.into(), |memory| memory, |_| {}) else { return };
+    // Blocks the task that follows the reads.
+    let (unblock, blocked) = std::sync::mpsc::channel::<()>();
+    mount.runtime.spawn(async move { _ = blocked.recv() });
+    let room = mount.session.background_room();
+    room.set(500);
+    assert!(control(&kept).limit() >= 500 + BACKGROUND_MAX);
+    drop(unblock);
+    room.set(0);
+    wait_until("the limit is restored", || control(&kept).limit() == BACKGROUND_MAX);
+}
+
+#[test]
 fn a_successor_lowers_a_limit_that_no_read_needs() {
     let prepare = |kept: &mut HeldMount| {
         control(kept).set_limit(5_000).expect("raised");

@@ -91,6 +91,13 @@ impl WriteBackClient {
         std::mem::take(&mut *self.names_changed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// See [`SharedSession::inherit_replies`](crate::SharedSession::inherit_replies). An exclusive mount has no earlier session.
+    pub fn inherit_replies(&self, replies: Vec<(u64, Reply)>) {
+        if let Some(shared) = &self.shared {
+            shared.session.inherit_replies(replies);
+        }
+    }
+
     /// What the request `unique` is to be answered: it was run, by this engine or by one before. `None` if its effect is
     /// in no journal, or the reply to it is not known yet.
     ///

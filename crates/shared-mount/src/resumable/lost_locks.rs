@@ -1,23 +1,40 @@
 //! Locks that ended with a session, and that their owners still believe they hold.
 //!
-//! They are not taken again, because another program may have held them in between. As on NFS and CephFS, I/O through the
-//! descriptors that were open on such a file fails until all its lost locks are released. A lock often guards other files too,
-//! so a process that has lost an exclusive lock cannot change anything until it releases that lock. Nor can its
-//! descendants if it is an flock(2), which they inherit: flock(1) takes one, and runs its command in a child.
+//! A lock is restored if nobody else has had a conflicting one in between, and if its file is as its owner left it. Otherwise it is
+//! lost. As on NFS and CephFS, I/O through the descriptors that were open on such a file then fails until all its lost locks are
+//! released. A lock often guards other files too, so a process that has lost an exclusive lock cannot change anything until it
+//! releases that lock. Nor can its descendants if it is an flock(2), which they inherit: flock(1) takes one, and runs its command in
+//! a child.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use namespace::{LockKind, LockOwner, LostLock, clear_lock_range};
 use types::Ino;
-use vfs::{Ctx, Handle, LockLoss, Op, Vfs};
+use vfs::{Ctx, Handle, LockLoss, Loss, Op, Vfs};
 
+use super::Resumable;
+use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
-/// How far up the tree of processes the owner of a lock is looked for.
-const ANCESTORS_MAX: usize = 32;
+impl Resumable {
+    /// Gets those locks back that can be restored, and has the fence record deleted. The holder must have the arena of `mount`, in
+    /// which all locks are marked as lost: if the engine dies now, they stay lost.
+    pub async fn restore_locks(&self, mount: &SharedMount, loss: &mut Loss) {
+        let unwritten = std::mem::take(&mut self.paused().unwritten);
+        // The owner of a lock may cache its file, and would continue from changes that no longer exist.
+        let intact =
+            loss.locks.iter().filter(|lock| loss.is_intact(lock.ino) && !unwritten.contains(&lock.ino));
+        let wanted = intact.map(|lock| (lock.ino, lock.owner)).collect();
+        match mount.take_over_locks(loss.session(), wanted).await {
+            Ok(()) => loss.restore_locks(&mount.vfs, |lock| mount.has_locks(lock.ino, lock.owner)),
+            Err(error) => {
+                tracing::warn!(%error, "cannot restore the locks of a fenced session, so they are lost")
+            }
+        }
+    }
+}
 
 /// See the module.
 #[derive(Default)]
@@ -80,7 +97,7 @@ impl LostLocks {
                 false
             }
         };
-        uses_stale_handle || op.is_non_idempotent() && self.has_lost_exclusive_lock(ctx.pid)
+        uses_stale_handle || op.is_non_idempotent() && self.has_lost_exclusive_lock(ctx)
     }
 
     fn note_release(&self, vfs: &Vfs, op: &Op) {
@@ -103,8 +120,8 @@ impl LostLocks {
         }
     }
 
-    /// Whether a thread belongs to a process that has lost an exclusive lock, or has inherited one.
-    fn has_lost_exclusive_lock(&self, thread: u32) -> bool {
+    /// Whether the caller belongs to a process that has lost an exclusive lock, or has inherited one.
+    fn has_lost_exclusive_lock(&self, ctx: Ctx) -> bool {
         let mut processes: Vec<(u32, LockKind)> = {
             let files = self.files();
             let locks = files.values().flat_map(|file| &file.owners);
@@ -115,22 +132,10 @@ impl LostLocks {
         };
         processes.sort_unstable();
         processes.dedup();
-        let has_thread =
-            |pid: u32| pid == thread || Path::new(&format!("/proc/{pid}/task/{thread}")).exists();
         let has_inherited = || {
             processes.iter().any(|(_, kind)| *kind == LockKind::Flock)
-                && std::iter::successors(parent_of(thread), |pid| parent_of(*pid))
-                    .take(ANCESTORS_MAX)
-                    .any(|pid| processes.contains(&(pid, LockKind::Flock)))
+                && ctx.ancestors().any(|pid| processes.contains(&(pid, LockKind::Flock)))
         };
-        thread != 0 && (processes.iter().any(|(pid, _)| has_thread(*pid)) || has_inherited())
+        processes.iter().any(|(pid, _)| ctx.is_thread_of(*pid)) || has_inherited()
     }
-}
-
-/// The parent of a thread's process, if both can be seen.
-fn parent_of(thread: u32) -> Option<u32> {
-    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
-    parent.trim().parse::<u32>().ok().filter(|parent| *parent != 0)
 }

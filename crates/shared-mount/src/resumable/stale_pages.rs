@@ -35,10 +35,13 @@ const CHECK: Duration = Duration::from_millis(20);
 const STUCK: Duration = Duration::from_secs(2);
 
 /// Checks that an operation may wait for the next session. Returns the pages that it fills.
-pub(super) fn admit(op: &Op, paused: &Paused) -> Result<Option<(NodeId, Range<u64>)>, Errno> {
+pub(super) fn admit(op: &Op, paused: &mut Paused) -> Result<Option<(NodeId, Range<u64>)>, Errno> {
     match *op {
         // The kernel reports this at the next msync(2), fsync(2) or close(2).
-        Op::Write { flags, .. } if flags.write_back => Err(Errno::EIO),
+        Op::Write { ino, flags, .. } if flags.write_back => {
+            paused.unwritten.insert(NodeId(ino).ino());
+            Err(Errno::EIO)
+        }
         Op::Read { ino, offset, len, flags, .. } if flags.fills_pages => {
             let fills = paused.calls.values().filter(|call| call.fill.is_some());
             if u64::from(len) > MAX_PAGE && fills.count() >= FILLS_MAX {

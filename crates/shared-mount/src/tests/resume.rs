@@ -1,5 +1,7 @@
 //! A fenced mount resumes in a new session.
 
+mod locks;
+
 use std::os::fd::AsFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -85,13 +87,14 @@ impl Node {
         // The task of its leases ends by itself.
         sleep(Duration::from_secs(3)).await;
         old.retain_known_locks(&mut record.locks);
-        let loss = Loss::of_mount(&old.vfs, record).expect("its arena");
+        let mut loss = Loss::of_mount(&old.vfs, record).expect("its arena");
         let session = SharedSession::open(self.service(), self.world.volume, 7, 1).await.expect("a session");
         session.inherit_replies(loss.replies());
         let arena = loss.next_arena(session.session().info()).expect("an arena");
         let arena = arena.as_fd().try_clone_to_owned().expect("a descriptor");
         let next = self.world.over(session, old.leases().consistency(), Some(arena)).await;
         next.unique.store(self.mount.unique.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.front.restore_locks(&next.shared, &mut loss).await;
         tokio::spawn(Arc::clone(&next.shared).run_leases());
         let files = loss.files();
         self.front.resume(Arc::clone(&next.shared), loss);
@@ -102,6 +105,17 @@ impl Node {
     async fn fence_and_resume(&mut self) -> usize {
         self.end_session(false).await;
         self.resume().await
+    }
+
+    /// The same, and the other mount locks and unlocks the file in between.
+    async fn lose_lock(&mut self, ino: Ino, lock: Lock) {
+        self.end_session(false).await;
+        assert_eq!(self.other.run(Op::SetLock { ino, lock, waits: false }).await, DONE);
+        assert_eq!(
+            self.other.run(Op::Unlock { ino, owner: lock.owner, start: 0, last: u64::MAX }).await,
+            DONE
+        );
+        assert_eq!(self.resume().await, 0);
     }
 }
 
@@ -232,6 +246,35 @@ async fn a_request_in_flight_takes_effect_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_second_fault_before_its_reply_does_not_run_a_request_again() {
+    for is_failover in [false, true] {
+        let mut node = Node::new(Consistency::Strict).await;
+        let (file, applied) = (node.file("file", b"-").await, node.mount.ctx(0));
+        assert_eq!(node.front.serve(write(file, b"a", APPEND), applied).await, Ok(Outcome::Written(1)));
+        node.fence_and_resume().await;
+        if is_failover {
+            node.mount = node.world.taken_over(node.mount).await;
+            node.front = Arc::new(Resumable::new(Arc::clone(&node.mount.shared)));
+        } else {
+            node.fence_and_resume().await;
+        }
+        let again = node.front.serve(write(file, b"a", APPEND), Ctx { resent: true, ..applied }).await;
+        assert_eq!(again, Ok(Outcome::Written(1)));
+        assert_eq!(node.other.read(file.0, 0, 9).await, Ok(b"-a".to_vec()), "failover: {is_failover}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_a_fenced_session_had_accepted_fails_also_after_a_failover() {
+    let mut node = Node::new(Consistency::Cached).await;
+    let (file, accepted) = (node.file("file", b"-").await, node.mount.ctx(0));
+    assert_eq!(node.front.serve(write(file, b"a", APPEND), accepted).await, Ok(Outcome::Written(1)));
+    assert_eq!(node.fence_and_resume().await, 1);
+    let next = node.world.taken_over(node.mount).await;
+    assert_eq!(next.shared.serve(write(file, b"a", APPEND), Ctx { resent: true, ..accepted }).await, EIO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_attempt_does_not_hide_that_its_request_was_run() {
     let node = Node::new(Consistency::Strict).await;
     node.end_session(false).await;
@@ -254,7 +297,7 @@ async fn the_owner_of_a_lost_lock_gets_errors_until_it_unlocks() {
     };
     let set_lock = || Op::SetLock { ino: file.0, lock, waits: false };
     assert_eq!(node.run(set_lock()).await, DONE);
-    assert_eq!(node.fence_and_resume().await, 0);
+    node.lose_lock(file.0, lock).await;
     assert_eq!(node.mount.shared.vfs.files_with_lost_locks(), [file.0], "for the next engine");
 
     let unlock = |start, last| Op::Unlock { ino: file.0, owner, start, last };
@@ -283,7 +326,7 @@ async fn the_children_of_a_process_share_its_lost_flock() {
         let owner = LockOwner { kind, id: 5 };
         let lock = Lock { owner, handle: handle.0, pid: parent, range: LockRange::whole(true) };
         assert_eq!(node.run(Op::SetLock { ino, lock, waits: false }).await, DONE);
-        node.fence_and_resume().await;
+        node.lose_lock(ino, lock).await;
         assert_eq!(node.run_as(child, overwrite(data, b"x")).await, outcome, "{kind:?}");
         assert_eq!(node.run(Op::Release { ino, handle }).await, DONE);
         assert_eq!(node.run_as(child, overwrite(data, b"y")).await, Ok(Outcome::Written(1)));

@@ -10,9 +10,9 @@ use std::os::fd::{AsFd, BorrowedFd};
 use arena::{Arena, CreateError, FoundEntry, MemoryFailed, Owner, RecoverError};
 use namespace::{Command, Expected, FenceRecord, Journaled, LostLock, Reply, SessionInfo};
 use planted_bugs::Bug;
-use types::{Dseq, Errno, Ino};
+use types::{Dseq, Errno, Ino, SessionId};
 
-use super::Unreported;
+use super::{Unreported, inherited};
 use crate::op::Handle;
 use crate::vfs::Vfs;
 
@@ -22,15 +22,19 @@ pub(crate) const LOCKS_LOST: Errno = Errno::ENOLCK;
 /// See the module.
 pub struct Loss {
     arena: Arena,
-    /// The files and directories that have lost changes, and whose late errors are raised.
+    /// The files and directories that have lost changes.
     files: BTreeSet<Ino>,
+    /// Those of them whose late errors are not raised yet.
+    unraised: BTreeSet<Ino>,
+    /// An earlier engine died while it resumed the mount, so `files` may lack some whose dirty pages it has dropped.
+    is_incomplete: bool,
     /// What the next session still has to report, also of earlier ones.
     unreported: Unreported,
     /// Requests whose commands were applied.
     replies: Vec<(u64, Reply)>,
     /// The requests whose writes were accepted, in ascending order. Whether those were stored is not known.
     pub accepted: Vec<u64>,
-    /// The locks that the session held.
+    /// The locks that the session held, and that the next one does not have.
     pub locks: Vec<LostLock>,
 }
 
@@ -76,9 +80,11 @@ impl Loss {
         with_lost_data: Option<&Unreported>,
     ) -> Result<Loss, LossError> {
         let (arena, arena::Recovery { journal, .. }) = Arena::recover(arena.try_clone_to_owned()?)?;
-        let FenceRecord { journal_seq, mut replies, locks } = record;
+        let FenceRecord { journal_seq, mut replies, locks, .. } = record;
+        let is_incomplete = arena.abandon()?;
         // Such an attempt changed nothing, and must not hide a later one of the same request in another slot.
         replies.retain(|(_, reply)| !matches!(reply, Reply::Failed(_) | Reply::Copied { bytes: 0, .. }));
+        replies.splice(..0, inherited::inherited_replies(&arena)?);
         // The reply to the last batch may be all that was lost.
         let applied =
             journal.busy.filter(|_| journal_seq >= journal.seq).map_or(journal.acked, |(_, last)| last);
@@ -99,21 +105,24 @@ impl Loss {
             files.extend(with_lost_data.is_none().then_some(dirty.ino));
         }
         accepted.sort_unstable();
-        // The locks first, so that they get entries of their own. Their mark must be the last error of a file.
-        let locked: BTreeSet<Ino> = locks.iter().map(|lock| lock.ino).collect();
-        for ino in &locked {
-            arena.raise_late_error(*ino, LOCKS_LOST)?;
-        }
-        for ino in files.iter().filter(|ino| !locked.contains(ino)) {
-            arena.raise_late_error(*ino, Errno::EIO)?;
-        }
         let unreported = Unreported::default();
         if let Some(raised) = with_lost_data {
             unreported.inherit(raised);
         }
         files.iter().for_each(|ino| unreported.add(*ino));
+        let unraised = files.clone();
         files.extend(with_lost_data.map(Unreported::files).unwrap_or_default());
-        Ok(Loss { arena, files, unreported, replies, accepted, locks })
+        Ok(Loss { arena, files, unraised, is_incomplete, unreported, replies, accepted, locks })
+    }
+
+    /// The session that was fenced.
+    pub fn session(&self) -> SessionId {
+        self.arena.owner().session
+    }
+
+    /// Whether a file has certainly lost none of the changes that the mount had accepted.
+    pub fn is_intact(&self, ino: Ino) -> bool {
+        !self.is_incomplete && !self.files.contains(&ino)
     }
 
     /// How many files and directories have lost changes.
@@ -126,13 +135,42 @@ impl Loss {
         self.replies.clone()
     }
 
-    /// Creates the arena of the next session. It has the late errors, and continues the numbers of handles.
+    /// Creates the arena of the next session. It has the late errors and the replies, and continues the numbers of handles.
+    /// All locks are marked as lost there, until [`Loss::restore_locks`].
     ///
     /// # Errors
     /// If there is no memory for it.
     pub fn next_arena(&self, session: SessionInfo) -> Result<Arena, CreateError> {
         let owner = Owner { volume: session.volume, session: session.session, epoch: session.epoch };
-        self.arena.successor(owner, !planted_bugs::is(Bug::LostWriteUnreported))
+        let keeps_errors = !planted_bugs::is(Bug::LostWriteUnreported);
+        let next = self.arena.successor(owner, keeps_errors)?;
+        inherited::store(&next, &self.replies, &self.accepted)?;
+        // The mark of lost locks must be the last error of a file.
+        let locked = self.locked_files();
+        for ino in self.unraised.difference(&locked).filter(|_| keeps_errors) {
+            next.raise_late_error(*ino, Errno::EIO)?;
+        }
+        for ino in locked {
+            next.raise_late_error(ino, LOCKS_LOST)?;
+        }
+        Ok(next)
+    }
+
+    /// Removes the locks that the next session has got back, and the marks of the files that have lost no others. `vfs` is over
+    /// the [`Loss::next_arena`], and has served no call yet.
+    pub fn restore_locks(&mut self, vfs: &Vfs, is_restored: impl Fn(&LostLock) -> bool) {
+        let marked = self.locked_files();
+        self.locks.retain(|lock| !is_restored(lock));
+        for ino in marked.difference(&self.locked_files()) {
+            let previous = self.arena.late_error(*ino).errno.unwrap_or(Errno::EIO);
+            if let Err(error) = vfs.arena.withdraw_late_error(*ino, previous) {
+                tracing::warn!(ino = ino.0, %error, "cannot record that locks were restored");
+            }
+        }
+    }
+
+    fn locked_files(&self) -> BTreeSet<Ino> {
+        self.locks.iter().map(|lock| lock.ino).collect()
     }
 }
 

@@ -134,7 +134,8 @@ pub fn evicted(_: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     is_unchanged(&mount)
 }
 
-/// A client with a lock is cut off, frozen or killed, while a program on another one waits for that lock.
+/// A client with a lock is cut off, frozen or killed, while a program on another one waits for that lock. It keeps a second lock,
+/// which nobody has taken.
 pub fn locked(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
     type Does = fn(&mut Lab, &Target) -> anyhow::Result<()>;
     let faults: [(&str, Does, Does); 3] = [
@@ -143,23 +144,32 @@ pub fn locked(run: &Run, lab: &mut Lab) -> anyhow::Result<()> {
         ("killed", Lab::stop, Lab::resume),
     ];
     let (client, mount, other) = (target("client-4")?, lab.mount(4), lab.mount(1));
-    let is_locked_within = |within: Duration| {
+    let is_locked_within = |name: &str, within: Duration| {
         let mut flock = Command::new("flock");
-        flock.arg(format!("--timeout={}", within.as_secs())).arg(other.join("written")).arg("true");
+        flock.arg(format!("--timeout={}", within.as_secs())).arg(other.join(name)).arg("true");
         shell::output(&mut flock).map(|output| output.status.success())
     };
     for (what, begin, end) in faults.into_iter().take(run.count(1, faults.len())) {
         fs::write(mount.join("written"), BEFORE).context("write")?;
         let holder = Program::start(&mount.join("written"), "flock 3", OVERWRITE)?;
-        ensure!(!is_locked_within(Duration::ZERO)?, "void: the client has no lock");
+        let keeper = Program::start(&mount.join("kept"), "flock 3", &format!("{OVERWRITE} conv=fsync"))?;
+        ensure!(!is_locked_within("written", Duration::ZERO)?, "void: the client has no lock");
         begin(lab, &client)?;
         let began = Instant::now();
-        let is_locked = is_locked_within(GOES_ON_WITHIN);
+        let is_locked = is_locked_within("written", GOES_ON_WITHIN);
         let took = began.elapsed();
         end(lab, &client)?;
         ensure!(is_locked?, "a client that is {what} has its lock after {took:.1?}");
         println!("shared: the lock of a client that is {what} was another one's after {took:.1?}");
         ensure!(!holder.go_on()?.status.success(), "a client that was {what} may write without its lock");
+        // The holder's write has waited for the mount to resume.
+        let is_kept = !is_locked_within("kept", Duration::ZERO)?;
+        let written = keeper.go_on()?;
+        ensure!(
+            what == "killed" || is_kept && written.status.success(),
+            "a client that was {what} has lost a lock that nobody took: {}",
+            shell::printed(&written)
+        );
         lab.kill(&client)?;
         is_unchanged(&other)?;
         is_unchanged(&mount)?;

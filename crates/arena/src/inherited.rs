@@ -1,0 +1,37 @@
+//! What a shared mount carries from one session to the next. The caller encodes the replies.
+
+use checksum::crc32c;
+
+use crate::layout::{INHERITED, u32_at};
+use crate::memory::{Memory, MemoryFailed};
+
+/// The mark of an abandoned arena, and then the length and the checksum of the replies.
+const MARK_AT: u64 = INHERITED.0;
+const HEAD_AT: u64 = INHERITED.0 + 8;
+const REPLIES_AT: u64 = INHERITED.0 + 16;
+
+/// The most bytes of inherited replies.
+pub const INHERITED_MAX: usize = (INHERITED.1 - 16) as usize;
+
+/// Sets the mark, and returns whether it was set before.
+pub(crate) fn abandon(memory: &mut Memory) -> Result<bool, MemoryFailed> {
+    let mut mark = [0; 4];
+    memory.read(MARK_AT, &mut mark)?;
+    memory.write(MARK_AT, &1_u32.to_le_bytes(), &[])?;
+    Ok(mark != [0; 4])
+}
+
+pub(crate) fn write(memory: &mut Memory, replies: &[u8]) -> Result<(), MemoryFailed> {
+    assert!(replies.len() <= INHERITED_MAX, "the inherited replies exceed their area");
+    let head = [(replies.len() as u32).to_le_bytes(), crc32c(replies).to_le_bytes()].concat();
+    memory.write(HEAD_AT, &head, replies)
+}
+
+/// Empty if there are none, or if they are damaged.
+pub(crate) fn read(memory: &Memory) -> Result<Vec<u8>, MemoryFailed> {
+    let mut head = [0; 8];
+    memory.read(HEAD_AT, &mut head)?;
+    let mut replies = vec![0; INHERITED_MAX.min(u32_at(&head, 0) as usize)];
+    memory.read(REPLIES_AT, &mut replies)?;
+    Ok(if crc32c(&replies) == u32_at(&head, 4) { replies } else { Vec::new() })
+}
