@@ -7,10 +7,12 @@
 //! |---|---|
 //! | `wakeups` | when a lifetime has begun |
 //! | `ending` | the invalidations before a lease is returned |
+//! | `lockers` | the slow requests behind which no expiry may queue |
 //! | `gates` | what keeps callers from names that cannot be expired at once |
 
 mod ending;
 mod gates;
+mod lockers;
 mod wakeups;
 
 use std::collections::HashMap;
@@ -24,6 +26,7 @@ use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Op, Outcome, Threads, without_set_id};
 
 use self::gates::Gates;
+use self::lockers::Lockers;
 use self::wakeups::{Wakeup, Wakeups};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
@@ -63,6 +66,7 @@ pub(crate) struct Shown {
 pub(crate) struct Lifetimes {
     given: Mutex<HashMap<Ino, Given>>,
     pub(crate) wakeups: Arc<Wakeups>,
+    pub(crate) lockers: Arc<Lockers>,
     gates: Arc<Gates>,
     expires_names: bool,
     /// After a failover: when everything that the previous engine gave out has expired.
@@ -122,6 +126,7 @@ impl Lifetimes {
         Lifetimes {
             given: Mutex::default(),
             wakeups: Arc::default(),
+            lockers: Arc::default(),
             gates: Arc::default(),
             expires_names,
             inherited_until,

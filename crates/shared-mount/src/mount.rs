@@ -133,6 +133,7 @@ impl SharedMount {
         let is_through_alias = op.is_non_idempotent() && !id.is_primary();
         let is_checked = !self.is_second_attempt(ctx, id, op) && is_retried(op) && self.caches_names();
         let has_two_paths = has_two_paths(op);
+        let _locker = self.expires_exactly().then(|| self.lifetimes.lockers.enter(id, op));
         let _using = self.use_turn(id, op);
         let is_write = matches!(op, Op::Write { .. });
         let taken = if is_write { Op::SyncFs } else { std::mem::replace(op, Op::SyncFs) };

@@ -47,6 +47,16 @@ impl Refusal {
     pub(crate) fn of(ctx: Ctx) -> Refusal {
         Refusal { pid: ctx.pid, unique: ctx.unique as u32 }
     }
+
+    /// The same once the second attempt has looked up a name, so the refused request cannot come again. Requests have even numbers.
+    pub(crate) fn after_lookup(pid: u32, has_missed: bool) -> Refusal {
+        Refusal { pid, unique: has_missed.into() }
+    }
+
+    /// Whether the thread's last lookup found nothing, which may have ended its call.
+    pub(crate) fn has_missed(self) -> bool {
+        self.unique == 1
+    }
 }
 
 /// The position of a record.

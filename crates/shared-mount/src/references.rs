@@ -271,6 +271,11 @@ impl References {
         self.table().add(id, attr, None)
     }
 
+    /// Whether the last lookup of the thread `pid` makes the kernel move a directory's dentry.
+    pub(crate) fn is_moving(&self, pid: u32) -> bool {
+        self.table().moving.as_ref().is_some_and(|moving| moving.pid == Some(pid))
+    }
+
     /// Notes a request of the thread `pid`, which may tell of a move.
     pub(crate) fn note_request(&self, pid: u32, op: &Op) {
         let mut table = self.table();

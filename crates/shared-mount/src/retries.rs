@@ -3,6 +3,10 @@
 //! No request says that it is one, so the engine follows the refused thread: it looks up its path, and then sends its request
 //! again. The attempt can also end in the kernel, with `ENOENT` for example, and the thread's next call must then be checked like
 //! any other. A request therefore counts as the second attempt only if it is about the end of that very walk.
+//!
+//! A walk may miss a name, and then find it because another mount has created it. That looks just like a call that has ended with
+//! `ENOENT`, and a later one. Such a request is checked, but only against this engine's records: after a failover it would otherwise
+//! be refused a second time for the names that the earlier engine may have left.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -33,8 +37,14 @@ enum Walk {
     Found(Place, NodeId),
     /// It has not found this name, so many times.
     Missed(Place, u8),
+    /// It has missed a name under an earlier engine.
+    MissedBefore,
+    /// It has found a file under the name that it had missed, unless a later call has.
+    Refound(Place, NodeId),
     /// It belongs to rename(2) or link(2), whose two walks are not followed.
     TwoPaths,
+    /// A lookup may have failed with `ESTALE`. It is not known in which call, so the next request is checked like any other.
+    Possible,
     /// An earlier engine refused the call. If it died before its reply, the refused request comes again.
     Inherited(Refusal),
     /// It has opened the file. `O_TRUNC` follows as a request that looks like truncate(2).
@@ -67,6 +77,7 @@ impl Retry {
         match (&self.walk, name) {
             (Walk::Inherited(refusal), _) => *refusal != Refusal::of(ctx),
             (Walk::TwoPaths, _) => has_two_paths,
+            (Walk::MissedBefore | Walk::Refound(..), _) => false,
             _ if has_two_paths => false,
             (Walk::Begun, _) => self.refused == Some(id),
             (Walk::Passed(place, _) | Walk::Found(place, _) | Walk::Missed(place, _), Some(name)) => {
@@ -78,7 +89,7 @@ impl Retry {
             (Walk::Opened(file), _) => {
                 *file == id && matches!(op, Op::SetAttr { set, .. } if set.size == Some(0))
             }
-            (Walk::Missed(..) | Walk::Ended, _) => false,
+            (Walk::Missed(..) | Walk::Possible | Walk::Ended, _) => false,
         }
     }
 }
@@ -88,8 +99,14 @@ impl Walk {
     fn after(&self, place: Place, found: Option<(NodeId, FileKind)>) -> Option<Walk> {
         match (self, found) {
             (Walk::TwoPaths, _) => Some(Walk::TwoPaths),
-            (Walk::Opened(_) | Walk::Ended, _) | (Walk::Missed(..), Some(_)) => None,
-            (Walk::Found(last, _) | Walk::Missed(last, _), _) if *last != place => None,
+            (Walk::Possible, _) => Some(Walk::Possible),
+            (Walk::Opened(_) | Walk::Ended, _) => None,
+            (Walk::Found(last, _) | Walk::Missed(last, _) | Walk::Refound(last, _), _) if *last != place => {
+                None
+            }
+            (Walk::Missed(..) | Walk::MissedBefore | Walk::Refound(..), Some((id, kind))) => {
+                (kind == FileKind::File).then_some(Walk::Refound(place, id))
+            }
             (Walk::Missed(_, misses), None) => {
                 (*misses < MISSES_MAX).then(|| Walk::Missed(place, misses + 1))
             }
@@ -97,6 +114,10 @@ impl Walk {
             (_, Some((id, FileKind::Directory | FileKind::Symlink))) => Some(Walk::Passed(place, id)),
             (_, Some((id, _))) => Some(Walk::Found(place, id)),
         }
+    }
+
+    fn has_missed(&self) -> bool {
+        matches!(self, Walk::Missed(..) | Walk::MissedBefore)
     }
 }
 
@@ -109,10 +130,8 @@ impl Retries {
     /// `inherited` contains the refusals of an earlier engine.
     pub(crate) fn new(inherited: Vec<(Slot, Refusal)>) -> Retries {
         let retry = |(slot, refusal): (Slot, Refusal)| {
-            (
-                refusal.pid,
-                Retry { refused: None, walk: Walk::Inherited(refusal), slot: Some(slot), number: 0 },
-            )
+            let walk = if refusal.has_missed() { Walk::MissedBefore } else { Walk::Inherited(refusal) };
+            (refusal.pid, Retry { refused: None, walk, slot: Some(slot), number: 0 })
         };
         Retries(Mutex::new((inherited.into_iter().map(retry).collect(), 0)))
     }
@@ -131,13 +150,26 @@ impl Retries {
     /// Not if the second attempt of such a call would go unrecognized: all threads that are not visible have the ID 0, and a name
     /// that appears after a miss is taken for that of a later call.
     pub(crate) fn allows_lifetime(&self, pid: u32) -> bool {
-        pid != 0 && !matches!(self.state().0.get(&pid), Some(Retry { walk: Walk::Missed(..), .. }))
+        let is_unsure = |retry: &Retry| retry.walk.has_missed() || matches!(retry.walk, Walk::Refound(..));
+        pid != 0 && !self.state().0.get(&pid).is_some_and(is_unsure)
+    }
+
+    /// Whether the thread's present request is about a file that it has looked up since it was refused.
+    pub(crate) fn has_walked(&self, pid: u32) -> bool {
+        matches!(self.state().0.get(&pid), Some(Retry { walk: Walk::Opened(_) | Walk::Ended, .. }))
     }
 }
 
 impl SharedMount {
     /// Follows a thread whose request about `id` is answered with `ESTALE`.
     pub(crate) fn expect_retry(&self, ctx: Ctx, id: NodeId, has_two_paths: bool) {
+        // The next engine refuses only opens and truncations without having seen the path.
+        let pages = self.pages.as_ref().filter(|_| ctx.pid != 0 && !has_two_paths);
+        let slot = pages.and_then(|pages| pages.record_refusal(Refusal::of(ctx)));
+        self.follow(ctx.pid, Some(id), if has_two_paths { Walk::TwoPaths } else { Walk::Begun }, slot);
+    }
+
+    fn follow(&self, pid: u32, refused: Option<NodeId>, walk: Walk, slot: Option<Slot>) {
         let (threads, last) = &mut *self.retries.state();
         if threads.len() >= THREADS_MAX {
             let oldest_kept = last.saturating_sub(THREADS_MAX as u64 / 2);
@@ -146,11 +178,7 @@ impl SharedMount {
             }
         }
         *last += 1;
-        // The next engine refuses only opens and truncations without having seen the path.
-        let pages = self.pages.as_ref().filter(|_| ctx.pid != 0 && !has_two_paths);
-        let slot = pages.and_then(|pages| pages.record_refusal(Refusal::of(ctx)));
-        let walk = if has_two_paths { Walk::TwoPaths } else { Walk::Begun };
-        let earlier = threads.insert(ctx.pid, Retry { refused: Some(id), walk, slot, number: *last });
+        let earlier = threads.insert(pid, Retry { refused, walk, slot, number: *last });
         self.erase(earlier.and_then(|retry| retry.slot));
     }
 
@@ -171,9 +199,11 @@ impl SharedMount {
         let (threads, _) = &mut *self.retries.state();
         let Some(retry) = threads.get_mut(&ctx.pid) else { return false };
         let is_second = is_retried(op) && retry.ends_with(ctx, id, op);
+        let may_be_second =
+            is_second || is_retried(op) && matches!(retry.walk, Walk::Refound(_, found) if found == id);
         match op {
-            Op::Open { .. } if is_second => retry.walk = Walk::Opened(id),
-            Op::SetAttr { .. } if is_second => retry.walk = Walk::Ended,
+            Op::Open { .. } if may_be_second => retry.walk = Walk::Opened(id),
+            Op::SetAttr { .. } if may_be_second => retry.walk = Walk::Ended,
             _ => self.erase(threads.remove(&ctx.pid).and_then(|retry| retry.slot)),
         }
         is_second
@@ -181,6 +211,20 @@ impl SharedMount {
 
     /// Notes the result of a thread's lookup.
     pub(crate) fn follow_lookup(&self, pid: u32, place: &Place, result: &Result<Outcome, Errno>) {
+        self.advance_walk(pid, place, result);
+        // The kernel fails with `ESTALE` itself if it cannot take the locks for a move (`__d_unalias` in fs/dcache.c).
+        let may_be_repeated = match result {
+            Ok(Outcome::Entry { attr, .. }) => {
+                attr.kind == FileKind::Directory && self.references.is_moving(pid)
+            }
+            result => matches!(result, Err(Errno::ESTALE)),
+        };
+        if may_be_repeated && pid != 0 && !self.retries.follows(pid) {
+            self.follow(pid, None, Walk::Possible, None);
+        }
+    }
+
+    fn advance_walk(&self, pid: u32, place: &Place, result: &Result<Outcome, Errno>) {
         let (threads, _) = &mut *self.retries.state();
         let Some(retry) = threads.get_mut(&pid) else { return };
         let found = match result {
@@ -189,8 +233,10 @@ impl SharedMount {
         };
         match retry.walk.after(place.clone(), found) {
             Some(walk) => {
-                if matches!(walk, Walk::Missed(..)) {
+                if walk.has_missed() != retry.walk.has_missed() && retry.slot.is_some() {
                     self.erase(retry.slot.take());
+                    let refusal = Refusal::after_lookup(pid, walk.has_missed());
+                    retry.slot = self.pages.as_ref().and_then(|pages| pages.record_refusal(refusal));
                 }
                 retry.walk = walk;
             }

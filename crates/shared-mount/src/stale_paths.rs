@@ -117,9 +117,10 @@ impl SharedMount {
         attr.nlink == 0 && self.inherits_names(ctx)
     }
 
-    /// Callers whose threads are not visible got no lifetimes from an earlier engine either.
+    /// Callers whose threads are not visible got no lifetimes from an earlier engine either. A caller that has just looked the
+    /// file up again has followed no name of that engine.
     fn inherits_names(&self, ctx: Ctx) -> bool {
-        self.before.is_some() && ctx.pid != 0
+        self.before.is_some() && ctx.pid != 0 && !self.retries.has_walked(ctx.pid)
     }
 
     fn unconfirmed(&self, id: NodeId, within: Duration) -> Vec<(NodeId, Place)> {

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use namespace::{Lease, WHOLE_VOLUME};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::{Consistency, Ino};
 use vfs::Notice;
 
+use super::lockers::Lockers;
 use super::wakeups::Wakeups;
-use super::{GivenName, PATIENCE, end_of};
+use super::{GivenName, Lifetimes, PATIENCE, end_of};
 use crate::mount::{Notify, SharedMount};
 use crate::nodeid::NodeId;
 use crate::references::Place;
@@ -30,7 +31,7 @@ const LOOK_MAX: Duration = Duration::from_millis(20);
 type Names = Vec<Arc<GivenName>>;
 
 /// Returns when the kernel no longer uses these names. Without `notify` they are left to run out.
-async fn expire(names: Names, wakeups: Arc<Wakeups>, notify: Option<Notify>) {
+async fn expire(names: Names, wakeups: Arc<Wakeups>, lockers: Arc<Lockers>, notify: Option<Notify>) {
     let (mut woken, mut end) = (Instant::now(), Instant::now());
     for name in &names {
         let mut pause = RETRY;
@@ -50,7 +51,7 @@ async fn expire(names: Names, wakeups: Arc<Wakeups>, notify: Option<Notify>) {
                 sleep_until(woken).await;
             }
             let notices = names.iter().map(|name| Notice::Name(name.place.parent.0, name.place.name.clone()));
-            let _ = timeout_at(end, notify(notices.collect())).await;
+            lockers.expire(notices.collect(), &notify, end).await;
         }
         None => sleep_until(end).await,
     }
@@ -120,9 +121,10 @@ impl SharedMount {
 
     async fn end_or_gate(&self, names: Names) {
         let dirs: HashSet<NodeId> = names.iter().map(|name| name.place.parent).collect();
-        let (wakeups, notify) =
-            (&self.lifetimes.wakeups, self.lifetimes.expires_names.then_some(&self.notify));
-        let mut expired = Box::pin(expire(names, Arc::clone(wakeups), notify.cloned()));
+        let Lifetimes { wakeups, lockers, expires_names, .. } = &self.lifetimes;
+        let notify = expires_names.then_some(&self.notify);
+        let expiry = |names| expire(names, Arc::clone(wakeups), Arc::clone(lockers), notify.cloned());
+        let mut expired = Box::pin(expiry(names));
         if !self.expires_exactly() {
             return expired.await;
         }
@@ -134,7 +136,7 @@ impl SharedMount {
             return expired.await;
         }
         // Otherwise each further removal in a contended directory would close its gate again.
-        let others = expire(self.names_in_contended(&dirs), Arc::clone(wakeups), notify.cloned());
+        let others = expiry(self.names_in_contended(&dirs));
         self.invalidate_attributes(dirs.iter().map(|dir| dir.0).collect()).await;
         tokio::spawn(async move {
             tokio::join!(expired, others);

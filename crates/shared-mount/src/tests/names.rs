@@ -262,6 +262,30 @@ async fn cleaners_do_not_wait_for_each_others_directory_locks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gate_refuses_no_call_that_a_lookup_has_made_start_again() {
+    for kind in [NewKind::Fifo, NewKind::Directory] {
+        let scene = Scene::new(Consistency::Strict).await;
+        let (Scene { kernel, dir, other, .. }, caller) = (&scene, THREAD + 2);
+        other.run(make(Ino::ROOT, "old", kind.clone())).await.expect("create");
+        other.run(make(Ino::ROOT, "to", NewKind::Directory)).await.expect("mkdir");
+        let (to, _) = scene.lookup(caller, Ino::ROOT, "to").await;
+        // A thread that finds a directory under two names in a row gets an alias instead of a move.
+        scene.lookup(if kind == NewKind::Fifo { caller } else { THREAD }, Ino::ROOT, "old").await;
+        other.run(rename(Ino::ROOT, "old", to, "new")).await.expect("rename");
+        let found = scene.call(caller, Op::Lookup { parent: to, name: b"new".into() }).await;
+        assert_eq!(found.err(), (kind == NewKind::Fifo).then_some(Errno::ESTALE));
+
+        scene.cache(THREAD, *dir, "a").await;
+        kernel.is_locked.send_replace(true);
+        scene.elsewhere(unlink(*dir, "a")).await;
+        for (pid, reply) in [(caller, None), (caller + 1, Some(Err(Errno::ESTALE)))] {
+            kernel.set_call(pid, Call::Rename);
+            assert_eq!(scene.walk(pid, *dir).await, reply, "{kind:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_next_engine_keeps_a_gate_closed_until_the_names_have_run_out() {
     for is_gated in [false, true] {
         let scene = Scene::new(Consistency::Strict).await;

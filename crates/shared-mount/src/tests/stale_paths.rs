@@ -264,3 +264,51 @@ async fn a_failover_neither_admits_a_stale_name_nor_refuses_a_call_twice() {
     mount.run(unlink(TOP, "old")).await.expect("unlink");
     assert_eq!(mount.call_as(THREAD + 4, open(file)).await.map(drop), STALE, "a removed file");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_attempt_that_misses_a_name_and_then_finds_it_is_not_refused_for_a_failover() {
+    for fails_over in ["before", "after the miss", "after the find", "after the open"] {
+        let (world, table) = (World::new(), tempfile::tempfile().expect("a file"));
+        let pass_table = || {
+            *world.page_cache.lock().expect("not poisoned") = Some(Arc::new(|_| Box::pin(ready(Vec::new()))));
+            *world.open_files.lock().expect("not poisoned") = Some(table.try_clone().expect("a descriptor"));
+        };
+        let fail_over = async |mount: Mount, when: &str| {
+            if when != "before" && when != fails_over {
+                return mount;
+            }
+            pass_table();
+            world.taken_over(mount).await
+        };
+        let other = world.mount().await;
+        let (old, _) = other.create("file").await;
+        pass_table();
+        let mount = fail_over(world.mount_as(Consistency::CloseToOpen).await, "before").await;
+        other.run(unlink(TOP, "file")).await.expect("unlink");
+        assert_eq!(mount.call(open(old)).await, STALE);
+        assert_eq!(mount.step(THREAD, TOP, "file").await, None);
+        let mount = fail_over(mount, "after the miss").await;
+        let (new, _) = other.create("file").await;
+        assert_eq!(mount.step(THREAD, TOP, "file").await, Some((new, Duration::ZERO)));
+        other.run(unlink(TOP, "file")).await.expect("unlink");
+        let mount = fail_over(mount, "after the find").await;
+        assert_eq!(mount.call(open(new)).await, Ok(()), "{fails_over}");
+        let mount = fail_over(mount, "after the open").await;
+        assert_eq!(mount.call(truncate(new, true)).await, Ok(()), "{fails_over}: O_TRUNC");
+        assert_eq!(mount.call(open(new)).await, STALE, "{fails_over}: the next call");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_appears_after_a_miss_is_still_checked_if_another_thread_has_cached_it() {
+    let scene = Scene::new(Consistency::CloseToOpen).await;
+    let Scene { mount, dir, file, .. } = &scene;
+    scene.elsewhere(unlink(*dir, "file")).await;
+    assert_eq!(mount.call(open(*file)).await, STALE);
+    assert_eq!(mount.step(THREAD, *dir, "file").await, None);
+    scene.elsewhere(make(*dir, "file", NewKind::File)).await;
+    let (found, _) = mount.step(THREAD, *dir, "file").await.expect("it exists");
+    mount.step(THREAD + 1, *dir, "file").await;
+    scene.elsewhere(unlink(*dir, "file")).await;
+    assert_eq!(mount.call(open(found)).await, STALE);
+}
