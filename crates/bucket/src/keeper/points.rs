@@ -13,6 +13,8 @@ mod base;
 mod chain;
 mod sealed;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

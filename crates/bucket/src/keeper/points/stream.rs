@@ -95,8 +95,9 @@ impl Shared {
             self.sleep(IDLE / 10).await;
         }
         let mut feed = self.feed();
-        let inherited =
-            covered.into_iter().map(VolumeId).filter(|volume| feed.mirrored.contains_key(volume)).collect();
+        // Only a search finds what a clone shares with a volume that is not mirrored.
+        let is_alone = |volume: &VolumeId| feed.sources.get(volume).is_some_and(|sources| sources.is_empty());
+        let inherited = covered.into_iter().map(VolumeId).filter(is_alone).collect();
         feed.inherited = inherited;
     }
 
