@@ -140,9 +140,9 @@ mod tests {
 
     #[test]
     fn an_invalid_proxy_is_refused_without_showing_its_password() {
-        assert!("http://user:hunter2@proxy.test".parse::<Proxy>().is_err());
+        assert!("http://user:hunter2@relay.test".parse::<Proxy>().is_err());
         for value in
-            ["socks5://user:hunter2@proxy.test", "http://user:hunter2@", "http://user:hunter2/proxy.test"]
+            ["socks5://user:hunter2@relay.test", "http://user:hunter2@", "http://user:hunter2/relay.test"]
         {
             let environment = |name: &str| (name == "HTTPS_PROXY").then(|| value.to_owned());
             let error = Proxy::Environment.for_url("https://s3.test", None, &environment).expect_err(value);
