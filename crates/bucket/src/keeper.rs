@@ -232,7 +232,7 @@ impl Keeper {
             let has_failed = {
                 let mut figures = shared.figures();
                 figures.is_hurried = true;
-                figures.errors.keys().any(|task| *task != Task::Verify)
+                figures.refusal.is_some() || figures.errors.keys().any(|task| *task != Task::Verify)
             };
             if has_failed || shared.elapsed() >= began + patience {
                 return false;
