@@ -108,6 +108,12 @@ pub fn options(
 
 /// The lines of `holdfast status`. Problems are part of the report's `why`.
 pub fn status_text(report: &BucketReport) -> String {
+    if report.state == BucketState::ReadOnly {
+        return format!(
+            "bucket {}: read-only; this is a drill, and its changes are not uploaded\n",
+            escaped(&report.location)
+        );
+    }
     let point = report
         .recovery_point_age_seconds
         .map_or("no recovery point yet".into(), |age| format!("recovery point {} old", span(age)));

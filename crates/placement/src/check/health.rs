@@ -113,6 +113,9 @@ impl<'a> Probe<'a> {
             away(&absent),
             is_searching.then(|| "a disk that has just arrived is still being searched".to_owned()),
             is_bucket_unknown.then(|| BUCKET_UNKNOWN.to_owned()),
+            driver
+                .is_drill()
+                .then(|| "this is a drill; the disks of the real installation may have the data".to_owned()),
         ];
         Probe { driver, without, may_return: reasons.into_iter().flatten().collect() }
     }

@@ -67,6 +67,7 @@ fn drill(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     let (mut up, bytes) = (with_bucket(dir, s3)?, content(1, 2 * MIB));
     let (live, mount) = with_volume(&mut up, "--tier mirror --compression none")?;
     write_synced(&mount.join("file"), &bytes)?;
+    write_synced(&live.mount().join("local"), &bytes)?;
     catch_up(&live)?;
     let read_only = S3::start(&dir.join("s3"), false)?;
     read_only.set_fault(Some(Fault::ReadOnly));
@@ -86,7 +87,8 @@ fn drill(dir: &Path, s3: &S3) -> anyhow::Result<()> {
         ensure!(status["bucket"]["state"] == "read-only", "{status}");
         await_heat(|line| drill.ask(line), "offloaded_bytes", bytes.len())
             .context("the drill keeps no copy")?;
-        drill.ask("fsck")?;
+        let said = format!("{:#}", drill.ask("fsck").err().context("the drill has the local file")?);
+        ensure!(said.contains("missing: volume default: /local") && !said.contains("/file"), "{said}");
         served.stop()?;
     }
     let backup = dir.join("backup");
