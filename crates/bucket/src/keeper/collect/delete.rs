@@ -30,6 +30,8 @@ pub(super) struct State {
     denied: BTreeMap<ObjectId, Duration>,
     /// The oldest root, if it has held garbage back.
     blocked_by: Option<u64>,
+    /// The bytes that the last collection has tried to free in a full bucket.
+    needed: u64,
 }
 
 /// The deletions of one collection.
@@ -107,9 +109,12 @@ impl Shared {
         }
         let oldest = sweep.roots.as_ref().map(|(oldest, _)| *oldest);
         let is_stuck = std::mem::replace(&mut state.blocked_by, oldest) == oldest;
+        let tried = std::mem::take(&mut state.needed);
         if is_stuck && !sweep.expendable.is_empty() && self.figures().lacks_room() {
-            let needed = self.feed().backlog().0.max(self.parts.settings.blob_bytes);
-            let objects = oldest_up_to(&sweep.expendable, needed);
+            // Nothing says how far the bucket is above its quota, so each further attempt frees twice as much.
+            state.needed =
+                self.feed().backlog().0.max(self.parts.settings.blob_bytes).max(tried.saturating_mul(2));
+            let objects = oldest_up_to(&sweep.expendable, state.needed);
             tracing::warn!(
                 objects = objects.len(),
                 "the bucket is full; deleting data of files that were deleted or overwritten since the last recovery point"
