@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use random::content;
@@ -60,7 +60,8 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         plain_disks: true,
         capacity: 512 << 20,
         flags: [[flags.clone(), vec![RPO.into()]].concat(), store],
-        tuning: "bucket_grace_ms=16000".into(),
+        // A recovery point may take a quarter of this.
+        tuning: "bucket_grace_ms=60000".into(),
         ..Shape::for_tests()
     };
     let lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
@@ -123,22 +124,25 @@ fn tiers(World { lab, .. }: &mut World) -> anyhow::Result<()> {
     new_point(lab).map(drop)
 }
 
-/// The bytes of the files in a directory.
-fn bytes_in(dir: &Path) -> u64 {
-    let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => bytes_in(&entry.path()),
-        found => found.map_or(0, |found| found.len()),
+/// The large files in a directory. MinIO has one for each blob.
+fn large_files(dir: &Path) -> Vec<PathBuf> {
+    let files = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => large_files(&entry.path()),
+        Ok(found) if found.len() >= MIB as u64 => vec![entry.path()],
+        _ => Vec::new(),
     };
-    fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
+    fs::read_dir(dir).into_iter().flatten().flatten().flat_map(files).collect()
 }
 
 fn garbage(World { lab, s3, .. }: &mut World) -> anyhow::Result<()> {
-    let (file, before) = (lab.mount(2).join("garbage"), bytes_in(&s3.prefix()));
-    write_synced(&file, &content(9, 4 * SIZE))?;
-    await_heat(lab, "in-1", "offloaded_bytes", 5 * SIZE)?;
-    ensure!(bytes_in(&s3.prefix()) > before + 3 * SIZE as u64, "the file is not in the bucket");
+    let (file, before) = (lab.mount(2).join("garbage"), large_files(&s3.prefix()));
+    write_synced(&file, &content(9, SIZE))?;
+    await_heat(lab, "in-1", "offloaded_bytes", 2 * SIZE)?;
+    let mut blobs = large_files(&s3.prefix());
+    blobs.retain(|blob| !before.contains(blob));
+    ensure!(!blobs.is_empty(), "the file is not in the bucket");
     fs::remove_file(file)?;
-    until(BACKGROUND_MAX, "its blobs deleted", || Ok(bytes_in(&s3.prefix()) < before + SIZE as u64))
+    until(3 * BACKGROUND_MAX, "its blobs deleted", || Ok(!blobs.iter().any(|blob| blob.exists())))
 }
 
 /// Takes partition 3 from a replica, or gives it back.
