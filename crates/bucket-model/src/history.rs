@@ -135,6 +135,8 @@ struct World {
     lost: BTreeSet<ExtentId>,
     /// The `states` and the `lost` extents of installations that have ended, whose roots may still be there.
     ended: Vec<(Timeline, BTreeSet<ExtentId>)>,
+    /// An installation that has lost the prefix to this one, and was left running. It must stay refused.
+    loser: Option<Box<World>>,
 }
 
 /// What an installation starts with.
@@ -174,7 +176,7 @@ impl World {
         )];
         let writer = Writer::seeded(place, random.draw());
         let leader = Leader::start(&service, &disk, &objects, writer).await?;
-        let (deposed, snapshots, ended) = Default::default();
+        let (deposed, snapshots, ended, loser) = Default::default();
         let mut world = World {
             random,
             objects,
@@ -189,6 +191,7 @@ impl World {
             states,
             lost,
             ended,
+            loser,
         };
         world.list_snapshots().map(|()| world)
     }
@@ -216,7 +219,7 @@ impl World {
                 }
                 _ => self.work(1).await,
             };
-            stepped.with_context(|| format!("step {step}"))?;
+            stepped.and(self.tempt_loser().await).with_context(|| format!("step {step}"))?;
             if step % CHECK_EVERY == 0 {
                 self.check().await.with_context(|| format!("after step {step}"))?;
             }
@@ -256,6 +259,7 @@ impl World {
     /// After each episode the faults pause, and recovery points must resume.
     async fn episode(&mut self, theme: Theme, variant: u64) -> anyhow::Result<()> {
         let faults = locked(&self.objects.0).fault_percent;
+        self.loser = None;
         let played = match theme {
             Theme::Copy => self.start_copy(variant).await,
             Theme::Takeover => self.rebuild_beside(variant).await,

@@ -104,7 +104,7 @@ impl World {
 
     /// Ends the faults, reads all data, and deletes it.
     pub(super) async fn finish(&mut self) -> anyhow::Result<()> {
-        self.deposed = None;
+        (self.deposed, self.loser) = (None, None);
         self.await_current().await?;
         self.pass(3 * SETTINGS.rpo).await?;
         self.check().await?;

@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use bucket::Recovery;
 use clock::Clock;
 use namespace::{Command, MemoryRows};
+use placement::Ownership;
 use random::Random;
 use status::bucket::BucketState;
 use tokio::time::Instant;
@@ -41,9 +42,32 @@ impl World {
         self.ended.push((other.states, other.lost));
     }
 
+    /// Leaves a refused installation running until the next episode.
+    fn keep_loser(&mut self, mut loser: World) {
+        self.ended.append(&mut loser.ended);
+        self.ended.push((loser.states.clone(), loser.lost.clone()));
+        self.objects.count("losers that run on", 1);
+        self.loser = Some(Box::new(loser));
+    }
+
+    /// The loser writes and restarts now and then, while the owner has its outages and changes of the leader.
+    pub(super) async fn tempt_loser(&mut self) -> anyhow::Result<()> {
+        let Some(loser) = &mut self.loser else { return Ok(()) };
+        ensure!(
+            loser.leader.driver.offload().ownership != Ownership::Owned,
+            "the loser has taken the prefix back"
+        );
+        match self.random.below(10) {
+            0 => loser.change_leader().await,
+            1 | 2 => loser.work(1).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Stops this installation for good, and continues as another one.
     fn become_other(&mut self, other: World) {
-        let old = std::mem::replace(self, other);
+        let mut old = std::mem::replace(self, other);
+        self.loser = old.loser.take();
         self.end(old);
     }
 
@@ -169,6 +193,14 @@ impl World {
             !(is_refused && can_tell),
             "a copy in another place has taken the prefix from the running original"
         );
+        if variant < 2 && is_refused != (copy.state() == BucketState::Refused) {
+            // The winner needs no order.
+            if is_refused {
+                std::mem::swap(self, &mut copy);
+            }
+            self.keep_loser(copy);
+            return self.check().await;
+        }
         let keeps_copy = match self.random.percent(30) {
             _ if is_refused && started.elapsed() > RETURN_WITHIN => true,
             true if !is_refused => copied.elapsed() < RETURN_WITHIN,
@@ -194,7 +226,12 @@ impl World {
         self.objects.count("takeovers", 1);
         self.work_beside(&mut rebuilt, beside).await?;
         self.await_refusal(&mut rebuilt).await?;
-        if variant == 3 || began.elapsed() > RETURN_WITHIN {
+        if variant == 3 && rebuilt.state() != BucketState::Refused {
+            let original = std::mem::replace(self, rebuilt);
+            self.keep_loser(original);
+            return self.check().await;
+        }
+        if began.elapsed() > RETURN_WITHIN {
             self.become_other(rebuilt);
             return self.check().await;
         }
@@ -211,6 +248,8 @@ impl World {
             rebuilt.fill(0).await?;
             self.pass(2 * SETTINGS.rpo).await?;
             ensure!(rebuilt.state() == BucketState::Refused, "the rebuild has kept the prefix");
+            self.keep_loser(rebuilt);
+            return self.check().await;
         }
         self.end(rebuilt);
         self.check().await?;
@@ -243,7 +282,7 @@ impl World {
             self.calm();
         }
         self.service.elect();
-        let scratch = self.duplicate_disk();
+        let (scratch, is_elsewhere) = (self.duplicate_disk(), variant > 0 && self.random.percent(30));
         for ((rows, mut lost), disk) in backups.into_iter().zip([scratch, disk]).skip(usize::from(!is_twice))
         {
             // The disk has dropped what was deleted since the backup.
@@ -251,13 +290,17 @@ impl World {
             lost.extend(
                 live.iter().filter(|row| row.blob.is_none() && !alive.contains(&row.id)).map(|row| row.id),
             );
-            let start = Start { service: self.restored(rows, None)?, disk, place: self.place, lost };
+            let place = if is_elsewhere { self.random.draw() } else { self.place };
+            let start = Start { service: self.restored(rows, None)?, disk, place, lost };
             let restored = self.start_other(start).await?;
             self.become_other(restored);
             let steps = self.random.below(12) + if variant == 0 { 12 } else { 0 };
             self.work(steps).await?;
         }
         self.objects.count("restores", 1 + u64::from(is_twice));
+        if is_elsewhere {
+            self.insist().await?;
+        }
         self.check().await
     }
 }
