@@ -1,19 +1,25 @@
 //! Pieces of metadata. Each is stored as two objects, so that the loss of one costs no recovery point.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use namespace::ObjectState;
 use object::ObjectError;
 use types::{ObjectId, VolumeId};
 
+use crate::changes::PIECE;
 use crate::keeper::ownership::Held;
 use crate::keeper::{RETRY, Shared, Task, Trouble};
 use crate::objects::{self, ROOTS, Slot};
 use crate::seconds;
 
-/// The pieces that one task uploads at a time.
+/// The pieces that one task gathers before it uploads them.
 pub(super) const AT_ONCE: usize = 4;
+
+/// Objects are uploaded together only as far as the link took their bytes in this time. On a slow link, many large PUTs at
+/// once would all time out.
+const ROUND: Duration = Duration::from_secs(4);
 
 /// A part of a backup or of the changes. Its objects stay open until it is dropped.
 pub(super) struct Piece {
@@ -57,21 +63,29 @@ impl Shared {
         task: Task,
         contents: Vec<Vec<u8>>,
     ) -> Result<Vec<Arc<Piece>>, String> {
-        let mut pieces = Vec::new();
-        for group in contents.chunks(AT_ONCE) {
-            let mut uploads = Vec::new();
-            for content in group {
-                uploads.push(self.store_piece(task, content));
+        let (total, mut stored, mut budget) = (contents.len() * copies(), Vec::new(), PIECE);
+        while stored.len() < total {
+            let (began, mut uploads, mut bytes) = (self.elapsed(), Vec::new(), 0);
+            for object in stored.len()..total {
+                let content = &contents[object / copies()];
+                bytes += content.len();
+                if bytes > budget && !uploads.is_empty() {
+                    break;
+                }
+                uploads.push(self.store_object(task, content));
             }
-            pieces.extend(try_join_all(uploads).await?);
+            let round = try_join_all(uploads).await?;
+            let sent: u64 = round.iter().map(|(_, bytes)| bytes).sum();
+            let took = self.elapsed().saturating_sub(began).as_millis().max(1);
+            budget = usize::try_from(u128::from(sent) * ROUND.as_millis() / took).unwrap_or(usize::MAX);
+            stored.extend(round);
+        }
+        let (mut stored, mut pieces) = (stored.into_iter(), Vec::new());
+        for _ in &contents {
+            let (held, sizes): (Vec<Held>, Vec<u64>) = stored.by_ref().take(copies()).unzip();
+            pieces.push(Arc::new(Piece { held, bytes: sizes[0] }));
         }
         Ok(pieces)
-    }
-
-    async fn store_piece(&self, task: Task, content: &[u8]) -> Result<Arc<Piece>, String> {
-        let uploads: Vec<_> = (0..copies()).map(|_| self.store_object(task, content)).collect();
-        let (held, sizes): (Vec<Held>, Vec<u64>) = try_join_all(uploads).await?.into_iter().unzip();
-        Ok(Arc::new(Piece { held, bytes: sizes[0] }))
     }
 
     /// A failed PUT is repeated under the same name, so an outage or a full bucket leaves no garbage.

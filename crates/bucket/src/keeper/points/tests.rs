@@ -93,6 +93,19 @@ async fn a_failed_put_is_repeated_alone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_link_gets_one_large_put_at_a_time() {
+    for (millis, most) in [(10_000, 1), (10, 3)] {
+        let (rig, keeper, _) = started().await;
+        rig.state().put_time = Duration::from_millis(millis);
+        rig.state().most_in_flight = 0;
+        let piece = [random::content(1, MIB / 8), vec![0; 3 * MIB]].concat();
+        let pieces = keeper.shared.store_pieces(crate::keeper::Task::Backup, vec![piece; 2]).await.unwrap();
+        assert!(pieces.iter().map(|piece| piece.held.len()).eq([2, 2]));
+        assert_eq!(rig.state().most_in_flight, most);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_outage_under_load_costs_no_backup() {
     let (rig, keeper, _) = started().await;
     rig.state().failing = 1;

@@ -42,6 +42,10 @@ pub(super) struct State {
     pub(super) failing: u32,
     pub(super) failures: u32,
     puts: u32,
+    /// How long a PUT takes, how many are in flight, and the most that were.
+    pub(super) put_time: Duration,
+    in_flight: u32,
+    pub(super) most_in_flight: u32,
     /// The object whose GETs fail.
     pub(super) unavailable: Option<String>,
     leaders: u64,
@@ -222,7 +226,14 @@ impl ObjectStore for Rig {
             return Box::pin(ready(Err(fault())));
         }
         state.objects.insert(name.into(), bytes);
-        Box::pin(ready(Ok(())))
+        state.in_flight += 1;
+        state.most_in_flight = state.most_in_flight.max(state.in_flight);
+        let (rig, time) = (self.clone(), state.put_time);
+        Box::pin(async move {
+            sleep(time).await;
+            rig.state().in_flight -= 1;
+            Ok(())
+        })
     }
 
     fn replace(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
