@@ -23,16 +23,16 @@ impl Check<'_> {
                 true
             })?;
         }
-        // After a restore, blobs of earlier generations are attached before the counters move to the new one.
-        let restored = crate::restored::row(self.rows)?.map_or(0, |restored| restored.first_epoch.0);
-        let unused = ObjectId::new(counters.generation, counters.next).max(ObjectId::new(restored, 0));
+        // A takeover records the objects of other writers, as stored or dead, before the counters move to its generation. The rows
+        // do not show that generation, which may be above the restored one. So only open objects are compared with the counters.
+        let unused = ObjectId::new(counters.generation, counters.next);
         self.each(kind::OBJECT, |check, key, object: ObjectRow| {
             let id = ObjectId(keys::last_u64(key));
             check.compare(key, "live bytes", object.live.into(), counted.remove(&id).unwrap_or(0));
             if (object.state == ObjectState::Stored) != (object.live > 0) {
                 check.problem(key, Fault::WrongState);
             }
-            if id >= unused && !matches!(object.state, ObjectState::Dead(_)) {
+            if object.state == ObjectState::Open && id >= unused {
                 check.problem(key, Fault::NumberAhead);
             }
         })?;
