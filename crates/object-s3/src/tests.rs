@@ -191,6 +191,17 @@ async fn a_damaged_upload_is_repeated_whatever_the_store_checks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_page_of_a_proxy_does_not_confirm_an_upload() {
+    let (fake, store) = Fake::with_keys();
+    let page = || Fault::Answer(200, "<html>Maintenance</html>".into());
+    fake.fail([page()]);
+    assert_eq!(store.put("a", b"content".to_vec()).await, Ok(()));
+    assert_eq!(store.get("a", None).await, Ok(b"content".to_vec()));
+    fake.fail([page()]);
+    assert!(matches!(store.replace("a", b"another".to_vec()).await, Err(ObjectError::Unavailable(_))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn behavior_shows_checksums_versions_and_rules() {
     let (fake, store) = Fake::with_keys();
     let unknown = Behavior { checks_uploads: Some(true), is_versioned: None, lifecycle: None };

@@ -1,7 +1,7 @@
 //! PUT, and the proof that the store has the bytes that were sent.
 //!
 //! Every upload carries `Content-MD5`, the one checksum that all common stores accept. It counts as verified if the ETag is that
-//! MD5, or if the store has refused a probe with a wrong one. Otherwise the object is read back.
+//! MD5, or if it has another ETag and the store has refused a probe with a wrong MD5. Otherwise the object is read back.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -61,7 +61,9 @@ impl Inner {
         };
         let attempt = || async {
             let tag = self.send(key, &bytes, digest).await?.e_tag.unwrap_or_default();
-            if tag.trim_matches('"').eq_ignore_ascii_case(&hex(&digest)) || self.store_checks().await {
+            let is_md5 = tag.trim_matches('"').eq_ignore_ascii_case(&hex(&digest));
+            // An answer without an ETag may be the page of a proxy that has not passed the upload on.
+            if is_md5 || (!tag.is_empty() && self.store_checks().await) {
                 return Ok(());
             }
             self.read_back(key, &bytes).await

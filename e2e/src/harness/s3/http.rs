@@ -104,7 +104,7 @@ impl Request {
                 let new = objects.join(format!("new-{:?}", std::thread::current().id()));
                 fs::create_dir_all(path.parent().unwrap_or(objects))?;
                 fs::write(&new, &self.body).and_then(|()| fs::rename(&new, &path))?;
-                response(200, &[])
+                response_with(200, "ETag: \"opaque\"\r\n", &[])
             }
             ("DELETE", Ok(_)) => fs::remove_file(&path).map(|()| response(204, &[]))?,
             ("DELETE", Err(_)) => response(204, &[]),
