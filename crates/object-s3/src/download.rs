@@ -18,6 +18,12 @@ fn first_byte(content_range: &str) -> Option<u64> {
     content_range.strip_prefix("bytes ")?.split_once('-')?.0.trim().parse().ok()
 }
 
+/// The size of the object in `bytes FIRST-LAST/SIZE`. If that is `*`, the object is taken to end with the last byte.
+fn object_size(content_range: &str) -> Option<u64> {
+    let (last, size) = content_range.split_once('-')?.1.split_once('/')?;
+    size.trim().parse::<u64>().ok().or_else(|| last.trim().parse::<u64>().ok()?.checked_add(1))
+}
+
 impl Inner {
     pub(crate) async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, ObjectError> {
         let attempt = || self.download(key, range.clone());
@@ -69,8 +75,11 @@ impl Inner {
             // A store may answer with the whole of an object that is empty or lies within the range.
             None => answer.e_tag.is_some() && (range.start == 0 || bytes.is_empty()),
         };
+        // A body without a length ends with its connection, so only this header shows that it was cut off.
+        let size = answer.content_range.as_deref().and_then(object_size);
         match bytes.len() {
             got if got == wanted => Ok(bytes),
+            got if got < wanted && size.is_some_and(|size| size >= range.end) => Err(cut_off()),
             got if got < wanted && is_from_start => Err(Failure::too_short()),
             got if got < wanted && answer.e_tag.is_none() => Err(cut_off()),
             _ => Err(ignores_range()),

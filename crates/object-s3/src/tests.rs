@@ -125,6 +125,8 @@ async fn only_the_store_can_declare_an_object_too_short() {
     for range in [50..5000, 200..5000] {
         assert!(matches!(store.get("a", Some(range)).await, Err(ObjectError::Unreadable(_))));
     }
+    fake.fail([Fault::EndsEarly]);
+    assert_eq!(store.get("a", Some(10..100)).await, Ok(vec![1; 90]));
     for fault in
         [Fault::Answer(200, "<html>Please log in</html>".into()), error(200, "InternalError"), Fault::Cut]
     {

@@ -31,6 +31,8 @@ pub(super) enum Fault {
     Hang,
     /// It takes effect, but the body of its answer breaks off.
     Cut,
+    /// The body of its answer lacks the last byte, and ends without an error.
+    EndsEarly,
     /// It is answered so many seconds after its last byte.
     Late(u64),
     StopReading,
@@ -152,7 +154,10 @@ impl Fake {
             Some(Fault::RetryAfter(seconds)) => answer(503, &[("retry-after", seconds.to_string())], ""),
             _ => self.state().answer(&line, &request, body),
         };
-        let response = response.map(|bytes| {
+        let response = response.map(|mut bytes| {
+            if fault == Some(Fault::EndsEarly) {
+                bytes.pop();
+            }
             let pieces = bytes.chunks(64 << 10).map(|piece| Ok(Bytes::copy_from_slice(piece)));
             let mut pieces: Vec<io::Result<_>> = pieces.collect();
             if fault == Some(Fault::Cut) {
