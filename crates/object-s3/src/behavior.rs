@@ -40,7 +40,12 @@ impl Inner {
                 version.is_some_and(|version| version != "null").then_some(true)
             }
         };
-        let lifecycle = rules.ok().map(|rules| lifecycle(&rules, &self.key("")));
+        // GCS has a format of its own, in which the SDK finds rules without a status or an action.
+        let has_status = |rule: &LifecycleRule| {
+            matches!(rule.status, ExpirationStatus::Enabled | ExpirationStatus::Disabled)
+        };
+        let rules = rules.ok().filter(|rules| rules.iter().all(has_status));
+        let lifecycle = rules.map(|rules| lifecycle(&rules, &self.key("")));
         Ok(Behavior { checks_uploads, is_versioned, lifecycle })
     }
 }

@@ -240,3 +240,11 @@ async fn behavior_shows_checksums_versions_and_rules() {
         assert_eq!(store.behavior("x").await.map(|found| found.lifecycle), Ok(Some(expected)), "{rule}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn rules_in_another_format_are_unknown() {
+    let (fake, store) = Fake::with_keys();
+    let rule = "<Rule><Action><Delete/></Action><Condition><Age>30</Age></Condition></Rule>";
+    fake.state().lifecycle = Some(format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>"));
+    assert_eq!(store.behavior("x").await.map(|found| found.lifecycle), Ok(None));
+}
