@@ -211,6 +211,19 @@ mod tests {
     }
 
     #[test]
+    fn a_bucket_needs_one_kind_of_credentials() {
+        for (flags, is_valid) in [
+            ("", false),
+            ("--s3-credentials=c", true),
+            ("--s3-web-identity", true),
+            ("--s3-credentials=c --s3-web-identity", false),
+        ] {
+            let line = format!("holdfast bucket check --bucket=s3://b {flags}");
+            assert_eq!(Args::try_parse_from(line.split_whitespace()).is_ok(), is_valid, "{flags}");
+        }
+    }
+
+    #[test]
     fn other_spellings_of_a_value_mean_the_same() {
         let parsed = |command: &str, value: &str| {
             let words = ["holdfast"].into_iter().chain(command.split(' ')).chain([value]);

@@ -15,17 +15,17 @@ pub struct StoreArgs {
     ///
     /// Each cluster needs a prefix of its own. Give the same flags to all agents and metadata replicas, with --s3-credentials or
     /// --s3-web-identity.
-    #[arg(long, value_name = "s3://BUCKET/PREFIX")]
+    #[arg(long, value_name = "s3://BUCKET/PREFIX", requires = "s3_access")]
     pub bucket: Option<Location>,
 
     /// File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., or a directory with files of these names.
     ///
     /// AWS_SESSION_TOKEN is optional. The values can be replaced at any time.
-    #[arg(long, value_name = "PATH", requires = "bucket")]
+    #[arg(long, value_name = "PATH", requires = "bucket", group = "s3_access")]
     pub s3_credentials: Option<PathBuf>,
 
     /// Use temporary credentials for the token in $AWS_WEB_IDENTITY_TOKEN_FILE and the role in $AWS_ROLE_ARN, or EKS Pod Identity.
-    #[arg(long, requires = "bucket", conflicts_with = "s3_credentials")]
+    #[arg(long, requires = "bucket", group = "s3_access")]
     pub s3_web_identity: bool,
 
     /// URL of the STS server that accepts the token [default: --s3-endpoint, or AWS STS in --s3-region].
