@@ -71,6 +71,13 @@ impl Keys {
         identity.discard(time);
         true
     }
+
+    /// Notes that the store has denied a request. That is also how AWS answers a revoked session, and Ceph an expired one.
+    pub(crate) fn note_denial(&self) {
+        if let Source::WebIdentity(identity) = &self.source {
+            identity.renew_soon();
+        }
+    }
 }
 
 /// The SDK panics on a header that it cannot encode.

@@ -123,6 +123,9 @@ impl Inner {
             }
             _ => {}
         }
+        if code == "AccessDenied" {
+            self.keys.note_denial();
+        }
         let said = format!("{status} {code} {}", printable(error.message().unwrap_or_default()));
         let told = |advice: &str| format!("{advice} ({server} answered {})", said.trim_end());
         if let Some((kind, advice)) = self.refusal(action, &code, status) {

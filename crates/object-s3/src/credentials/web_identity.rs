@@ -26,6 +26,9 @@ use crate::progress::SILENCE_MAX;
 /// The pause after a failed renewal, while the credentials are still valid.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
 
+/// The least time between two exchanges while the store denies requests.
+const DENIAL_PAUSE: Duration = Duration::from_secs(60);
+
 /// The bounds of the life of credentials. The lower one keeps a wrong clock from causing an exchange for each request.
 const LIFE_MIN: Duration = Duration::from_secs(60);
 const LIFE_MAX: Duration = Duration::from_secs(12 * 3600);
@@ -49,6 +52,8 @@ enum Protocol {
 struct Issued {
     credentials: Credentials,
     at: Instant,
+    /// The last exchange, whether it has succeeded or not.
+    tried_at: Instant,
     renew_at: Instant,
     expires_at: Instant,
 }
@@ -132,12 +137,13 @@ impl WebIdentity {
             (Ok((credentials, life)), _) => Issued {
                 credentials,
                 at: Instant::now(),
+                tried_at: Instant::now(),
                 renew_at: began + life / 2,
                 expires_at: began + life,
             },
             (Err(failure), Some(issued)) => {
                 tracing::warn!(error = %failure.error, "cannot renew the credentials of the bucket; the old ones are still valid");
-                Issued { renew_at: Instant::now() + RENEWAL_PAUSE, ..issued }
+                Issued { tried_at: Instant::now(), renew_at: Instant::now() + RENEWAL_PAUSE, ..issued }
             }
             (Err(mut failure), None) => {
                 // The store has seen no request.
@@ -154,6 +160,13 @@ impl WebIdentity {
     /// Forgets the credentials if they were issued by `time`.
     pub(super) fn discard(&self, time: Instant) {
         locked(&self.issued).take_if(|issued| issued.at <= time);
+    }
+
+    /// Brings the next renewal forward. The credentials stay in use until it succeeds.
+    pub(super) fn renew_soon(&self) {
+        if let Some(issued) = locked(&self.issued).as_mut() {
+            issued.renew_at = issued.renew_at.min(issued.tried_at + DENIAL_PAUSE);
+        }
     }
 
     fn request(&self, token: &str) -> Option<HttpRequest> {

@@ -63,6 +63,20 @@ async fn credentials_are_shared_and_renewed_with_the_current_token() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn denied_credentials_are_renewed_once_a_minute() {
+    let (fake, store) = open(&STS).expect("valid settings");
+    store.delete("a").await.expect("deleted");
+    wait(2).await;
+    fake.take_requests();
+    for _ in 0..2 {
+        fake.fail([error(403, "AccessDenied")]);
+        store.delete("a").await.expect_err("denied");
+        store.delete("a").await.expect("deleted");
+    }
+    assert_eq!(used(&fake), ["key1", "token-1", "key2", "key2", "key2"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_outage_of_sts_matters_only_when_the_credentials_have_expired() {
     let (fake, store) = open(&STS).expect("valid settings");
     fake.fail([error(503, ""), Fault::Reset]);
