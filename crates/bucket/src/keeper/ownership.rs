@@ -126,6 +126,7 @@ impl Shared {
         };
         facts.check_identity(key.fingerprint(), may_change_key)?;
         let plan = facts.plan(is_ordered)?;
+        let has_unseen_garbage = plan.must_probe && self.has_unseen_garbage(&facts).await?;
         if plan.must_probe && self.is_other_alive(&found, &record).await? {
             record.outlived = Some(restored);
             self.save(&record).await?;
@@ -133,7 +134,7 @@ impl Shared {
         }
 
         let (generation, is_takeover) = (plan.generation, plan.generation > counters.generation);
-        self.prepare(&mut record, generation, is_takeover, &found);
+        self.prepare(&mut record, generation, is_takeover || has_unseen_garbage, &found);
         let next = if is_takeover { 0 } else { counters.next };
         let generations = Generations::from([(generation, next.saturating_add(RESERVED))]);
         let mut turns = self.ownership.turns.lock().await;
@@ -169,8 +170,22 @@ impl Shared {
         Ok(probe::ask(store, clock, found, |stamp| record.knows(stamp)).await? == Liveness::Alive)
     }
 
-    /// Sets the record up for the first turn in a generation.
-    fn prepare(&self, record: &mut Record, generation: u32, is_takeover: bool, found: &Registers) {
+    /// A copy continues in the generation of a stopped original. If it has deleted files while it could not reach the bucket, their
+    /// blobs are due before the original has had its grace period. Recent deletions do not count, so that garbage collection does
+    /// not pause after every power failure.
+    async fn has_unseen_garbage(&self, facts: &Facts<'_>) -> Result<bool, Trouble> {
+        let recent = self.parts.settings.grace.as_secs() / 24;
+        let (time, mut first) = (seconds(self.parts.clock.now()).saturating_sub(recent), ObjectId(0));
+        while let Some(page) = self.next_objects(&mut first).await? {
+            if page.iter().any(|(_, object)| facts.has_died_unseen(object, time)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Sets the record up for the first turn in a generation. `must_keep`: nothing is deleted for a grace period.
+    fn prepare(&self, record: &mut Record, generation: u32, must_keep: bool, found: &Registers) {
         if generation != record.generation || found.newest().is_none() || !record.has_series() {
             match found.newest().and_then(|owner| owner.writer) {
                 Some(stamp) if planted_bugs::is(Bug::RestoreSharesGeneration) => {
@@ -181,11 +196,11 @@ impl Shared {
         }
         let grace = self.parts.settings.grace;
         let latest = seconds(self.parts.clock.now()) + grace.as_secs();
-        if is_takeover {
+        if must_keep {
             *locked(&self.ownership.keep_until) = self.elapsed() + grace;
         }
         // The clock may have been ahead when the time was stored.
-        record.keep_until = if is_takeover { latest } else { record.keep_until.min(latest) };
+        record.keep_until = if must_keep { latest } else { record.keep_until.min(latest) };
         (record.generation, record.key, record.outlived) =
             (generation, Some(self.parts.key.fingerprint()), None);
     }

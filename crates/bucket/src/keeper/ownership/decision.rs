@@ -1,14 +1,15 @@
 //! Decides from the rows and the objects whether a starting leader may use the prefix, and in which generation.
 
-use namespace::BucketCounters;
+use namespace::{BucketCounters, ObjectRow, ObjectState};
 use planted_bugs::Bug;
+use types::VolumeId;
 use uuid::Uuid;
 
 use super::record::{Record, check_cluster};
 use super::refusal::Refusal;
-use crate::Writer;
 use crate::objects::Slot;
 use crate::owner::{Owner, Registers};
+use crate::{Writer, seconds};
 
 /// What a leader knows when it claims the prefix.
 pub(super) struct Facts<'a> {
@@ -73,6 +74,14 @@ impl Facts<'_> {
             false if may_change_key => Ok(()),
             false => Err(Refusal::OtherKey),
         }
+    }
+
+    /// Whether a blob has died in these rows after the newest recovery point, and before `time`, in seconds since 1970. If the rows
+    /// are a copy, the original still needs that blob.
+    pub(super) fn has_died_unseen(&self, object: &ObjectRow, time: u64) -> bool {
+        let ObjectState::Dead(cut) = object.state else { return false };
+        let is_later = |slot: &Slot| matches!(slot, Slot::Root(root) if root.cut > cut);
+        object.volume != VolumeId(0) && seconds(object.since) < time && !self.roots.iter().any(is_later)
     }
 
     /// `is_ordered`: an administrator has ordered a takeover.

@@ -3,11 +3,11 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use namespace::BucketCounters;
+use namespace::{BucketCounters, ObjectRow, ObjectState};
 use random::Random;
 use status::admin::BucketOrder;
 use tokio::time::{Instant, sleep, timeout};
-use types::ObjectId;
+use types::{Nanos, ObjectId, VolumeId};
 
 use super::decision::{Facts, Plan};
 use super::orders::{OrderError, Orders};
@@ -257,4 +257,19 @@ fn an_order_is_accepted_only_for_the_refusal_that_it_ends() {
     assert!(matches!(orders.give(BucketOrder::TakeOver), Err(OrderError::OtherReason(_))));
     assert_eq!(orders.give(BucketOrder::ChangeKey), Ok(()));
     assert!(orders.change_key && !orders.take_over);
+}
+
+#[test]
+fn only_blobs_that_died_long_ago_and_after_the_last_root_pause_deletions() {
+    let start = Start::finding(owner_of(0, 5));
+    let is_unseen = |volume: u32, state: ObjectState, second: i64| {
+        let since = Nanos(second * 1_000_000_000);
+        let object = ObjectRow { volume: VolumeId(volume), state, since, bytes: 9, live: 0 };
+        start.facts().has_died_unseen(&object, 100)
+    };
+    assert!(is_unseen(1, ObjectState::Dead(3), 99));
+    assert!(!is_unseen(1, ObjectState::Dead(3), 100));
+    assert!(!is_unseen(1, ObjectState::Dead(2), 99));
+    assert!(!is_unseen(0, ObjectState::Dead(3), 99));
+    assert!(!is_unseen(1, ObjectState::Stored, 99));
 }
