@@ -107,6 +107,11 @@ impl Shared {
             other => return Err(unexpected(&other).into()),
         };
         let mut record: Record = self.parts.driver.record(record::KEY).unwrap_or_default();
+        if !self.parts.writer.is_successor && record.has_series() && !record.owes_probe {
+            // Before the first request, because the leader may change while the bucket is unreachable.
+            record.owes_probe = true;
+            self.save(&record).await?;
+        }
         let found = Registers::of(bucket).await?;
         let roots = objects::roots(bucket.store.as_ref(), key).await?;
         let counters = self.look_up(namespace::bucket_counters()).await?;
@@ -201,6 +206,7 @@ impl Shared {
         }
         // The clock may have been ahead when the time was stored.
         record.keep_until = if must_keep { latest } else { record.keep_until.min(latest) };
+        record.owes_probe = false;
         (record.generation, record.key, record.outlived) =
             (generation, Some(self.parts.key.fingerprint()), None);
     }

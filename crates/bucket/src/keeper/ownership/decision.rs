@@ -146,9 +146,11 @@ impl Facts<'_> {
             // A copy has begun a turn. If it has won, it answers. If both have lost, somebody must continue.
             return Ok(Plan { generation: self.unused_generation(), must_probe: true });
         }
-        let must_probe = self.found.newest().and_then(|owner| owner.writer).is_some_and(|stamp| {
-            stamp.place != self.writer.place && !(self.writer.is_successor && record.knows(&stamp))
-        });
+        let is_successor = self.writer.is_successor && !record.owes_probe;
+        let must_probe =
+            self.found.newest().and_then(|owner| owner.writer).is_some_and(|stamp| {
+                stamp.place != self.writer.place && !(is_successor && record.knows(&stamp))
+            });
         Ok(Plan { generation, must_probe })
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct Record {
     /// Another installation has answered a probe, while the metadata had this generation. Without this note, a copy would take
     /// the prefix as soon as the original restarts.
     pub(super) outlived: Option<u32>,
+    /// A leader that may be part of a copy has started, and has not claimed the prefix yet. Its successor must send the probe.
+    pub(super) owes_probe: bool,
 }
 
 impl Record {

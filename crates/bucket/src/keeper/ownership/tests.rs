@@ -273,3 +273,10 @@ fn only_blobs_that_died_long_ago_and_after_the_last_root_pause_deletions() {
     assert!(!is_unseen(0, ObjectState::Dead(3), 99));
     assert!(!is_unseen(1, ObjectState::Stored, 99));
 }
+
+#[test]
+fn a_successor_sends_the_probe_that_the_first_leader_owes() {
+    let mut start = Start::finding(owner_of(0, 5)).elsewhere();
+    (start.writer.is_successor, start.record.owes_probe) = (true, true);
+    assert_eq!(start.plan(), plan(0, true));
+}
