@@ -50,8 +50,12 @@ impl Record {
     }
 
     pub(super) fn start_series(&mut self, id: u64, won: u64) {
+        if self.series.len() >= SERIES_MAX {
+            // Each claim of an empty prefix that rejects PUTs starts a series. Those must not displace one that has been used.
+            let unused = self.series.iter().position(|series| series.won == 0);
+            self.series.remove(unused.unwrap_or(0));
+        }
         self.series.push(Series { id, won, attempts: Vec::new() });
-        self.series.drain(..self.series.len().saturating_sub(SERIES_MAX));
     }
 
     /// Notes an attempt, and returns its series and its turn.

@@ -280,3 +280,13 @@ fn a_successor_sends_the_probe_that_the_first_leader_owes() {
     (start.writer.is_successor, start.record.owes_probe) = (true, true);
     assert_eq!(start.plan(), plan(0, true));
 }
+
+#[test]
+fn failed_claims_of_another_prefix_leave_the_way_back_open() {
+    let mut start = Start::finding(owner_of(0, 5));
+    for id in 100..120 {
+        start.record.start_series(id, 0);
+        start.record.attempt(id);
+    }
+    assert_eq!(start.plan(), plan(0, false));
+}
