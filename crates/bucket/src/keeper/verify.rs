@@ -53,6 +53,8 @@ pub(super) struct Findings {
 #[derive(Default)]
 struct Walk {
     next: u64,
+    /// The ID after which the current pass ends.
+    last: Option<u64>,
     /// When the current pass began, unless it began in the middle.
     began: Option<Duration>,
     /// When the last complete pass began.
@@ -62,6 +64,17 @@ struct Walk {
 }
 
 impl Walk {
+    /// `next`, unless the pass ends before it. No object has a higher ID than `newest`.
+    ///
+    /// A pass leaves out the objects that were written after it began. Otherwise it would never end, and never return to the old
+    /// objects, while new ones are written faster than they are verified.
+    fn within_pass(&mut self, next: Option<u64>, newest: u64) -> Option<u64> {
+        let last = *self.last.get_or_insert(newest);
+        let next = next.filter(|next| *next <= last);
+        self.last = next.map(|_| last);
+        next
+    }
+
     /// Notes that a round has looked up to `next`, or to the end.
     fn advance(&mut self, next: Option<u64>, round_began: Duration) {
         self.began = if self.next == 0 { Some(round_began) } else { self.began };
@@ -163,6 +176,18 @@ mod tests {
         };
         assert_eq!([step(None, 1), step(Some(5), 2), step(Some(9), 3)], [None; 3]);
         assert_eq!([step(None, 4), step(Some(5), 5), step(None, 6)], [2, 2, 5].map(|began| Some(at(began))));
+    }
+
+    #[test]
+    fn a_pass_ends_although_objects_are_written_faster_than_they_are_verified() {
+        let (mut walk, mut starts) = (Walk::default(), Vec::new());
+        for round in 1..=8 {
+            starts.push(walk.next);
+            let next = walk.within_pass(Some(walk.next + 16), 20 * round);
+            walk.advance(next, Duration::from_secs(round));
+        }
+        assert_eq!(starts, [0, 16, 0, 16, 32, 48, 0, 16]);
+        assert_eq!(walk.completed, Some(Duration::from_secs(3)));
     }
 
     #[test]

@@ -35,6 +35,7 @@ impl Shared {
             None => walk.insert(Walk { next: self.first_blob().await?, ..Walk::default() }),
         };
         let (began, share) = (self.elapsed(), share(self.figures().blobs, self.parts.settings.rpo));
+        let counters = self.look_up(namespace::bucket_counters()).await?;
         let (mut blobs, next) = self.next_blobs(ObjectId(walk.next), share as usize).await?;
         for id in Vec::from_iter(walk.unanswered.keys().copied()) {
             match self.object(id).await?.filter(|object| object.state == ObjectState::Stored) {
@@ -52,7 +53,8 @@ impl Shared {
                 }
             }
         }
-        walk.advance(next.map(|id| id.0), began);
+        let next = walk.within_pass(next.map(|id| id.0), ObjectId::new(counters.generation, counters.next).0);
+        walk.advance(next, began);
         outcome
     }
 

@@ -122,6 +122,7 @@ impl Shared {
                 ids.iter().copied().zip(join_all(ids.iter().map(|id| bucket.find_sealed(*id))).await),
             );
         }
+        let next = state.walk.within_pass(next, all.last().map_or(0, |id| id.0));
         state.walk.advance(next, began);
         found
     }
