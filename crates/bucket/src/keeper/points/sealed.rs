@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use namespace::ObjectState;
+use namespace::{BucketChange, ObjectState};
 use object::ObjectError;
 use types::{ObjectId, VolumeId};
 
@@ -118,6 +118,13 @@ impl Shared {
             tracing::warn!(object = name, "restored a lost object with metadata from its copy");
             return Ok(true);
         }
+        self.replace_roots_naming(id);
+        // The next leader must not continue these roots, even if the new backup does not end before it takes over.
+        self.change(BucketChange::Abandon { objects: vec![id] }).await?;
+        Ok(false)
+    }
+
+    fn replace_roots_naming(&self, id: ObjectId) {
         let (mut chain, mut figures) = (self.chain(), self.figures());
         figures.roots_wanted = ROOTS;
         if chain.needs(id.0) {
@@ -126,7 +133,6 @@ impl Shared {
             (figures.has_last_cut, figures.current_at) = (false, None);
             self.points.wants_backup.notify_one();
         }
-        Ok(false)
     }
 
     /// The content of the object's copy; `None` if no root names one, or it is lost too.

@@ -186,6 +186,20 @@ async fn a_lost_object_is_restored_from_its_copy_or_else_by_a_new_backup() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_leader_does_not_continue_a_chain_that_is_known_to_be_broken() {
+    let (rig, keeper, point) = started().await;
+    rig.state().backup_time = 3 * RPO;
+    let lost = [point.root().base[0], point.root().copies[0]].map(ObjectId);
+    for id in lost {
+        rig.state().objects.remove(&keeper.shared.parts.bucket.name(id));
+    }
+    assert_eq!(keeper.shared.replace_lost(lost[0]).await, Ok(false));
+    // This is the first step of a new leader.
+    keeper.shared.hold_last_point().await.unwrap();
+    assert!(keeper.shared.chain().base.is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_revocation_starts_a_recovery_point_and_a_heartbeat_does_not() {
     let (rig, keeper, first) = started().await;
     for (name, starts) in [("client/thief", false), ("member/thief", true)] {
