@@ -114,11 +114,27 @@ pub enum Bug {
     OwnerIgnoresWriter = 52,
     /// A restored cluster continues in a generation that an earlier restore has used.
     RestoreSharesGeneration = 53,
+    /// The later removal of a directory wins against what the other site has put into it.
+    RemovalTakesUnseen = 54,
+    /// A directory that survives its removal, because the other site has moved it, returns without its files.
+    SurvivorLosesSubtree = 55,
+    /// A directory that loses its name to another file moves to the conflicts with all that it contains.
+    DirectoryLeavesTree = 56,
+    /// A two-way merge combines directories, moves and permissions without regard to who gains access.
+    MergeWidensAccess = 57,
+    /// A later link or change of attributes wins against a deletion, and makes an earlier write count as later.
+    MetadataUndoesContent = 58,
+    /// A change of the mtime alone conflicts with a deletion.
+    TouchConflicts = 59,
+    /// If both sites resolve a conflict differently, the deletions of both apply.
+    ResolutionsDestroyVersion = 60,
+    /// A restored loser brings back the permissions that it had at the time of the conflict.
+    ResolutionWidensAccess = 61,
 }
 
 impl Bug {
     /// Every bug that can be planted.
-    pub const ALL: [Bug; 53] = [
+    pub const ALL: [Bug; 61] = [
         Bug::NoFlush,
         Bug::AckBeforeFlush,
         Bug::ReuseBeforeDeleteFlush,
@@ -172,6 +188,14 @@ impl Bug {
         Bug::RootsUnverified,
         Bug::OwnerIgnoresWriter,
         Bug::RestoreSharesGeneration,
+        Bug::RemovalTakesUnseen,
+        Bug::SurvivorLosesSubtree,
+        Bug::DirectoryLeavesTree,
+        Bug::MergeWidensAccess,
+        Bug::MetadataUndoesContent,
+        Bug::TouchConflicts,
+        Bug::ResolutionsDestroyVersion,
+        Bug::ResolutionWidensAccess,
     ];
 
     /// Whether it takes several replicas of a Raft group to show.
@@ -214,6 +238,7 @@ impl Bug {
     /// Whether it is in two-way replication. The crate `two-way-model` catches those.
     pub fn is_in_two_way(self) -> bool {
         (Bug::MergeDropsLoser as u8..=Bug::MergeMixesBytes as u8).contains(&(self as u8))
+            || (Bug::RemovalTakesUnseen as u8..=Bug::ResolutionWidensAccess as u8).contains(&(self as u8))
     }
 }
 
