@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use types::{BlobRef, ExtentId, ObjectId};
 
-use super::change::{counters, now};
+use super::change::now;
 use super::{ObjectRow, ObjectState};
 use crate::keys::{self, kind};
 use crate::query::ExtentRow;
@@ -57,6 +57,9 @@ pub fn keep_disks(rows: &mut dyn RowsMut, located: &BTreeMap<ExtentId, BlobRef>)
 
 /// Gives the `located` extents their blobs, and applies `uploaded` to every extent that has one. The rows of objects are newer
 /// than those of extents, so their live bytes are counted again.
+///
+/// A stored blob to which no extent refers was uploaded after the rows of extents were taken, and its data may have left the disks
+/// since. It becomes open again, so that the leader reads its list and attaches it before it can become garbage.
 fn attach_blobs(
     rows: &mut dyn RowsMut,
     located: &BTreeMap<ExtentId, BlobRef>,
@@ -75,13 +78,13 @@ fn attach_blobs(
             }))
         })?;
     }
-    let (dead, since) = (ObjectState::Dead(counters(rows)?.cut()), now(rows)?);
+    let since = now(rows)?;
     rewrite(rows, &keys::prefix(keys::CLUSTER, kind::OBJECT), |key, value| {
         let object: ObjectRow = row::parse(key, value)?;
         let object = match live.remove(&ObjectId(keys::last_u64(key))) {
             Some(live) => ObjectRow { state: ObjectState::Stored, live, ..object },
             None if object.state == ObjectState::Stored => {
-                ObjectRow { state: dead, since, live: 0, ..object }
+                ObjectRow { state: ObjectState::Open, since, bytes: 0, live: 0, ..object }
             }
             None => return Ok(None),
         };
@@ -113,5 +116,33 @@ fn rewrite(
             batch.extend(change(&key, &value)?.map(|write| (key, write)));
         }
         rows.write(batch)?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Nanos, VolumeId};
+
+    use super::*;
+    use crate::bucket::object_key;
+
+    #[test]
+    fn a_blob_that_was_uploaded_after_the_cut_is_left_for_the_leader_to_attach() {
+        let key = object_key(ObjectId::new(0, 11));
+        let stored = ObjectRow {
+            volume: VolumeId(2),
+            state: ObjectState::Stored,
+            since: Nanos(0),
+            bytes: 90,
+            live: 50,
+        };
+        for has_disks in [true, false] {
+            let mut rows = MemoryRows::default();
+            rows.commit(&Batch::from([(key.clone(), Write::Put(row::value(&stored)))]));
+            let finish = if has_disks { keep_disks } else { leave_disks };
+            finish(&mut rows, &BTreeMap::new()).unwrap();
+            let open = ObjectRow { state: ObjectState::Open, bytes: 0, live: 0, ..stored };
+            assert_eq!(row::get::<ObjectRow>(&rows, &key).unwrap(), Some(open));
+        }
     }
 }
