@@ -26,13 +26,15 @@ impl Check<'_> {
         // A takeover records the objects of other writers, as stored or dead, before the counters move to its generation. The rows
         // do not show that generation, which may be above the restored one. So only open objects are compared with the counters.
         let unused = ObjectId::new(counters.generation, counters.next);
+        // Restored counters are lowered to the floor of the slowest partition, and number no object any more.
+        let is_counting = counters.generation >= crate::generation(self.rows)?.0;
         self.each(kind::OBJECT, |check, key, object: ObjectRow| {
             let id = ObjectId(keys::last_u64(key));
             check.compare(key, "live bytes", object.live.into(), counted.remove(&id).unwrap_or(0));
             if (object.state == ObjectState::Stored) != (object.live > 0) {
                 check.problem(key, Fault::WrongState);
             }
-            if object.state == ObjectState::Open && id >= unused {
+            if is_counting && object.state == ObjectState::Open && id >= unused {
                 check.problem(key, Fault::NumberAhead);
             }
         })?;

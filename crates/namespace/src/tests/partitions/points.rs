@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use types::{Errno, ObjectId, VolumeId};
+use types::{Epoch, Errno, Nanos, ObjectId, VolumeId};
 
 use super::{World, create, grown, keys};
 use crate::memory::MemoryRows;
@@ -84,4 +84,19 @@ fn a_restored_cluster_examines_objects_from_the_lowest_floor_on() {
         let Ok(Answer::Rows(found)) = query(&rebuilt(&worlds), &question) else { panic!("no rows") };
         assert_eq!(parse(&found), Ok(BucketCounters { generation: 5, next: expected, cuts: 1 }));
     }
+}
+
+#[test]
+fn an_upload_above_the_lowest_floor_is_no_fault_after_a_restore() {
+    let mut worlds = at_level_2();
+    for world in &mut worlds {
+        assert_eq!(bucket(world, follow(5, 7)), Reply::Done);
+    }
+    let begin = BucketChange::Begin { object: ObjectId::new(5, 40), volume: VolumeId(17) };
+    assert_eq!(bucket(&mut worlds[1], begin), Reply::Done);
+    let mut world = World { rows: rebuilt(&worlds), ..World::new() };
+    let restored = Command::Restored { epoch: Epoch(5), sessions: Vec::new(), keep_until: Nanos(0) };
+    assert_eq!(world.service(restored), Reply::Done);
+    let problems = check(&world.rows, VolumeId(0), &mut |_| {}).unwrap();
+    assert!(problems.is_empty(), "{}", problems[0]);
 }
