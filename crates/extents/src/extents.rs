@@ -245,8 +245,13 @@ impl Extents {
 
     /// The fingerprint of an extent's plaintext. Extents with different labels are never equal.
     pub fn fingerprint(&self, row: &ExtentRow, plaintext: &[u8]) -> [u8; 32] {
+        self.fingerprint_as(row.codec.label(), plaintext)
+    }
+
+    /// The fingerprint that an extent with this label and this plaintext would have.
+    pub fn fingerprint_as(&self, label: Option<Redundancy>, plaintext: &[u8]) -> [u8; 32] {
         let mut fingerprint = codec::fingerprint(self.key.get(), plaintext);
-        let label = Redundancy::to_bits(row.codec.label()).to_le_bytes();
+        let label = Redundancy::to_bits(label).to_le_bytes();
         fingerprint.iter_mut().zip(label).for_each(|(byte, label)| *byte ^= label);
         fingerprint
     }

@@ -72,6 +72,12 @@ pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, policies: &[(Ino, Pa
     Ok(())
 }
 
+/// Raises the generation of a volume's path policies, if it has any. The leader then reviews its files.
+pub(crate) fn renew(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
+    let policies: Option<Vec<(Ino, PathPolicy)>> = row::get(over, &key(volume))?;
+    policies.map_or(Ok(()), |policies| set(over, volume, &policies))
+}
+
 pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()> {
     let forgets_fingerprints = crate::level::feature_level(over)? >= 2;
     for change in changes {

@@ -8,7 +8,7 @@ use crate::overlay::Overlay;
 use crate::row::session::Session;
 use crate::tx::Outcome;
 use crate::wire::wire_enum;
-use crate::{Fingerprint, fingerprints, keys, level, row, volume_key};
+use crate::{Fingerprint, fingerprints, keys, level, path_policies, row, volume_key};
 
 /// A change by a mount: `Done`, or `Fenced` if its session is closed. From feature level 1 on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,12 +25,15 @@ pub enum PolicyChange {
     /// Changes nothing. The leader refuses it with `EOPNOTSUPP` while a process of release 0.1 could not read a new volume option.
     /// A mount sends it before a command that adds one, because the leader cannot keep a command with a slot out of the log.
     CheckOptions,
+    /// Has the leader give all files the redundancy of their paths, because a replication has moved some. From feature level 2 on.
+    ReviewPaths,
 }
 
 wire_enum!(PolicyChange {
     1 => SetKey { old, new },
     2 => Index(extents),
     3 => CheckOptions,
+    4 => ReviewPaths,
 });
 
 pub(crate) fn apply(
@@ -49,5 +52,7 @@ pub(crate) fn apply(
         PolicyChange::SetKey { old, new } => volume_key::set(over, volume, old, new),
         PolicyChange::Index(extents) => fingerprints::index(over, volume, extents),
         PolicyChange::CheckOptions => Ok(Reply::Done),
+        PolicyChange::ReviewPaths if level::feature_level(over)? < 2 => Err(types::Errno::EOPNOTSUPP.into()),
+        PolicyChange::ReviewPaths => path_policies::renew(over, volume).map(|()| Reply::Done),
     }
 }

@@ -139,7 +139,7 @@ pub struct Import {
     pub next: Option<Vec<u8>>,
     /// At most [`RECORDS_MAX`].
     pub records: Vec<Record>,
-    /// New extents which, one after the other, contain the page's payload.
+    /// The extents which, one after the other, contain the page's payload. From feature level 2 on, they need not all be new.
     pub extents: Vec<ExtentRow>,
 }
 wire_struct!(Import { point, volume, cursor, next, records, extents });

@@ -70,7 +70,7 @@ impl Providing {
                 (true, false) => service.call(envelope).await,
                 (true, true) => service.call_promised(envelope).await,
             };
-            driver.hints().rolled_back.extend(rolls_back);
+            driver.hints().to_review.extend(rolls_back);
             reply
         })
     }
@@ -116,6 +116,11 @@ impl MetaService for Providing {
             Command::CreateVolume { .. } => (None, false),
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
             Command::Policy(_, _, PolicyChange::CheckOptions) => (None, true),
+            // The state machine would raise the generation of the policies, which restarts a running review.
+            Command::Policy(volume, _, PolicyChange::ReviewPaths) => {
+                self.driver.hints().to_review.insert(*volume);
+                return Box::pin(std::future::ready(Ok(Reply::Done)));
+            }
             _ => return self.service.call(envelope),
         };
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `replicator` | the object that a process drives, and its status |
 //! | `send`, `receive`, `store` | a round at the primary; at the secondary; how the secondary stores a page |
+//! | `intake` | how both kinds of replication store arriving data: its policies, and what it shares |
 //! | `intents` | the intents of encrypted volumes, which each site encrypts with its own key |
 //! | [`control`] | creation, demotion, promotion, resync and deletion |
 //! | `verify` | the comparison of both sites' content |
@@ -18,6 +19,7 @@ pub mod control;
 mod error;
 pub mod frame;
 mod group;
+mod intake;
 mod intents;
 mod protocol;
 mod receive;
@@ -31,6 +33,7 @@ mod verify;
 
 pub use error::{Error, ErrorKind};
 pub use futures_util::future::BoxFuture;
+pub use intake::{Intake, Paths};
 pub use namespace::replication::{Point, Replication, Role};
 pub use protocol::Peer;
 pub use replicator::{Replicator, Round, Status};

@@ -68,7 +68,7 @@ impl Site {
         })
     }
 
-    async fn current_row(&self, id: ExtentId) -> CurrentRow {
+    pub(crate) async fn current_row(&self, id: ExtentId) -> CurrentRow {
         let Ok(Answer::Rows(rows)) = self.service.read(row_of_extent(id)).await else {
             return CurrentRow::Unknown;
         };

@@ -1,24 +1,37 @@
 //! Stores a page at the secondary. Its payload becomes extents at once, and its records are applied when their turn has come.
 
-use std::sync::Arc;
+mod chunks;
+mod moves;
 
-use extents::{Extents, SealError, margin_of};
-use futures_util::{StreamExt, stream};
-use namespace::replication::{Action, Import, PAYLOAD_MAX, RECORDS_MAX};
-use namespace::{Command, Envelope, ExtentRow, Reply, SessionInfo, VolumeInfo};
-use types::{BLOCK, Errno, PathPolicy};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use namespace::replication::{Action, Import, PAYLOAD_MAX, RECORDS_MAX, Record};
+use namespace::{Command, Envelope, ExtentRow, Reply, VolumeInfo};
+use types::Errno;
+
+use self::chunks::{Chunks, Recent};
+use self::moves::Moves;
 use crate::error::text;
 use crate::group::{Group, explain};
-use crate::protocol::{Delivery, WINDOW};
+use crate::protocol::Delivery;
 use crate::receive::{Attempt, Turn};
-use crate::site::EXTENTS_AT_ONCE;
-use crate::{Error, ErrorKind, Replicator, intents};
+use crate::{Error, ErrorKind, Intake, Paths, Replicator, intents};
 
 /// The session in which a transfer writes a volume's extents.
 pub(crate) struct Writer {
-    session: SessionInfo,
-    extents: Arc<Extents>,
+    intake: Intake,
+    recent: Mutex<Recent>,
+    moves: tokio::sync::Mutex<Moves>,
+    /// A page with data is applied. All names precede it in the stream, so each file is in its final place.
+    has_all_names: AtomicBool,
+}
+
+impl Writer {
+    fn recent(&self) -> MutexGuard<'_, Recent> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Replicator {
@@ -31,40 +44,82 @@ impl Replicator {
         check_limits(&page)?;
         let Delivery { volume: position, cursor, next, mut records, parts } = page;
         let (group, volume) = (&attempt.group, &attempt.group.member(position)?.volume);
-        let writer = &attempt.writers[position as usize];
-        if intents::has_decrypted(&records) {
-            intents::encrypt(
-                &writer.get_or_try_init(|| self.attach(group, volume)).await?.extents,
-                &mut records,
-            )?;
+        let (writer, mut paths) =
+            (&attempt.writers[position as usize], Paths::read(&self.site, volume.id).await?);
+        let (has_data, is_last, mut chunks) = (!parts.is_empty(), next.is_none(), Chunks::default());
+        let mut result = Ok(());
+        if has_data || intents::has_decrypted(&records) || paths.has_redundancies() {
+            let writer = writer.get_or_try_init(|| self.attach(group, volume)).await?;
+            if intents::has_decrypted(&records) {
+                intents::encrypt(&writer.intake.extents, &mut records)?;
+            }
+            if has_data {
+                chunks = self.divide(writer, turn, &mut paths, &records, &parts).await?;
+                result = chunks.seal(&writer.intake).await;
+            }
         }
-        let (mut sealed, mut result) = (Vec::new(), Ok(()));
-        if !parts.is_empty() {
-            result =
-                writer.get_or_try_init(|| self.attach(group, volume)).await?.seal(parts, &mut sealed).await;
-        }
+        drop(parts);
         if result.is_ok() {
             result = turn.wait(&*self.site.clock).await;
         }
+        if let (Some(writer), Ok(())) = (writer.get(), &result) {
+            if writer.intake.is_at_level_2() {
+                chunks.share_recent(&writer.recent());
+            }
+            if paths.has_redundancies() {
+                result = writer.moves.lock().await.note(&paths, cursor.is_empty(), &records).await;
+            }
+        }
         if result.is_ok() {
-            let import = Import {
-                point: attempt.point,
-                volume: volume.id,
-                cursor,
-                next,
-                records,
-                extents: sealed.clone(),
-            };
+            let extents = chunks.lay_out(&mut records);
+            let import = Import { point: attempt.point, volume: volume.id, cursor, next, records, extents };
             // Without an answer, the extents may be in use. The sweep decides when the session has ended.
             let ran = self.try_run(group, Action::Import(import)).await?;
-            result = ran.map(drop).map_err(|errno| explain_import(errno, volume));
+            result = ran.map(drop).map_err(|errno| match errno {
+                // An older extent was freed after it was found. The next attempt writes a new one.
+                Errno::EINVAL | Errno::ESTALE if chunks.is_sharing() => Error::interrupted(),
+                errno => explain_import(errno, volume),
+            });
         }
-        match (writer.get(), &result) {
-            (Some(writer), Ok(())) => sealed.iter().for_each(|extent| writer.extents.committed(extent.id)),
-            (Some(writer), Err(_)) => self.discard(writer, &sealed).await,
-            (None, _) => {}
+        let Some(writer) = writer.get() else { return result };
+        let unused = chunks.finish(result.is_ok(), &writer.intake, &mut writer.recent());
+        self.discard(&writer.intake, &unused).await;
+        let due = writer.recent().take_due(is_last || result.is_err());
+        writer.intake.index(&due).await;
+        result?;
+        writer.has_all_names.fetch_or(has_data, Relaxed);
+        paths.assume(BTreeMap::new());
+        if is_last && paths.has_redundancies() && writer.moves.lock().await.need_review(&paths).await {
+            writer.intake.request_review().await;
         }
-        result
+        Ok(())
+    }
+
+    /// The chunks of a page, with their policies and the older extents that have their bytes.
+    async fn divide(
+        &self,
+        writer: &Writer,
+        turn: &Turn<'_>,
+        paths: &mut Paths,
+        records: &[Record],
+        parts: &[Vec<u8>],
+    ) -> Result<Chunks, Error> {
+        if !paths.is_empty() && !writer.has_all_names.load(Relaxed) {
+            turn.wait(&*self.site.clock).await?;
+            let link = |record: &Record| match *record {
+                Record::Link { dir, ino, .. } => Some((ino, dir)),
+                _ => None,
+            };
+            paths.assume(records.iter().rev().filter_map(link).collect());
+        }
+        writer.intake.extents.follow(&paths.options);
+        let mut chunks = Chunks::of(records, parts, paths, &writer.intake).await?;
+        paths.assume(BTreeMap::new());
+        if writer.intake.is_at_level_2() {
+            chunks.share_recent(&writer.recent());
+            chunks.share_indexed(&writer.intake).await?;
+        }
+        Ok(chunks)
     }
 
     async fn attach(&self, group: &Group, volume: &VolumeInfo) -> Result<Writer, Error> {
@@ -72,15 +127,21 @@ impl Replicator {
             Action::Attach { volume: volume.id, node: self.site.node, incarnation: self.site.incarnation };
         match self.run(group, attach).await? {
             Reply::Session(session) => {
-                Ok(Writer { session, extents: self.site.extents(volume, Some(session)).await? })
+                let intake =
+                    Intake::new(&self.site, session, self.site.extents(volume, Some(session)).await?);
+                let (recent, moves, has_all_names) = Default::default();
+                Ok(Writer { intake, recent, moves, has_all_names })
             }
             other => Err(Error::unexpected(other)),
         }
     }
 
-    /// Frees extents that no row refers to, so that failing attempts do not fill the disks before the next sweep.
-    async fn discard(&self, Writer { session, extents }: &Writer, sealed: &[ExtentRow]) {
-        for extent in sealed {
+    /// Frees extents that no row refers to, so that they do not fill the disks before the next sweep.
+    async fn discard(&self, Intake { session, extents, .. }: &Intake, unused: &[ExtentRow]) {
+        if unused.is_empty() {
+            return;
+        }
+        for extent in unused {
             extents.discard(extent).await;
         }
         let settled = extents.settled();
@@ -88,32 +149,6 @@ impl Replicator {
         if self.site.service.call(Envelope { slot: None, command }).await.is_ok() {
             extents.report_discarded(settled);
         }
-    }
-}
-
-impl Writer {
-    /// Appends the new extents to `sealed`, even if some parts fail.
-    async fn seal(&self, parts: Vec<Vec<u8>>, sealed: &mut Vec<ExtentRow>) -> Result<(), Error> {
-        let full = || {
-            Error::new(ErrorKind::NoSpace, "the secondary's disks are full; add disks or free space there")
-        };
-        // The margin stays free for the writes that this site's mounts have accepted.
-        let needed = margin_of(self.extents.space().total) + (WINDOW * PAYLOAD_MAX) as u64;
-        if !self.extents.make_free(needed).await {
-            return Err(full());
-        }
-        let seal = |part: Vec<u8>| async move {
-            self.extents.seal_in_pieces(PathPolicy::INHERIT, &part, BLOCK as usize).await
-        };
-        let mut result = Ok(());
-        for outcome in stream::iter(parts).map(seal).buffered(EXTENTS_AT_ONCE).collect::<Vec<_>>().await {
-            match outcome {
-                Ok(pieces) => sealed.extend(pieces),
-                Err(SealError::NoSpace(_)) => result = Err(full()),
-                Err(error) => result = Err(Error::unavailable(error)),
-            }
-        }
-        result
     }
 }
 

@@ -21,10 +21,20 @@ const INTENT_BYTES_MOST: u64 = 256 << 20;
 pub(super) struct Payload<'a>(&'a [ExtentRow]);
 
 impl<'a> Payload<'a> {
+    /// Stores the rows of the new extents. The others must be alive in this volume.
     pub(super) fn bring_in(tx: &mut Tx<'_, '_>, extents: &'a [ExtentRow]) -> Outcome<Payload<'a>> {
-        if let Some(first) = extents.first() {
+        let (may_share, mut new) = (crate::feature_level(tx.over)? >= 2, Vec::new());
+        for row in extents {
+            let is_shared = may_share
+                && row.id.volume == tx.id
+                && tx
+                    .get::<Extent>(&keys::extent(row.id))?
+                    .is_some_and(|known| known.refs > 0 && known.plain_len == row.plain_len);
+            new.extend((!is_shared).then_some(*row));
+        }
+        if let Some(first) = new.first() {
             tx.over.get(&keys::session(tx.id, first.id.session))?.ok_or(Fail::Fenced)?;
-            commit::bring_in(tx, first.id.session, extents)?;
+            commit::bring_in(tx, first.id.session, &new)?;
         }
         Ok(Payload(extents))
     }

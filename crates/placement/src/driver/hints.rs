@@ -42,8 +42,8 @@ pub(crate) struct Hints {
     pub(crate) unsettled_layout: Option<LayoutId>,
     /// Volumes with extents in groups of another redundancy than they ask for.
     pub(crate) wrong_redundancy: BTreeSet<VolumeId>,
-    /// Volumes whose files may have older labels now.
-    pub(crate) rolled_back: BTreeSet<VolumeId>,
+    /// Volumes whose files may have wrong labels now, after a rollback or a replicated move.
+    pub(crate) to_review: BTreeSet<VolumeId>,
     /// See [`Driver::set_meter`].
     pub(crate) meter: Option<Meter>,
     /// Outside a search, data that has moved since a restored backup was found, and its group has no space for it.

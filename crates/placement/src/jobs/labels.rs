@@ -19,7 +19,7 @@ use crate::paths::Paths;
 const LOOK: u32 = 2_048;
 
 /// A position in a walk.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Position {
     /// The inode and offset of a present map row.
     Files(Ino, u64),

@@ -1,8 +1,8 @@
 //! Keeps path policies and the data in agreement where no request does.
 //!
 //! A rollback, a clone of an old snapshot, or a job of release 0.2 can leave files with fewer copies than their policy says. So each
-//! leader reviews the volumes in which that is possible: once, and again after their policies have changed or they were rolled back.
-//! It also removes the policies of deleted directories and files.
+//! leader reviews the volumes in which that is possible: once, and again after a change of their policies, a rollback, or a
+//! replicated move. It also removes the policies of deleted directories and files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,8 +41,8 @@ impl Jobs {
             let changed = state.walks.iter().filter(|(volume, walk)| old.get(volume) != Some(walk));
             state.pending.extend(changed.map(|(volume, _)| (*volume, START)));
         }
-        let rolled_back = std::mem::take(&mut driver.hints().rolled_back);
-        state.pending.extend(rolled_back.into_iter().map(|volume| (volume, START)));
+        // A review that has begun ends first, so that frequent requests cannot starve it.
+        driver.hints().to_review.retain(|volume| *state.pending.entry(*volume).or_insert(START) != START);
         state.pending.retain(|volume, _| state.walks.contains_key(volume));
 
         // A job of the volume or of a source is changing the labels.
