@@ -282,6 +282,7 @@ impl World {
             self.calm();
         }
         self.service.elect();
+        let first_place = self.place;
         let (scratch, is_elsewhere) = (self.duplicate_disk(), variant > 0 && self.random.percent(30));
         for ((rows, mut lost), disk) in backups.into_iter().zip([scratch, disk]).skip(usize::from(!is_twice))
         {
@@ -298,7 +299,8 @@ impl World {
             self.work(steps).await?;
         }
         self.objects.count("restores", 1 + u64::from(is_twice));
-        if is_elsewhere {
+        // A second restore may be refused if the first ran in another place, or if its PUTs arrive late. An order must then help.
+        if self.place != first_place || is_twice && variant > 0 {
             self.insist().await?;
         }
         self.check().await
