@@ -3,14 +3,17 @@
 //! The feed sees every batch of rows before it becomes visible. A cut takes the changed rows and the waiting extents under one lock, so
 //! it has exactly the extents that its rows need.
 
+mod clones;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use namespace::{Batch, ExtentRow, NAMESPACE_TABLE, RowChange, Write};
+use namespace::{Batch, ExtentRow, MapPosition, NAMESPACE_TABLE, RowChange, Write};
 use tokio::sync::Notify;
 use types::{ExtentId, SessionId, VolumeId};
 
+pub(crate) use self::clones::Sources;
 use crate::blob;
 use crate::changes::Located;
 
@@ -55,6 +58,8 @@ impl Cut {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Search {
     After(Option<ExtentId>),
+    /// Its own extents are known, and those that it shares with its sources follow.
+    Shared(MapPosition),
     Done,
 }
 
@@ -70,6 +75,7 @@ pub(crate) struct Feed {
     pub(crate) mirrored: BTreeMap<VolumeId, Search>,
     /// Volumes whose waiting extents are known without a search, from the rows that have changed since the last root.
     pub(crate) inherited: BTreeSet<VolumeId>,
+    pub(crate) sources: Sources,
     /// Rises when a search has to begin again.
     pub(crate) overflows: u64,
     pending: Sizes,
@@ -97,6 +103,7 @@ pub(crate) fn size(key: &[u8], write: &Write) -> usize {
 
 impl Feed {
     pub(crate) fn observe(&mut self, batch: &Batch) {
+        self.observe_clones(batch);
         for (key, write) in batch.iter().filter(|(key, _)| key.first() == Some(&NAMESPACE_TABLE)) {
             let change = RowChange::of(key, write);
             match change {
@@ -246,7 +253,8 @@ impl Feed {
     /// if the rows or the extents are not all known.
     pub(crate) fn begin_cut(&mut self, covered: &BTreeSet<VolumeId>) -> Option<Rows> {
         let rows = self.has_searched(covered).then(|| self.take_rows())??;
-        let waiting = covered.iter().flat_map(|volume| self.pending.range(extents_of(*volume)));
+        let waiting =
+            self.with_sources(covered).into_iter().flat_map(|volume| self.pending.range(extents_of(volume)));
         self.cut = Some(Cut { waiting: waiting.map(|(id, len)| (*id, *len)).collect(), ..Cut::default() });
         self.is_dirty = false;
         Some(rows)
