@@ -212,6 +212,10 @@ impl Registry {
         require(!(needs_link && *paused), format!("replication {name} is paused; resume it first"))?;
         match (change, record.two_way) {
             (Change::Set { .. } | Change::Delete, _) | (Change::Sync, true) => {}
+            (Change::Verify, _) => {
+                self.request(record, |requested| &mut requested.verifications);
+                return Ok(());
+            }
             (Change::Resync { .. }, true) => two_way::control::resync(service, &record.volumes()).await?,
             (_, true) => {
                 return Err(refused(format!(
@@ -225,10 +229,6 @@ impl Registry {
                     is_sender,
                     format!("this site only receives {name}; run the command at site {site}"),
                 )?;
-            }
-            (Change::Verify, false) => {
-                self.request(record, |requested| &mut requested.verifications);
-                return Ok(());
             }
             (Change::Demote, false) => control::demote(service, name).await?,
             (Change::Promote { force_epoch }, false) => {

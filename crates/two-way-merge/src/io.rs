@@ -5,7 +5,7 @@ use std::ops::Range;
 use futures_util::future::BoxFuture;
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, ExtentRow, Query, Reply};
-use types::VolumeId;
+use types::{Ino, VolumeId};
 
 use crate::error::Error;
 use crate::protocol::{Request, Response};
@@ -32,6 +32,17 @@ pub trait Storage: Sync {
 
     /// Stores up to 1 MiB durably, in one or more extents.
     fn seal<'a>(&'a self, bytes: &'a [u8]) -> Io<'a, Vec<ExtentRow>>;
+
+    /// As [`Storage::seal`], for data of the peer, under the policy of the present inode `place`. It may return extents that have
+    /// these bytes already.
+    fn store_arrival<'a>(&'a self, _place: Ino, bytes: &'a [u8]) -> Io<'a, Vec<ExtentRow>> {
+        self.seal(bytes)
+    }
+
+    /// Whether the place of an arrival can matter.
+    fn has_path_policies(&self) -> bool {
+        false
+    }
 
     /// Whether small files may be stored in their metadata.
     fn may_inline(&self) -> bool;

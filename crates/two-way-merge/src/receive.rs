@@ -1,5 +1,7 @@
 //! Stores a page of the peer's offer: its records in the ledger, and its bytes in staged files. No visible file changes.
 
+mod destination;
+
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -39,11 +41,13 @@ pub(crate) async fn page(
     }
     let (mut steps, mut transfers) = (Vec::new(), Vec::new());
     let arrivals = arrivals(content.volume, records, &mut steps).await?;
+    let places = destination::places(content, &arrivals).await?;
     for record in records {
         if let Some(delta) = &record.delta {
             let staged = arrivals.get(&record.id).and_then(|arrival| arrival.staged);
             let staged = staged.ok_or(Error::Malformed("data for a file that had none"))?;
-            transfers.extend(delta.spans.iter().map(|span| Transfer { delta, staged, span: *span }));
+            let place = places.get(&staged).copied().unwrap_or(Ino::ROOT);
+            transfers.extend(delta.spans.iter().map(|span| Transfer { delta, staged, place, span: *span }));
         }
     }
     let bytes = transfers.iter().map(|transfer| transfer.span.bytes()).sum();
@@ -143,6 +147,8 @@ async fn check_space(volume: &Volume<'_>) -> Result<()> {
 struct Transfer<'a> {
     delta: &'a Delta,
     staged: Ino,
+    /// The inode whose storage policy applies.
+    place: Ino,
     span: Span,
 }
 
@@ -183,7 +189,7 @@ async fn store(content: Content<'_>, transfer: &Transfer<'_>, data: &[u8]) -> Re
     let Span { start, len, is_hole } = transfer.span;
     let pieces = match is_hole {
         true => vec![Piece { start, len: len.into(), source: Source::Unwritten }],
-        false => content.store(transfer.delta.size, start, data).await?,
+        false => content.store_at(Some(transfer.place), transfer.delta.size, start, data).await?,
     };
     Ok(Step::Fill(transfer.staged, pieces))
 }

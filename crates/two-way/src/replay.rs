@@ -4,7 +4,7 @@
 
 use namespace::{Answer, Attr, LeaseAction, LeaseRequest, LeaseResponse, Query, ReplayPlan, Reply};
 use two_way_merge::{Error, Metadata};
-use types::{Errno, Ino, PathPolicy};
+use types::{Errno, Ino};
 
 use crate::error::unavailable;
 use crate::local::Local;
@@ -37,7 +37,7 @@ impl Local {
         let Some((attr, inline)) = read_blocked(writer, ino).await? else { return Ok(false) };
         let rows = self.rows(namespace::rows_of_intents(self.info.id, ino, attr.applied)).await?;
         let mut intents = namespace::intents(&rows).map_err(unavailable)?;
-        let extents = writer.extents(&self.site, &self.info).await?;
+        let extents = &writer.intake().await?.extents;
         for intent in &mut intents {
             if let Some(cipher) = intent.cipher.take() {
                 let key = extents
@@ -48,7 +48,7 @@ impl Local {
         }
         let Some(plan) = ReplayPlan::new(&attr, &inline, &intents) else { return Ok(false) };
         // These writes are acknowledged, so they may use the margin that new writes leave free.
-        let extent = extents.seal_as(PathPolicy::INHERIT, plan.data()).await.map_err(unavailable)?;
+        let extent = extents.seal_as(writer.policy(ino).await?, plan.data()).await.map_err(unavailable)?;
         let Reply::Failed(errno) = writer.replay(plan.into_replay(extent), extent).await? else {
             return Ok(true);
         };

@@ -1,36 +1,42 @@
 //! The shared session in which a turn changes a volume, and the extents that it writes.
 
+mod arrivals;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use extents::{Extents, SealError, margin_of};
+use extents::Extents;
 use meta_client::{Session, SharedSession};
 use namespace::limits::UNPINNED_MAX;
 use namespace::two_way::{Source, Step, TwoWayChange};
 use namespace::{Answer, Command, ExtentRow, Query, Replay, Reply, SessionInfo, VolumeInfo};
-use replication::Site;
+use replication::{ErrorKind, Intake, Site};
 use tokio::sync::OnceCell;
 use two_way_merge::Error;
-use types::{BLOCK, EXTENT_MAX, ExtentId, Ino, PathPolicy, VolumeId};
+use types::{ExtentId, Ino, PathPolicy};
 
+use self::arrivals::Page;
 use crate::error::unavailable;
 
-/// Free space for the extents that a turn writes at once.
-const IN_FLIGHT: u64 = 8 * EXTENT_MAX;
+const FULL: &str = "the disks are too full for the peer's changes; add disks or free space";
 
 pub(crate) struct Writer {
     pub(crate) session: Arc<Session>,
-    extents: OnceCell<Arc<Extents>>,
+    site: Site,
+    volume: VolumeInfo,
+    intake: OnceCell<Intake>,
+    page: Mutex<Arc<Page>>,
     /// Extents that certainly no row refers to.
     unused: Mutex<BTreeMap<ExtentId, ExtentRow>>,
 }
 
 impl Writer {
-    pub(crate) async fn open(site: &Site, volume: VolumeId) -> Result<Writer, Error> {
+    pub(crate) async fn open(site: &Site, volume: &VolumeInfo) -> Result<Writer, Error> {
         let shared =
-            SharedSession::open(Arc::clone(&site.service), volume, site.node, site.incarnation).await;
+            SharedSession::open(Arc::clone(&site.service), volume.id, site.node, site.incarnation).await;
         let session = Arc::clone(shared.map_err(unavailable)?.session());
-        Ok(Writer { session, extents: OnceCell::new(), unused: Mutex::default() })
+        let (intake, page, unused) = Default::default();
+        Ok(Writer { session, site: site.clone(), volume: volume.clone(), intake, page, unused })
     }
 
     fn unused(&self) -> MutexGuard<'_, BTreeMap<ExtentId, ExtentRow>> {
@@ -40,14 +46,19 @@ impl Writer {
     pub(crate) async fn change(&self, change: TwoWayChange) -> Result<Reply, Error> {
         // Without a reply they may be in use, and the sweep decides when the session has ended.
         let fresh: Vec<_> = extents_of(&change).filter_map(|id| self.unused().remove_entry(&id)).collect();
+        let is_placing = |step: &&Step| matches!(step, Step::Link(..) | Step::Move(..));
+        let placed: Vec<Step> = steps_of(&change).iter().filter(is_placing).cloned().collect();
         let reply = self
             .session
             .call(Command::TwoWay(self.session.info().volume, change))
             .await
             .map_err(unavailable)?;
-        match self.extents.get() {
+        match self.extents() {
             Some(extents) if reply == Reply::Done => fresh.iter().for_each(|(id, _)| extents.committed(*id)),
             _ => self.unused().extend(fresh),
+        }
+        if reply == Reply::Done {
+            self.check_placed(&placed).await;
         }
         Ok(reply)
     }
@@ -55,36 +66,32 @@ impl Writer {
     /// Sends the replay of abandoned intents, which were stored in `extent`.
     pub(crate) async fn replay(&self, replay: Replay, extent: ExtentRow) -> Result<Reply, Error> {
         let reply = self.session.call(Command::Replay(replay)).await.map_err(unavailable)?;
-        match self.extents.get() {
+        match self.extents() {
             Some(extents) if !matches!(reply, Reply::Failed(_)) => extents.committed(extent.id),
             _ => _ = self.unused().insert(extent.id, extent),
         }
         Ok(reply)
     }
 
-    pub(crate) async fn extents(&self, site: &Site, volume: &VolumeInfo) -> Result<&Arc<Extents>, Error> {
-        let open = || site.storage.extents(volume, Some(self.session.info()));
-        self.extents.get_or_try_init(open).await.map_err(unavailable)
+    pub(crate) async fn intake(&self) -> Result<&Intake, Error> {
+        let open = || async {
+            let extents = self.site.storage.extents(&self.volume, Some(self.session.info())).await;
+            extents.map(|extents| Intake::new(&self.site, self.session.info(), extents))
+        };
+        self.intake.get_or_try_init(open).await.map_err(unavailable)
     }
 
-    pub(crate) async fn seal(
-        &self,
-        site: &Site,
-        volume: &VolumeInfo,
-        bytes: &[u8],
-    ) -> Result<Vec<ExtentRow>, Error> {
-        let extents = self.extents(site, volume).await?;
-        let full = || {
-            Error::NoSpace("the disks are too full for the peer's changes; add disks or free space".into())
-        };
-        // The margin stays free for the writes that this site's mounts have accepted.
-        if !extents.make_free(margin_of(extents.space().total) + IN_FLIGHT).await {
-            return Err(full());
-        }
-        let rows = match extents.seal_in_pieces(PathPolicy::INHERIT, bytes, BLOCK as usize).await {
-            Err(SealError::NoSpace(_)) => return Err(full()),
-            sealed => sealed.map_err(unavailable)?,
-        };
+    /// The extents, if any were written.
+    fn extents(&self) -> Option<&Extents> {
+        self.intake.get().map(|intake| &*intake.extents)
+    }
+
+    pub(crate) async fn seal(&self, policy: PathPolicy, bytes: &[u8]) -> Result<Vec<ExtentRow>, Error> {
+        let rows =
+            self.intake().await?.seal(policy, bytes, FULL).await.map_err(|error| match error.kind {
+                ErrorKind::NoSpace => Error::NoSpace(error.message),
+                _ => unavailable(error),
+            })?;
         self.unused().extend(rows.iter().map(|row| (row.id, *row)));
         Ok(rows)
     }
@@ -92,6 +99,7 @@ impl Writer {
     /// Frees what the session would otherwise hold until a long turn ends.
     pub(crate) async fn settle(&self) -> Result<(), Error> {
         self.discard_unused().await?;
+        self.finish_page().await?;
         // A deleted file is kept for every shared session, until that says that it does not have it open.
         let SessionInfo { volume, session, .. } = self.session.info();
         loop {
@@ -111,7 +119,7 @@ impl Writer {
 
     async fn discard_unused(&self) -> Result<(), Error> {
         let unused = std::mem::take(&mut *self.unused());
-        let Some(extents) = self.extents.get().filter(|_| !unused.is_empty()) else { return Ok(()) };
+        let Some(extents) = self.extents().filter(|_| !unused.is_empty()) else { return Ok(()) };
         for row in unused.values() {
             extents.discard(row).await;
         }
@@ -122,16 +130,20 @@ impl Writer {
     }
 
     pub(crate) async fn close(&self) {
-        let discarded = self.discard_unused().await;
+        let discarded = self.discard_unused().await.and(self.finish_page().await);
         if let Err(error) = self.session.close().await.map_err(unavailable).and(discarded) {
             tracing::debug!(%error, "the session of a turn did not end cleanly");
         }
     }
 }
 
+fn steps_of(change: &TwoWayChange) -> &[Step] {
+    if let TwoWayChange::Transaction(steps) = change { steps } else { &[] }
+}
+
 fn extents_of(change: &TwoWayChange) -> impl Iterator<Item = ExtentId> {
-    let steps = if let TwoWayChange::Transaction(steps) = change { steps.as_slice() } else { &[] };
-    let pieces =
-        steps.iter().flat_map(|step| if let Step::Fill(_, pieces) = step { pieces.as_slice() } else { &[] });
+    let pieces = steps_of(change)
+        .iter()
+        .flat_map(|step| if let Step::Fill(_, pieces) = step { pieces.as_slice() } else { &[] });
     pieces.filter_map(|piece| if let Source::Extent(row, _) = &piece.source { Some(row.id) } else { None })
 }
