@@ -24,7 +24,9 @@ const SPLIT_BRAIN: &str = "split brain: both sites are primary, and nothing is r
                            resync` at the site whose changes you want to set aside";
 
 const NEEDS_RESYNC: &str = "the secondary has data but no snapshot in common with the primary; run `holdfast \
-                            replication resync` at the secondary, which saves its data as a snapshot first";
+                            replication resync` at the secondary, which saves its data as a snapshot first. If the \
+                            primary was restored from an older backup, instead run `holdfast replication promote \
+                            --force` at the secondary, and resync the restored site";
 
 /// One attempt of the peer to complete a transfer.
 pub(crate) struct Attempt {
