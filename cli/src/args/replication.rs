@@ -169,9 +169,10 @@ pub enum ReplicationWhat {
     Resume(Named),
     /// Send this site's changes now, and wait until the other site has them.
     Sync(Named),
-    /// Compare the newest common snapshot at both sites.
+    /// Compare the files of both sites.
     ///
-    /// Each site reads all its data, and only checksums cross the link. The exit code is 1 if they differ.
+    /// Each site reads all its data, and only checksums cross the link. Changes that are still being replicated do not count. The
+    /// exit code is 1 if the sites differ.
     Verify(Named),
     /// Make the primary a secondary, and wait until the other site has all its data.
     ///
