@@ -88,6 +88,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("sites::leaders", Full, system::sites::faults::of_leaders),
         suite("sites::trust", Full, system::sites::trust::run),
         suite("sites::two-way", Full, system::sites::two_way::run),
+        suite("sites::programs", Full, system::sites::programs::run),
+        suite("sites::upgrade", Full, system::sites::upgrade::run),
         suite("s3::protocol", Gate, system::s3::protocol),
         exclusive("s3::clients", Full, system::s3::clients),
         suite("s3::conformance", Full, system::s3::conformance),

@@ -26,6 +26,7 @@ const PACKAGES: &[Package] = &[
     ("sqlite3", &["/usr/bin/sqlite3"]),
     ("strace", &["/usr/bin/strace"]),
     ("tar", &["/usr/bin/tar", "/bin/tar"]),
+    ("vim", &["/usr/bin/vim.basic"]),
     ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
     ("mount", &["/usr/sbin/losetup", "/sbin/losetup"]),
     ("util-linux", &["/usr/bin/unshare"]),

@@ -195,6 +195,21 @@ impl<'a> Site<'a> {
         self.machine.kill(self.take(process.name())?)
     }
 
+    /// Installs another binary, restarts the servers with it one at a time, and lets it take over the mounts.
+    pub fn upgrade(self, binary: &Path) -> anyhow::Result<()> {
+        self.machine
+            .run(&format!("mount -n --bind '{}' /run/bin/holdfast", binary.canonicalize()?.display()))?;
+        for process in [Process::Metadata, Process::Agent, Process::Replicator] {
+            self.machine.stop(self.take(process.name())?)?;
+            self.start(process)?;
+        }
+        let mounts: Vec<String> =
+            self.jobs().keys().filter(|name| name.starts_with("mount-")).cloned().collect();
+        let take_over =
+            |name| self.machine.run(&format!("holdfast client upgrade --data {DATA}/{name}")).map(drop);
+        mounts.into_iter().try_for_each(take_over)
+    }
+
     /// Mounts a volume at `/mnt/VOLUME` with further flags of `up`. Returns the path under which the test sees it.
     pub fn mount(self, volume: &str, flags: &str) -> anyhow::Result<PathBuf> {
         let (name, dir) = (format!("mount-{volume}"), format!("/mnt/{volume}"));

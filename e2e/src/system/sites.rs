@@ -7,12 +7,16 @@
 //! | `speed` | one-way replication over a slow link, beside rsync |
 //! | `trust` | what the other site's certificate reaches; bad input; the rotation of a CA |
 //! | `two_way` | both sites write, through a partition and kills |
+//! | `programs` | Git, Vim, rsync and a Maildir at both sites, while the link comes and goes |
+//! | `upgrade` | two sites of the last release are upgraded one after the other |
 
 pub mod faults;
+pub mod programs;
 pub mod recovery;
 pub mod speed;
 pub mod trust;
 pub mod two_way;
+pub mod upgrade;
 
 use anyhow::ensure;
 use tooling::tree;

@@ -25,19 +25,24 @@ const RELEASE: &str = "9d007024";
 /// The leader tries to raise the level every second, so it has tried several times within this.
 const STAYS_FOR: Duration = Duration::from_secs(4);
 
-/// Runs each test on a cluster of its own.
-pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let old = match std::env::var_os(OLD_BINARY) {
-        Some(path) => std::fs::canonicalize(path).with_context(|| format!("find {OLD_BINARY}"))?,
+/// The binary of the latest release. Without one, it prints that `stage` skips its upgrade.
+pub fn old_binary(run: &Run, stage: &str) -> anyhow::Result<Option<PathBuf>> {
+    match std::env::var_os(OLD_BINARY) {
+        Some(path) => std::fs::canonicalize(path).map(Some).with_context(|| format!("find {OLD_BINARY}")),
         // The build takes longer than a suite of the full tier may.
-        None if run.long => released_program(RELEASE, "holdfast")?,
+        None if run.long => released_program(RELEASE, "holdfast").map(Some),
         None => {
             println!(
-                "nodes: skipped the rolling upgrade: set {OLD_BINARY} to a binary of {RELEASE}, or use --long"
+                "{stage}: skipped the rolling upgrade: set {OLD_BINARY} to a binary of {RELEASE}, or use --long"
             );
-            return Ok(());
+            Ok(None)
         }
-    };
+    }
+}
+
+/// Runs each test on a cluster of its own.
+pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+    let Some(old) = old_binary(run, "nodes")? else { return Ok(()) };
     let start = |dir: &Path, clients: u8| {
         let shape = Shape { metadata: 3, clients, shared: clients > 1, ..Shape::for_tests() };
         let lab = Lab::start(&dir.join("lab"), &old, &shape)?;

@@ -20,7 +20,7 @@ const MANUAL: &str = "docs/use/two-way-replication.md";
 const MIB: u64 = 1 << 20;
 
 /// Prints all that must be equal at both sites.
-const LISTING: &str =
+pub(super) const LISTING: &str =
     r"find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort; find . -type f -exec cksum {} + | sort";
 
 const METRICS: &str =
@@ -70,15 +70,15 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn shell(site: Site<'_>, script: &str) -> anyhow::Result<String> {
+pub(super) fn shell(site: Site<'_>, script: &str) -> anyhow::Result<String> {
     site.machine.run(&format!("cd /mnt/docs; {script}"))
 }
 
-fn conflicts(site: Site<'_>) -> anyhow::Result<Vec<ConflictReport>> {
+pub(super) fn conflicts(site: Site<'_>) -> anyhow::Result<Vec<ConflictReport>> {
     Ok(serde_json::from_str(&site.holdfast("conflict list --json")?)?)
 }
 
-fn check_equal(sites: &Sites) -> anyhow::Result<()> {
+pub(super) fn check_equal(sites: &Sites) -> anyhow::Result<()> {
     let (east, west) = (shell(sites.east(), LISTING)?, shell(sites.west(), LISTING)?);
     ensure!(east == west, "the trees differ: {:?}", east.lines().zip(west.lines()).find(|(a, b)| a != b));
     Ok(())
