@@ -13,6 +13,9 @@ use types::Ino;
 use crate::cluster::{Cluster, ROOT};
 use crate::tree::{File, Tree, XATTR};
 
+/// `give PATH N` gives a file to the user and group with this ID plus N. The unique owners of `chown` are below it.
+pub(crate) const USERS: u32 = 1 << 30;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Version {
     Content(u64),
@@ -20,7 +23,10 @@ enum Version {
 }
 
 fn versions_of(file: &File) -> impl Iterator<Item = Version> + use<> {
-    file.content.map(Version::Content).into_iter().chain((file.uid != 0).then_some(Version::Owner(file.uid)))
+    file.content
+        .map(Version::Content)
+        .into_iter()
+        .chain((1..USERS).contains(&file.uid).then_some(Version::Owner(file.uid)))
 }
 
 /// The versions of both sites.
@@ -106,6 +112,11 @@ fn run(cluster: &mut Cluster, words: &[&str], unique: u32) -> Option<()> {
             Command::Fallocate { ino: attr?.ino, mode, offset: number(2), len: number(3), kill_priv: false }
         }
         "touch" => set(SetAttr { mtime: Some(SetTime::Now), ..SetAttr::default() })?,
+        "chmod" => set(SetAttr { mode: u32::from_str_radix(words[2], 8).ok(), ..SetAttr::default() })?,
+        "give" => {
+            let id = Some(USERS + number(2) as u32);
+            set(SetAttr { uid: id, gid: id, ..SetAttr::default() })?
+        }
         "chown" => {
             succeeds(cluster, set(SetAttr { uid: Some(unique), ..SetAttr::default() })?)?;
             let value = unique.to_string().into();

@@ -9,13 +9,19 @@
 //! | `calls`, `tree` | what applications do, and the versions that they make; a site's files as they see them |
 //! | `world` | two sites, the I/O of the merge, and its faults |
 //! | `history` | all short histories, and long ones from seeds |
+//! | `story`, `view` | histories of one conflict and its resolution; the files before and after, with their identities |
+//! | `properties` | what users expect of such a story |
 
 mod calls;
 mod cluster;
 mod history;
+mod properties;
+mod story;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod view;
 mod world;
 
 pub use history::{Counts, enumerate, run};
+pub use story::check_stories;

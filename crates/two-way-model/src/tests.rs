@@ -1,10 +1,16 @@
-//! `HOLDFAST_MODEL_SEEDS=FROM..TO` and `HOLDFAST_MODEL_DEPTH=N` select longer runs.
+//! `HOLDFAST_MODEL_SEEDS=FROM..TO`, `HOLDFAST_MODEL_STORIES=FROM..TO` and `HOLDFAST_MODEL_DEPTH=N` select longer runs.
 
 mod guards;
+mod obstacles;
+mod properties;
+mod resolutions;
 mod rules;
+mod verify;
 
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use anyhow::Context;
 use planted_bugs::{Bug, plant};
 
 use crate::{Counts, enumerate, run};
@@ -15,6 +21,12 @@ fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     plant(bug);
     turn
+}
+
+fn seeds(variable: &str, default: Range<u64>) -> anyhow::Result<Range<u64>> {
+    let Ok(text) = std::env::var(variable) else { return Ok(default) };
+    let (from, to) = text.split_once("..").with_context(|| format!("{variable} must be FROM..TO"))?;
+    Ok(from.parse()?..to.parse()?)
 }
 
 #[test]
@@ -28,9 +40,7 @@ fn all_short_histories_converge_and_lose_nothing() -> anyhow::Result<()> {
 #[test]
 fn long_histories_converge_and_lose_nothing() -> anyhow::Result<()> {
     let (_turn, mut counts) = (with_bug(None), Counts::new());
-    let seeds = std::env::var("HOLDFAST_MODEL_SEEDS").unwrap_or("0..100".into());
-    let (from, to) = seeds.split_once("..").expect("FROM..TO");
-    let seeds = from.parse::<u64>()?..to.parse()?;
+    let seeds = seeds("HOLDFAST_MODEL_SEEDS", 0..100)?;
     seeds.clone().try_for_each(|seed| run(seed, &mut counts))?;
     println!("seeds {seeds:?}: {counts:?}");
     let events = [
@@ -53,7 +63,8 @@ fn long_histories_converge_and_lose_nothing() -> anyhow::Result<()> {
 
 #[test]
 fn each_planted_bug_is_caught() {
-    for bug in Bug::ALL.into_iter().filter(|bug| bug.is_in_two_way()) {
+    let needs_story = |bug: &Bug| properties::OLD_RULES.iter().any(|(old_rule, ..)| old_rule == bug);
+    for bug in Bug::ALL.into_iter().filter(|bug| bug.is_in_two_way() && !needs_story(bug)) {
         let _turn = with_bug(Some(bug));
         let caught = (0..2_000).find_map(|seed| Some((seed, run(seed, &mut Counts::new()).err()?)));
         let (seed, error) = caught.unwrap_or_else(|| panic!("{bug:?} was not caught"));

@@ -21,6 +21,7 @@ pub(crate) struct File {
     first_path: String,
     mode: u32,
     pub(crate) uid: u32,
+    gid: u32,
     mtime: Nanos,
     xattr: Answer,
     /// The hash of its content; `None` if that is empty, or a conflict's report.
@@ -76,13 +77,14 @@ impl Cluster {
     pub(crate) fn file(&self, attr: &Attr) -> File {
         let (bytes, mut hasher) = (self.read(attr), DefaultHasher::new());
         hasher.write(&bytes);
-        let Attr { ino, kind, mode, uid, mtime, .. } = *attr;
+        let Attr { ino, kind, mode, uid, gid, mtime, .. } = *attr;
         let xattr = self.ask(&Query::GetXattr { volume: VOLUME, ino, name: XATTR.into() });
         let content = (!bytes.is_empty() && !bytes.starts_with(b"Kind:")).then(|| hasher.finish());
-        File { kind, first_path: String::new(), mode, uid, mtime, xattr, content }
+        File { kind, first_path: String::new(), mode, uid, gid, mtime, xattr, content }
     }
 
-    pub(crate) fn tree(&self) -> Tree {
+    /// The attributes of all paths.
+    pub(crate) fn attrs(&self) -> BTreeMap<String, Attr> {
         let (mut attrs, mut open) = (BTreeMap::new(), vec![(String::new(), Ino::ROOT)]);
         while let Some((prefix, dir)) = open.pop() {
             for entry in self.list(dir) {
@@ -91,11 +93,15 @@ impl Cluster {
                 attrs.extend(entry.attr.map(|attr| (path, attr)));
             }
         }
+        attrs
+    }
+
+    pub(crate) fn tree(&self) -> Tree {
         let mut first_paths = BTreeMap::new();
         let file = |(path, attr): (String, Attr)| {
             let first_path = first_paths.entry(attr.ino).or_insert(path.clone()).clone();
             (path, File { first_path, ..self.file(&attr) })
         };
-        attrs.into_iter().map(file).collect()
+        self.attrs().into_iter().map(file).collect()
     }
 }
