@@ -6,6 +6,7 @@ mod files;
 mod format;
 mod histories;
 mod malformed;
+mod policies;
 mod rounds;
 mod tree;
 mod world;
