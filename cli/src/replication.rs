@@ -55,6 +55,11 @@ async fn handle(server: &Server, what: &What) -> anyhow::Result<()> {
         What::Resume(Named { name }) => one(name).set_paused(false).await?,
         What::Sync(Named { name }) => {
             let report = one(name).request(Change::Sync, |report| report.syncs).await?;
+            ensure!(
+                report.skipped_files == 0,
+                "the round is complete, except for skipped files: {}",
+                escaped(&report.message.unwrap_or_default())
+            );
             format!("site {} has all earlier changes of {name}", report.spec.site)
         }
         What::Verify(Named { name }) => one(name).verify().await?,
@@ -92,12 +97,20 @@ impl Target<'_> {
         if let Some(why) = result.error {
             bail!("cannot verify {}: {why}", self.name);
         }
+        let files: String = result.files.iter().map(|file| format!("\n  {}", escaped(file))).collect();
         ensure!(
             result.different.is_empty(),
-            "the sites have different content in {}",
+            "the sites have different content in {}{files}",
             listed(&result.different)
         );
-        Ok(format!("both sites have the same content in {}", listed(&report.spec.volumes)))
+        ensure!(
+            report.skipped_files == 0,
+            "the sites differ in skipped files: {}",
+            escaped(&report.message.unwrap_or_default())
+        );
+        let is_two_way = matches!(report.role, ReplicationRole::Arbiter | ReplicationRole::Member);
+        let except = if is_two_way { ", apart from changes that are still being replicated" } else { "" };
+        Ok(format!("both sites have the same content in {}{except}", listed(&report.spec.volumes)))
     }
 
     async fn demote(&self) -> anyhow::Result<String> {
@@ -179,7 +192,9 @@ impl Target<'_> {
 pub fn listing(all: &[ReplicationReport]) -> String {
     let mut table = Table::new(&["REPLICATION", "SITE", "ROLE", "EPOCH", "STATE", "LAG", "RPO", "VOLUMES"]);
     let mut messages = String::new();
-    for ReplicationReport { spec, role, epoch, state, message, lag_seconds, rpo_met, conflicts, .. } in all {
+    for one in all {
+        let ReplicationReport { spec, role, epoch, state, message, lag_seconds, rpo_met, conflicts, .. } =
+            one;
         table.row([
             spec.name.clone(),
             spec.site.clone(),
@@ -193,8 +208,13 @@ pub fn listing(all: &[ReplicationReport]) -> String {
         let conflicts = (*conflicts > 0).then(|| {
             format!("{}; see `holdfast conflict list`", crate::text::count(*conflicts, "unresolved conflict"))
         });
-        messages
-            .extend(message.iter().chain(&conflicts).map(|why| format!("{}: {}\n", spec.name, escaped(why))));
+        messages.extend(
+            message
+                .iter()
+                .chain(&one.warning)
+                .chain(&conflicts)
+                .map(|why| format!("{}: {}\n", spec.name, escaped(why))),
+        );
     }
     format!("{table}{messages}")
 }

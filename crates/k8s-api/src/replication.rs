@@ -111,7 +111,7 @@ pub struct ReplicationStatus {
     /// A number that each promotion raises.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<i64>,
-    /// `idle`, `syncing`, `demoting`, `promoting`, `paused`, `stalled` or `split-brain`.
+    /// `idle`, `syncing`, `demoting`, `promoting`, `paused`, `stalled`, `degraded` or `split-brain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
     /// The recovery point: when the newest snapshot that both sites have was taken, in RFC 3339 format.

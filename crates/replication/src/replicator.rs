@@ -112,6 +112,15 @@ impl Replicator {
         self.memory().status.clone()
     }
 
+    /// This site's role, and the size of each volume.
+    ///
+    /// # Errors
+    /// The metadata cannot be read.
+    pub async fn role_and_sizes(&self) -> Result<(Role, Vec<u64>), Error> {
+        let group = Group::read(&*self.site.service, &self.name).await?;
+        Ok((group.state.role, group.members.iter().map(|member| member.size).collect()))
+    }
+
     pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }

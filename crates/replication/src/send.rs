@@ -6,10 +6,11 @@ use std::sync::Arc;
 use extents::Extents;
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use namespace::replication::{Action, Offer, ReplicationQuery, Role, Source};
-use namespace::{Flushed, LeaseAction, LeaseRequest, LeaseResponse};
+use namespace::replication::{Action, Offer, Record, ReplicationQuery, Role, Source};
+use namespace::{Answer, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query};
 use types::SessionId;
 
+use crate::error::text;
 use crate::group::{self, Group};
 use crate::protocol::{Decision, Delivery, Request, Response, WINDOW};
 use crate::site::draw;
@@ -82,12 +83,13 @@ impl Replicator {
     }
 }
 
-/// Whether a volume has lost a tenth of its data since the pending point.
+/// Whether a volume has less data than at the pending point. Otherwise a new point would not fit either, and the
+/// transfer keeps its progress until the secondary has more space.
 fn has_shrunk(group: &Group) -> bool {
     group
         .members
         .iter()
-        .any(|member| member.pending.as_ref().is_some_and(|then| member.volume.used < then.used / 10 * 9))
+        .any(|member| member.pending.as_ref().is_some_and(|then| member.volume.used < then.used))
 }
 
 /// An attempt that the peer has accepted.
@@ -175,12 +177,45 @@ impl Transfer<'_> {
 
     async fn read(&self, Listed { mut page, sources, extents }: Listed) -> Result<Delivery, Error> {
         let Some(extents) = extents else { return Ok(page) };
-        let parts = self.replicator.site.read_parts(&extents, sources).await;
+        let parts = self.replicator.site.read_parts(&extents, sources.clone()).await;
         let parts = parts.and_then(|parts| intents::decrypt(&extents, &mut page.records).map(|()| parts));
         if matches!(parts, Err(Error { kind: ErrorKind::Malformed, .. })) {
+            let named = self.name_damaged_file(&page, &extents, &sources).await;
             // The snapshot would keep the corrupt data for good, even after its file is deleted.
             self.replicator.run(self.group, Action::Abandon(self.point)).await?;
+            named.map_or(Ok(()), Err)?;
         }
         Ok(Delivery { parts: parts?, ..page })
+    }
+
+    /// The error for the first file of a page whose data is corrupt, unless it was deleted.
+    async fn name_damaged_file(
+        &self,
+        page: &Delivery,
+        extents: &Extents,
+        sources: &[Source],
+    ) -> Option<Error> {
+        let (site, volume) = (&self.replicator.site, &self.group.member(page.volume).ok()?.volume);
+        let mut position = 0;
+        for Source { extent, ranges } in sources {
+            for &(start, len) in ranges {
+                let read = site.read(extents, extent, start..start + len).await;
+                if read.is_err_and(|error| error.kind == ErrorKind::Malformed) {
+                    let ino = page.records.iter().find_map(|record| match record {
+                        Record::Data { ino, at, .. } if *at == position => Some(*ino),
+                        _ => None,
+                    })?;
+                    let path = site.service.read(Query::Path { volume: volume.id, ino }).await;
+                    let Ok(Answer::Bytes(path)) = path else { return None };
+                    return Some(Error::malformed(format!(
+                        "in volume {}, {} is damaged; restore or delete it, and run `holdfast fsck`",
+                        text(&volume.name),
+                        text(&path)
+                    )));
+                }
+                position += len;
+            }
+        }
+        None
     }
 }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use meta_client::MetaService;
-use replication::{Error, ErrorKind, Site};
+use replication::{Error, Site};
 use sites::protocol::Record;
 use two_way::SiteNames;
 
 use crate::peer::Channel;
+use crate::standing::Standing;
 
 pub(crate) enum Engine {
     OneWay(Box<replication::Replicator>),
@@ -20,6 +21,8 @@ pub(crate) struct Figures {
     /// In both directions.
     pub(crate) bytes: u64,
     pub(crate) rounds: u64,
+    /// Each file that this site has skipped, and why.
+    pub(crate) skipped: Vec<String>,
 }
 
 impl Engine {
@@ -64,11 +67,20 @@ impl Engine {
         }
     }
 
-    /// The volumes whose content differs between the sites.
-    pub(crate) async fn verify(&self) -> Result<Vec<String>, Error> {
+    /// The volumes whose content differs between the sites, and the first such files of a two-way replication.
+    pub(crate) async fn verify(&self) -> Result<(Vec<String>, Vec<String>), Error> {
         match self {
-            Engine::OneWay(engine) => engine.verify().await.map(|verified| verified.differing),
-            Engine::TwoWay(..) => Err(Error::new(ErrorKind::Refused, "the sites have no common snapshot")),
+            Engine::OneWay(engine) => engine.verify().await.map(|verified| (verified.differing, Vec::new())),
+            Engine::TwoWay(engine, _) => {
+                let (mut volumes, mut files) = (Vec::new(), Vec::new());
+                for (volume, differences) in engine.verify().await? {
+                    files.extend(
+                        differences.iter().map(|file| format!("{volume}:{}: {}", file.path, file.what)),
+                    );
+                    volumes.push(volume);
+                }
+                Ok((volumes, files))
+            }
         }
     }
 
@@ -76,13 +88,22 @@ impl Engine {
         match self {
             Engine::OneWay(engine) => {
                 let replication::Status { problem, sent_bytes, received_bytes, rounds, .. } = engine.status();
-                Figures { problem, bytes: sent_bytes + received_bytes, rounds }
+                Figures { problem, bytes: sent_bytes + received_bytes, rounds, skipped: Vec::new() }
             }
             Engine::TwoWay(engine, _) => {
-                let two_way::Status { problem, sent_bytes, received_bytes, rounds } = engine.status();
-                Figures { problem, bytes: sent_bytes + received_bytes, rounds }
+                let two_way::Status { problem, sent_bytes, received_bytes, rounds, skipped } =
+                    engine.status();
+                let skipped = skipped.into_values().flatten().collect();
+                Figures { problem, bytes: sent_bytes + received_bytes, rounds, skipped }
             }
         }
+    }
+
+    /// The role and the sizes of a one-way replication, if they can be read.
+    pub(crate) async fn standing(&self) -> Standing {
+        let Engine::OneWay(engine) = self else { return Standing::default() };
+        let Ok((role, sizes)) = engine.role_and_sizes().await else { return Standing::default() };
+        Standing { is_secondary: role == replication::Role::Secondary, sizes, ..Standing::default() }
     }
 
     /// Ends the sessions that outlast a step.

@@ -11,6 +11,7 @@
 //! | `peer`, `throttle` | the link to one site and its heartbeat; the bandwidth limit |
 //! | `wire` | the messages between sites |
 //! | `worker`, `engine` | when the rounds of one replication run; one interface for both engines |
+//! | `standing` | the reasons and warnings that follow from what both sites say |
 //! | `storage` | this site's extents and keys |
 
 mod engine;
@@ -18,6 +19,7 @@ mod pages;
 mod peer;
 mod port;
 mod server;
+mod standing;
 mod storage;
 mod supervisor;
 mod throttle;

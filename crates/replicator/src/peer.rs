@@ -50,6 +50,8 @@ pub(crate) struct Contact {
     skew_seconds: Option<i64>,
     /// Why the last heartbeat has failed.
     error: Option<String>,
+    /// The error is more than the wait for the first heartbeat.
+    has_failed: bool,
 }
 
 impl Peer {
@@ -89,7 +91,8 @@ impl Peer {
                 }
                 Err(why) => {
                     let why = format!("cannot reach site {} at {}: {why}", self.name, self.identity.address);
-                    self.contact.send_modify(|contact| contact.error = Some(why));
+                    self.contact
+                        .send_modify(|contact| (contact.error, contact.has_failed) = (Some(why), true));
                 }
             }
             tokio::time::sleep(HEARTBEAT).await;
@@ -112,7 +115,7 @@ impl Peer {
             .ok_or("its heartbeat is malformed")?;
         let midway = (sent + wall_time()) / 2;
         let skew_seconds = Some(hello.time_ms.saturating_sub(midway.as_millis() as i64) / 1_000);
-        Ok(Contact { hello, answered_at: Some(midway.as_secs()), skew_seconds, error: None })
+        Ok(Contact { hello, answered_at: Some(midway.as_secs()), skew_seconds, ..Contact::default() })
     }
 
     /// Tries the addresses of the site's name in turn.
@@ -148,6 +151,12 @@ impl Peer {
                 None => Ok(half.clone()),
             },
         }
+    }
+
+    /// Why the last heartbeat has failed, if one was sent.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let contact = self.contact.borrow();
+        contact.error.clone().filter(|_| contact.has_failed)
     }
 
     pub(crate) fn report(&self) -> LinkReport {

@@ -78,8 +78,10 @@ impl Port {
         let shared = routes.replications.iter().filter(|(_, (record, _))| record.spec.site == peer.name);
         let halves = shared.map(|(name, (record, worker))| {
             let is_urgent = worker.as_ref().is_some_and(|worker| worker.is_urgent());
-            let volumes = record.spec.volumes.clone();
-            (name.clone(), Half { volumes, two_way: record.two_way, paused: record.spec.paused, is_urgent })
+            let standing = worker.as_ref().map(|worker| worker.standing()).unwrap_or_default();
+            let (volumes, two_way, paused) =
+                (record.spec.volumes.clone(), record.two_way, record.spec.paused);
+            (name.clone(), Half { volumes, two_way, paused, is_urgent, standing })
         });
         Hello {
             time_ms: wall_time().as_millis() as i64,

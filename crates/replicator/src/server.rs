@@ -71,7 +71,11 @@ async fn serve(options: &Options) -> anyhow::Result<()> {
     register(&mut dir, service.as_ref()).await?;
     let placement = member.placement().await?;
     let uplink = placement.uplink();
-    let storage = LocalStorage { service: Arc::clone(&service), placement, keys: options.keys.clone() };
+    let storage = LocalStorage {
+        service: Arc::clone(&service),
+        placement: placement.clone(),
+        keys: options.keys.clone(),
+    };
     let site = Site {
         service,
         storage: Arc::new(storage),
@@ -79,7 +83,7 @@ async fn serve(options: &Options) -> anyhow::Result<()> {
         node: member.node(),
         incarnation: dir.identity().starts,
     };
-    let mut supervisor = Supervisor::new(site, port, listener.into_std()?);
+    let mut supervisor = Supervisor::new(site, placement, port, listener.into_std()?);
     supervisor.check_in().await?;
     drop(starting);
     let (node, took) = (&member.name().node, since.elapsed().as_secs_f64());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use extents::Placement;
 use identity::ForeignTrust;
 use message_kinds::REPLICATOR;
 use replication::Site;
@@ -24,6 +25,7 @@ const RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Supervisor {
     site: Site,
+    placement: Arc<dyn Placement>,
     port: Arc<Port>,
     listener: TcpListener,
     /// The server, with the sites that it accepts.
@@ -34,8 +36,21 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) fn new(site: Site, port: Arc<Port>, listener: TcpListener) -> Supervisor {
-        Supervisor { site, port, listener, server: None, peers: BTreeMap::new(), workers: BTreeMap::new() }
+    pub(crate) fn new(
+        site: Site,
+        placement: Arc<dyn Placement>,
+        port: Arc<Port>,
+        listener: TcpListener,
+    ) -> Supervisor {
+        Supervisor {
+            site,
+            placement,
+            port,
+            listener,
+            server: None,
+            peers: BTreeMap::new(),
+            workers: BTreeMap::new(),
+        }
     }
 
     /// Never returns.
@@ -109,7 +124,8 @@ impl Supervisor {
                 Some(running) if running.0.fits(peer) => running,
                 outdated => {
                     ended.extend(outdated);
-                    let worker = Worker::new(self.site.clone(), Arc::clone(peer), task);
+                    let worker =
+                        Worker::new(self.site.clone(), Arc::clone(&self.placement), Arc::clone(peer), task);
                     (Arc::clone(&worker), Spawned::new(worker.run()))
                 }
             };

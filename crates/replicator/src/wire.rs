@@ -6,6 +6,8 @@ use std::time::Duration;
 use rpc::{Limits, Message};
 use serde::{Deserialize, Serialize};
 
+use crate::standing::Standing;
+
 /// The answer to a heartbeat.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -31,6 +33,7 @@ pub(crate) struct Half {
     pub(crate) paused: bool,
     /// Someone there waits for a round.
     pub(crate) is_urgent: bool,
+    pub(crate) standing: Standing,
 }
 
 impl Half {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use extents::Placement;
 use replication::{Error, ErrorKind, Site};
 use sites::protocol::{Progress, Task};
 use status::replication::Verification;
@@ -10,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::engine::Engine;
 use crate::peer::{Channel, Peer};
+use crate::standing::{Standing, silent_disks};
 use crate::wall_time;
 
 /// The lag peaks at this share of the objective plus the duration of a round.
@@ -22,7 +24,14 @@ const RETRY_REFUSED_DATA: Duration = Duration::from_secs(30);
 /// A round that has moved this many bytes is past the failure of the one before.
 const FLOWING_BYTES: u64 = 64 << 10;
 
+/// After this long without a message, a running transfer is waiting for something.
+const QUIET: Duration = Duration::from_secs(5);
+
+/// The time between two reads of the role and the sizes.
+const OBSERVED_EVERY: Duration = Duration::from_secs(1);
+
 pub(crate) struct Worker {
+    placement: Arc<dyn Placement>,
     peer: Arc<Peer>,
     our_name: String,
     engine: Engine,
@@ -44,14 +53,44 @@ struct State {
     step_began_at: Option<u64>,
     /// The engine's rounds, and its bytes after the last of them.
     baseline: (u64, u64),
+    /// The role and the sizes.
+    observed: Standing,
+    /// The requests of the other site that are being answered.
+    answering: usize,
+    /// The engine's bytes, and since when they have not changed during a transfer.
+    unchanged: Option<(u64, Instant)>,
+}
+
+impl State {
+    fn is_quiet(&mut self, bytes: u64) -> bool {
+        let is_running = self.step_began_at.is_some() || self.answering > 0;
+        let unchanged = self.unchanged.filter(|(before, _)| *before == bytes);
+        self.unchanged = is_running.then(|| unchanged.unwrap_or_else(|| (bytes, Instant::now())));
+        self.unchanged.is_some_and(|(_, since)| since.elapsed() >= QUIET)
+    }
+}
+
+/// Counts a request until it is answered or dropped.
+struct Answering<'a>(&'a Worker);
+
+impl Drop for Answering<'_> {
+    fn drop(&mut self) {
+        self.0.state().answering -= 1;
+    }
 }
 
 impl Worker {
-    pub(crate) fn new(site: Site, peer: Arc<Peer>, task: &Task) -> Arc<Worker> {
+    pub(crate) fn new(
+        site: Site,
+        placement: Arc<dyn Placement>,
+        peer: Arc<Peer>,
+        task: &Task,
+    ) -> Arc<Worker> {
         let link = Arc::new(Channel { peer: Arc::clone(&peer), replication: task.record.spec.name.clone() });
         let our_name = peer.contact.borrow().hello.your_name.clone();
         let engine = Engine::new(site, &task.record, link, &our_name);
         Arc::new(Worker {
+            placement,
             peer,
             our_name,
             engine,
@@ -74,7 +113,18 @@ impl Worker {
 
     /// Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
-        tokio::join!(self.run_rounds(), self.run_verifications());
+        tokio::join!(self.run_rounds(), self.run_verifications(), self.observe());
+    }
+
+    async fn observe(&self) {
+        if matches!(self.engine, Engine::TwoWay(..)) {
+            return;
+        }
+        loop {
+            let observed = self.engine.standing().await;
+            self.state().observed = observed;
+            tokio::time::sleep(OBSERVED_EVERY).await;
+        }
     }
 
     async fn run_rounds(&self) {
@@ -147,12 +197,12 @@ impl Worker {
             let Some(number) = verify.filter(|_| verify != done && self.peer.half(&record).is_ok()) else {
                 continue;
             };
-            let (different, error) = match self.engine.verify().await {
-                Ok(different) => (different, None),
-                Err(error) => (Vec::new(), Some(error.message)),
+            let ((different, files), error) = match self.engine.verify().await {
+                Ok(found) => (found, None),
+                Err(error) => (Default::default(), Some(error.message)),
             };
             let handled = &mut self.state().handled;
-            handled.verification = Some(Verification { at: wall_time().as_secs(), different, error });
+            handled.verification = Some(Verification { at: wall_time().as_secs(), different, files, error });
             (handled.verified, done) = (number, verify);
         }
     }
@@ -160,7 +210,10 @@ impl Worker {
     /// Answers a request of the other site.
     pub(crate) async fn answer(&self, request: &[u8]) -> Vec<u8> {
         self.peer.incoming.pass(request.len()).await;
+        self.state().answering += 1;
+        let answering = Answering(self);
         let response = self.engine.answer(request).await;
+        drop(answering);
         self.peer.outgoing.pass(response.len()).await;
         response
     }
@@ -170,24 +223,47 @@ impl Worker {
         self.task.borrow().sync.is_some()
     }
 
-    pub(crate) fn progress(&self) -> Progress {
-        let obstacle = self.peer.half(&self.task.borrow().record).err();
+    /// What the heartbeat tells the other site.
+    pub(crate) fn standing(&self) -> Standing {
+        let (ours, _) = self.own_view();
+        Standing { problem: self.peer.failure().or(ours.problem), ..ours }
+    }
+
+    /// This site's standing, and whether only a resync ends its problem.
+    fn own_view(&self) -> (Standing, bool) {
         let (mut state, figures) = (self.state(), self.engine.figures());
-        if state.baseline.0 != figures.rounds {
-            state.baseline = (figures.rounds, figures.bytes);
-        }
         let is_flowing = state.step_began_at.is_some_and(|before| figures.bytes > before + FLOWING_BYTES);
         let error = state.failure.clone().map(|(error, _)| error).or(figures.problem).filter(|_| !is_flowing);
         let has_diverged = error
             .as_ref()
             .is_some_and(|error| matches!(error.kind, ErrorKind::SplitBrain | ErrorKind::NeedsResync));
+        let waiting = state.is_quiet(figures.bytes).then(|| silent_disks(&*self.placement)).flatten();
+        let problem = error.map(|error| error.message).or(waiting);
+        (Standing { problem, ..state.observed.clone() }.with_skipped(figures.skipped), has_diverged)
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        let record = self.task.borrow().record.clone();
+        // Before the skipped files, so that a finished request never comes with those from before it.
+        let handled = self.state().handled.clone();
+        let ((ours, has_diverged), half) = (self.own_view(), self.peer.half(&record));
+        let obstacle = half.as_ref().err().cloned();
+        let both = ours.combine(&half.map(|half| half.standing).unwrap_or_default(), &record.spec);
+        let (mut state, figures) = (self.state(), self.engine.figures());
+        if state.baseline.0 != figures.rounds {
+            state.baseline = (figures.rounds, figures.bytes);
+        }
         Progress {
             is_syncing: state.step_began_at.is_some(),
             transferred_bytes: figures.bytes - state.baseline.1,
             // A split brain outlasts the loss of the link.
-            problem: obstacle.filter(|_| !has_diverged).or(error.map(|error| error.message)),
-            has_diverged,
-            ..state.handled.clone()
+            problem: obstacle.filter(|_| !has_diverged).or(both.problem),
+            has_diverged: has_diverged && !both.has_no_primary,
+            has_no_primary: both.has_no_primary,
+            skipped_files: both.skipped_files,
+            skipped: both.skipped,
+            warning: both.warning,
+            ..handled
         }
     }
 

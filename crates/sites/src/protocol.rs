@@ -32,6 +32,14 @@ pub struct Progress {
     pub problem: Option<String>,
     /// Whether only a resync ends the problem.
     pub has_diverged: bool,
+    /// Whether the problem is that both sites are secondaries.
+    pub has_no_primary: bool,
+    /// How many files the sites have skipped.
+    pub skipped_files: u64,
+    /// Which ones, and why.
+    pub skipped: Option<String>,
+    /// A risk that does not hinder the transfers.
+    pub warning: Option<String>,
     /// The last [`Task::sync`] for which a round was tried.
     pub attempted: u64,
     /// The last [`Task::sync`] that is complete.

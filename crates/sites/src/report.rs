@@ -121,12 +121,15 @@ fn combine(
     let Requested { syncs, verifications, verification } = requested;
     // A resync may have ended the split brain that the replicator saw before the request.
     let is_outdated = progress.has_diverged && progress.attempted.max(syncs.finished) < syncs.requested;
+    // A promotion may have ended that, too.
+    let is_outdated = is_outdated || progress.has_no_primary && stored.role == ReplicationRole::Primary;
     let (state, message) = match (stored.state, progress.problem.filter(|_| !is_outdated)) {
         (ReplicationState::Promoting, _) => (stored.state, None),
         _ if spec.paused => (ReplicationState::Paused, Some("it is paused at this site".into())),
         (_, why @ Some(_)) if progress.has_diverged => (ReplicationState::SplitBrain, why),
         (ReplicationState::Demoting, why) => (stored.state, why),
         (_, why @ Some(_)) => (ReplicationState::Stalled, why),
+        _ if progress.skipped_files > 0 => (ReplicationState::Degraded, progress.skipped),
         _ if progress.is_syncing => (ReplicationState::Syncing, None),
         (state, None) => (state, None),
     };
@@ -138,10 +141,13 @@ fn combine(
         last_sync: stored.point.map(seconds),
         lag_seconds: stored.lag_seconds,
         rpo_met: state != ReplicationState::SplitBrain
+            && progress.skipped_files == 0
             && stored.lag_seconds.is_some_and(|lag| lag <= spec.rpo_seconds),
         last_round_millis: progress.last_round_millis.filter(|_| stored.role != ReplicationRole::Secondary),
         transferred_bytes: progress.transferred_bytes,
         conflicts: stored.conflicts,
+        skipped_files: progress.skipped_files,
+        warning: progress.warning,
         syncs,
         verifications,
         verification,
@@ -158,6 +164,15 @@ mod tests {
     use status::replication::{ReplicationState, Requests};
 
     use super::{Progress, Record, Requested, Stored, combine};
+
+    #[test]
+    fn a_skipped_file_misses_the_objective_and_is_named() {
+        let progress = Progress { skipped_files: 1, skipped: Some("/a".into()), ..Progress::default() };
+        let stored = Stored { state: ReplicationState::Idle, lag_seconds: Some(0), ..Stored::UNKNOWN };
+        let report = combine(Record::default(), stored, progress, Requested::default());
+        assert_eq!((report.state, report.rpo_met), (ReplicationState::Degraded, false));
+        assert_eq!(report.message.as_deref(), Some("/a"));
+    }
 
     #[test]
     fn a_split_brain_is_hidden_only_until_an_open_request_was_tried() {

@@ -141,6 +141,8 @@ states! {
         Paused = "paused",
         /// It cannot make progress for the reason in its message, and keeps trying.
         Stalled = "stalled",
+        /// Rounds continue, but without the files that its message names.
+        Degraded = "degraded",
         /// The sites have diverged. Nothing is transferred until one of them is resynced.
         SplitBrain = "split-brain",
     }
@@ -207,7 +209,7 @@ pub struct ReplicationReport {
     pub last_sync: Option<u64>,
     /// The age of that snapshot.
     pub lag_seconds: Option<u64>,
-    /// Whether there is such a snapshot, and it is no older than the objective.
+    /// Whether there is such a snapshot, it is no older than the objective, and no file is skipped.
     pub rpo_met: bool,
     /// How long the last complete round took, unless this site only receives.
     pub last_round_millis: Option<u64>,
@@ -217,6 +219,11 @@ pub struct ReplicationReport {
     /// Unresolved conflicts of a two-way replication.
     #[serde(default)]
     pub conflicts: u64,
+    /// The files that either site has left out, because they cannot be transferred.
+    #[serde(default)]
+    pub skipped_files: u64,
+    /// A risk that does not hinder the transfers.
+    pub warning: Option<String>,
     /// Rounds on request.
     #[serde(default)]
     pub syncs: Requests,
@@ -243,6 +250,9 @@ pub struct Verification {
     pub at: u64,
     /// The volumes whose content differs.
     pub different: Vec<String>,
+    /// The first files that differ in a two-way replication, each with its volume and the difference.
+    #[serde(default)]
+    pub files: Vec<String>,
     /// Why the comparison could not be completed.
     pub error: Option<String>,
 }

@@ -166,12 +166,15 @@ impl Content<'_> {
     }
 
     /// Whether two versions have the same bytes. It reads only ranges that they do not share, up to the first difference.
+    /// Damaged data counts as different, so the merge keeps both versions.
     pub(crate) async fn are_equal(&self, a: &Version, b: &Version) -> Result<bool> {
         let mut from = 0;
         while a.size() == b.size() && from < a.size() {
             for (a, b) in self.differences(a, b, &mut from).await? {
-                if self.load(a).await? != self.load(b).await? {
-                    return Ok(false);
+                match async { Ok(self.load(a).await? == self.load(b).await?) }.await {
+                    Ok(true) => {}
+                    Err(Error::Damaged(_)) => return Ok(false),
+                    outcome => return outcome,
                 }
             }
         }
@@ -201,7 +204,18 @@ impl Content<'_> {
     }
 
     /// Stores up to 1 MiB for a file of `size` bytes. A [`Step::Fill`] commits the pieces.
-    pub(crate) async fn store(&self, size: u64, mut start: u64, bytes: &[u8]) -> Result<Vec<Piece>> {
+    pub(crate) async fn store(&self, size: u64, start: u64, bytes: &[u8]) -> Result<Vec<Piece>> {
+        self.store_at(None, size, start, bytes).await
+    }
+
+    /// As [`Content::store`]. Data of the peer has a `place`, whose policy it gets.
+    pub(crate) async fn store_at(
+        &self,
+        place: Option<Ino>,
+        size: u64,
+        mut start: u64,
+        bytes: &[u8],
+    ) -> Result<Vec<Piece>> {
         if size <= INLINE_MAX && self.site.storage.may_inline() {
             return Ok(vec![Piece {
                 start,
@@ -210,7 +224,10 @@ impl Content<'_> {
             }]);
         }
         let mut pieces = Vec::new();
-        for row in self.site.storage.seal(bytes).await? {
+        let storage = self.site.storage;
+        for row in
+            place.map_or_else(|| storage.seal(bytes), |place| storage.store_arrival(place, bytes)).await?
+        {
             pieces.push(Piece { start, len: row.plain_len.into(), source: Source::Extent(row, 0) });
             start += u64::from(row.plain_len);
         }

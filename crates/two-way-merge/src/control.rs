@@ -70,7 +70,7 @@ pub async fn create(metadata: &dyn Metadata, side: Side) -> Result<bool> {
         Err(error) => return Err(error),
     }
     let steps =
-        vec![Step::Expect(STATE_KEY.into(), None), Step::Put(STATE_KEY.into(), stored(&initial(side)))];
+        vec![Step::Expect(STATE_KEY.into(), None), Step::Put(STATE_KEY.into(), stored(&initial(side), &[]))];
     match volume::change(metadata, TwoWayChange::Transaction(steps)).await {
         Err(Error::Rejected(Errno::EBUSY)) => {
             refused("it is mounted exclusively or being rolled back; two-way replication needs shared mounts")
@@ -137,7 +137,8 @@ async fn close(metadata: &dyn Metadata) -> Result<Volume<'_>> {
     let mut failures = 0;
     let volume = loop {
         let mut volume = Volume::open(metadata).await?;
-        match volume.advance(Vec::new(), |state| (state.phase, state.base) = (Phase::Closing, None)).await {
+        let fence = |state: &mut State| (state.phase, state.base) = (Phase::Closing, None);
+        match volume.advance_with(Vec::new(), Vec::new(), fence).await {
             Err(Error::Rejected(Errno::EAGAIN)) if failures < ATTEMPTS => failures += 1,
             outcome => break outcome.map(|()| volume)?,
         }
@@ -151,7 +152,7 @@ async fn close(metadata: &dyn Metadata) -> Result<Volume<'_>> {
     Ok(volume)
 }
 
-async fn empty<T: Wire>(volume: &Volume<'_>, table: &Table<T>) -> Result<()> {
+pub(crate) async fn empty<T: Wire>(volume: &Volume<'_>, table: &Table<T>) -> Result<()> {
     let mut cursor = 0;
     while let Some(page) = volume.scan(table, &mut cursor, PAGE).await? {
         let steps = page.iter().map(|(number, _)| table.delete(*number)).collect();

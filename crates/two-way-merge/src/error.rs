@@ -1,6 +1,8 @@
 //! Why an operation failed.
 
-use types::Errno;
+use types::{Errno, Ino};
+
+use crate::protocol::Cause;
 
 /// Why an operation failed. Whatever the error, the volume is consistent and the operation can be repeated.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -29,6 +31,15 @@ pub enum Error {
     /// The peer's changes do not fit.
     #[error("{0}")]
     NoSpace(String),
+    /// No copy of some data at this site is intact.
+    #[error("{0}")]
+    Damaged(String),
+    /// A file of this site's offer cannot be sent. [`answer`](crate::answer) turns this into [`Error::Unsendable`].
+    #[error("inode {0} cannot be sent: {1:?}")]
+    BadFile(Ino, Cause),
+    /// A site cannot answer a request, and repeating it will not help.
+    #[error("{0}")]
+    Unsendable(String),
     /// The peer has sent something that no site sends.
     #[error("the peer sent an invalid message: {0}")]
     Malformed(&'static str),

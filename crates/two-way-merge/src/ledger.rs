@@ -9,10 +9,13 @@ use types::{Ino, Nanos};
 
 use crate::content::Version;
 use crate::error::{Error, Result};
-use crate::protocol::{Cursor, Entry, Id, Link, Side, Token};
+use crate::protocol::{Cursor, Entry, Id, Link, Remedy, Side, Token};
 
 /// The version of everything in the ledger. It precedes the [`State`].
 pub(crate) const VERSION: u8 = 1;
+
+/// Replaces [`VERSION`] while a list of skipped files follows the state.
+pub(crate) const VERSION_WITH_SKIPPED: u8 = 2;
 
 /// By inode: when it was deleted. The state machine writes these.
 pub(crate) const TOMBSTONES: Table<Nanos> = Table(two_way::TOMBSTONES, PhantomData);
@@ -88,6 +91,8 @@ pub(crate) enum Phase {
     Merging,
     /// The whole ledger is being deleted.
     Closing,
+    /// Receiving has stopped at this page, until the peer has applied the remedy.
+    Declined(Cursor, Remedy),
 }
 
 /// A state of this site's volume.
@@ -164,7 +169,14 @@ impl Arrival {
 }
 
 wire_struct!(State { side, phase, run, turn, base, received, offer, offered, accepted, synced, conflicts });
-wire_enum!(Phase { 0 => Offering, 1 => Clearing, 2 => Receiving(cursor), 3 => Merging, 4 => Closing });
+wire_enum!(Phase {
+    0 => Offering,
+    1 => Clearing,
+    2 => Receiving(cursor),
+    3 => Merging,
+    4 => Closing,
+    5 => Declined(cursor, remedy),
+});
 wire_enum!(View { 0 => Base, 1 => Received, 2 => Offer, 3 => Present });
 wire_enum!(Stage { 0 => Received, 1 => Placing, 2 => Deleting, 3 => Placed, 4 => Done });
 wire_struct!(Arrival {

@@ -12,8 +12,10 @@
 //! | `volume`, `content` | typed queries and transactions; reading and comparing versions of a file |
 //! | `turn` | the phases of a turn |
 //! | `send`, `receive` | describing an offer; storing it |
+//! | `obstacles`, `skipped` | the way around a file that cannot be transferred; the files that offers leave out |
 //! | `merge` | the merge; `merge.rs` has a table of its modules |
 //! | `report`, [`conflicts`] | what is recorded about a conflict; listing and resolving them |
+//! | [`verify`] | the comparison of both sites' files |
 //! | [`control`] | starting, resetting and ending the replication |
 extern crate alloc;
 
@@ -24,13 +26,16 @@ mod error;
 mod io;
 mod ledger;
 mod merge;
+mod obstacles;
 pub mod protocol;
 mod receive;
 mod report;
 mod send;
+mod skipped;
 #[cfg(test)]
 mod tests;
 mod turn;
+pub mod verify;
 mod volume;
 
 pub use error::Error;
@@ -38,4 +43,5 @@ pub use io::{Io, Limits, Metadata, Peer, Site, SiteNames, Storage};
 pub use protocol::Side;
 pub use report::{CONFLICTS_DIRECTORY, Change, LOSER, Party, Report, Rule, printable};
 pub use send::answer;
+pub use skipped::skipped_files;
 pub use turn::{Round, take_turn};

@@ -37,6 +37,17 @@ pub enum Request {
     Changes(Token, Cursor),
     /// `Bytes`: ranges of an offer's files, one after the other.
     Read(Token, Vec<(Ino, Span)>),
+    /// `Diagnosis`: what would get the receiver past a page that has failed.
+    Diagnose {
+        /// The offer.
+        token: Token,
+        /// The page.
+        cursor: Cursor,
+        /// The receiver has no space for it. Otherwise the sender has failed.
+        is_full: bool,
+    },
+    /// `Standing`.
+    Standing,
 }
 
 /// The response to a [`Request`].
@@ -55,6 +66,42 @@ pub enum Response {
     Changes(Vec<Record>, Option<Cursor>),
     /// File data.
     Bytes(Vec<u8>),
+    /// `None` if nothing would help now.
+    Diagnosis(Option<Remedy>),
+    /// What the site has done about files that cannot be transferred.
+    Standing {
+        /// The peer's offer, if the site waits for a remedy.
+        declined: Option<(Token, Remedy)>,
+        /// The inodes that its own offer leaves out.
+        skipped: Vec<Ino>,
+    },
+}
+
+/// How a sender amends an offer that cannot be received.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Remedy {
+    /// It leaves out a file that the receiver does not have yet.
+    Skip {
+        /// The file.
+        id: Id,
+        /// The sender's inode.
+        ino: Ino,
+        /// What is wrong with it.
+        cause: Cause,
+    },
+    /// It offers a later snapshot.
+    Replace,
+}
+
+/// Why a file cannot be transferred.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// The sender cannot read its data.
+    Damaged,
+    /// Its record does not fit a message.
+    TooManyNames,
+    /// The receiver has no space for it.
+    NoSpace,
 }
 
 /// A position in the changes of an offer. The default is the start.
@@ -139,8 +186,22 @@ impl Span {
 }
 
 wire_enum!(Side { 0 => Arbiter, 1 => Member });
-wire_enum!(Request { 1 => Position, 2 => Changes(token, cursor), 3 => Read(token, spans) });
-wire_enum!(Response { 1 => Position { side, offered, accepted }, 2 => Changes(records, next), 3 => Bytes(bytes) });
+wire_enum!(Request {
+    1 => Position,
+    2 => Changes(token, cursor),
+    3 => Read(token, spans),
+    4 => Diagnose { token, cursor, is_full },
+    5 => Standing,
+});
+wire_enum!(Response {
+    1 => Position { side, offered, accepted },
+    2 => Changes(records, next),
+    3 => Bytes(bytes),
+    4 => Diagnosis(remedy),
+    5 => Standing { declined, skipped },
+});
+wire_enum!(Remedy { 1 => Skip { id, ino, cause }, 2 => Replace });
+wire_enum!(Cause { 1 => Damaged, 2 => TooManyNames, 3 => NoSpace });
 wire_struct!(Cursor { is_in_replies, file, offset });
 wire_struct!(Record { id, time, entry, delta });
 wire_struct!(Entry { kind, links, attributes, mtime });

@@ -14,8 +14,11 @@ use crate::content::{Content, Layer, Version};
 use crate::error::{Error, Result};
 use crate::io::Site;
 use crate::ledger::{self, ARRIVALS, Phase, TOMBSTONES, View};
-use crate::protocol::{Cursor, Delta, Entry, Id, READ_BYTES, READ_SPANS, Record, Request, Response, Span};
+use crate::protocol::{
+    Cause, Cursor, Delta, Entry, Id, READ_BYTES, READ_SPANS, Record, Request, Response, Span,
+};
 use crate::volume::{Parents, Volume};
+use crate::{obstacles, skipped};
 
 /// How many files are compared or read at once.
 const CONCURRENCY: usize = 16;
@@ -26,16 +29,39 @@ const PAGE_DATA: u64 = 64 << 20;
 /// A page ends when its records are this long.
 const PAGE_BYTES: usize = 256 << 10;
 
+/// The longest record that fits a message of 2 MiB at the end of a page.
+const RECORD_BYTES: usize = (2 << 20) - PAGE_BYTES - (4 << 10);
+
 /// Answers a request of the peer. It changes nothing.
 pub async fn answer(site: Site<'_>, request: Request) -> Result<Response> {
     let volume = Volume::open(site.metadata).await?;
-    let (state, content) = (&volume.state, Content { volume: &volume, site });
+    match respond(Content { volume: &volume, site }, request).await {
+        Err(Error::BadFile(ino, cause)) => {
+            let why = skipped::explain(&volume, ino, cause).await?;
+            Err(Error::Unsendable(why.unwrap_or_else(|| {
+                "a deleted file cannot be sent; the offer is replaced if both sites are at feature level 2".into()
+            })))
+        }
+        outcome => outcome,
+    }
+}
+
+async fn respond(content: Content<'_>, request: Request) -> Result<Response> {
+    let (state, site) = (&content.volume.state, content.site);
     match request {
         _ if state.phase == Phase::Closing => Err(Error::NotReplicated),
         Request::Position => {
             Ok(Response::Position { side: state.side, offered: state.offered, accepted: state.accepted })
         }
-        Request::Changes(token, _) | Request::Read(token, _)
+        Request::Standing => Ok(Response::Standing {
+            declined: if let Phase::Declined(_, remedy) = state.phase {
+                Some((state.accepted, remedy))
+            } else {
+                None
+            },
+            skipped: content.volume.hidden_in(View::Offer),
+        }),
+        Request::Changes(token, _) | Request::Read(token, _) | Request::Diagnose { token, .. }
             if token != state.offered || state.offer.is_none() =>
         {
             Err(Error::Diverged)
@@ -46,6 +72,9 @@ pub async fn answer(site: Site<'_>, request: Request) -> Result<Response> {
             if Volume::open(site.metadata).await?.state == *state { Ok(page) } else { Err(Error::Diverged) }
         }
         Request::Read(_, spans) => read(content, spans).await.map(Response::Bytes),
+        Request::Diagnose { cursor, is_full, .. } => {
+            obstacles::diagnose(content, cursor, is_full).await.map(Response::Diagnosis)
+        }
     }
 }
 
@@ -54,11 +83,19 @@ async fn read(content: Content<'_>, spans: Vec<(Ino, Span)>) -> Result<Vec<u8>> 
     {
         return Err(Error::Malformed("it asks for too much at once"));
     }
-    let read = |(ino, span): (Ino, Span)| async move {
-        let version = Version { top: Layer { view: View::Offer, ino, size: FILE_SIZE_MAX }, below: None };
-        content.read(&version, span.start..span.end()).await
-    };
-    stream::iter(spans).map(read).buffered(CONCURRENCY).try_concat().await
+    stream::iter(spans)
+        .map(|(ino, span)| read_span(content, ino, span))
+        .buffered(CONCURRENCY)
+        .try_concat()
+        .await
+}
+
+pub(crate) async fn read_span(content: Content<'_>, ino: Ino, span: Span) -> Result<Vec<u8>> {
+    let version = Version { top: Layer { view: View::Offer, ino, size: FILE_SIZE_MAX }, below: None };
+    content.read(&version, span.start..span.end()).await.map_err(|error| match error {
+        Error::Damaged(_) => Error::BadFile(ino, Cause::Damaged),
+        error => error,
+    })
 }
 
 /// A file that the peer may not have as this site offers it.
@@ -76,7 +113,7 @@ struct Candidate {
 /// Candidates, and the cursor after them.
 type Listed = (Vec<Candidate>, Option<Cursor>);
 
-async fn changes(content: Content<'_>, cursor: Cursor) -> Result<Response> {
+pub(crate) async fn changes(content: Content<'_>, cursor: Cursor) -> Result<Response> {
     let (volume, limits) = (content.volume, content.site.limits);
     let (candidates, next) = match cursor.is_in_replies {
         false => own_changes(volume, &cursor, limits.inodes).await?,
@@ -195,7 +232,11 @@ async fn describe(
         let is_same = basis == Some(id) && old.size() == node.size && spans.is_empty() && offset == 0;
         record.delta = (!is_same).then_some(Delta { basis, source: node.ino, size: node.size, spans });
     }
-    Ok(((record.entry != candidate.theirs || record.delta.is_some()).then_some(record), rest))
+    let record = (record.entry != candidate.theirs || record.delta.is_some()).then_some(record);
+    if record.as_ref().is_some_and(|record| ledger::encode(record).len() > RECORD_BYTES) {
+        return Err(Error::BadFile(node.ino, Cause::TooManyNames));
+    }
+    Ok((record, rest))
 }
 
 async fn differing_spans(

@@ -9,8 +9,9 @@ use types::{Ino, Nanos};
 
 use crate::content::{Layer, Version};
 use crate::ledger::{self, ARRIVALS, Arrival, IDS, INODES, Phase, Stage, State, TOMBSTONES, View};
-use crate::protocol::{Cursor, Delta, Entry, Link, Record, Request, Response, Side, Span};
+use crate::protocol::{Cause, Cursor, Delta, Entry, Link, Record, Remedy, Request, Response, Side, Span};
 use crate::report::{Change, Fingerprint, Party, Report, Rule};
+use crate::skipped::Skipped;
 
 const ENTRY: &str = "1 1:4 2:8 1:4 97 420:4 3:4 4:4 1:4 1:4 107 1:4 118 5:8";
 const CURSOR: &str = "1 1:4 7 8:8";
@@ -100,6 +101,31 @@ fn messages_keep_their_bytes() {
         &format!("2 1:4 2:8 3:8 1 {ENTRY} 1 1 4:8 5:8 6:8 1:4 7:8 8:4 0 1 {CURSOR}"),
     );
     check(Response::Bytes(vec![9]), "3 1:4 9");
+}
+
+#[test]
+fn remedies_and_skipped_files_keep_their_bytes() {
+    let remedy = Remedy::Skip { id: 2, ino: Ino(3), cause: Cause::NoSpace };
+    check(Phase::Declined(cursor(), Remedy::Replace), &format!("5 {CURSOR} 2"));
+    check(
+        Request::Diagnose { token: Nanos(3), cursor: cursor(), is_full: true },
+        &format!("4 3:8 {CURSOR} 1"),
+    );
+    check(Response::Diagnosis(Some(remedy)), "4 1 1 2:8 3:8 3");
+    check(Request::Standing, "5");
+    let declined = Some((Nanos(4), Remedy::Replace));
+    check(Response::Standing { declined, skipped: vec![Ino(6)] }, "5 1 4:8 2 1:4 6:8");
+    let skipped = Skipped {
+        ino: Ino(2),
+        cause: Cause::Damaged,
+        change: 3,
+        size: 4,
+        time: Nanos(5),
+        pause_seconds: 6,
+        is_hidden_in_base: false,
+        is_hidden_in_offer: true,
+    };
+    check(skipped, "2:8 1 3:8 4:8 5:8 6:4 0 1");
 }
 
 #[test]

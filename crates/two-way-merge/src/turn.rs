@@ -11,8 +11,8 @@ use crate::io::{Peer, Site};
 use crate::ledger::{ARRIVALS, IDS, INODES, Phase, TOMBSTONES, View};
 use crate::merge::Merge;
 use crate::protocol::{Cursor, Record, Request, Response, Token};
-use crate::receive;
 use crate::volume::{self, PAGE, Volume};
+use crate::{obstacles, receive, skipped};
 
 /// The longest cursor that the peer may send. It becomes part of the state, which every transaction carries.
 const CURSOR_BYTES: usize = 1_024;
@@ -28,18 +28,23 @@ pub struct Round {
     pub conflicts: u64,
 }
 
-/// Takes this site's turn, or finishes one that was interrupted. `None` if it is the peer's turn.
+/// Takes this site's turn, or finishes one that was interrupted. `None` if it has to wait for the peer.
 pub async fn take_turn(site: Site<'_>, peer: &dyn Peer) -> Result<Option<Round>> {
     let (mut volume, mut round) = (Volume::open(site.metadata).await?, Round::default());
     match volume.state.phase.clone() {
-        Phase::Offering if !accept(&mut volume, peer).await? => return Ok(None),
-        Phase::Offering | Phase::Closing => {}
+        Phase::Offering if !accept(&mut volume, site, peer).await? => return Ok(None),
+        Phase::Offering | Phase::Closing | Phase::Declined(..) => {}
         _ => volume.advance(Vec::new(), |state| state.run += 1).await?,
     }
     loop {
         match volume.state.phase.clone() {
             Phase::Clearing => clear(&mut volume).await?,
             Phase::Receiving(cursor) => receive(&mut volume, site, peer, cursor, &mut round).await?,
+            Phase::Declined(cursor, remedy) => {
+                if !obstacles::resume(&mut volume, peer, cursor, remedy).await? {
+                    return Ok(None);
+                }
+            }
             Phase::Merging => round.conflicts = merge(&mut volume, site).await?,
             Phase::Offering => return Ok(Some(round)),
             Phase::Closing => {
@@ -52,7 +57,7 @@ pub async fn take_turn(site: Site<'_>, peer: &dyn Peer) -> Result<Option<Round>>
 }
 
 /// Begins a turn if the peer has merged this site's offer and made a new one.
-async fn accept(volume: &mut Volume<'_>, peer: &dyn Peer) -> Result<bool> {
+async fn accept(volume: &mut Volume<'_>, site: Site<'_>, peer: &dyn Peer) -> Result<bool> {
     let Response::Position { side, offered, accepted } = peer.ask(Request::Position).await? else {
         return Err(Error::Malformed("a response of the wrong kind"));
     };
@@ -62,13 +67,17 @@ async fn accept(volume: &mut Volume<'_>, peer: &dyn Peer) -> Result<bool> {
         )));
     }
     if offered == volume.state.accepted {
+        if accepted == volume.state.offered && volume.state.offer.is_some() {
+            obstacles::amend(volume, site, peer).await?;
+        }
         return Ok(false);
     }
     if accepted != volume.state.offered {
         return Err(Error::Diverged);
     }
+    let skipped = skipped::after_acceptance(volume);
     volume
-        .advance(Vec::new(), |state| {
+        .advance_with(Vec::new(), skipped, |state| {
             (state.base, state.received) = (state.offer.take(), None);
             state.synced = state.base.map(|_| state.offered);
             (state.phase, state.accepted) = (Phase::Clearing, offered);
@@ -97,7 +106,7 @@ async fn clear(volume: &mut Volume<'_>) -> Result<()> {
 
 /// The steps that delete the IDs and tombstones of those inodes that the base no longer has.
 async fn forget_deleted(volume: &Volume<'_>, mut inos: Vec<Ino>) -> Result<Vec<Step>> {
-    let living = volume.nodes(View::Base, &inos).await?;
+    let living = volume.stored_nodes(View::Base, &inos).await?;
     inos.retain(|ino| !living.contains_key(ino));
     let ids = volume.ids(&inos).await?;
     let bound = volume.get_all(&INODES, &Vec::from_iter(ids.values().copied())).await?;
@@ -114,20 +123,38 @@ async fn receive(
     volume: &mut Volume<'_>,
     site: Site<'_>,
     peer: &dyn Peer,
-    cursor: Cursor,
+    mut cursor: Cursor,
+    round: &mut Round,
+) -> Result<()> {
+    match receive_pages(volume, site, peer, &mut cursor, round).await {
+        Ok(()) => Ok(()),
+        Err(error) if volume.state.phase == Phase::Merging => Err(error),
+        Err(error) => obstacles::decline(volume, peer, cursor, error).await,
+    }
+}
+
+/// Moves `cursor` past each page that it has stored.
+async fn receive_pages(
+    volume: &mut Volume<'_>,
+    site: Site<'_>,
+    peer: &dyn Peer,
+    cursor: &mut Cursor,
     round: &mut Round,
 ) -> Result<()> {
     let token = volume.state.accepted;
-    let mut page = changes(peer, token, Some(cursor)).await?;
+    let mut page = changes(peer, token, Some(cursor.clone())).await?;
     while let Some((records, next)) = page {
         let content = Content { volume, site };
         let (stored, following) =
             join(receive::page(content, peer, &records), changes(peer, token, next.clone())).await;
         let (steps, bytes) = stored?;
-        if !steps.is_empty() || next.is_none() {
-            volume
-                .advance(steps, |state| state.phase = next.map_or(Phase::Merging, Phase::Receiving))
-                .await?;
+        let has_steps = !steps.is_empty() || next.is_none();
+        if has_steps {
+            let phase = next.clone().map_or(Phase::Merging, Phase::Receiving);
+            volume.advance(steps, |state| state.phase = phase).await?;
+        }
+        *cursor = next.unwrap_or_default();
+        if has_steps {
             site.storage.settle().await?;
         }
         (round.bytes, round.records) = (round.bytes + bytes, round.records + records.len() as u64);
@@ -161,8 +188,9 @@ async fn merge(volume: &mut Volume<'_>, site: Site<'_>) -> Result<u64> {
         volume.delete_staged().await?;
     }
     let offer = snapshot(volume, site, "").await?;
+    let (steps, skipped) = skipped::for_offer(volume, offer.time).await?;
     volume
-        .advance(Vec::new(), |state| {
+        .advance_with(steps, skipped, |state| {
             (state.phase, state.offer, state.offered) = (Phase::Offering, Some(offer.number), offer.time);
             (state.turn, state.conflicts) = (state.turn + 1, state.conflicts + conflicts);
         })
@@ -171,7 +199,7 @@ async fn merge(volume: &mut Volume<'_>, site: Site<'_>) -> Result<u64> {
 }
 
 /// Takes a snapshot of this turn, or finds it after a crash.
-async fn snapshot(volume: &Volume<'_>, site: Site<'_>, suffix: &str) -> Result<SnapshotInfo> {
+pub(crate) async fn snapshot(volume: &Volume<'_>, site: Site<'_>, suffix: &str) -> Result<SnapshotInfo> {
     let name = format!("{SNAPSHOT_PREFIX}{}{suffix}", volume.state.turn + 1).into_bytes();
     let change = TwoWayChange::Snapshot(name.clone(), site.storage.flush_mounts().await?);
     volume::change(volume.metadata, change).await.map_err(|error| match error {

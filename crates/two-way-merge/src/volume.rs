@@ -9,8 +9,9 @@ use types::{Errno, Ino};
 
 use crate::error::{Error, Result};
 use crate::io::Metadata;
-use crate::ledger::{self, IDS, INODES, State, Table, VERSION, View};
+use crate::ledger::{self, IDS, INODES, State, Table, VERSION, VERSION_WITH_SKIPPED, View};
 use crate::protocol::{Entry, Id, Link, ROOT};
+use crate::skipped::Skipped;
 
 /// How many entries of a directory or of the ledger are read or deleted at once.
 pub(crate) const PAGE: u16 = 512;
@@ -19,6 +20,7 @@ pub(crate) const PAGE: u16 = 512;
 pub(crate) struct Volume<'a> {
     pub(crate) metadata: &'a dyn Metadata,
     pub(crate) state: State,
+    pub(crate) skipped: Vec<Skipped>,
 }
 
 /// Applies a command. [`Error::Rejected`] if the state machine refuses it.
@@ -29,8 +31,11 @@ pub(crate) async fn change(metadata: &dyn Metadata, change: TwoWayChange) -> Res
     }
 }
 
-pub(crate) fn stored(state: &State) -> Option<Vec<u8>> {
-    Some(ledger::encode(&(VERSION, state.clone())))
+pub(crate) fn stored(state: &State, skipped: &[Skipped]) -> Option<Vec<u8>> {
+    Some(match skipped {
+        [] => ledger::encode(&(VERSION, state.clone())),
+        _ => ledger::encode(&(VERSION_WITH_SKIPPED, (state.clone(), skipped.to_vec()))),
+    })
 }
 
 async fn ask(metadata: &dyn Metadata, query: TwoWayQuery) -> Result<TwoWayAnswer> {
@@ -54,10 +59,12 @@ impl<'a> Volume<'a> {
         else {
             return Err(Error::Unreadable);
         };
-        match ledger::decode(&values.into_iter().flatten().next().unwrap_or_default())? {
-            (VERSION, state) => Ok(Volume { metadata, state }),
-            _ => Err(Error::Unreadable),
-        }
+        let (state, skipped) = match values.into_iter().flatten().next().unwrap_or_default().as_slice() {
+            [VERSION, state @ ..] => (ledger::decode(state)?, Vec::new()),
+            [VERSION_WITH_SKIPPED, both @ ..] => ledger::decode(both)?,
+            _ => return Err(Error::Unreadable),
+        };
+        Ok(Volume { metadata, state, skipped })
     }
 
     pub(crate) async fn ask(&self, query: TwoWayQuery) -> Result<TwoWayAnswer> {
@@ -66,21 +73,27 @@ impl<'a> Volume<'a> {
 
     /// Runs a transaction, unless another process has changed the state.
     pub(crate) async fn commit(&self, mut steps: Vec<Step>) -> Result<()> {
-        steps.insert(0, Step::Expect(STATE_KEY.into(), stored(&self.state)));
+        steps.insert(0, Step::Expect(STATE_KEY.into(), stored(&self.state, &self.skipped)));
         change(self.metadata, TwoWayChange::Transaction(steps)).await.map(drop)
     }
 
     /// Runs a transaction that also changes the state.
-    pub(crate) async fn advance(
+    pub(crate) async fn advance(&mut self, steps: Vec<Step>, edit: impl FnOnce(&mut State)) -> Result<()> {
+        self.advance_with(steps, self.skipped.clone(), edit).await
+    }
+
+    /// As [`Volume::advance`], with a new list of skipped files.
+    pub(crate) async fn advance_with(
         &mut self,
         mut steps: Vec<Step>,
+        skipped: Vec<Skipped>,
         edit: impl FnOnce(&mut State),
     ) -> Result<()> {
         let mut state = self.state.clone();
         edit(&mut state);
-        steps.push(Step::Put(STATE_KEY.into(), stored(&state)));
+        steps.push(Step::Put(STATE_KEY.into(), stored(&state, &skipped)));
         self.commit(steps).await?;
-        self.state = state;
+        (self.state, self.skipped) = (state, skipped);
         Ok(())
     }
 
@@ -146,8 +159,20 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Those of the inodes that have a name in a view.
-    pub(crate) async fn nodes(&self, view: View, mut inos: &[Ino]) -> Result<BTreeMap<Ino, Node>> {
+    /// The skipped files that a view has only at this site.
+    pub(crate) fn hidden_in(&self, view: View) -> Vec<Ino> {
+        self.skipped.iter().filter(|skipped| skipped.is_hidden_in(view)).map(|skipped| skipped.ino).collect()
+    }
+
+    /// Those of the inodes that have a name in a view, and are not skipped in it.
+    pub(crate) async fn nodes(&self, view: View, inos: &[Ino]) -> Result<BTreeMap<Ino, Node>> {
+        let hidden = self.hidden_in(view);
+        let visible: Vec<Ino> = inos.iter().copied().filter(|ino| !hidden.contains(ino)).collect();
+        self.stored_nodes(view, &visible).await
+    }
+
+    /// As [`Volume::nodes`], including skipped files.
+    pub(crate) async fn stored_nodes(&self, view: View, mut inos: &[Ino]) -> Result<BTreeMap<Ino, Node>> {
         let mut found = BTreeMap::new();
         while let Some(at) = self.at(view).filter(|_| !inos.is_empty()) {
             let TwoWayAnswer::Nodes(nodes) = self.ask(TwoWayQuery::Nodes(at, inos.to_vec())).await? else {

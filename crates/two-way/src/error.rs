@@ -11,11 +11,11 @@ pub(crate) fn public(error: MergeError) -> Error {
     let kind = match error {
         MergeError::Unavailable(_) | MergeError::Rejected(_) => ErrorKind::Unavailable,
         MergeError::NotReplicated | MergeError::NoConflict(_) => ErrorKind::NotFound,
-        MergeError::Refused(_) => ErrorKind::Refused,
+        MergeError::Refused(_) | MergeError::BadFile(..) | MergeError::Unsendable(_) => ErrorKind::Refused,
         MergeError::Mismatch(_) | MergeError::Unreadable => ErrorKind::Mismatch,
         MergeError::Diverged => ErrorKind::NeedsResync,
         MergeError::NoSpace(_) => ErrorKind::NoSpace,
-        MergeError::Malformed(_) => ErrorKind::Malformed,
+        MergeError::Malformed(_) | MergeError::Damaged(_) => ErrorKind::Malformed,
     };
     Error::new(kind, error)
 }
@@ -24,6 +24,9 @@ pub(crate) fn of_peer(error: Error) -> MergeError {
     match error.kind {
         ErrorKind::NeedsResync => MergeError::Diverged,
         ErrorKind::Mismatch => MergeError::Mismatch(error.message),
+        ErrorKind::Refused | ErrorKind::Malformed => {
+            MergeError::Unsendable(format!("at the other site: {error}"))
+        }
         _ => unavailable(format!("at the other site: {error}")),
     }
 }

@@ -8,10 +8,10 @@ use namespace::two_way::TwoWayChange;
 use namespace::{
     Answer, ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, VolumeInfo,
 };
-use replication::Site;
+use replication::{ErrorKind, Site};
 use tokio::sync::OnceCell;
 use two_way_merge::{Error, Io, Limits, Metadata, SiteNames, Storage};
-use types::{SessionId, VolumeId};
+use types::{Ino, PathPolicy, SessionId, VolumeId};
 
 use crate::error::unavailable;
 use crate::writer::Writer;
@@ -37,7 +37,7 @@ impl Local {
     }
 
     pub(crate) async fn writer(&self) -> Result<&Writer, Error> {
-        self.writer.get_or_try_init(|| Writer::open(&self.site, self.info.id)).await
+        self.writer.get_or_try_init(|| Writer::open(&self.site, &self.info)).await
     }
 
     pub(crate) async fn close(&self) {
@@ -65,12 +65,24 @@ impl Storage for Local {
     fn load(&self, extent: ExtentRow, range: Range<u32>) -> Io<'_, Vec<u8>> {
         Box::pin(async move {
             let extents = self.reader.get_or_try_init(|| self.site.storage.extents(&self.info, None)).await;
-            self.site.read(extents.map_err(unavailable)?, &extent, range).await.map_err(unavailable)
+            let read = self.site.read(extents.map_err(unavailable)?, &extent, range).await;
+            read.map_err(|error| match error.kind {
+                ErrorKind::Malformed => Error::Damaged(error.message),
+                _ => unavailable(error),
+            })
         })
     }
 
     fn seal<'a>(&'a self, bytes: &'a [u8]) -> Io<'a, Vec<ExtentRow>> {
-        Box::pin(async { self.writer().await?.seal(&self.site, &self.info, bytes).await })
+        Box::pin(async { self.writer().await?.seal(PathPolicy::INHERIT, bytes).await })
+    }
+
+    fn store_arrival<'a>(&'a self, place: Ino, bytes: &'a [u8]) -> Io<'a, Vec<ExtentRow>> {
+        Box::pin(async move { self.writer().await?.store_arrival(place, bytes).await })
+    }
+
+    fn has_path_policies(&self) -> bool {
+        self.info.options.paths.generation > 0
     }
 
     fn may_inline(&self) -> bool {

@@ -1,6 +1,10 @@
 //! The object that a replicator process drives for one two-way replication.
 
+mod inquiry;
+
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use namespace::wire_enum;
 use replication::{Error, ErrorKind, Link, Site, frame};
@@ -8,8 +12,12 @@ use two_way_merge::protocol::{Request, Response};
 use two_way_merge::{Io, Peer, Round, SiteNames, printable};
 use types::VolumeId;
 
+use self::inquiry::Checked;
 use crate::error::{of_peer, public, unavailable};
 use crate::local::Local;
+
+/// How long a failure to send is shown. The peer tries again sooner.
+const UNSENT_SHOWN: Duration = Duration::from_secs(45);
 
 /// The body of a frame. The tags differ from those of one-way replication.
 enum Message {
@@ -27,8 +35,10 @@ wire_enum!(Message { 128 => Request { position, volumes, request }, 129 => Respo
 /// What this process has seen of a replication.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Status {
-    /// Why the last step failed.
+    /// Why the last step failed, or why this site's offer cannot be sent.
     pub problem: Option<Error>,
+    /// By the position of the volume: each file that this site has skipped, and why.
+    pub skipped: BTreeMap<usize, Vec<String>>,
     /// The bytes of its responses.
     pub sent_bytes: u64,
     /// The bytes of the peer's responses.
@@ -44,6 +54,8 @@ pub struct Replicator {
     link: Arc<dyn Link>,
     names: SiteNames,
     status: Mutex<Status>,
+    /// The last failure to send a file, with the position of its volume and its time.
+    unsent: Mutex<Option<(usize, Duration, Error)>>,
     /// The volume of the current turn, so that its session is closed even if the turn is dropped.
     current: Mutex<Option<Arc<Local>>>,
 }
@@ -55,7 +67,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Replicator {
     /// The volumes pair with the peer's by position.
     pub fn new(site: Site, volumes: Vec<VolumeId>, link: Arc<dyn Link>, names: SiteNames) -> Replicator {
-        Replicator { site, volumes, link, names, status: Mutex::default(), current: Mutex::default() }
+        let (status, unsent, current) = Default::default();
+        Replicator { site, volumes, link, names, status, unsent, current }
     }
 
     /// Takes a turn for each volume whose turn it is; `None` if there is none. One step runs at a time, and may be dropped.
@@ -86,7 +99,8 @@ impl Replicator {
         self.close().await;
         let local = Arc::new(Local::open(&self.site, self.volumes[position]).await?);
         *lock(&self.current) = Some(Arc::clone(&local));
-        let peer = Remote { replicator: self, position: position as u32 };
+        let remote = Remote { replicator: self, position: position as u32 };
+        let peer = Checked::new(self, position as u32, &local, &remote);
         let outcome = match local.replay_abandoned().await {
             Ok(()) => two_way_merge::take_turn(local.for_merge(&self.names), &peer).await,
             Err(error) => Err(error),
@@ -100,7 +114,19 @@ impl Replicator {
                 "both sites changed the same files; run `holdfast conflict list`"
             );
         }
+        let has_ended = matches!(outcome, Ok(Some(_)));
+        lock(&self.unsent).take_if(|(at, ..)| has_ended && *at == position);
+        if has_ended || lock(&self.status).skipped.get(&position).is_none_or(|files| !files.is_empty()) {
+            self.list_skipped(position, &local).await?;
+        }
         outcome
+    }
+
+    async fn list_skipped(&self, position: usize, local: &Local) -> Result<(), two_way_merge::Error> {
+        let (files, volume) = (two_way_merge::skipped_files(local).await?, printable(&local.info.name));
+        let files = files.iter().map(|why| format!("in volume {volume}, {why}")).collect();
+        lock(&self.status).skipped.insert(position, files);
+        Ok(())
     }
 
     /// Closes the session of a step that was dropped.
@@ -114,12 +140,11 @@ impl Replicator {
 
     /// Answers a frame of the peer. Calls may be concurrent.
     pub async fn answer(&self, request: &[u8]) -> Vec<u8> {
-        let mut response =
-            frame::encode(&self.respond(request).await.map_or_else(Message::Failed, Message::Response));
-        if response.len() > frame::FRAME_MAX {
-            let why = "a file has too many hard links to be replicated; look for it with `find -links +5000`";
-            response = frame::encode(&Message::Failed(Error::new(ErrorKind::Refused, why)));
+        if let Some(report) = self.answer_inquiry(request).await {
+            return report;
         }
+        let response =
+            frame::encode(&self.respond(request).await.map_or_else(Message::Failed, Message::Response));
         lock(&self.status).sent_bytes += response.len() as u64;
         response
     }
@@ -128,6 +153,21 @@ impl Replicator {
         let Message::Request { position, volumes, request } = frame::decode(request)? else {
             return Err(Error::new(ErrorKind::Malformed, "expected a request"));
         };
+        let local = self.open_paired(position, volumes).await?;
+        self.check_receiver(position, &local, &request).await.map_err(public)?;
+        two_way_merge::answer(local.for_merge(&self.names), request).await.map_err(|error| match error {
+            two_way_merge::Error::Unsendable(why) => {
+                let why = format!("in volume {}, {why}", printable(&local.info.name));
+                let error = Error::new(ErrorKind::Refused, why);
+                *lock(&self.unsent) = Some((position as usize, self.site.clock.elapsed(), error.clone()));
+                error
+            }
+            error => public(error),
+        })
+    }
+
+    /// The volume that pairs with the one at `position` among the peer's `volumes`.
+    async fn open_paired(&self, position: u32, volumes: u32) -> Result<Local, Error> {
         let ours = self.volumes.len();
         let Some(volume) = self.volumes.get(position as usize).filter(|_| volumes as usize == ours) else {
             return Err(Error::new(
@@ -135,13 +175,15 @@ impl Replicator {
                 format!("the sites replicate {volumes} and {ours} volumes"),
             ));
         };
-        let local = Local::open(&self.site, *volume).await.map_err(public)?;
-        two_way_merge::answer(local.for_merge(&self.names), request).await.map_err(public)
+        Local::open(&self.site, *volume).await.map_err(public)
     }
 
     /// What this process has seen so far.
     pub fn status(&self) -> Status {
-        lock(&self.status).clone()
+        let unsent =
+            lock(&self.unsent).clone().filter(|(_, at, _)| self.site.clock.elapsed() < *at + UNSENT_SHOWN);
+        let status = lock(&self.status).clone();
+        Status { problem: status.problem.or(unsent.map(|(.., error)| error)), ..status }
     }
 }
 

@@ -23,6 +23,7 @@ pub fn of(
         None => ("Unknown", "the recovery point is unknown"),
         Some(actual) if actual.rpo_met => ("Met", "the recovery point is within the objective"),
         Some(actual) if actual.last_sync.is_none() => ("NotSynced", "the first transfer is not complete"),
+        Some(actual) if actual.skipped_files > 0 => ("Missed", "the recovery point lacks skipped files"),
         Some(_) => ("Missed", "the recovery point is older than the objective"),
     };
     set(
@@ -37,7 +38,8 @@ pub fn of(
     }
     let obstacle = obstacle.or_else(|| self::obstacle(group, actual?));
     status.message = set_readiness(&mut status.conditions, obstacle, "the spec is in effect")
-        .or(status.conflicts.map(conflicts));
+        .or(status.conflicts.map(conflicts))
+        .or_else(|| actual?.warning.clone());
     status
 }
 
@@ -62,6 +64,7 @@ fn obstacle(group: &Replication, actual: &ReplicationReport) -> Option<Obstacle>
     let reason = match actual.state {
         ReplicationState::SplitBrain => SPLIT_BRAIN,
         ReplicationState::Stalled => "Stalled",
+        ReplicationState::Degraded => "Degraded",
         ReplicationState::Demoting => "Demoting",
         ReplicationState::Promoting => "Promoting",
         _ if role(actual) == Some(group.spec.role) => return None,

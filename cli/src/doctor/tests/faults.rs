@@ -86,6 +86,19 @@ pub const ALL: &[Fault] = &[
     }),
     ("replication Warning []", "site list", |w| sites(w).sites[0].link.message = Some("no answer".into())),
     ("replication Warning []", "replication status shop", |w| sites(w).replications[0].rpo_met = false),
+    ("replication Warning []", "replication status shop", |w| {
+        sites(w).replications[0].state = ReplicationState::Stalled
+    }),
+    ("replication Warning []", "replication status shop", |w| {
+        sites(w).replications[0].state = ReplicationState::Degraded
+    }),
+    ("replication Warning []", "replication status shop", |w| {
+        sites(w).replications[0].warning = Some("smaller".into())
+    }),
+    ("replication Failure []", "replication resync shop", |w| {
+        let one = &mut sites(w).replications[0];
+        (one.state, one.role) = (ReplicationState::SplitBrain, status::replication::ReplicationRole::Member);
+    }),
     ("replication Warning []", "conflict list", |w| sites(w).replications[0].conflicts = 1),
     ("replication Failure []", "replication status shop", |w| {
         sites(w).replications[0].state = ReplicationState::SplitBrain

@@ -10,7 +10,7 @@ use super::{Gauges, Labels};
 /// A metric's name, its help text and its value.
 type Figure<T> = (&'static str, &'static str, fn(&T) -> Option<u64>);
 
-const OF_REPLICATIONS: [Figure<ReplicationReport>; 6] = [
+const OF_REPLICATIONS: [Figure<ReplicationReport>; 9] = [
     (
         "replication_lag_seconds",
         "Age of the newest snapshot that both sites have; absent before the first",
@@ -23,6 +23,17 @@ const OF_REPLICATIONS: [Figure<ReplicationReport>; 6] = [
         Some((one.state == ReplicationState::SplitBrain).into())
     }),
     ("replication_conflicts", "Unresolved conflicts of a two-way replication", |one| Some(one.conflicts)),
+    ("replication_stalled", "1 if the replication cannot make progress; its status has the reason", |one| {
+        Some((one.state == ReplicationState::Stalled).into())
+    }),
+    ("replication_skipped_files", "Files that are left out because they cannot be transferred", |one| {
+        Some(one.skipped_files)
+    }),
+    (
+        "replication_warning",
+        "1 if its status has a warning, such as a secondary that is smaller than the primary",
+        |one| Some(one.warning.is_some().into()),
+    ),
 ];
 
 const OF_LINKS: [Figure<LinkReport>; 2] = [

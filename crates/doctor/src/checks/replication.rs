@@ -1,7 +1,7 @@
 //! The check of other sites and the replications to them.
 
 use status::finding::Severity::{Failure, Warning};
-use status::replication::{ReplicationReport, ReplicationState, SiteReport};
+use status::replication::{ReplicationReport, ReplicationRole, ReplicationState, SiteReport};
 use status::text::{count, span};
 
 use super::Problem;
@@ -10,7 +10,7 @@ use crate::Facts;
 use crate::kubernetes::Unready;
 
 /// The reasons for which a resource only repeats what the leader reports.
-const FROM_LEADER: [&str; 3] = ["Unreachable", "SplitBrain", "Stalled"];
+const FROM_LEADER: [&str; 4] = ["Unreachable", "SplitBrain", "Stalled", "Degraded"];
 
 pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let report = facts.leader().and_then(|leader| leader.replication.as_ref());
@@ -24,6 +24,7 @@ pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let unready = facts.kubernetes.map_or(&[][..], |all| &all.unready_replications);
     found.extend(merged(facts, behind.collect(), "Replication", unready));
     found.extend(all().filter_map(|one| conflicts(facts, one)));
+    found.extend(all().filter_map(|one| warning(facts, one)));
 }
 
 /// Combines the leader's problems, by name, with the resources of `kind` that are not ready.
@@ -69,9 +70,28 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
         None => "has not completed its first transfer".to_owned(),
     };
     let (severity, summary, advice, command) = match one.state {
+        ReplicationState::SplitBrain
+            if matches!(one.role, ReplicationRole::Arbiter | ReplicationRole::Member) =>
+        {
+            (
+                Failure,
+                "has diverged",
+                "if a site was restored, first delete the files that its fsck lists; then resync both sites",
+                "resync",
+            )
+        }
         // The suggested command must not choose which site gives way.
-        ReplicationState::SplitBrain => {
-            (Failure, "has diverged", "decide which site's data to keep, and resync the other site", "status")
+        ReplicationState::SplitBrain => (
+            Failure,
+            "has diverged",
+            "decide which site's data to keep; promote it with --force if it is the secondary, and resync the other site",
+            "status",
+        ),
+        ReplicationState::Degraded => {
+            (Warning, "skips files", "fix the cause; the files are then sent again within an hour", "status")
+        }
+        ReplicationState::Stalled if one.rpo_met => {
+            (Warning, "is stalled", "fix the cause; the transfer then resumes", "status")
         }
         _ if one.rpo_met => return None,
         ReplicationState::Paused => (Warning, behind.as_str(), "resume it", "resume"),
@@ -97,6 +117,17 @@ fn conflicts(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
         cause: "both sites changed the same files; the later versions won, and the others were kept".into(),
         advice: "review and resolve each conflict".into(),
         command: facts.holdfast("conflict list"),
+        claims: claims(facts, one),
+    })
+}
+
+fn warning(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
+    Some(Problem {
+        severity: Warning,
+        summary: format!("a failover of replication {} would land on a smaller volume", one.spec.name),
+        cause: one.warning.clone()?,
+        advice: "resize the volume at the secondary".into(),
+        command: facts.holdfast(&format!("replication status {}", one.spec.name)),
         claims: claims(facts, one),
     })
 }

@@ -27,6 +27,10 @@ use crate::wire::Wire;
 /// An answer ends with the item that makes it this long.
 const ANSWER_BYTES: usize = 1 << 20;
 
+/// The names of a file in a snapshot are cut off here, so that the answer fits a message. That is still more than a site can send,
+/// so the sender skips such a file, and no merge sees an incomplete list.
+const NAMES_BYTES: usize = 2 << 20;
+
 /// The most map rows in an answer.
 const PIECES_MAX: usize = 8_192;
 
@@ -47,7 +51,13 @@ pub(crate) fn answer(rows: &dyn Rows, volume: VolumeId, query: &TwoWayQuery) -> 
         TwoWayQuery::Nodes(at, inos) => {
             let view = view(rows, volume, *at)?;
             TwoWayAnswer::Nodes(first_of(inos.iter().map(|ino| {
-                linked(&view, volume, *ino)?.map(|inode| node(&view, volume, *ino, &inode)).transpose()
+                let Some(inode) = linked(&view, volume, *ino)? else { return Ok(None) };
+                let (mut node, mut bytes) = (node(&view, volume, *ino, &inode)?, 0);
+                node.names.retain(|name| {
+                    bytes += size_of::<Ino>() + size_of::<u32>() + name.name.len();
+                    at.is_none() || bytes <= NAMES_BYTES
+                });
+                Ok(Some(node))
             }))?)
         }
         TwoWayQuery::Pieces(at, ino, start, max) => {

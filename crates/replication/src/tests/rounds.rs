@@ -90,7 +90,11 @@ async fn a_full_secondary_continues_when_it_has_room() {
 #[tokio::test]
 async fn deleting_files_at_the_primary_frees_a_full_secondary() {
     let mut world = World::simple().await;
-    write_large(&world, EAST, "large", 1).await;
+    // The deleted file is less than a tenth of the volume.
+    write_large(&world, EAST, "old", 2).await;
+    world.round(EAST).await;
+    let ino = write_large(&world, EAST, "large", 0).await;
+    world.mount(EAST).write(ino, 0, &content(0, 65_536), 65_536).await;
     world.clusters[WEST].disk.set_longest(0);
     assert_eq!(world.refusal(EAST).await, ErrorKind::NoSpace);
     world.mount(EAST).call(Command::Unlink {
@@ -115,6 +119,7 @@ async fn corrupt_data_is_not_sent_and_blocks_rounds_only_until_it_is_deleted() {
         world.clusters[EAST].groups().iter().find(|one| one.id == group).unwrap().fragment(id, layout, 0);
     world.clusters[EAST].disk.rot(fragment, 5);
     assert_eq!(world.refusal(EAST).await, ErrorKind::Malformed);
+    assert!(world.replicators[EAST].status().problem.unwrap().message.contains("v0, /bad "));
     world.mount(EAST).call(Command::Unlink {
         parent: Ino::ROOT,
         name: "bad".into(),

@@ -102,9 +102,18 @@ impl Entry {
 
     /// Measures the space that the snapshots hold. The cost follows the changes that they have outlived.
     pub(crate) async fn held(&self, service: &dyn MetaService) -> Done<HeldSpace> {
-        let mut tally =
-            HeldTally::new(self.catalog.snapshots.iter().map(|snapshot| snapshot.number).collect());
-        let mut next = (!self.catalog.snapshots.is_empty()).then(Vec::new);
+        self.held_by(service, self.catalog.snapshots.iter().map(|snapshot| snapshot.number).collect()).await
+    }
+
+    /// The bytes that count toward the snapshot limit. Nobody can delete the snapshots of a replication, so those do not.
+    pub(crate) async fn held_under_limit(&self, service: &dyn MetaService) -> Done<u64> {
+        let counted = self.catalog.snapshots.iter().filter(|snapshot| !is_of_replication(&snapshot.name));
+        Ok(self.held_by(service, counted.map(|snapshot| snapshot.number).collect()).await?.total)
+    }
+
+    async fn held_by(&self, service: &dyn MetaService, numbers: Vec<u64>) -> Done<HeldSpace> {
+        let mut next = (!numbers.is_empty()).then(Vec::new);
+        let mut tally = HeldTally::new(numbers);
         while let Some(cursor) = next {
             let query = Query::Snapshots(SnapshotQuery::Held { volume: self.volume.id, cursor, look: LOOK });
             match service.read(query).await.map_err(unavailable)? {
@@ -118,6 +127,14 @@ impl Entry {
         }
         Ok(tally.finish())
     }
+}
+
+/// Whether a snapshot is named `replication-ID` or `two-way-TURN`, as replications name theirs.
+fn is_of_replication(name: &[u8]) -> bool {
+    let is_point = |id: &[u8]| id.len() == 16 && id.iter().all(u8::is_ascii_hexdigit);
+    let turn = name.strip_prefix(namespace::two_way::SNAPSHOT_PREFIX.as_bytes());
+    name.strip_prefix(b"replication-").is_some_and(is_point)
+        || turn.and_then(<[u8]>::first).is_some_and(u8::is_ascii_digit)
 }
 
 /// The volumes whose data may still be read, by name.

@@ -103,7 +103,7 @@ async fn check_room(service: &dyn MetaService, entry: &Entry) -> Done<()> {
         return Err(Refusal::new(Kind::Full, why));
     }
     let Some(limit) = entry.catalog.retention.held_limit else { return Ok(()) };
-    let held = entry.held(service).await?.total;
+    let held = entry.held_under_limit(service).await?;
     let why = format!(
         "the snapshots of volume {name} hold {}, more than its snapshot limit of {}; delete some, or raise the limit",
         ByteSize(held),

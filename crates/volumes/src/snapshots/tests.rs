@@ -417,3 +417,52 @@ async fn volumes_are_listed_in_pages_past_deleted_ones() {
         assert_eq!(Vec::from_iter(volumes.iter().map(|volume| volume.id)), expected);
     }
 }
+
+#[tokio::test]
+async fn only_the_snapshots_of_users_count_toward_the_limit() {
+    for (holder, is_taken) in [("replication-0123456789abcdef", true), ("replication-test", false)] {
+        let (world, cred) = (World::new(), Cred { uid: 0, gid: 0 });
+        world.rows.run(Command::AddDisk { disk: [1; 16], bytes: 1 << 40 });
+        world.rows.run(Command::AddGroup { disks: vec![[1; 16]] });
+        let (volume, session) = (VolumeId(world.volume("db")), types::SessionId(1));
+        let opened =
+            world.rows.run(Command::OpenShared { volume, node: 7, incarnation: 1, session, nonce: 1 });
+        let Reply::Session(SessionInfo { epoch, .. }) = opened else { panic!("{opened:?}") };
+        let call = async |seq, command| {
+            let slot = Some(SlotRef { volume, session, epoch, slot: 0, seq });
+            let reply = world.rows.call(Envelope { slot, command }).await;
+            assert!(matches!(reply, Ok(ref reply) if !matches!(reply, Reply::Failed(_))), "{reply:?}");
+        };
+        let write = |counter| {
+            let extent = Some(namespace::ExtentRow {
+                id: types::ExtentId { volume, session, counter },
+                group: types::GroupId(1),
+                layout: types::LayoutId(0),
+                codec: types::Codec::PLAIN,
+                plain_len: 2 << 16,
+                stored_len: 2 << 16,
+                content_crc: 0,
+                blob: None,
+            });
+            Command::Write {
+                ino: Ino(2),
+                at: Some(0),
+                len: 2 << 16,
+                head: vec![0; 4_096],
+                extent,
+                kill_priv: false,
+            }
+        };
+        let (parent, name) = (Ino::ROOT, b"f".into());
+        call(1, Command::Create { parent, name, kind: NewKind::File, mode: 0o600, umask: 0, cred }).await;
+        call(2, write(1)).await;
+        let create = namespace::SnapshotChange::Create { name: holder.into(), volumes: vec![(volume, true)] };
+        world.rows.run(Command::Snapshot(create));
+        call(3, write(2)).await;
+        world.rows.run(Command::CloseSession { volume, session });
+        world
+            .modify(volume.0, Settings { snapshot_limit: Some("64KiB".into()), ..Settings::default() })
+            .await;
+        assert_eq!(world.take("mine", &[volume.0]).await.is_ok(), is_taken, "{holder}");
+    }
+}

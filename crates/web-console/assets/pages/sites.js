@@ -21,6 +21,7 @@ export function sitesPage({ report }) {
     heading("Sites", replicator && `The replicator runs on ${replicator}`),
     sites.map((site) => problem("warn", site)),
     troubled.map((one) => problem(one.state === "split-brain" ? "bad" : "warn", one)),
+    replications.map(({ name, warning }) => problem("warn", { name, message: warning })),
     card("Replications", null, replicationTable(replications)),
     card("Other sites", null, siteTable(sites)),
   ];
