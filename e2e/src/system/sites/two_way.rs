@@ -1,4 +1,6 @@
-//! Both sites write the same tree, with the clock of `west` a minute ahead. `west` encrypts its volume.
+//! Both sites write the same tree, with the clock of `west` a minute ahead. Both encrypt their volumes.
+
+mod policies;
 
 use std::fs::File;
 use std::io::Write;
@@ -26,7 +28,7 @@ pub(super) const LISTING: &str =
 const METRICS: &str =
     r"exec 3<> /dev/tcp/127.0.0.1/7490; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; cat <&3";
 
-const BEFORE: &str = "mkdir removed x y; seq 200000 > content
+const BEFORE: &str = "mkdir removed x y; seq 200000 > content; chown 1000 content
     for f in attributes deleted revived renamed moved linked removed/old; do echo base > $f; done";
 const AT_EAST: &str =
     "echo east >> content; chmod 600 attributes; echo east > deleted; rm revived; rm -r removed
@@ -62,11 +64,17 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     );
     tally.test("sites", "open files see the merge, and buffered writes are kept", || open_files(&sites));
     tally.test("sites", "only changed bytes cross the link, and none come back", || traffic(&sites));
+    tally.test("sites", "arrivals follow path policies, copies stay shared, and verify agrees", || {
+        policies::arrivals(&sites)
+    });
     tally.test("sites", "the sites converge while both write and their servers are killed", || kills(&sites));
     tally.test("sites", "a resync finds equal files, and a deletion leaves ordinary volumes", || {
         ending(&sites)
     });
     tally.test("sites", "the logged writes of a lost node are sent without a mount", || abandoned(&sites));
+    tally.test("sites", "no file crosses between an encrypted and a plain volume", || {
+        policies::encryption(&sites)
+    });
     Ok(())
 }
 
@@ -91,7 +99,9 @@ fn converge(sites: &Sites) -> anyhow::Result<()> {
 
 fn follow_manual(sites: &Sites) -> anyhow::Result<()> {
     sites.east().holdfast("metadata partitions --count 2")?;
-    sites.east().holdfast("volume create docs --size 1GiB --consistency cached --partition 1")?;
+    sites.east().holdfast(
+        "volume create docs --size 1GiB --consistency cached --partition 1 --encryption aes-256-gcm",
+    )?;
     sites.west().holdfast("volume create docs --size 1GiB --consistency cached --encryption aes-256-gcm")?;
     sites.on_both(|site| site.mount("docs", "--shared").map(drop))?;
     follow_section(MANUAL, "Set it up", &sites.machines)?;
@@ -153,10 +163,16 @@ fn check_reports(site: Site<'_>) -> anyhow::Result<()> {
     ensure!(found == CONFLICTS && cycles.len() == 1, "{} reports {found:?} and {cycles:?}", site.name);
     let is_counted = |line: &str| line.starts_with("holdfast_replication_conflicts{") && line.ends_with(" 8");
     poll("counted", || Ok(site.machine.run(METRICS)?.lines().any(is_counted).then_some(())))?;
-    refused(
-        shell(site, "setpriv --reuid 1000 --regid 1000 --clear-groups ls .holdfast-conflicts"),
-        "Permission denied",
-    )
+    let as_user = |uid: u32, command: &str| {
+        shell(site, &format!("setpriv --reuid {uid} --regid {uid} --clear-groups sh -c '{command}'"))
+    };
+    let seen = as_user(
+        1000,
+        "grep -h Loser: .holdfast-conflicts/*/report.txt; tail -n 1 .holdfast-conflicts/*/loser",
+    )?;
+    ensure!(seen.lines().count() == 2 && seen.ends_with("\neast\n"), "the owner of one loser sees {seen:?}");
+    refused(as_user(1001, "ls .holdfast-conflicts/*"), "Permission denied")?;
+    as_user(1001, "! cat .holdfast-conflicts/*/loser").map(drop)
 }
 
 fn open_files(sites: &Sites) -> anyhow::Result<()> {
@@ -267,7 +283,7 @@ fn ending(sites: &Sites) -> anyhow::Result<()> {
 /// A node of `west` dies while it logs, and its session ends only when the volume has become two-way.
 fn abandoned(sites: &Sites) -> anyhow::Result<()> {
     let (east, west) = (sites.east(), sites.west());
-    east.holdfast("volume create mail --size 1GiB --consistency cached")?;
+    east.holdfast("volume create mail --size 1GiB --consistency cached --encryption aes-256-gcm")?;
     west.holdfast("volume create mail --size 1GiB --consistency cached --encryption aes-256-gcm")?;
     west.mount("mail", "--shared")?;
     let mut writer = west.machine.spawn("exec dd if=/dev/urandom of=/mnt/mail/log bs=5k oflag=dsync")?;
