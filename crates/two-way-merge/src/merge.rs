@@ -7,15 +7,23 @@
 //! | module | has |
 //! |---|---|
 //! | `compare` | content, attributes, and which names to add or remove |
+//! | `deletion`, `subtree` | a file that one site has deleted; the files of a removed directory that survives |
 //! | `place`, `collide` | adding a name; two files that want the same one |
 //! | `remove` | removing names, files and directories |
+//! | `access`, `exposure` | comparing permissions; restricting files that the merge has made accessible |
 //! | `keep` | the directory of a conflict |
+//! | `cache` | what is known about directories |
 
+mod access;
+mod cache;
 mod collide;
 mod compare;
+mod deletion;
+mod exposure;
 mod keep;
 mod place;
 mod remove;
+mod subtree;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,9 +31,12 @@ use std::sync::{Mutex, PoisonError};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use namespace::NewKind;
-use namespace::two_way::{Name, Node, Step};
+use namespace::two_way::{Name, Node, Step, TwoWayAnswer, TwoWayQuery};
+use planted_bugs::Bug;
 use types::{Ino, Nanos};
 
+use self::cache::Cache;
+use self::subtree::Fate;
 use crate::content::{Content, Version};
 use crate::error::{Error, Result};
 use crate::ledger::{ARRIVALS, Arrival, Stage, TOMBSTONES, View};
@@ -131,16 +142,26 @@ pub(crate) struct Merge<'a> {
     volume: &'a Volume<'a>,
     content: Content<'a>,
     reserved: Mutex<Range<u64>>,
+    fates_there: Cache<Ino, Fate>,
+    fates_here: Cache<Id, Fate>,
 }
 
 impl<'a> Merge<'a> {
     pub(crate) fn new(content: Content<'a>) -> Merge<'a> {
-        Merge { volume: content.volume, content, reserved: Mutex::new(0..0) }
+        Merge {
+            volume: content.volume,
+            content,
+            reserved: Mutex::new(0..0),
+            fates_there: Cache::new(),
+            fates_here: Cache::new(),
+        }
     }
 
-    /// Merges all arrivals. Returns the number of conflicts, including those from before a crash.
+    /// Merges all arrivals. Returns the number of conflicts, including the arrivals' from before a crash.
     pub(crate) async fn run(&self) -> Result<u64> {
         let (site, mut conflicts) = (self.content.site, 0);
+        self.reconcile_conflicts().await?;
+        self.rescue_subtrees().await?;
         for pass in Pass::ALL {
             let mut cursor = 0;
             conflicts = 0;
@@ -152,6 +173,9 @@ impl<'a> Merge<'a> {
                     site.storage.settle().await?;
                 }
             }
+        }
+        if !planted_bugs::is(Bug::MergeWidensAccess) {
+            conflicts += self.restrict_exposed().await?;
         }
         Ok(conflicts)
     }
@@ -260,6 +284,34 @@ impl<'a> Merge<'a> {
     async fn arrival_of(&self, ino: Ino) -> Result<(Id, Option<Arrival>)> {
         let id = self.volume.id(ino).await?;
         Ok((id, self.volume.get(&ARRIVALS, id).await?))
+    }
+
+    /// The arrival of a file, or an equivalent one if the peer has not changed it.
+    async fn peers_version(&self, id: Id) -> Result<Option<Arrival>> {
+        if let Some(arrival) = self.volume.get(&ARRIVALS, id).await? {
+            return Ok(Some(arrival));
+        }
+        let ino = self.volume.inodes(&[id]).await?.remove(&id);
+        let Some(base) = self.volume.node(View::Base, ino).await? else { return Ok(None) };
+        let theirs = Some(self.volume.parents(vec![&base]).await?.entry(&base));
+        Ok(Some(Arrival {
+            is_directory: base.kind == NewKind::Directory,
+            theirs,
+            base: ino,
+            ..Arrival::default()
+        }))
+    }
+
+    /// The next page of the inodes that this site had created, changed or deleted when the merge began. The first cursor is empty.
+    async fn changed_here(&self, cursor: &mut Option<Vec<u8>>) -> Result<Option<Vec<Ino>>> {
+        let (from, look) = (self.volume.state.base, self.content.site.limits.inodes);
+        let (Some(start), Some(to)) = (cursor.take(), self.volume.state.received) else { return Ok(None) };
+        let query = TwoWayQuery::Changed { from, to, cursor: start, look };
+        let TwoWayAnswer::Changed(changed, next) = self.volume.ask(query).await? else {
+            return Err(Error::Unreadable);
+        };
+        *cursor = next;
+        Ok(Some(changed.into_iter().map(|(ino, _)| ino).collect()))
     }
 
     /// When this site deleted an inode. Without a tombstone, the inode came with this merge, and any change of the peer wins.

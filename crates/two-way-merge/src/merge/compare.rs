@@ -7,11 +7,14 @@ use namespace::two_way::{Attributes, Name, Node, Step};
 use planted_bugs::Bug;
 use types::{Ino, Nanos};
 
-use super::keep::{Conflict, first_name};
+use super::access::SET_ID;
+use super::keep::Conflict;
+use super::subtree::Fate;
 use super::{Merge, Plan};
 use crate::content::Version;
 use crate::error::Result;
 use crate::ledger::{ARRIVALS, Arrival, Stage, View, bind};
+use crate::protocol::Link;
 use crate::report::{Change, Fingerprint, Rule};
 
 impl Merge<'_> {
@@ -25,9 +28,21 @@ impl Merge<'_> {
         plan.arrival.stage = Stage::Placing;
         plan.steps.push(Step::ExpectMetadata(ours.ino, ours.digest));
         self.merge_names(plan, ours, &base).await?;
-        let attributes = self.merge_attributes(plan, ours, Some(&base.attributes)).await?;
+        self.spare_rescued_names(plan).await?;
+        let is_unlinked = ours.names.len() < base.names.len();
+        let replaced =
+            if is_unlinked { self.replaced_links(plan, &base, &ours.names).await? } else { Vec::new() };
+        let theirs = plan.theirs()?.attributes;
+        let mut attributes = self.merge_attributes(plan, ours, theirs, Some(&base.attributes)).await?;
+        if self.grants_unseen_privilege(plan, ours, &base, &attributes).await? {
+            attributes.mode &= !SET_ID;
+        }
         if !plan.arrival.is_directory {
             self.merge_content(plan, ours, &base).await?;
+        }
+        if !replaced.is_empty() {
+            plan.arrival.their_time = written_at(plan.theirs()?.mtime, plan.arrival.their_time, base.mtime);
+            plan.arrival.add.extend(replaced);
         }
         if let Some(ino) = plan.arrival.ino.filter(|ino| *ino != ours.ino || attributes != ours.attributes) {
             plan.steps.push(Step::SetAttributes(ino, attributes));
@@ -59,14 +74,68 @@ impl Merge<'_> {
         self.report(plan, conflict).await.map(drop)
     }
 
+    /// A file keeps its links in a directory that survives with its subtree, unless the peer has moved the file.
+    async fn spare_rescued_names(&self, plan: &mut Plan) -> Result<()> {
+        if plan.arrival.add.is_empty() {
+            for name in std::mem::take(&mut plan.arrival.remove) {
+                if self.fate_there(name.parent).await? != Fate::Rescued {
+                    plan.arrival.remove.push(name);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The names under which the peer has written a file, and which this site has given to other files. They compete for these.
+    pub(super) async fn replaced_links(
+        &self,
+        plan: &Plan,
+        base: &Node,
+        remaining: &[Name],
+    ) -> Result<Vec<Link>> {
+        let mut replaced = Vec::new();
+        if planted_bugs::is(Bug::MetadataUndoesContent) || !self.is_written_there(&plan.arrival, base).await?
+        {
+            return Ok(replaced);
+        }
+        let (parents, theirs) = (self.volume.parents(vec![base]).await?, plan.theirs()?);
+        let remaining = BTreeSet::from_iter(remaining);
+        for name in base.names.iter().filter(|name| !remaining.contains(name)) {
+            let link = parents.link(name);
+            if theirs.links.binary_search(&link).is_ok() && self.volume.lookup(name).await?.is_some() {
+                replaced.push(link);
+            }
+        }
+        Ok(replaced)
+    }
+
+    /// Whether one site has written a program that the other has made set-ID. A local write would have cleared the bits.
+    async fn grants_unseen_privilege(
+        &self,
+        plan: &Plan,
+        ours: &Node,
+        base: &Node,
+        merged: &Attributes,
+    ) -> Result<bool> {
+        if ours.kind != NewKind::File || merged.mode & SET_ID == 0 || planted_bugs::is(Bug::MergeWidensAccess)
+        {
+            return Ok(false);
+        }
+        let privilege = |attributes: &Attributes| (attributes.mode & SET_ID, attributes.uid, attributes.gid);
+        let is_new_to = |site: &Attributes| privilege(site) != privilege(merged);
+        Ok((is_new_to(&ours.attributes) && self.is_written(ours, base).await?)
+            || (is_new_to(&plan.theirs()?.attributes) && self.is_written_there(&plan.arrival, base).await?))
+    }
+
     /// Returns the merged attributes. They win or lose as a whole, because the mode and the access control list belong together.
     pub(super) async fn merge_attributes(
         &self,
         plan: &mut Plan,
         ours: &Node,
+        theirs: Attributes,
         base: Option<&Attributes>,
     ) -> Result<Attributes> {
-        let (our_attributes, theirs) = (ours.attributes.clone(), plan.theirs()?.attributes);
+        let our_attributes = ours.attributes.clone();
         if base == Some(&theirs) {
             return Ok(our_attributes);
         }
@@ -81,10 +150,21 @@ impl Merge<'_> {
             );
         let (winner, loser) =
             if conflict.peer_wins { (theirs, our_attributes) } else { (our_attributes, theirs) };
+        self.keep_attributes(plan, conflict, loser).await?;
+        Ok(winner)
+    }
+
+    /// Reports a conflict whose loser is an empty file or directory with the losing attributes.
+    pub(super) async fn keep_attributes(
+        &self,
+        plan: &mut Plan,
+        conflict: Conflict,
+        loser: Attributes,
+    ) -> Result<()> {
         let (name, ino) = (self.report(plan, conflict).await?, self.new_inode().await?);
         let kind = if plan.arrival.is_directory { NewKind::Directory } else { NewKind::File };
         plan.steps.extend([Step::Create(ino, name, kind), Step::SetAttributes(ino, loser)]);
-        Ok(winner)
+        Ok(())
     }
 
     async fn merge_content(&self, plan: &mut Plan, ours: &Node, base: &Node) -> Result<()> {
@@ -107,7 +187,9 @@ impl Merge<'_> {
                 return Ok(());
             }
         }
+        let their_time = written_at(mtime, plan.arrival.their_time, base.mtime);
         let conflict = Conflict::within(Rule::Content, plan, ours)
+            .at_times(written_at(ours.mtime, ours.ctime, base.mtime), their_time)
             .with(Change::Wrote, Change::Wrote)
             .with_fingerprints(Fingerprint::of_node(ours), plan.their_fingerprint()?);
         self.keep_both(plan, ours, &theirs, conflict).await
@@ -174,65 +256,15 @@ impl Merge<'_> {
         plan.arrival.ino = Some(ino);
         Ok(ino)
     }
-
-    async fn deleted_there(&self, plan: &mut Plan, ours: &Node, base: &Node) -> Result<()> {
-        let is_contested = !added_names(ours, base).is_empty() || self.is_modified(ours, base).await?;
-        let conflict = Conflict::deleted_there(Rule::Deletion, plan, ours.ctime, first_name(ours));
-        let arrival = &mut plan.arrival;
-        (arrival.is_contested, arrival.parked_from) = (is_contested, None);
-        if is_contested && !conflict.peer_wins {
-            (arrival.stage, arrival.remove) = (Stage::Done, Vec::new());
-            return self.report(plan, conflict).await.map(drop);
-        }
-        (arrival.stage, arrival.remove) = (Stage::Deleting, ours.names.clone());
-        Ok(())
-    }
-
-    /// Whether this site has changed a file since the base, apart from its names.
-    pub(super) async fn is_modified(&self, ours: &Node, base: &Node) -> Result<bool> {
-        let is_touched = ours.kind != NewKind::Directory && ours.mtime != base.mtime;
-        Ok(is_touched || ours.attributes != base.attributes || self.is_written(ours, base).await?)
-    }
-
-    pub(super) async fn deleted_here(&self, plan: &mut Plan) -> Result<()> {
-        let is_contested = !plan.arrival.add.is_empty() || self.is_modified_there(&plan.arrival).await?;
-        let arrival = &mut plan.arrival;
-        (arrival.stage, arrival.add, arrival.remove, arrival.parked_from) =
-            (Stage::Done, Vec::new(), Vec::new(), None);
-        if !is_contested {
-            return Ok(());
-        }
-        let (links, time) = (plan.theirs()?.links, self.deletion_time(plan.arrival.ino).await?);
-        let conflict = Conflict::deleted_here(Rule::Deletion, plan, time, links[0].clone());
-        let (peer_wins, kept) = (conflict.peer_wins, self.report(plan, conflict).await?);
-        if peer_wins {
-            plan.arrival.revive(links);
-        } else if plan.arrival.is_directory {
-            // Only an empty copy, because a later entry may still bring the directory itself back.
-            self.create(plan, kept).await?;
-        } else {
-            self.put(plan, None, kept).await?;
-        }
-        Ok(())
-    }
-
-    /// Whether the peer has changed more than names, and this site has not seen that.
-    async fn is_modified_there(&self, arrival: &Arrival) -> Result<bool> {
-        let base = self.volume.node(View::Base, arrival.base).await?;
-        let (Stage::Received, Some(theirs), Some(base)) = (arrival.stage, &arrival.theirs, base) else {
-            return Ok(false);
-        };
-        if theirs.attributes != base.attributes || (!arrival.is_directory && theirs.mtime != base.mtime) {
-            return Ok(true);
-        }
-        match arrival.new_content() {
-            Some(content) => Ok(!self.content.are_equal(&Version::of(View::Base, &base), content).await?),
-            None => Ok(false),
-        }
-    }
 }
 
-fn added_names(ours: &Node, base: &Node) -> Vec<Name> {
+/// When a file was written, which was after `earliest`. A later `chmod` or link moves the ctime, but programs can set the mtime to anything.
+pub(super) fn written_at(mtime: Nanos, ctime: Nanos, earliest: Nanos) -> Nanos {
+    let is_plausible = earliest < mtime && mtime < ctime;
+    if is_plausible && !planted_bugs::is(Bug::MetadataUndoesContent) { mtime } else { ctime }
+}
+
+pub(super) fn added_names(ours: &Node, base: &Node) -> Vec<Name> {
     let before = BTreeSet::from_iter(&base.names);
     ours.names.iter().filter(|name| !before.contains(name)).cloned().collect()
 }

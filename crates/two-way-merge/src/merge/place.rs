@@ -2,13 +2,14 @@
 
 use namespace::NewKind;
 use namespace::two_way::{Name, Node, Step};
+use planted_bugs::Bug;
 use types::Ino;
 
 use super::compare::retain_present;
 use super::keep::{Conflict, first_name};
 use super::{Merge, Plan};
 use crate::error::{Error, Result};
-use crate::ledger::{ARRIVALS, Arrival, View, bind};
+use crate::ledger::{ARRIVALS, Arrival, Stage, View, bind};
 use crate::protocol::{Id, Link, ROOT};
 use crate::report::{CONFLICTS_DIRECTORY, Rule, conflicts_name};
 
@@ -53,7 +54,14 @@ impl Merge<'_> {
             return self.report(plan, conflict.won_here()).await.map(drop);
         }
         match plan.arrival.remove.last().cloned() {
-            Some(name) if plan.arrival.add.is_empty() => self.unlink(plan, ours, name).await,
+            Some(name) if plan.arrival.add.is_empty() && plan.arrival.is_directory => {
+                self.unlink(plan, ours, name).await
+            }
+            Some(_) if plan.arrival.add.is_empty() => {
+                // Another file may still come for the name.
+                plan.arrival.stage = Stage::Deleting;
+                Ok(())
+            }
             _ => self.place(plan, Some(ours), waiting).await,
         }
     }
@@ -94,12 +102,21 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// The file cannot have its name, and is kept as the loser of a conflict.
-    pub(super) async fn lose(&self, plan: &mut Plan, ours: Option<&Node>, conflict: Conflict) -> Result<()> {
+    /// The file cannot have its name, and is kept as the loser of a conflict. A directory stays visible, `beside` that name.
+    pub(super) async fn lose(
+        &self,
+        plan: &mut Plan,
+        ours: Option<&Node>,
+        conflict: Conflict,
+        beside: Option<&Name>,
+    ) -> Result<()> {
         if plan.arrival.is_directory && plan.arrival.remove == [conflicts_name()] {
             return self.stay(plan, conflict).await;
         }
-        let kept = self.report(plan, conflict.won_here()).await?;
+        let kept = match beside.filter(|_| plan.arrival.is_directory) {
+            Some(name) => self.report_beside(plan, conflict.won_here(), name).await?,
+            None => self.report(plan, conflict.won_here()).await?,
+        };
         self.put(plan, ours, kept).await
     }
 
@@ -109,7 +126,7 @@ impl Merge<'_> {
         self.report(plan, conflict.won_here()).await.map(drop)
     }
 
-    /// The directory has yet to be created, or this site has removed it. `ino` is the number that it had.
+    /// The directory has yet to be created, or this site has removed it and it returns. `ino` is the number that it had.
     async fn without_parent(
         &self,
         plan: &mut Plan,
@@ -120,45 +137,30 @@ impl Merge<'_> {
     ) -> Result<()> {
         let id = link.parent;
         let conflict = Conflict::deleted_here(Rule::Directory, plan, self.deletion_time(ino).await?, link);
-        let parent = self.as_the_peer_has_it(id, ino).await?;
+        let parent = self.peers_version(id).await?;
         // Only an invalid stream has a name without a directory, or directories that contain each other.
         let Some((mut parent, theirs)) = parent
             .filter(|parent| parent.is_directory && !waiting.contains(&id))
             .and_then(|parent| parent.theirs.clone().map(|theirs| (parent, theirs)))
         else {
-            return self.lose(plan, ours, conflict).await;
+            return self.lose(plan, ours, conflict, None).await;
         };
         if parent.is_moving() {
             plan.needs = Some(id);
             return Ok(());
         }
         let holds_conflicts = theirs.links == [Link { parent: ROOT, name: CONFLICTS_DIRECTORY.into() }];
-        if !conflict.peer_wins && !holds_conflicts {
-            return self.lose(plan, ours, conflict).await;
+        if planted_bugs::is(Bug::RemovalTakesUnseen) && !conflict.peer_wins && !holds_conflicts {
+            return self.lose(plan, ours, conflict, None).await;
         }
         parent.revive(theirs.links);
         parent.their_time = parent.their_time.max(plan.arrival.their_time);
         plan.steps.push(ARRIVALS.put(id, &parent));
         // One report covers all the directories that return with a file.
         if !plan.arrival.is_contested && !holds_conflicts {
-            self.report(plan, conflict).await?;
+            self.report(plan, conflict.won_there()).await?;
         }
         Ok(())
-    }
-
-    /// The arrival of a file, or an equivalent one if the peer has not changed it.
-    async fn as_the_peer_has_it(&self, id: Id, ino: Option<Ino>) -> Result<Option<Arrival>> {
-        if let Some(arrival) = self.volume.get(&ARRIVALS, id).await? {
-            return Ok(Some(arrival));
-        }
-        let Some(base) = self.volume.node(View::Base, ino).await? else { return Ok(None) };
-        let theirs = Some(self.volume.parents(vec![&base]).await?.entry(&base));
-        Ok(Some(Arrival {
-            is_directory: base.kind == NewKind::Directory,
-            theirs,
-            base: ino,
-            ..Arrival::default()
-        }))
     }
 
     /// If `dir` is `ancestor` or lies below it: the directories on the way up, without `ancestor`.
@@ -193,8 +195,11 @@ impl Merge<'_> {
         }
         let name = plan.arrival.parked_from.clone().unwrap_or_else(|| first_name(ours));
         let conflict = Conflict::between_names(Rule::Cycle, plan, our_time, name, link);
-        match plan.arrival.parked_from {
-            Some(_) => self.lose(plan, Some(ours), conflict).await,
+        match plan.arrival.parked_from.clone() {
+            Some(taken) => {
+                let beside = Name { parent: first_name(ours).parent, ..taken };
+                self.lose(plan, Some(ours), conflict, Some(&beside)).await
+            }
             None => self.stay(plan, conflict).await,
         }
     }

@@ -1,7 +1,7 @@
 //! Removes what the peer has removed. Whatever this site has changed is kept.
 
-use namespace::FileKind;
 use namespace::two_way::{Name, Node, Step};
+use namespace::{FileKind, NewKind};
 use planted_bugs::Bug;
 use types::Nanos;
 
@@ -11,7 +11,7 @@ use super::{Merge, Plan};
 use crate::error::Result;
 use crate::ledger::{ARRIVALS, Arrival, Stage, View};
 use crate::protocol::Id;
-use crate::report::{Rule, conflicts_name};
+use crate::report::{Change, Rule, conflicts_name};
 use crate::volume::PAGE;
 
 /// How many entries of a directory are searched at once. The search usually ends at the first.
@@ -28,15 +28,27 @@ struct Remains {
 
 impl Merge<'_> {
     pub(super) async fn delete(&self, plan: &mut Plan, ours: &Node, waiting: &[Id]) -> Result<()> {
-        retain_present(&mut plan.arrival.remove, ours);
-        if plan.arrival.remove.len() < ours.names.len() {
-            // An application has given it a new name during the merge.
-            plan.arrival.stage = Stage::Received;
-            return Ok(());
+        let mut is_changed = !retain_present(&mut plan.arrival.remove, ours);
+        if plan.arrival.theirs.is_some() {
+            // The peer has only removed links.
+            let Some(name) = plan.arrival.remove.last().cloned() else { return Ok(()) };
+            return self.unlink(plan, ours, name).await;
         }
-        match plan.arrival.is_directory {
-            true => self.delete_directory(plan, ours, waiting).await,
-            false => self.unlink(plan, ours, ours.names[0].clone()).await,
+        if !plan.arrival.is_contested
+            && let Some(base) = self.volume.node(View::Base, plan.arrival.base).await?
+        {
+            is_changed |= self.is_written(ours, &base).await?;
+        }
+        match plan.arrival.remove.last().cloned() {
+            Some(_) if !is_changed && plan.arrival.is_directory => {
+                self.delete_directory(plan, ours, waiting).await
+            }
+            Some(name) if !is_changed => self.unlink(plan, ours, name).await,
+            _ => {
+                // An application has renamed or written it during the merge.
+                plan.arrival.stage = Stage::Received;
+                Ok(())
+            }
         }
     }
 
@@ -56,7 +68,12 @@ impl Merge<'_> {
 
     async fn is_worth_keeping(&self, plan: &Plan, ours: &Node) -> Result<bool> {
         match self.volume.node(View::Base, plan.arrival.base).await? {
-            Some(base) if !plan.arrival.is_contested => self.is_modified(ours, &base).await,
+            Some(base) if !plan.arrival.is_contested => {
+                let is_touched = ours.kind != NewKind::Directory && ours.mtime != base.mtime;
+                Ok(ours.attributes != base.attributes
+                    || (is_touched && planted_bugs::is(Bug::TouchConflicts))
+                    || self.is_written(ours, &base).await?)
+            }
             _ => Ok(true),
         }
     }
@@ -70,6 +87,7 @@ impl Merge<'_> {
         Ok(())
     }
 
+    /// Removes a directory, unless it has entries that the peer had not seen.
     async fn delete_directory(&self, plan: &mut Plan, ours: &Node, waiting: &[Id]) -> Result<()> {
         plan.needs = self.next_deleted_child(ours, &mut plan.searched, waiting).await?;
         if plan.needs.is_some() {
@@ -86,11 +104,20 @@ impl Merge<'_> {
             return Ok(());
         }
         let Some(time) = newest else { return self.unlink(plan, ours, name).await };
-        let conflict = Conflict::deleted_there(Rule::Directory, plan, time, name);
-        if plan.arrival.parked_from.is_some() || (conflict.peer_wins && !has_survivor) {
+        let conflict = Conflict::deleted_there(Rule::Directory, plan, time, name.clone());
+        let is_parked = plan.arrival.parked_from.is_some();
+        if planted_bugs::is(Bug::RemovalTakesUnseen) && (is_parked || (conflict.peer_wins && !has_survivor)) {
             return self.keep_deleted(plan, ours, Rule::Directory, time).await;
         }
-        if has_survivor { Ok(()) } else { self.report(plan, conflict).await.map(drop) }
+        if let Some(taken) = plan.arrival.parked_from.clone() {
+            let conflict =
+                Conflict::new(Rule::Name, plan, time, taken.clone()).with(Change::Changed, Change::Named);
+            let lost = Name { parent: name.parent, ..taken };
+            let beside = self.report_beside(plan, conflict.won_there(), &lost).await?;
+            plan.steps.push(Step::Move(ours.ino, name, beside));
+            return Ok(());
+        }
+        if has_survivor { Ok(()) } else { self.report(plan, conflict.won_here()).await.map(drop) }
     }
 
     /// The next subdirectory after a cookie that has yet to be deleted.

@@ -1,5 +1,9 @@
 //! Who wins, what is kept, and what it costs.
 
+mod access;
+mod links;
+mod removal;
+
 use two_way_merge::CONFLICTS_DIRECTORY;
 use two_way_merge::conflicts::{self, Keep};
 
@@ -21,7 +25,7 @@ const CASES: [(&str, &str); 20] = [
     ("east rm g; west put g 2; east put n 1", "d d/f=f e g=2 n=1 [deletion west]"),
     ("east rm d; west put d/n 2", "d d/n=2 e g=g [directory west]"),
     ("east rm d; west put d/f 2", "d d/f=2 e g=g [deletion west]"),
-    ("east mkdir d/n; west rm d", "e g=g [directory west]"),
+    ("east mkdir d/n; west rm d", "d d/n e g=g [directory east]"),
     ("east mkdir n; east put n/a 1; west mkdir n; west put n/b 2", "d d/f=f e g=g n n/a=1 n/b=2"),
     ("east put n 1; west put n 2", "d d/f=f e g=g n=2 [name west=1]"),
     ("east put n 1; west put n 1", "d d/f=f e g=g n=1"),
@@ -31,6 +35,12 @@ const CASES: [(&str, &str); 20] = [
     ("east swap d e; west put d/f 2", "d e e/f=2 g=g"),
 ];
 
+/// A path in which `~` stands for the suffix of a directory that has lost its name.
+fn without_ids(path: &str) -> String {
+    let part = |name: &str| name.split_once(".conflict-").map_or(name.into(), |(name, _)| format!("{name}~"));
+    path.split('/').map(part).collect::<Vec<String>>().join("/")
+}
+
 fn outcome(world: &World) -> anyhow::Result<String> {
     let (tree, conflicts) = (world.converge()?, world.conflicts(0)?);
     let cluster = &world.state().sites[0];
@@ -39,12 +49,37 @@ fn outcome(world: &World) -> anyhow::Result<String> {
         bytes.map_or(String::new(), |bytes| format!("={}", bytes.escape_ascii()))
     };
     let paths = tree.keys().filter(|path| !path.starts_with(CONFLICTS_DIRECTORY));
-    let mut words: Vec<String> = paths.map(|path| format!("{path}{}", content(cluster.stat(path)))).collect();
+    let mut words: Vec<String> =
+        paths.map(|path| format!("{}{}", without_ids(path), content(cluster.stat(path)))).collect();
     for conflict in conflicts {
         let (kind, winner) = (conflict.report.rule.name(), conflict.report.winner.site.escape_ascii());
         words.push(format!("[{kind} {winner}{}]", content(conflict.loser)));
     }
     Ok(words.join(" "))
+}
+
+/// Runs each script after `common`, once for each site that can merge first. `describe` must return what is expected.
+fn check(
+    common: &str,
+    cases: &[(&str, &str)],
+    describe: fn(&World) -> anyhow::Result<String>,
+) -> anyhow::Result<()> {
+    let (_turn, start, mut wrong) = (with_bug(None), small_tree()?, Vec::new());
+    start.script(common)?;
+    start.converge()?;
+    for round in 0..2 {
+        for (script, expected) in cases {
+            let world = start.fork();
+            world.script(script)?;
+            let found = describe(&world).unwrap_or_else(|error| format!("{error:#}"));
+            wrong.extend(
+                (found != *expected).then(|| format!("{script} ({round}): `{found}`, not `{expected}`")),
+            );
+        }
+        start.turn()?;
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    Ok(())
 }
 
 #[test]
