@@ -83,7 +83,9 @@ impl Sites {
         self.world.script("east put from-east 1; west put from-west 2")?;
         ensure!(self.run().is_none() && self.has(WEST, "from-east") && self.has(EAST, "from-west"));
         let skipped = self.skipped()?;
-        ensure!(skipped.len() == 1 && skipped[0].starts_with(&format!("/{path}")), "{skipped:?}");
+        let ino_of = |path| self.world.state().sites[EAST].stat(path).map(|attr| attr.ino);
+        let named: Vec<_> = skipped.iter().map(|why| ino_of(why[1..].split(' ').next()?)).collect();
+        ensure!(named == [ino_of(path)], "{skipped:?}");
         ensure!(self.has(EAST, path) && !self.has(WEST, path));
         Ok(())
     }
