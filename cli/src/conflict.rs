@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::conflict::{ConflictAction, ConflictPage, ConflictReport, ConflictRequest, ConflictSide};
 
 use crate::args::{ConflictArgs, ConflictWhat, KeepArg};
-use crate::output::{print, print_line};
+use crate::output::{note, print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
 use crate::text::{escaped, time};
@@ -29,19 +29,41 @@ async fn handle(server: &Server, volume: Option<&str>, what: &ConflictWhat) -> a
             let conflict = ask_one(server, volume, ConflictAction::Show { id: *id }).await?;
             if *json { print_json(&conflict) } else { print(details(&conflict)) }
         }
-        ConflictWhat::Resolve { ids, all, keep } => {
+        ConflictWhat::Resolve { ids, all, keep, delete_tree } => {
             let listed = if *all { list(server, volume).await? } else { Vec::new() };
             let listed = listed.iter().map(|conflict| (Some(conflict.volume.as_str()), conflict.id));
-            for (volume, id) in ids.iter().map(|id| (volume, *id)).chain(listed) {
-                let keep_loser = *keep == KeepArg::Loser;
-                let conflict = ask_one(server, volume, ConflictAction::Resolve { id, keep_loser }).await?;
+            let conflicts: Vec<_> = ids.iter().map(|id| (volume, *id)).chain(listed).collect();
+            resolve(server, &conflicts, *keep == KeepArg::Loser, *delete_tree).await
+        }
+    }
+}
+
+/// Resolves conflicts, given by volume and ID. One that is refused does not keep the others from being resolved.
+async fn resolve(
+    server: &Server,
+    conflicts: &[(Option<&str>, u64)],
+    keep_loser: bool,
+    delete_tree: bool,
+) -> anyhow::Result<()> {
+    let mut failures = 0;
+    for &(volume, id) in conflicts {
+        match ask_one(server, volume, ConflictAction::Resolve { id, keep_loser, delete_tree }).await {
+            Ok(conflict) => {
                 let ConflictSide { site, path, .. } =
                     if keep_loser { conflict.loser } else { conflict.winner };
                 print_line(escaped(&format!("resolved conflict {id} on {path} in favor of {site}")))?;
             }
-            Ok(())
+            Err(error) if conflicts.len() == 1 => return Err(error),
+            Err(error) => {
+                note(format!("conflict {id}: {error:#}"));
+                failures += 1;
+                // Stops if the server is gone, and not just this conflict refused. The page after the last volume is empty.
+                ask(server, volume, ConflictAction::List { cursor: Some((u32::MAX, 0)) }).await?;
+            }
         }
     }
+    ensure!(failures == 0, "could not resolve {failures} of {} conflicts", conflicts.len());
+    Ok(())
 }
 
 async fn ask(server: &Server, volume: Option<&str>, action: ConflictAction) -> anyhow::Result<ConflictPage> {

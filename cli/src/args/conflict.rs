@@ -48,6 +48,9 @@ pub enum ConflictWhat {
         /// The version to keep.
         #[arg(long, value_name = "VERSION")]
         keep: KeepArg,
+        /// Also delete a losing directory that is not empty, with all that it contains.
+        #[arg(long)]
+        delete_tree: bool,
     },
 }
 
@@ -56,6 +59,6 @@ pub enum ConflictWhat {
 pub enum KeepArg {
     /// Leave the files as they are, and delete the loser.
     Winner,
-    /// Put the loser in the place of what is there now.
+    /// Put the loser's content in the place of the winner's.
     Loser,
 }

@@ -31,6 +31,9 @@ pub enum ConflictAction {
         id: u64,
         /// Whether the loser replaces the winner.
         keep_loser: bool,
+        /// Whether a losing directory may be deleted with all that it contains. Otherwise that is refused.
+        #[serde(default)]
+        delete_tree: bool,
     },
 }
 

@@ -1,14 +1,23 @@
 //! Lists and resolves conflicts. They are ordinary directories, so both sites have the same ones, and a resolution replicates.
 
-use namespace::two_way::{Name, Node, Step, TwoWayChange};
-use namespace::{Answer, Attr, FileKind};
+pub(crate) mod gates;
+mod restore;
+
+use namespace::limits::NAME_MAX;
+use namespace::two_way::{Name, Step, TwoWayChange};
+use namespace::{Attr, FileKind};
+use planted_bugs::Bug;
 use types::{Errno, Ino};
 
+use self::gates::Gate;
 use crate::error::{Error, Result};
 use crate::io::Metadata;
-use crate::ledger::View;
-use crate::report::{Change, Fingerprint, LOSER, Report, Rule, conflicts_name, printable};
-use crate::volume::{self, PAGE, Volume, unexpected};
+use crate::ledger::{ARRIVALS, Phase, Stage, View};
+use crate::report::{CONFLICTS_DIRECTORY, LOSER, Report, Rule, conflicts_name, printable};
+use crate::volume::{self, PAGE, Volume};
+
+/// How often a resolution is planned again because the files or the replicator have moved on.
+const ATTEMPTS: u32 = 8;
 
 /// A conflict that has not been resolved.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,7 +28,11 @@ pub struct Conflict {
     pub report: Report,
     /// The losing version, if there is one to keep.
     pub loser: Option<Attr>,
+    /// The path of a directory that has lost its name, and is kept beside the winner.
+    pub beside: Option<Vec<u8>>,
     directory: Ino,
+    /// What kept users from the loser at its site.
+    gates: Vec<Gate>,
 }
 
 /// Which version a resolution keeps.
@@ -27,7 +40,7 @@ pub struct Conflict {
 pub enum Keep {
     /// The loser is deleted.
     Winner,
-    /// The loser replaces the winner, unless that has changed since the conflict.
+    /// The loser replaces the winner, unless that has changed since the conflict or someone would gain access.
     Loser,
 }
 
@@ -66,112 +79,145 @@ async fn find(volume: &Volume<'_>, id: u64) -> Result<(Name, Conflict)> {
 }
 
 async fn read(volume: &Volume<'_>, id: u64, directory: Ino) -> Result<Option<Conflict>> {
-    let node = volume.node(View::Present, Some(directory)).await?;
-    let Some(report) = node.and_then(|node| Report::of(&node.attributes)) else { return Ok(None) };
+    let Some(node) = volume.node(View::Present, Some(directory)).await? else { return Ok(None) };
+    let Some(report) = Report::of(&node.attributes) else { return Ok(None) };
     let loser = volume.lookup(&Name { parent: directory, name: LOSER.into() }).await?;
-    Ok(Some(Conflict { id, report, loser, directory }))
+    let beside = match (report.rule, loser) {
+        (Rule::Name | Rule::Cycle | Rule::Directory, None) => beside(volume, id, &report).await?,
+        _ => None,
+    };
+    Ok(Some(Conflict { id, report, loser, beside, directory, gates: gates::recorded(&node.attributes) }))
+}
+
+/// The path of the directory that has lost a conflict of names, if it is still beside the winner.
+async fn beside(volume: &Volume<'_>, id: u64, report: &Report) -> Result<Option<Vec<u8>>> {
+    let path = &report.loser.path;
+    let (directory, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1));
+    let path = [directory, &name_beside(name, id)].concat();
+    Ok(locate(volume, &path).await?.and_then(|(_, found)| found).map(|_| path))
+}
+
+/// The name of a directory that has lost `name` in conflict `id`.
+pub(crate) fn name_beside(name: &[u8], id: u64) -> Vec<u8> {
+    let suffix = format!(".conflict-{id}");
+    let mut len = name.len().min(NAME_MAX - suffix.len());
+    if let Ok(text) = str::from_utf8(name) {
+        while !text.is_char_boundary(len) {
+            len -= 1;
+        }
+    }
+    [&name[..len], suffix.as_bytes()].concat()
 }
 
 /// Keeps one version, and deletes the other one and the conflict's directory. Returns the conflict as it was.
+///
+/// It refuses to delete a directory that has entries.
 pub async fn resolve(metadata: &dyn Metadata, id: u64, keep: Keep) -> Result<Conflict> {
-    let volume = Volume::open(metadata).await?;
-    let (name, conflict) = find(&volume, id).await?;
-    if keep == Keep::Loser {
-        let steps = restore(&volume, &conflict).await?;
-        run(&volume, steps).await.map_err(|error| match error {
-            Error::Rejected(Errno::EEXIST | Errno::ENOTEMPTY) => {
-                by_hand(&conflict.report.loser.path, "is in the way")
-            }
-            Error::Rejected(Errno::EINVAL) => {
-                by_hand(&conflict.report.loser.path, "lies inside the directory to move")
-            }
-            Error::Rejected(Errno::ENOTDIR) => by_hand(&conflict.report.loser.path, "has no directory"),
-            error => error,
-        })?;
+    resolve_with_retries(metadata, id, keep, false).await
+}
+
+/// Like [`resolve`], but it deletes a losing directory with all that it contains.
+pub async fn resolve_deleting_tree(metadata: &dyn Metadata, id: u64, keep: Keep) -> Result<Conflict> {
+    resolve_with_retries(metadata, id, keep, true).await
+}
+
+async fn resolve_with_retries(
+    metadata: &dyn Metadata,
+    id: u64,
+    keep: Keep,
+    may_delete_tree: bool,
+) -> Result<Conflict> {
+    let mut failures = 0;
+    loop {
+        match try_to_resolve(&Volume::open(metadata).await?, id, keep, may_delete_tree).await {
+            Err(Error::Rejected(Errno::EAGAIN)) if failures < ATTEMPTS => failures += 1,
+            outcome => return outcome,
+        }
     }
-    delete_tree(&volume, conflict.directory, name).await?;
+}
+
+/// Unless there is a tree to delete, this is one transaction, so the peer never receives half of a resolution.
+async fn try_to_resolve(volume: &Volume<'_>, id: u64, keep: Keep, may_delete_tree: bool) -> Result<Conflict> {
+    let (name, conflict) = find(volume, id).await?;
+    check_not_resolved_there(volume, &conflict).await?;
+    let mut steps = match keep {
+        Keep::Winner => Vec::new(),
+        Keep::Loser => restore::steps(volume, &conflict).await?,
+    };
+    let removal = removal(volume, &conflict, &name, &steps).await?;
+    let has_tree = removal.is_none();
+    if has_tree && !may_delete_tree && !planted_bugs::is(Bug::DirectoryLeavesTree) {
+        return Err(Error::Refused(format!(
+            "resolving it would delete the directory tree that {} had at {}; move what you need out of \
+             /{CONFLICTS_DIRECTORY}/{id}, then resolve with `--delete-tree`",
+            printable(&conflict.report.loser.site),
+            printable(&conflict.report.loser.path)
+        )));
+    }
+    steps.extend(removal.into_iter().flatten());
+    // The commit expects the state of the replication, so no merge has begun since the check above.
+    volume.commit(steps).await.map_err(|error| {
+        let problem = match error {
+            _ if keep == Keep::Winner => return error,
+            Error::Rejected(Errno::EEXIST | Errno::ENOTEMPTY) => "is in the way",
+            Error::Rejected(Errno::EINVAL) => "lies inside the directory to move",
+            Error::Rejected(Errno::ENOTDIR) => "has no directory",
+            error => return error,
+        };
+        restore::by_hand(&conflict.report.loser.path, problem)
+    })?;
+    if has_tree {
+        delete_tree(volume, conflict.directory, name).await?;
+    }
     Ok(conflict)
 }
 
-fn by_hand(path: &[u8], problem: &str) -> Error {
-    Error::Refused(format!(
-        "cannot restore the loser, because {} {problem}; arrange the files on a mount, then resolve with `--keep winner`",
-        printable(path)
-    ))
-}
-
-/// The steps that make the losing change take effect.
-async fn restore(volume: &Volume<'_>, conflict: &Conflict) -> Result<Vec<Step>> {
-    let Report { rule, winner, loser, .. } = &conflict.report;
-    if matches!(loser.change, Change::Deleted | Change::DeletedParent) {
-        return Err(by_hand(&loser.path, "would have to be deleted"));
+/// A merge compares the resolutions of the two sites when it begins, and would miss one that is made later.
+async fn check_not_resolved_there(volume: &Volume<'_>, conflict: &Conflict) -> Result<()> {
+    if volume.state.phase == Phase::Merging
+        && let Some(arrival) = volume.get(&ARRIVALS, volume.id(conflict.directory).await?).await?
+        && arrival.theirs.is_none()
+        && arrival.stage != Stage::Done
+    {
+        return Err(Error::Refused("the other site has resolved it, and that is being merged".into()));
     }
-    let (target, occupant) = locate(volume, &loser.path).await?;
-    let kept = Name { parent: conflict.directory, name: LOSER.into() };
-    let mut steps = match (rule, conflict.loser, occupant) {
-        (Rule::Attributes, Some(lost), Some(ino)) => {
-            let (present, attributes) =
-                (volume.existing(ino).await?, volume.existing(lost.ino).await?.attributes);
-            if present.attributes == attributes {
-                return Ok(Vec::new());
-            }
-            return Ok(vec![
-                expect_winner(&conflict.report, &present)?,
-                Step::SetAttributes(ino, attributes),
-            ]);
-        }
-        (Rule::Attributes, _, None) => return Err(by_hand(&loser.path, "no longer exists")),
-        (Rule::Content, Some(lost), Some(ino)) if lost.kind == FileKind::File && lost.ino != ino => {
-            let swap = |name: Name| [Step::Remove(ino, name.clone()), Step::Link(lost.ino, name)];
-            let present = volume.existing(ino).await?;
-            let guard = expect_winner(&conflict.report, &present)?;
-            std::iter::once(guard).chain(present.names.into_iter().flat_map(swap)).collect()
-        }
-        (Rule::Name, Some(lost), Some(ino)) => {
-            let guard = expect_winner(&conflict.report, &volume.existing(ino).await?)?;
-            vec![guard, Step::Remove(ino, target.clone()), Step::Move(lost.ino, kept, target.clone())]
-        }
-        (_, Some(lost), _) => vec![Step::Move(lost.ino, kept, target.clone())],
-        (Rule::Rename | Rule::Cycle, None, _) => match locate(volume, &winner.path).await? {
-            (name, Some(ino)) => vec![Step::Move(ino, name, target.clone())],
-            _ => return Err(by_hand(&winner.path, "no longer exists")),
-        },
-        _ => return Err(by_hand(&loser.path, "has no kept version")),
-    };
-    let (query, parse) = namespace::lookup_time(volume.metadata.volume());
-    let answer = volume.metadata.read(query).await?;
-    let Answer::Rows(rows) = answer else { return Err(unexpected(&answer)) };
-    let now = parse(&rows).map_err(|error| Error::Unavailable(error.to_string()))?;
-    steps.push(Step::SetMtime(target.parent, now));
-    Ok(steps)
+    Ok(())
 }
 
-/// Refuses to overwrite anything but the reported winner. The returned guard also catches writes that a mount has buffered.
-fn expect_winner(report: &Report, present: &Node) -> Result<Step> {
-    let (fingerprint, guard) = match report.rule {
-        Rule::Attributes => (
-            Fingerprint::of_attributes(&present.attributes),
-            Step::ExpectMetadata(present.ino, present.digest),
-        ),
-        _ => (Fingerprint::of_node(present), Step::ExpectUnchanged(present.ino, present.change)),
-    };
-    if report.fingerprint != Some(fingerprint) {
-        return Err(by_hand(&report.loser.path, "has changed since the conflict"));
+/// The steps that remove a conflict's directory after those that `restore` its loser. `None` if it contains a tree.
+async fn removal(
+    volume: &Volume<'_>,
+    conflict: &Conflict,
+    name: &Name,
+    restore: &[Step],
+) -> Result<Option<Vec<Step>>> {
+    let (entries, mut steps) = (volume.list(conflict.directory, 0, PAGE).await?, Vec::new());
+    if entries.len() == PAGE.into() {
+        return Ok(None);
     }
-    Ok(guard)
+    for entry in entries {
+        let name = Name { parent: conflict.directory, name: entry.name };
+        if restore.iter().any(|step| matches!(step, Step::Move(_, from, _) if *from == name)) {
+            continue;
+        }
+        if entry.kind == FileKind::Directory && !volume.list(entry.ino, 0, 1).await?.is_empty() {
+            return Ok(None);
+        }
+        steps.push(Step::Remove(entry.ino, name));
+    }
+    steps.push(Step::Remove(conflict.directory, name.clone()));
+    Ok(Some(steps))
 }
 
-/// The name that a path ends in, and what has it. Symbolic links are not followed.
-async fn locate(volume: &Volume<'_>, path: &[u8]) -> Result<(Name, Option<Ino>)> {
+/// The name that a path ends in, and what has it. `None` if its directory is missing. Symbolic links are not followed.
+pub(crate) async fn locate(volume: &Volume<'_>, path: &[u8]) -> Result<Option<(Name, Option<Ino>)>> {
     let (mut name, mut found) = (Name { parent: Ino::ROOT, name: Vec::new() }, Some(Ino::ROOT));
-    for part in path.split(|byte| *byte == b'/') {
-        if !part.is_empty() {
-            name =
-                Name { parent: found.ok_or_else(|| by_hand(path, "has no directory"))?, name: part.to_vec() };
-            found = volume.lookup(&name).await?.map(|attr| attr.ino);
-        }
+    for part in path.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
+        let Some(parent) = found else { return Ok(None) };
+        name = Name { parent, name: part.to_vec() };
+        found = volume.lookup(&name).await?.map(|attr| attr.ino);
     }
-    Ok((name, found))
+    Ok(Some((name, found)))
 }
 
 async fn delete_tree(volume: &Volume<'_>, top: Ino, name: Name) -> Result<()> {

@@ -180,7 +180,7 @@ impl History<'_> {
         let (before, keep) = (self.world.tree(site), self.random.pick(&[Keep::Winner, Keep::Loser]));
         self.world.state().log.push(format!("site {site} resolves {} with {keep:?}", conflict.id));
         match finish(conflicts::resolve(&self.world.leader(site), conflict.id, keep)) {
-            Err(Error::Refused(_)) if keep == Keep::Loser => {}
+            Err(Error::Refused(_)) => {}
             outcome => self.count("resolutions", outcome.map(|_| 1)?),
         }
         let after = self.world.tree(site);

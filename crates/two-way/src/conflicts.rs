@@ -50,9 +50,13 @@ async fn carry_out(
             find(service, &volumes, id).await?
         }
     };
-    if let ConflictAction::Resolve { id, keep_loser } = request.action {
+    if let ConflictAction::Resolve { id, keep_loser, delete_tree } = request.action {
         let keep = if keep_loser { Keep::Loser } else { Keep::Winner };
-        conflicts::resolve(&OnLeader(service, volume.id), id, keep).await?;
+        let metadata = OnLeader(service, volume.id);
+        match delete_tree {
+            true => conflicts::resolve_deleting_tree(&metadata, id, keep).await?,
+            false => conflicts::resolve(&metadata, id, keep).await?,
+        };
         tracing::info!(volume = printable(&volume.name), id, ?keep, by, "resolved a conflict");
     }
     Ok(ConflictPage { conflicts: vec![report(volume, &conflict)], next: None })
@@ -98,7 +102,7 @@ async fn find<'a>(
     found.ok_or(Error::NoConflict(id))
 }
 
-fn report(volume: &VolumeInfo, Conflict { id, report, loser, .. }: &Conflict) -> ConflictReport {
+fn report(volume: &VolumeInfo, Conflict { id, report, loser, beside, .. }: &Conflict) -> ConflictReport {
     let side = |party: &Party| ConflictSide {
         site: printable(&party.site),
         time: party.time.secs().max(0) as u64,
@@ -112,6 +116,8 @@ fn report(volume: &VolumeInfo, Conflict { id, report, loser, .. }: &Conflict) ->
         explanation: report.rule.explanation().into(),
         winner: side(&report.winner),
         loser: side(&report.loser),
-        kept: loser.map(|_| format!("/{CONFLICTS_DIRECTORY}/{id}/{LOSER}")),
+        kept: loser
+            .map(|_| format!("/{CONFLICTS_DIRECTORY}/{id}/{LOSER}"))
+            .or(beside.as_deref().map(printable)),
     }
 }

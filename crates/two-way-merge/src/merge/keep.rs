@@ -1,16 +1,29 @@
 //! Creates the directory of a conflict, in the transaction that decides it.
+//!
+//! | module | has |
+//! |---|---|
+//! | `audience` | who may enter it |
+//! | `resolutions` | conflicts that both sites have resolved |
+
+mod audience;
+mod resolutions;
 
 use namespace::two_way::{Attributes, Name, Node, Step};
 use namespace::{FileKind, NewKind};
 use types::{Ino, Nanos};
 
 use super::{Merge, Plan};
+use crate::conflicts::gates;
 use crate::error::Result;
 use crate::ledger::{ARRIVALS, View};
 use crate::protocol::Link;
 use crate::report::{
     CONFLICTS_DIRECTORY, Change, Fingerprint, LOSER, Party, REPORT_FILE, Report, Rule, conflicts_name,
 };
+use crate::volume::PAGE;
+
+/// Marks a directory of all conflicts whose mode the merge has set. An administrator may change the mode afterward.
+const OPENED_XATTR: &[u8] = b"trusted.holdfast.opened";
 
 /// A longer path is reported without its start, so that a report fits an extended attribute.
 const PATH_BYTES: usize = 16 << 10;
@@ -87,6 +100,12 @@ impl Conflict {
         Conflict { fingerprints: Some((ours, theirs)), ..self }
     }
 
+    /// Sets the times of the two changes, and so the winner.
+    pub(super) fn at_times(mut self, ours: Nanos, theirs: Nanos) -> Conflict {
+        (self.ours.1, self.theirs.1) = (ours, theirs);
+        Conflict { peer_wins: theirs > ours, ..self }
+    }
+
     pub(super) fn won_here(self) -> Conflict {
         Conflict { peer_wins: false, ..self }
     }
@@ -101,14 +120,19 @@ pub(super) fn first_name(node: &Node) -> Name {
     node.names.first().cloned().unwrap_or(Name { parent: Ino::ROOT, name: Vec::new() })
 }
 
-/// Attributes for root only, since a loser may come from a private directory.
+/// The attributes of a file of root.
 fn private(mode: u32) -> Attributes {
     Attributes { mode, ..Attributes::default() }
+}
+
+fn opened(mode: u32) -> Attributes {
+    Attributes { xattrs: vec![(OPENED_XATTR.into(), vec![1])], ..private(mode) }
 }
 
 impl Merge<'_> {
     /// Plans the directory and the report of a conflict. Returns the name for its loser, if it has one.
     pub(super) async fn report(&self, plan: &mut Plan, conflict: Conflict) -> Result<Name> {
+        let origin = self.origin(plan, &conflict).await?.unwrap_or_default();
         let sites = self.content.site.names;
         let (ours, theirs) = (
             self.party(&sites.ours, conflict.ours).await?,
@@ -122,12 +146,16 @@ impl Merge<'_> {
         let (parent, dir, file) =
             (self.conflicts_directory().await?, self.new_inode().await?, self.new_inode().await?);
         let (text, name) = (report.to_string(), self.volume.own_id(dir).to_string().into());
-        let size = text.len() as u64;
+        let (size, mut attributes) = (text.len() as u64, origin.directory());
+        attributes.xattrs.push(report.to_xattr());
+        attributes.xattrs.extend(gates::to_xattr(&origin.gates));
+        // Any other path may have names from a directory that the loser's owner cannot read.
+        let is_public = report.winner.path == origin.path && report.loser.path == origin.path;
         plan.steps.extend([
             Step::Create(dir, Name { parent, name }, NewKind::Directory),
-            Step::SetAttributes(dir, Attributes { xattrs: vec![report.to_xattr()], ..private(0o700) }),
+            Step::SetAttributes(dir, attributes),
             Step::Create(file, Name { parent: dir, name: REPORT_FILE.into() }, NewKind::File),
-            Step::SetAttributes(file, private(0o400)),
+            Step::SetAttributes(file, private(if is_public { 0o444 } else { 0o400 })),
             Step::SetSize(file, size),
             Step::Fill(file, self.content.store(size, 0, text.as_bytes()).await?),
         ]);
@@ -140,13 +168,33 @@ impl Merge<'_> {
         let (name, mut steps) = (conflicts_name(), Vec::new());
         let found = self.volume.lookup(&name).await?;
         if let Some(dir) = found.filter(|found| found.kind == FileKind::Directory) {
-            return Ok(dir.ino);
+            return self.open_to_users(dir.ino).await.map(|()| dir.ino);
         }
         let ino = self.new_inode().await?;
         let aside = Name { parent: Ino::ROOT, name: format!("{CONFLICTS_DIRECTORY}.{ino}").into() };
         steps.extend(found.map(|file| Step::Move(file.ino, name.clone(), aside)));
-        steps.extend([Step::Create(ino, name, NewKind::Directory), Step::SetAttributes(ino, private(0o700))]);
+        steps.extend([Step::Create(ino, name, NewKind::Directory), Step::SetAttributes(ino, opened(0o755))]);
         self.volume.commit(steps).await.map(|()| ino)
+    }
+
+    /// Lets users into a directory of all conflicts that release 0.2 has made, unless something in it relies on its mode.
+    async fn open_to_users(&self, ino: Ino) -> Result<()> {
+        let dir = self.volume.existing(ino).await?;
+        if dir.attributes != private(0o700) {
+            return Ok(());
+        }
+        let (mut is_safe, mut after) = (true, Some(0));
+        while let Some(cookie) = after.filter(|_| is_safe) {
+            let entries = self.volume.list(ino, cookie, PAGE).await?;
+            is_safe = entries
+                .iter()
+                .all(|entry| entry.attr.is_some_and(|attr| attr.uid == 0 && attr.mode & 0o077 == 0));
+            after = entries.last().map(|entry| entry.cookie);
+        }
+        let attributes = opened(if is_safe { 0o755 } else { 0o700 });
+        self.volume
+            .commit(vec![Step::ExpectUnchanged(ino, dir.change), Step::SetAttributes(ino, attributes)])
+            .await
     }
 
     async fn party(&self, site: &str, (change, time, place): (Change, Nanos, Place)) -> Result<Party> {
