@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{Answer, Attr, FileKind, Query};
+use namespace::{ACCESS_ACL, Answer, Attr, FileKind, Query};
 use two_way_merge::CONFLICTS_DIRECTORY;
 use types::Ino;
 
@@ -166,8 +166,7 @@ impl Observer {
             };
             // A report has bytes, but is no version.
             let content = content.filter(|_| !identities.is_empty());
-            let query =
-                Query::GetXattr { volume: VOLUME, ino: attr.ino, name: "system.posix_acl_access".into() };
+            let query = Query::GetXattr { volume: VOLUME, ino: attr.ino, name: ACCESS_ACL.into() };
             let acl = if let Answer::Bytes(bytes) = cluster.ask(&query) { bytes } else { Vec::new() };
             items.insert(path.clone(), Item { path, identities, attr, content, acl, parent });
         }

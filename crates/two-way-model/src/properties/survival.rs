@@ -45,6 +45,11 @@ fn check_removal(sides: Sides<'_>, item: &Item, verdict: &mut Verdict) {
 /// If they have removed the whole directory and we have moved it, no entry counts as removed. If we have not moved it, it stays only
 /// as the way to what they had not seen, and their removal of the other entries stands.
 fn check_subtree(sides: Sides<'_>, item: &Item, verdict: &mut Verdict) {
+    if !sides.common.has_entry(item) && sides.theirs.has(item) {
+        // They may have moved it elsewhere, or have moved its new directory into it.
+        let holds = sides.merged.in_place().any(|merged| merged.is(item));
+        return verdict.demand(Property::Subtree, holds, || format!("{} has left the tree", item.path));
+    }
     let dir = sides.ours.ancestors(item).next();
     if dir.is_some_and(|dir| !sides.merged.in_place().any(|merged| merged.is(dir))) {
         return;

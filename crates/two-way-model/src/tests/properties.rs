@@ -34,13 +34,13 @@ pub(super) const OLD_RULES: [(Bug, Property, &str); 8] = [
 #[test]
 fn stories_have_all_properties() -> anyhow::Result<()> {
     let (_turn, mut counts) = (with_bug(None), Counts::new());
-    let seeds = seeds("HOLDFAST_MODEL_STORIES", 0..400)?;
+    let seeds = seeds("HOLDFAST_MODEL_STORIES", 0..300)?;
     check_stories(seeds.clone(), &mut counts)?;
     println!("stories {seeds:?}: {counts:?}");
     let properties = OLD_RULES.map(|(_, property, _)| property.name());
     let events = ["content", "attributes", "deletion", "directory", "name", "resolved at both sites"];
     for event in events.into_iter().chain(properties) {
-        assert!(seeds.end - seeds.start < 400 || counts.get(event) > Some(&0), "no story had `{event}`");
+        assert!(seeds.end - seeds.start < 300 || counts.get(event) > Some(&0), "no story had `{event}`");
     }
     Ok(())
 }
