@@ -58,11 +58,14 @@ fn sync(sites: &Sites) -> anyhow::Result<()> {
 fn work(sites: &Sites, seed: u64, duration: Duration) -> anyhow::Result<String> {
     let both = [sites.east(), sites.west()];
     let start = |site: Site<'_>| site.machine.spawn(&format!("{WORK} {} {seed}", site.name));
+    allow_steps(sites)?;
     let jobs = [start(both[0])?, start(both[1])?];
     let (mut random, mut log, mut outages) = (Random::new(seed), String::new(), 0);
     let end = Instant::now() + duration;
     while outages < 2 || Instant::now() < end {
-        (0..=random.below(2)).try_for_each(|_| sync(sites))?;
+        allow_steps(sites)?;
+        sync(sites)?;
+        allow_steps(sites)?;
         // The link fails at a random point of a round.
         let mut round = random.pick(&both).spawn_holdfast("replication sync team")?;
         std::thread::sleep(Duration::from_millis(random.below(1_500)));
@@ -75,6 +78,7 @@ fn work(sites: &Sites, seed: u64, duration: Duration) -> anyhow::Result<String> 
         for site in [first, first.other()] {
             log += &site.machine.run(&format!("{WORK} {} {} shared", site.name, random.draw()))?;
         }
+        allow_steps(sites)?;
         sites.heal()?;
         round.wait()?;
         outages += 1;
@@ -87,6 +91,11 @@ fn work(sites: &Sites, seed: u64, duration: Duration) -> anyhow::Result<String> 
     sync(sites)?;
     println!("{outages} outages, {} conflicts", conflicts(sites.east())?.len());
     Ok(log)
+}
+
+/// Lets each program take a few more steps. Without a limit, each round on a busy machine would take longer than the last.
+fn allow_steps(sites: &Sites) -> anyhow::Result<()> {
+    sites.on_both(|site| site.machine.run("printf .... >> /run/steps").map(drop))
 }
 
 /// A merge begins with the snapshot `two-way-N-received`, and ends with `two-way-N`.

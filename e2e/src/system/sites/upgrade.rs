@@ -33,7 +33,7 @@ const WRITER: &str = r#"#!/bin/bash -eu
 mkdir -p /mnt/$1/$HOSTNAME; cd /mnt/$1/$HOSTNAME; n=0
 until [ -e /run/stop ]; do
     n=$((n + 1)); echo $n >> log; echo $HOSTNAME-$n >> ../journal
-    mkdir $n; seq $n 9000 > new; mv new $n/file; rm -rf $((n - 10)); sleep 0.3
+    mkdir $n; seq $n 9000 > new; mv new $n/file; rm -rf ./$((n - 10)); sleep 0.3
 done
 seq $n | cmp - log
 echo $n

@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 SITE, SEED = sys.argv[1], sys.argv[2]
 NUMBERS = itertools.count()
+COMMITS = itertools.count()
 LOCAL = "/var/lib/source"
 
 
@@ -64,7 +65,7 @@ def git(rng):
         head = subprocess.run(["git", "-C", tree, "rev-parse", "HEAD"], capture_output=True, text=True)
         if head.returncode == 0:
             log("commit", head.stdout.strip())
-    if rng.randrange(6) == 0 and succeeds("git", "-C", tree, "gc", "-q"):
+    if next(COMMITS) % 5 == 2 and succeeds("git", "-C", tree, "gc", "-q"):
         log("collected", SITE)
 
 
@@ -117,11 +118,13 @@ def mail(rng):
 
 
 def repeat(program):
+    """Takes one step for each byte of /run/steps."""
     rng = random.Random(f"{SEED} {SITE} {program.__name__}")
-    while True:
-        program(rng)
-        if os.path.exists("/run/stop"):
-            return
+    steps = 0
+    while not os.path.exists("/run/stop"):
+        if steps < os.path.getsize("/run/steps"):
+            program(rng)
+            steps += 1
         time.sleep(rng.uniform(0.1, 0.6))
 
 
