@@ -109,7 +109,8 @@ async fn a_file_gets_the_redundancy_of_its_path_whichever_page_brings_its_name()
         world.round(EAST).await;
         assert_eq!(extent(&world, outside).codec.label(), None);
         assert_eq!(inside.map(|ino| extent(&world, ino).codec.label()), [two_copies().redundancy; 2]);
-        assert_eq!(world.clusters[WEST].shards.each_ref().map(|disk| disk.fragments()), [2, 2, 0]);
+        // The volume sets no redundancy, so the file outside may be on these disks too.
+        assert!(world.clusters[WEST].shards[..2].iter().all(|disk| disk.fragments() >= 2));
     }
 }
 

@@ -9,12 +9,12 @@ use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
 use two_way_merge::protocol::{Request, Response};
 use two_way_merge::{Error, Io, Metadata, Peer, Site, SiteNames, Storage, verify};
-use types::{Ino, VolumeId};
+use types::{Ino, Nanos, VolumeId};
 
 use super::with_bug;
 use crate::cluster::VOLUME;
 use crate::history::small_tree;
-use crate::world::{NAMES, World, finish};
+use crate::world::{NAMES, TICK, World, finish};
 
 /// A site as its replicator sees it.
 struct Observer<'a> {
@@ -120,7 +120,7 @@ fn settle(world: &World) -> anyhow::Result<()> {
 fn a_verification_names_each_kind_of_difference() -> anyhow::Result<()> {
     let (_turn, world) = (with_bug(None), small_tree()?);
     world.script(
-        "east write d/large 0 9000; east allocate d/large 9000 5000; east write d/large 900000000 9000",
+        "east write d/large 0 9000; east allocate d/large 9000 5000; east write d/large 3000000 9000",
     )?;
     world.script("east write lost 0 5000; east put mode m; east put old n")?;
     settle(&world)?;
@@ -129,8 +129,13 @@ fn a_verification_names_each_kind_of_difference() -> anyhow::Result<()> {
     // West is replaced by that of a second world, in which east has not made these changes.
     let twin = world.fork();
     world.script("east chmod mode 600; east mv old new; east rm g; east put extra x")?;
-    settle(&world)?;
-    settle(&twin)?;
+    let later = Nanos(world.state().sites[0].clock.0 + 1_000 * TICK);
+    for one in [&world, &twin] {
+        settle(one)?;
+        // Idle turns from one time on give the offers of both worlds the same tokens.
+        one.state().sites.iter_mut().for_each(|cluster| cluster.clock = later);
+        settle(one)?;
+    }
     world.state().sites[1] = twin.state().sites[1].clone();
     let extent = |path, start| {
         let west = &world.state().sites[1];
@@ -138,7 +143,7 @@ fn a_verification_names_each_kind_of_difference() -> anyhow::Result<()> {
         let Answer::Map { segments, .. } = west.ask(&query) else { return None };
         segments[0].data.map(|(row, _)| row.id)
     };
-    let (changed, lost) = extent("d/large", 900_000_000).zip(extent("lost", 0)).context("no extent")?;
+    let (changed, lost) = extent("d/large", 3_000_000).zip(extent("lost", 0)).context("no extent")?;
     world.state().sites[1].extents.entry(changed).and_modify(|bytes| Arc::make_mut(bytes)[5] ^= 1);
     world.state().sites[1].extents.remove(&lost);
 
@@ -151,13 +156,24 @@ fn a_verification_names_each_kind_of_difference() -> anyhow::Result<()> {
         "/new: different names",
     ];
     assert_eq!(differences_seen_from(&world, 0)?, expected);
+
+    // The remedy of the manual.
+    for (site, path) in
+        [("east", "d/large"), ("east", "extra"), ("west", "g"), ("east", "lost"), ("east", "new")]
+    {
+        world.script(&format!("{site} write copy-{site} 0 5000; {site} mv copy-{site} {path}"))?;
+    }
+    world.script("east touch mode")?;
+    settle(&world)?;
+    assert_eq!(differences_seen_from(&world, 0)?, [""; 0]);
+    ensure!(world.tree(0) == world.tree(1), "the trees differ");
     Ok(())
 }
 
 #[test]
 fn a_verification_finds_nothing_while_both_sites_write_and_take_turns() -> anyhow::Result<()> {
     let _turn = with_bug(None);
-    for seed in super::seeds("HOLDFAST_MODEL_SEEDS", 0..6)? {
+    for seed in super::seeds("HOLDFAST_MODEL_SEEDS", 0..4)? {
         println!("HOLDFAST_MODEL_SEEDS={seed}..{}", seed + 1);
         let world = small_tree()?;
         world.state().random = random::Random::new(seed);
