@@ -102,7 +102,10 @@ impl Merge<'_> {
         let remaining = BTreeSet::from_iter(remaining);
         for name in base.names.iter().filter(|name| !remaining.contains(name)) {
             let link = parents.link(name);
-            if theirs.links.binary_search(&link).is_ok() && self.volume.lookup(name).await?.is_some() {
+            if theirs.links.binary_search(&link).is_ok()
+                && self.volume.node(View::Present, Some(name.parent)).await?.is_some()
+                && self.volume.lookup(name).await?.is_some()
+            {
                 replaced.push(link);
             }
         }

@@ -102,8 +102,12 @@ impl Merge<'_> {
         mut merged: Node,
     ) -> Result<u64> {
         let mut failures = 0;
-        while self.is_exposed(paths, ours, theirs, &merged).await? {
-            let outcome = self.restrict(&merged, ours.is_some()).await;
+        // Restricting a directory does not keep out a new owner, who would reach the files of others in it.
+        let directory = (merged.kind == NewKind::Directory).then_some(merged.ino);
+        let owner =
+            self.volume.node(View::Base, directory).await?.unwrap_or_else(|| merged.clone()).attributes.uid;
+        while self.is_exposed(paths, ours, theirs, &merged, owner).await? {
+            let outcome = self.restrict(&merged, owner, ours.is_some()).await;
             if merged.kind == NewKind::Directory || outcome.is_err() {
                 paths.clear();
             }
@@ -117,14 +121,17 @@ impl Merge<'_> {
         Ok(0)
     }
 
+    /// Whether anyone but `owner` gains access.
     async fn is_exposed(
         &self,
         paths: &Paths,
         ours: Option<&Node>,
         theirs: Option<&Entry>,
         merged: &Node,
+        owner: u32,
     ) -> Result<bool> {
-        if is_owner_only(&merged.attributes) || matches!(merged.kind, NewKind::Symlink(_)) {
+        let is_private = is_owner_only(&merged.attributes) && merged.attributes.uid == owner;
+        if is_private || matches!(merged.kind, NewKind::Symlink(_)) {
             return Ok(false);
         }
         let covers = |attributes: &Attributes| is_within(&merged.attributes, attributes);
@@ -132,7 +139,7 @@ impl Merge<'_> {
         let is_like_ours = ours.is_some_and(|ours| covers(&ours.attributes));
         if is_like_ours {
             let known = Vec::from_iter(our_parents.iter().copied().map(Directory::Ours));
-            suspects = self.wider_than(paths, merged, suspects, &known).await?;
+            suspects = self.wider_than(paths, merged, owner, suspects, &known).await?;
         }
         if suspects.is_empty() {
             return Ok(false);
@@ -148,7 +155,7 @@ impl Merge<'_> {
             BTreeSet::from_iter(theirs.iter().flat_map(|theirs| &theirs.links).map(|link| link.parent));
         if theirs.is_some_and(|theirs| covers(&theirs.attributes)) {
             let known = Vec::from_iter(their_parents.iter().copied().map(Directory::Theirs));
-            suspects = self.wider_than(paths, merged, suspects, &known).await?;
+            suspects = self.wider_than(paths, merged, owner, suspects, &known).await?;
         } else if !is_like_ours {
             // Permissions or a parent that it had at neither site are an application's choice, made during the merge.
             return Ok(false);
@@ -162,13 +169,14 @@ impl Merge<'_> {
         &self,
         paths: &Paths,
         file: &Node,
+        owner: u32,
         present: BTreeSet<Ino>,
         known: &[Directory],
     ) -> Result<BTreeSet<Ino>> {
         let mut wider = BTreeSet::new();
         'present: for dir in present {
             let mut gates = self.gates(paths, Directory::Merged(dir)).await?;
-            if gates.iter().any(|gate| gate.admits_only(file.attributes.uid)) {
+            if gates.iter().any(|gate| gate.admits_only(owner)) {
                 continue;
             }
             gates.extend(Gate::of_file(&file.attributes));
@@ -224,9 +232,10 @@ impl Merge<'_> {
         Ok((Gate::of_directory(&node.attributes), node.names.first().map(|name| in_same_tree(name.parent))))
     }
 
-    /// Leaves a file to its owner. Its previous attributes lose a conflict, in the name of this site if it had the file.
-    async fn restrict(&self, file: &Node, is_ours: bool) -> Result<()> {
-        let (restricted, is_directory) = (owner_only(&file.attributes), file.kind == NewKind::Directory);
+    /// Leaves a file to `owner`. Its previous attributes lose a conflict, in the name of this site if it had the file.
+    async fn restrict(&self, file: &Node, owner: u32, is_ours: bool) -> Result<()> {
+        let restricted = Attributes { uid: owner, ..owner_only(&file.attributes) };
+        let is_directory = file.kind == NewKind::Directory;
         let mut plan = Plan::new(0, Arrival { is_directory, their_time: file.ctime, ..Arrival::default() });
         let (lost, won, fingerprint) =
             (Change::of(&file.attributes), Change::of(&restricted), Fingerprint::of_attributes(&restricted));

@@ -37,6 +37,7 @@ fn a_file_that_the_changes_of_both_sites_expose_is_left_to_its_owner() -> anyhow
         ("east chmod d 755; west put d/n 2", "d d/f d/n:700 d/s g [attributes]"),
         ("east mv d/s s; west put d/s/n 2", "d:700 d/f g s s/n:700 [attributes]"),
         ("east give d 2; west put d/n 2", "d:700 d/f d/n:700 d/s g [attributes]"),
+        ("east give d/s 2; east chmod d/s 700; west mv d/s s", "d:700 d/f g s:700 [attributes]"),
         ("east chmod d 755; west put d/f 2", "d d/f d/s g"),
         ("east chmod d 755; west mv g d/g", "d d/f d/g d/s"),
         ("east mv d m; west put d/n 2", "g m:700 m/f m/n m/s"),

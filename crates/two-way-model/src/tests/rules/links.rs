@@ -38,6 +38,7 @@ fn a_link_in_a_backup_does_not_hide_that_both_sites_have_saved_a_file() -> anyho
         ("east put g 1; west rm h", "g=1"),
     ];
     check("east rm d; east rm e; east ln g h", &cases, outcome)?;
+    check("east ln g e/h", &[("east put g 1; west rm e", "d d/f=f g=1")], outcome)?;
     check(
         NO_LINKS,
         &[("east put g 1; east ln g h; west put t 2; west mv t g", "g=2 h=1 [name west=1]")],
