@@ -101,8 +101,9 @@ pub(crate) async fn amend(volume: &mut Volume<'_>, site: Site<'_>, peer: &dyn Pe
     }
     // With its own suffix, a snapshot of a fenced process is never taken for the result of the next merge.
     let offer = turn::snapshot(volume, site, "-again").await?;
+    let (steps, files) = skipped::for_offer(volume, &offer).await?;
     volume
-        .advance(Vec::new(), |state| {
+        .advance_with(steps, files, |state| {
             (state.offer, state.turn) = (Some(offer.number), state.turn + 1);
             state.offered = offer.time.max(Nanos(token.0.saturating_add(1)));
         })

@@ -2,17 +2,20 @@
 //!
 //! Only a file that the peer does not have can be skipped. [`Volume::nodes`] hides it in the snapshots that lack it at the peer, so
 //! the base is still exactly what both sites have, and to the merge the file is a new one.
+//!
+//! A file that was saved by a rename is a new inode, but the peer has its earlier version. It is not skipped either: the deletion of
+//! that version would cross alone, and take what may be the only good copy.
 
-use namespace::two_way::{Node, Step};
-use namespace::{Answer, Attr, Query, wire_struct};
+use namespace::two_way::{Node, Step, TwoWayAnswer, TwoWayQuery};
+use namespace::{Answer, Attr, Query, SnapshotInfo, wire_struct};
 use types::{Errno, Ino, Nanos};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::io::Metadata;
-use crate::ledger::{ARRIVALS, Arrival, View};
+use crate::ledger::{ARRIVALS, Arrival, TOMBSTONES, View};
 use crate::protocol::Cause;
 use crate::report::printable;
-use crate::volume::{Volume, unexpected};
+use crate::volume::{PAGE, Volume, unexpected};
 
 /// The most skipped files of a volume. Every transaction carries the list.
 const SKIPPED_MAX: usize = 64;
@@ -82,7 +85,48 @@ pub(crate) async fn skippable(volume: &Volume<'_>, ino: Ino) -> Result<Option<No
     if !has_room || !is_new || !has_level(volume).await? {
         return Ok(None);
     }
-    Ok(volume.node(View::Offer, Some(ino)).await?.filter(|node| node.kind != namespace::NewKind::Directory))
+    let Some(node) = volume.node(View::Offer, Some(ino)).await? else { return Ok(None) };
+    let must_cross = node.kind == namespace::NewKind::Directory || replaces_a_file(volume, &node).await?;
+    Ok((!must_cross).then_some(node))
+}
+
+/// Whether one of a file's names belongs, at the peer, to a file that was deleted here.
+async fn replaces_a_file(volume: &Volume<'_>, node: &Node) -> Result<bool> {
+    let (links, mut cursor) = (volume.parents(vec![node]).await?.entry(node).links, 0);
+    while let Some(page) = volume.scan(&TOMBSTONES, &mut cursor, PAGE).await? {
+        let deleted: Vec<Ino> = page.iter().map(|(ino, _)| Ino(*ino)).collect();
+        let ids = volume.ids(&deleted).await?;
+        let arrivals = volume.get_all(&ARRIVALS, &Vec::from_iter(ids.values().copied())).await?;
+        let bases = volume.nodes(View::Base, &deleted).await?;
+        let parents = volume.parents(bases.values().collect()).await?;
+        for (ino, id) in &ids {
+            let theirs = match arrivals.get(id) {
+                Some(arrival) => arrival.theirs.clone(),
+                None => bases.get(ino).map(|base| parents.entry(base)),
+            };
+            if theirs.is_some_and(|theirs| theirs.links.iter().any(|link| links.binary_search(link).is_ok()))
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a skipped file is left out of a new offer too.
+async fn stays_hidden(volume: &Volume<'_>, skipped: &Skipped, offer: &SnapshotInfo) -> Result<bool> {
+    let Some(file) = present(volume, skipped.ino).await? else { return Ok(false) };
+    if skipped.is_worth_retrying(&file, offer.time) {
+        return Ok(false);
+    }
+    if file.change == skipped.change {
+        return Ok(true);
+    }
+    // It may have been renamed over another file.
+    let query = TwoWayQuery::Nodes(Some(offer.number), vec![skipped.ino]);
+    let TwoWayAnswer::Nodes(nodes) = volume.ask(query).await? else { return Err(Error::Unreadable) };
+    let Some(node) = nodes.into_iter().flatten().next() else { return Ok(false) };
+    Ok(!replaces_a_file(volume, &node).await?)
 }
 
 /// Takes a [`skippable`] file out of the offer.
@@ -108,16 +152,18 @@ pub(crate) fn after_acceptance(volume: &Volume<'_>) -> Vec<Skipped> {
     remaining.map(|skipped| Skipped { is_hidden_in_base: true, ..*skipped }).collect()
 }
 
-/// The list for a new offer of the time `now`, and the steps that put the other files into that offer.
-pub(crate) async fn for_offer(volume: &Volume<'_>, now: Nanos) -> Result<(Vec<Step>, Vec<Skipped>)> {
+/// The list for a new offer, and the steps that put the other files into that offer.
+pub(crate) async fn for_offer(
+    volume: &Volume<'_>,
+    offer: &SnapshotInfo,
+) -> Result<(Vec<Step>, Vec<Skipped>)> {
     let (mut steps, mut all) = (Vec::new(), volume.skipped.clone());
     for skipped in &mut all {
         let id = volume.id(skipped.ino).await?;
-        let file = present(volume, skipped.ino).await?;
         // With an arrival, the merge has involved the file, and the peer must hear of the outcome.
         let has_arrival = volume.get(&ARRIVALS, id).await?.is_some();
-        skipped.is_hidden_in_offer =
-            !has_arrival && file.is_some_and(|file| !skipped.is_worth_retrying(&file, now));
+        let is_hidden = !has_arrival && stays_hidden(volume, skipped, offer).await?;
+        skipped.is_hidden_in_offer = is_hidden;
         if !has_arrival && !skipped.is_hidden_in_offer {
             // The index of changes may not list it.
             steps.push(ARRIVALS.put(id, &Arrival { ino: Some(skipped.ino), ..Arrival::default() }));

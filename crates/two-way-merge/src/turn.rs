@@ -188,7 +188,7 @@ async fn merge(volume: &mut Volume<'_>, site: Site<'_>) -> Result<u64> {
         volume.delete_staged().await?;
     }
     let offer = snapshot(volume, site, "").await?;
-    let (steps, skipped) = skipped::for_offer(volume, offer.time).await?;
+    let (steps, skipped) = skipped::for_offer(volume, &offer).await?;
     volume
         .advance_with(steps, skipped, |state| {
             (state.phase, state.offer, state.offered) = (Phase::Offering, Some(offer.number), offer.time);

@@ -206,6 +206,32 @@ fn a_file_that_does_not_fit_is_skipped_and_arrives_once_it_fits() -> anyhow::Res
 }
 
 #[test]
+fn a_damaged_save_by_rename_leaves_the_peer_its_version() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    for remedy in ["east write g 0 9000", "east rm g"] {
+        let sites = Sites::new()?;
+        sites.damage("east write new 0 9000; east mv new g")?;
+        ensure!(matches!(sites.run(), Some(Error::Unsendable(why)) if why.starts_with("/g ")));
+        ensure!(sites.has(WEST, "g"));
+        sites.world.script(remedy)?;
+        sites.check_recovers()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_skipped_file_that_is_renamed_over_another_leaves_the_peer_its_version() -> anyhow::Result<()> {
+    let (_turn, sites) = (with_bug(None), Sites::new()?);
+    sites.trouble(WEST).room = Some(0);
+    sites.world.script(LARGE)?;
+    sites.check_skips("big")?;
+    sites.world.script("east mv big g")?;
+    ensure!(matches!(sites.run(), Some(Error::NoSpace(_))) && sites.has(WEST, "g"));
+    sites.trouble(WEST).room = None;
+    sites.check_recovers()
+}
+
+#[test]
 fn a_file_with_too_many_names_is_skipped() -> anyhow::Result<()> {
     let (_turn, sites) = (with_bug(None), Sites::new()?);
     sites.world.script("east mkdir n; east put n/f 1")?;
