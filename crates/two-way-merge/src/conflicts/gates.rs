@@ -18,6 +18,7 @@ const XATTR: &[u8] = b"trusted.holdfast.conflict.gates";
 const RECORDED_MAX: usize = 32;
 
 const SEARCH_BY_ALL: u32 = 0o111;
+const SEARCH_BY_OWNER: u32 = 0o100;
 
 /// Who may search a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +43,11 @@ impl Gate {
         let acl = Fingerprint::of_attributes(&Attributes { xattrs, ..Attributes::default() });
         let gate = Gate { uid: directory.uid, gid: directory.gid, search_bits, acl };
         (search_bits != SEARCH_BY_ALL || list.is_some()).then_some(gate)
+    }
+
+    /// Whether nobody passes but root.
+    pub(crate) fn admits_only_root(&self) -> bool {
+        self.uid == 0 && self.search_bits & !SEARCH_BY_OWNER == 0
     }
 
     /// Whether it stops everyone whom `other` stops.

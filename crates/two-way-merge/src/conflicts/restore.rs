@@ -74,6 +74,10 @@ impl Restore<'_> {
             return Ok(Vec::new());
         }
         self.check_winner(Fingerprint::of_attributes(&present.attributes))?;
+        // This marks the attributes that a merge has taken from an exposed file.
+        if self.conflict.gates.iter().any(Gate::admits_only_root) {
+            return Err(self.refusal("would be open to users who could reach it at neither site"));
+        }
         Ok(vec![Step::ExpectMetadata(file, present.digest), Step::SetAttributes(file, attributes)])
     }
 

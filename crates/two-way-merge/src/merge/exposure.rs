@@ -244,7 +244,7 @@ impl Merge<'_> {
         let conflict =
             if is_ours { conflict.with(lost, won).won_there() } else { conflict.with(won, lost).won_here() };
         plan.steps.push(Step::ExpectMetadata(file.ino, file.digest));
-        self.keep_attributes(&mut plan, conflict, file.attributes.clone()).await?;
+        self.keep_attributes(&mut plan, conflict.about_exposure(), file.attributes.clone()).await?;
         plan.steps.push(Step::SetAttributes(file.ino, restricted));
         self.volume.commit(plan.steps).await
     }

@@ -43,13 +43,22 @@ pub(super) struct Conflict {
     theirs: (Change, Nanos, Place),
     /// Of this site's version and of the peer's.
     fingerprints: Option<(Fingerprint, Fingerprint)>,
+    /// The losing attributes would expose the file, so no resolution may restore them.
+    is_exposure: bool,
 }
 
 impl Conflict {
     fn at(rule: Rule, plan: &Plan, our_time: Nanos, ours: Place, theirs: Place) -> Conflict {
         let their_time = plan.arrival.their_time;
         let (ours, theirs) = ((Change::Changed, our_time, ours), (Change::Changed, their_time, theirs));
-        Conflict { rule, peer_wins: their_time > our_time, ours, theirs, fingerprints: None }
+        Conflict {
+            rule,
+            peer_wins: their_time > our_time,
+            ours,
+            theirs,
+            fingerprints: None,
+            is_exposure: false,
+        }
     }
 
     pub(super) fn new(rule: Rule, plan: &Plan, our_time: Nanos, name: Name) -> Conflict {
@@ -106,6 +115,10 @@ impl Conflict {
         Conflict { peer_wins: theirs > ours, ..self }
     }
 
+    pub(super) fn about_exposure(self) -> Conflict {
+        Conflict { is_exposure: true, ..self }
+    }
+
     pub(super) fn won_here(self) -> Conflict {
         Conflict { peer_wins: false, ..self }
     }
@@ -132,7 +145,8 @@ fn opened(mode: u32) -> Attributes {
 impl Merge<'_> {
     /// Plans the directory and the report of a conflict. Returns the name for its loser, if it has one.
     pub(super) async fn report(&self, plan: &mut Plan, conflict: Conflict) -> Result<Name> {
-        let origin = self.origin(plan, &conflict).await?.unwrap_or_default();
+        let mut origin = self.origin(plan, &conflict).await?.unwrap_or_default();
+        origin.gates.extend(conflict.is_exposure.then(|| private(0o700)));
         let sites = self.content.site.names;
         let (ours, theirs) = (
             self.party(&sites.ours, conflict.ours).await?,

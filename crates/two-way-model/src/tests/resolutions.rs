@@ -250,3 +250,16 @@ fn a_resolution_at_any_step_of_the_merge_is_refused_or_keeps_both_versions() -> 
     }
     Ok(())
 }
+
+#[test]
+fn keeping_the_loser_does_not_reopen_a_file_that_the_merge_has_restricted() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    for merger in 0..2 {
+        let world = after("east chmod d 700", "east chmod d 755; west put d/n 2", merger)?;
+        let outcome = resolve(&world, 0, Keep::Loser);
+        assert!(matches!(outcome, Err(Error::Refused(_))), "{outcome:?}");
+        resolve(&world, 0, Keep::Winner)?;
+        assert!(!can_read(&world, "d/n", 3, &[3]));
+    }
+    Ok(())
+}
