@@ -111,7 +111,7 @@ impl Restore<'_> {
         Ok(steps)
     }
 
-    /// The winner's attributes, unless they would open the loser's content to someone.
+    /// The winner's attributes, unless they would open the loser's content to someone. Another user's file keeps its own.
     fn attributes_in_place_of(&self, loser: &Node, winner: &Node) -> Result<Attributes> {
         let (old, new) = (&loser.attributes, &winner.attributes);
         if planted_bugs::is(Bug::ResolutionWidensAccess) {
@@ -121,6 +121,9 @@ impl Restore<'_> {
         let is_same_kind = std::mem::discriminant(&loser.kind) == std::mem::discriminant(&winner.kind);
         match is_same_kind {
             true if grants_no_more(new, old) => Ok(new.clone()),
+            true if self.conflict.report.rule == Rule::Name && is_saved_by_another_user(old, new) => {
+                Ok(old.clone())
+            }
             false if new.uid == old.uid => Ok(old.clone()),
             _ => Err(self.refusal(OTHER_ACCESS)),
         }
@@ -187,4 +190,13 @@ fn grants_no_more(new: &Attributes, old: &Attributes) -> bool {
     let has_same_users = new.gid == old.gid && gates::acl(new) == gates::acl(old);
     // The owner can change the mode anyway.
     new.uid == old.uid && (is_private || has_same_users) && new.mode & !old.mode & !0o700 == 0
+}
+
+/// Whether two files have different owners, and the loser is no more open to everyone else than the winner.
+fn is_saved_by_another_user(loser: &Attributes, winner: &Attributes) -> bool {
+    let (group, others) = ((loser.mode >> 3) & 0o7, loser.mode & 0o7);
+    loser.uid != winner.uid
+        && (loser.gid == winner.gid || group == others)
+        && gates::acl(loser) == gates::acl(winner)
+        && loser.mode & !winner.mode & !0o700 == 0
 }

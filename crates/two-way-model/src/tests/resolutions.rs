@@ -263,3 +263,19 @@ fn keeping_the_loser_does_not_reopen_a_file_that_the_merge_has_restricted() -> a
     }
     Ok(())
 }
+
+#[test]
+fn a_file_that_another_user_has_saved_is_restored_with_its_owner() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    let saved = "east put n 1; east give n 1; west put n 2; west give n 2";
+    let world = after("east touch g", saved, 0)?;
+    resolve(&world, 0, Keep::Loser)?;
+    world.converge()?;
+    assert_eq!(read(&world, "n").as_deref(), Some("1"));
+    assert_eq!(world.state().sites[1].stat("n").map(|attr| attr.uid), Some(USERS + 1));
+
+    let world = after("east touch g", saved, 0)?;
+    world.script("east chmod n 600")?;
+    assert!(matches!(resolve(&world, 0, Keep::Loser), Err(Error::Refused(_))));
+    Ok(())
+}
