@@ -20,7 +20,8 @@ use crate::report::{Change, Fingerprint, Rule};
 impl Merge<'_> {
     pub(super) async fn compare(&self, plan: &mut Plan, ours: &Node) -> Result<()> {
         // Only the root exists without a base, and in the first turn it takes the peer's attributes.
-        let base = self.volume.node(View::Base, plan.arrival.base).await?.unwrap_or_else(|| ours.clone());
+        let base = self.volume.node(View::Base, plan.arrival.base).await?;
+        let (is_first_turn, base) = (base.is_none(), base.unwrap_or_else(|| ours.clone()));
         plan.arrival.our_time = ours.ctime;
         if plan.arrival.theirs.is_none() {
             return self.deleted_there(plan, ours, &base).await;
@@ -32,7 +33,10 @@ impl Merge<'_> {
         let is_unlinked = ours.names.len() < base.names.len();
         let replaced =
             if is_unlinked { self.replaced_links(plan, &base, &ours.names).await? } else { Vec::new() };
-        let theirs = plan.theirs()?.attributes;
+        let mut theirs = plan.theirs()?.attributes;
+        if is_first_turn && self.keeps_root_closed(plan, ours, &theirs).await? {
+            theirs = ours.attributes.clone();
+        }
         let mut attributes = self.merge_attributes(plan, ours, theirs, Some(&base.attributes)).await?;
         if self.grants_unseen_privilege(plan, ours, &base, &attributes).await? {
             attributes.mode &= !SET_ID;

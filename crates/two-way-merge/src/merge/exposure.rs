@@ -73,6 +73,29 @@ impl Merge<'_> {
         Ok(count)
     }
 
+    /// Whether the root has files that the peer's attributes would expose in the first turn. These then lose a conflict.
+    pub(super) async fn keeps_root_closed(
+        &self,
+        plan: &mut Plan,
+        root: &Node,
+        theirs: &Attributes,
+    ) -> Result<bool> {
+        let is_narrower = Gate::of_directory(&root.attributes).is_some_and(|ours| {
+            Gate::of_directory(theirs).is_none_or(|theirs| ours.implies(&theirs) && !theirs.implies(&ours))
+        });
+        if root.ino != Ino::ROOT || !is_narrower || self.volume.list(root.ino, 0, 1).await?.is_empty() {
+            return Ok(false);
+        }
+        let conflict = Conflict::within(Rule::Attributes, plan, root)
+            .with(Change::of(&root.attributes), Change::of(theirs))
+            .with_fingerprints(
+                Fingerprint::of_attributes(&root.attributes),
+                Fingerprint::of_attributes(theirs),
+            );
+        self.keep_attributes(plan, conflict.won_here().about_exposure(), theirs.clone()).await?;
+        Ok(true)
+    }
+
     /// Whether the peer has changed who can reach the files of this site: by the attributes or the parent of any inode.
     async fn has_peer_changed_paths(&self) -> Result<bool> {
         let (mut cursor, max) = (0, self.content.site.limits.inodes);

@@ -279,3 +279,20 @@ fn a_file_that_another_user_has_saved_is_restored_with_its_owner() -> anyhow::Re
     assert!(matches!(resolve(&world, 0, Keep::Loser), Err(Error::Refused(_))));
     Ok(())
 }
+
+#[test]
+fn pairing_does_not_open_a_private_root_that_has_files() -> anyhow::Result<()> {
+    let (_turn, world) = (with_bug(None), World::new(0));
+    world.script("west put secret 1")?;
+    let close = Step::SetAttributes(types::Ino::ROOT, Attributes { mode: 0o700, ..Attributes::default() });
+    world.state().sites[1].run(Command::TwoWay(VOLUME, TwoWayChange::Transaction(vec![close])));
+    world.converge()?;
+    for site in 0..2 {
+        let won = Vec::from_iter(world.conflicts(site)?.into_iter().map(|one| one.report.winner.change));
+        assert_eq!(format!("{won:?}"), format!("[Set({}, 0, 0, 0)]", 0o700));
+    }
+    // The arbiter has the closed root too, or its attributes would not match the winner's.
+    let refusal = resolve(&world, 0, Keep::Loser).expect_err("it would open the root");
+    assert!(refusal.to_string().contains("at neither site"), "{refusal}");
+    Ok(())
+}
