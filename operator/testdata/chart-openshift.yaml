@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 1da2b289
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 35408f8e
 ---
 apiVersion: v1
 kind: Namespace
