@@ -49,6 +49,9 @@ const VARIANTS: u64 = 4;
 /// The size of every extent, so that a write replaces all of a file.
 const EXTENT: u32 = 8 << 10;
 
+/// Far more simulated time than a history needs.
+const DURATION_MAX: Duration = Duration::from_secs(2 * 3_600);
+
 /// What happens in a history beside the usual events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Theme {
@@ -108,7 +111,8 @@ pub fn run(seed: u64, counts: &mut Counts) -> anyhow::Result<()> {
         events.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
         anyhow::Ok(())
     };
-    runtime.block_on(history).with_context(|| format!("seed {seed} ({theme:?})"))
+    let bounded = async { tokio::time::timeout(DURATION_MAX, history).await.context("it does not end")? };
+    runtime.block_on(bounded).with_context(|| format!("seed {seed} ({theme:?})"))
 }
 
 /// Each state of an installation's files, with the second in which it began.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bucket::{Recovery, RecoveryError};
+use extents::CurrentRow;
 use namespace::{Answer, MemoryRows, Query};
 use status::bucket::BucketState;
 
@@ -114,8 +115,9 @@ impl World {
                 bail!("no row")
             };
             let extents = self.mounts[id.volume.0 as usize - 1].extents(&self.leader);
-            let read =
-                extents.read(&rows[0], 0..EXTENT).await.with_context(|| format!("read {:?}", rows[0]))?;
+            // As a mount does, which turns to the bucket if the disk of a restored group is gone.
+            let read = extents.read_following(&rows[0], 0..EXTENT, async || CurrentRow::Live(rows[0]));
+            let read = read.await.with_context(|| format!("read {:?}", rows[0]))?;
             ensure!(read == content(id, EXTENT), "extent {id} differs");
             self.objects.count(
                 if rows[0].is_offloaded() { "reads from the bucket" } else { "reads from the disk" },

@@ -226,7 +226,14 @@ impl World {
         self.objects.count("takeovers", 1);
         self.work_beside(&mut rebuilt, beside).await?;
         self.await_refusal(&mut rebuilt).await?;
-        if variant == 3 && rebuilt.state() != BucketState::Refused {
+        if rebuilt.state() == BucketState::Refused {
+            // A turn that was under way has overwritten the takeover, so the rebuild is the one that must yield.
+            ensure!(self.state() != BucketState::Refused, "both installations are refused");
+            self.objects.count("takeovers that lost a race", 1);
+            self.keep_loser(rebuilt);
+            return self.check().await;
+        }
+        if variant == 3 {
             let original = std::mem::replace(self, rebuilt);
             self.keep_loser(original);
             return self.check().await;
