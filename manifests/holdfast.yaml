@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum cc8c026d
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum eb38bdf3
 ---
 apiVersion: v1
 kind: Namespace

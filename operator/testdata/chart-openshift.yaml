@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 35408f8e
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 5067f649
 ---
 apiVersion: v1
 kind: Namespace

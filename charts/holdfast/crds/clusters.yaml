@@ -275,8 +275,25 @@ spec:
                     nullable: true
                     pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
                     type: string
+                  keepDeletedDays:
+                    description: 'The days for which deleted and overwritten data stays in the bucket, from 1 to 3650. Default: 1.'
+                    format: int64
+                    maximum: 3650.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   privateCA:
                     description: 'Trust the certificates in the Secret''s key `ca.crt` instead of the public ones. Default: false.'
+                    nullable: true
+                    type: boolean
+                  proxy:
+                    description: 'URL of an HTTP proxy for the S3 and STS servers, or `env` for the pods'' `HTTPS_PROXY` and `NO_PROXY`. Default: none.'
+                    maxLength: 512
+                    nullable: true
+                    pattern: ^(env|https?://[A-Za-z0-9._:\[\]-]+/?)$
+                    type: string
+                  proxyCredentials:
+                    description: 'Log in to `proxy` with the `USER:PASSWORD` in the Secret''s key `proxyCredentials`. Default: false.'
                     nullable: true
                     type: boolean
                   region:
@@ -284,6 +301,12 @@ spec:
                     maxLength: 64
                     nullable: true
                     pattern: ^[A-Za-z0-9_-]+$
+                    type: string
+                  roleARN:
+                    description: 'The role that `webIdentity` assumes. Default: the one that the platform gives to the pods.'
+                    maxLength: 2048
+                    nullable: true
+                    pattern: ^arn:[!-~]+$
                     type: string
                   rpoSeconds:
                     description: 'The most seconds of changes that a rebuild may lose, from 2 to 3600. Default: 60.'
@@ -293,12 +316,33 @@ spec:
                     nullable: true
                     type: integer
                   secretName:
-                    description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `recoveryKey`, and optionally `AWS_SESSION_TOKEN` and `ca.crt`. Keep a copy of `recoveryKey` outside the cluster: a rebuild needs it.'
+                    description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `recoveryKey`, and optionally `AWS_SESSION_TOKEN` and `ca.crt`. Keep a copy of `recoveryKey` outside the cluster: a rebuild needs it. With `webIdentity`, it needs no access key.'
                     maxLength: 253
                     minLength: 1
                     type: string
+                  serviceAccountAnnotations:
+                    additionalProperties:
+                      type: string
+                    description: Annotations of the ServiceAccounts of the metadata replicas and the agents, for example `eks.amazonaws.com/role-arn`.
+                    type: object
+                  stsEndpoint:
+                    description: 'URL of the STS server for `webIdentity`. Default: `endpoint`, or AWS STS in `region`.'
+                    maxLength: 512
+                    nullable: true
+                    pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
+                    type: string
+                  tokenAudience:
+                    description: 'The audience of the token of `webIdentity`. Default: `sts.amazonaws.com` with `roleARN`, and otherwise the platform''s token.'
+                    maxLength: 512
+                    minLength: 1
+                    nullable: true
+                    type: string
                   virtualHosted:
                     description: 'Put the bucket''s name into the host name of `endpoint` instead of the path. Default: false.'
+                    nullable: true
+                    type: boolean
+                  webIdentity:
+                    description: 'Use temporary credentials for the pods'' ServiceAccount instead of access keys. Default: false.'
                     nullable: true
                     type: boolean
                 required:

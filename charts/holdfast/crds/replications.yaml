@@ -178,7 +178,7 @@ spec:
                 nullable: true
                 type: string
               state:
-                description: '`idle`, `syncing`, `demoting`, `promoting`, `paused`, `stalled` or `split-brain`.'
+                description: '`idle`, `syncing`, `demoting`, `promoting`, `paused`, `stalled`, `degraded` or `split-brain`.'
                 nullable: true
                 type: string
             type: object
