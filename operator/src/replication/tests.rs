@@ -100,7 +100,7 @@ fn new_conflicts_raise_one_event() {
 
 #[test]
 fn skipped_files_and_warnings_reach_the_resource() {
-    let (group, text) = (group(json!({"role": "member"}), "member"), Some("why".to_owned()));
+    let (group, text) = (group(json!({"role": "Member"}), "Member"), Some("why".to_owned()));
     let degraded = ReplicationReport { message: text.clone(), ..actual("member", "degraded") };
     let warned = ReplicationReport { warning: text.clone(), ..actual("member", "idle") };
     for report in [degraded, warned] {
