@@ -60,7 +60,7 @@ fn suites() -> Vec<(Suite, Body)> {
             shared::nodes::run(run, tally, shared::nodes::COHERENCE)
         }),
         suite("shared::killed", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
-        suite("shared::cached", Gate, |run, tally| {
+        suite("shared::cached", Full, |run, tally| {
             shared::nodes::run_in(run, tally, Some("cached"), shared::nodes::TIMED)
         }),
         suite("shared::strict", Full, |run, tally| {
@@ -111,7 +111,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("snapshots::one-machine", Gate, system::snapshots::run),
         suite("snapshots::cluster", Gate, system::snapshots::in_cluster),
         suite("policies::one-machine", Gate, system::policies::run),
-        suite("policies::cluster", Gate, system::policies::in_cluster),
+        suite("policies::cluster", Full, system::policies::in_cluster),
         suite("policies::faults", Full, system::policies::under_faults),
         suite("policies::zstd", Full, system::policies::beside_zstd),
         suite("export::sources", Gate, system::export::run),
