@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: crash and fault simulation, by the program of crates/sim.
+//! `cargo xtask sim`: crash and fault simulation, by the program of crates/testing/sim.
 
 use std::process::Command;
 

@@ -57,5 +57,5 @@ fn missing_in_feature_set() -> anyhow::Result<Findings> {
     };
     let (of_workspace, of_set) = (resolved(&["--workspace"])?, resolved(&["--package", FEATURE_SET])?);
     let missing = of_workspace.difference(&of_set);
-    Ok(missing.map(|line| format!("crates/{FEATURE_SET}/Cargo.toml does not reach {line}")).collect())
+    Ok(missing.map(|line| format!("crates/testing/{FEATURE_SET}/Cargo.toml does not reach {line}")).collect())
 }

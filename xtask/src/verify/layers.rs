@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn only_the_installed_package_is_not_called_as_its_folder() {
         for (package, folder, right) in [
-            ("store", "crates/store", true),
+            ("store", "crates/data/store", true),
             ("holdfast", "cli", true),
             ("store", "cli", false),
             ("holdfast", "client", false),

@@ -10,7 +10,7 @@ use super::{OpFigures, VolumeUsage, text};
 use crate::fixtures::{blank_report, job};
 
 /// Its tables have a row for each metric: `| name | type | labels | help |`.
-const PAGE: &str = include_str!("../../../../docs/reference/metrics.md");
+const PAGE: &str = include_str!("../../../../../docs/reference/metrics.md");
 
 /// Two reads, one of which failed.
 fn reads() -> OpFigures {

@@ -54,7 +54,7 @@ fn networks_match_peers_of_either_socket_family() {
 #[tokio::test]
 async fn the_reference_lists_every_metric() {
     let gateway = Fixture::new(&["data"]).await.gateway();
-    let (metrics, page) = (gateway.metrics(), include_str!("../../../docs/reference/metrics.md"));
+    let (metrics, page) = (gateway.metrics(), include_str!("../../../../docs/reference/metrics.md"));
     metrics.request("nfs3", "read", "ok", Duration::ZERO);
     metrics.refused("network");
     metrics.set_state("clients", 1);

@@ -21,7 +21,7 @@ pub const SCRATCH_VARIABLE: &str = "HOLDFAST_SCRATCH";
 
 /// The root of the workspace.
 pub fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in crates/")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("this crate is in crates/testing/")
 }
 
 /// Everything we build or keep between runs lies below it.
