@@ -185,6 +185,7 @@ fn suites() -> Vec<(Suite, Body)> {
                 &["ephemeral", "by-hand", "bad-input", "rights", "deleted-node", "reinstall", "secrets"],
             )
         }),
+        exclusive("cluster::upgrade", Full, |_, tally| kubernetes::full(tally, 3, &["upgrade"])),
         exclusive("cluster::one-node", Full, |_, tally| {
             kubernetes::full(tally, 1, &["claim", "churn", "arenas"])
         }),

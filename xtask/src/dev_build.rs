@@ -66,11 +66,28 @@ pub fn clippy(packages: &[&str]) -> Command {
     command
 }
 
-/// The command that runs the documentation tests of the workspace.
-pub fn doc_tests() -> Command {
-    let mut command = cargo("test", &[]);
-    command.arg("--doc");
-    command
+/// The command that runs the documentation tests of the workspace, if it has any.
+///
+/// Looking for them takes rustdoc about a minute, even if there are none.
+pub fn doc_tests() -> anyhow::Result<Option<Command>> {
+    for file in tree::files()?.iter().filter(|file| file.extension().is_some_and(|ending| ending == "rs")) {
+        if tree::text(file)?.is_some_and(|source| has_example(&source)) {
+            let mut command = cargo("test", &[]);
+            command.arg("--doc");
+            return Ok(Some(command));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a doc comment in `source` has a fenced code block that is not marked as `text`.
+fn has_example(source: &str) -> bool {
+    let comments = source
+        .lines()
+        .map(str::trim)
+        .filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    let fences = comments.filter_map(|comment| comment.trim().strip_prefix("```"));
+    fences.step_by(2).any(|language| language != "text")
 }
 
 /// Where the build puts the binary with this name.
@@ -137,4 +154,16 @@ pub fn tests(packages: &[&str]) -> anyhow::Result<Vec<TestProgram>> {
     }
     programs.sort_by_key(TestProgram::name);
     Ok(programs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_example;
+
+    #[test]
+    fn only_code_blocks_count_as_examples() {
+        assert!(!has_example("/// No block.\nfn a() {}\n"));
+        assert!(!has_example("//! ```text\n//! a -> b\n//! ```\n"));
+        assert!(has_example("//! ```text\n//! ```\n    /// ```\n    /// a();\n    /// ```\n"));
+    }
 }

@@ -217,7 +217,10 @@ fn run_suite(
             Ok(())
         }
         Kind::Unit { .. } => unit::run(run, one, tally, output),
-        Kind::DocTests => unit::run_program(&mut dev_build::doc_tests(), None, tally, output),
+        Kind::DocTests => match dev_build::doc_tests()? {
+            Some(mut command) => unit::run_program(&mut command, None, tally, output),
+            None => Ok(()),
+        },
         Kind::Simulation => simulation::run(run, one, tally, output),
         Kind::System => system::run(run, one, tally, output),
     }

@@ -10,7 +10,7 @@ use super::lab::Lab;
 use super::{TEST_IMAGE, Up};
 
 /// The checks that run on every merge.
-const SMOKE: &[&str] = &["values", "modes", "sanity", "nodes", "shared", "upgrade", "reinstall"];
+const SMOKE: &[&str] = &["values", "modes", "sanity", "nodes", "shared"];
 
 /// Runs [`SMOKE`] on three nodes, with prebuilt Kubernetes binaries if they are available.
 pub fn smoke(tally: &mut Tally) -> anyhow::Result<()> {
