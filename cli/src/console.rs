@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 
+use admin_api::console::{Backend, CODE_LIFETIME};
 use admin_api::exact;
 use anyhow::Context;
 use daemon::runtime::on_this_thread;
@@ -15,7 +16,6 @@ use operator::KubeOptions;
 use serde_json::Value;
 use status::api::WhoAmI;
 use tokio::net::TcpListener;
-use web_console::{Backend, CODE_LIFETIME};
 
 use crate::args::ConsoleArgs;
 use crate::output::{note, print_line};
@@ -35,7 +35,7 @@ pub fn run(args: &ConsoleArgs) -> anyhow::Result<ExitCode> {
         let minutes = CODE_LIFETIME.as_secs() / 60;
         note(format!("open this link within {minutes} minutes; Ctrl-C stops the console"));
         note("a link works once, and a new one for another browser then appears");
-        web_console::serve(listener, server).await.context("cannot serve the console")
+        admin_api::console::serve(listener, server).await.context("cannot serve the console")
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -82,9 +82,9 @@ fn with_context(answer: &[u8], options: KubeOptions) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use admin_api::console::Backend;
     use operator::{KubeOptions, Tunnel};
     use serde_json::{Value, json};
-    use web_console::Backend;
 
     use super::{Server, WHOAMI, resolved};
 

@@ -14,7 +14,7 @@
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
 //! | `links` | the table of links in `holdfast status` |
 //! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
-//! | `console` | `holdfast console`; the pages are in the crate `web-console` |
+//! | `console` | `holdfast console`; the pages are in the crate `admin-api` |
 //! | `site`, `replication`, `conflict` | the commands that connect sites and replicate volumes between them |
 //! | `token`, `join` | `holdfast token`; the flags `--init` and `--join` |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |

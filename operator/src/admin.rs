@@ -94,8 +94,8 @@ async fn connection(stream: TcpStream, api: Arc<Api<Kubernetes>>) -> anyhow::Res
 }
 
 async fn respond(api: Arc<Api<Kubernetes>>, request: Request<Incoming>) -> Result<Reply, Failure> {
-    let page = web_console::asset(request.uri().path()).filter(|_| request.method() == Method::GET);
-    if let Some(response) = page.or_else(|| web_console::refuse_foreign_origin(request.headers())) {
+    let page = admin_api::console::asset(request.uri().path()).filter(|_| request.method() == Method::GET);
+    if let Some(response) = page.or_else(|| admin_api::console::refuse_foreign_origin(request.headers())) {
         return Ok(response.map(Either::Left));
     }
     let caller = tokens::authenticate(&api.backend().operator, request.headers()).await?;

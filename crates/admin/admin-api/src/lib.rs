@@ -12,8 +12,10 @@
 //! | `history` | the last hour, for graphs |
 //! | `routes`, `message`, `stream` | URL paths; calls, replies and failures; streamed bodies |
 //! | `forward` | calls and replies of any size as RPC messages |
+//! | `console` | the web console: its pages, and the checks on requests from browsers |
 
 mod api;
+pub mod console;
 pub mod exact;
 pub mod forward;
 mod history;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meta_client::MetaService;
-use replication::{Error, Site};
+use one_way::{Error, Site};
 use sites::protocol::Record;
 use two_way::SiteNames;
 
@@ -11,7 +11,7 @@ use crate::peer::Channel;
 use crate::standing::Standing;
 
 pub(crate) enum Engine {
-    OneWay(Box<replication::Replicator>),
+    OneWay(Box<one_way::Replicator>),
     TwoWay(Box<two_way::Replicator>, Arc<dyn MetaService>),
 }
 
@@ -29,7 +29,7 @@ impl Engine {
     /// `our_name` is the other site's name for this one.
     pub(crate) fn new(site: Site, record: &Record, link: Arc<Channel>, our_name: &str) -> Engine {
         if !record.two_way {
-            return Engine::OneWay(Box::new(replication::Replicator::new(site, &record.spec.name, link)));
+            return Engine::OneWay(Box::new(one_way::Replicator::new(site, &record.spec.name, link)));
         }
         let names = SiteNames { ours: our_name.to_owned(), theirs: record.spec.site.clone() };
         Engine::TwoWay(
@@ -87,7 +87,7 @@ impl Engine {
     pub(crate) fn figures(&self) -> Figures {
         match self {
             Engine::OneWay(engine) => {
-                let replication::Status { problem, sent_bytes, received_bytes, rounds, .. } = engine.status();
+                let one_way::Status { problem, sent_bytes, received_bytes, rounds, .. } = engine.status();
                 Figures { problem, bytes: sent_bytes + received_bytes, rounds, skipped: Vec::new() }
             }
             Engine::TwoWay(engine, _) => {
@@ -103,7 +103,7 @@ impl Engine {
     pub(crate) async fn standing(&self) -> Standing {
         let Engine::OneWay(engine) = self else { return Standing::default() };
         let Ok((role, sizes)) = engine.role_and_sizes().await else { return Standing::default() };
-        Standing { is_secondary: role == replication::Role::Secondary, sizes, ..Standing::default() }
+        Standing { is_secondary: role == one_way::Role::Secondary, sizes, ..Standing::default() }
     }
 
     /// Ends the sessions that outlast a step.

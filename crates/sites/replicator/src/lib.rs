@@ -1,6 +1,6 @@
 //! The replicator process (`holdfast replicator`): transfers replicated volumes between this cluster and other sites.
 //!
-//! It keeps no state. Its settings come from the metadata leader (crate `sites`), and the engines (crates `replication` and
+//! It keeps no state. Its settings come from the metadata leader (crate `sites`), and the engines (crates `one-way` and
 //! `two-way`) keep their progress in the metadata. docs/FORMATS/sites.md describes the protocols.
 //!
 //! | module | has |

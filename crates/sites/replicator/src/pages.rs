@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use daemon::certificate::with_certificate;
 use daemon::http::{Live, Pages};
 use daemon::stream::Streamed;
-use replication::BoxFuture;
+use one_way::BoxFuture;
 use status::quota::{Page, QuotaRequest};
 use status::{Report, UpState};
 

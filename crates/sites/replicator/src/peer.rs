@@ -7,7 +7,7 @@ use std::time::Duration;
 use identity::bundle::fingerprints;
 use identity::{BundleError, Credentials, ForeignTrust, Role};
 use message_kinds::{SITE_CALL, SITE_HELLO};
-use replication::BoxFuture;
+use one_way::BoxFuture;
 use rpc::{CallError, Link, Repeat};
 use sites::protocol::Record;
 use status::replication::{CLOCK_SKEW_MAX_SECONDS, LinkReport, ReplicationSpec, SiteIdentity, SiteSpec};
@@ -197,7 +197,7 @@ pub(crate) struct Channel {
     pub(crate) replication: String,
 }
 
-impl replication::Link for Channel {
+impl one_way::Link for Channel {
     /// A call has no timeout, because a bandwidth limit may delay it. It fails when the connection does.
     fn call(&self, mut request: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         Box::pin(async move {

@@ -15,7 +15,7 @@ use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir}
 use daemon::stdout::notify;
 use daemon::{figures, http};
 use identity::Role;
-use replication::Site;
+use one_way::Site;
 
 use crate::pages::ReplicatorPages;
 use crate::port::Port;

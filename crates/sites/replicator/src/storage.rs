@@ -7,7 +7,7 @@ use codec::{MasterKeys, VolumeKey};
 use extents::{Extents, Placement};
 use meta_client::MetaService;
 use namespace::{Answer, Command, Envelope, PolicyChange, Reply, SessionInfo, VolumeInfo};
-use replication::{BoxFuture, Storage};
+use one_way::{BoxFuture, Storage};
 use types::{Errno, SessionId, VolumeId};
 
 /// Reads the master keys. It is called for each transfer, so a rotation needs no restart.

@@ -9,7 +9,7 @@ use anyhow::Context;
 use extents::Placement;
 use identity::ForeignTrust;
 use message_kinds::REPLICATOR;
-use replication::Site;
+use one_way::Site;
 use rpc::Repeat;
 use sites::protocol::{Assignment, CheckIn, Task};
 use status::replication::{SiteIdentity, SiteSpec};

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use extents::Placement;
-use replication::{Error, ErrorKind, Site};
+use one_way::{Error, ErrorKind, Site};
 use sites::protocol::{Progress, Task};
 use status::replication::Verification;
 use tokio::sync::watch;

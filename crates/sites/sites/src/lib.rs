@@ -16,8 +16,8 @@ mod registry;
 mod report;
 mod validate;
 
+use one_way::{Error, ErrorKind};
 pub use registry::Registry;
-use replication::{Error, ErrorKind};
 
 fn refused(why: impl ToString) -> Error {
     Error::new(ErrorKind::Refused, why)

@@ -6,8 +6,8 @@ use std::time::Duration;
 use clock::Clock;
 use identity::Credentials;
 use meta_client::MetaService;
+use one_way::{Error, ErrorKind, Role, control};
 use placement::Driver;
-use replication::{Error, ErrorKind, Role, control};
 use status::admin::AdminAnswer;
 use status::replication::{
     ReplicationChange as Change, ReplicationRequest, ReplicationRole, ReplicationSpec, Requests, SiteSpec,

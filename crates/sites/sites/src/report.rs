@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use replication::{Error, Role};
+use one_way::{Error, Role};
 use status::replication::{
     LinkReport, ReplicationReport, ReplicationRole, ReplicationState, SiteIdentity, SiteReport, SitesReport,
 };
@@ -96,7 +96,7 @@ impl Registry {
                 conflicts: summary.open_conflicts,
             });
         }
-        let row = replication::control::state(service, &record.spec.name).await?;
+        let row = one_way::control::state(service, &record.spec.name).await?;
         let (role, state) = match row.role {
             Role::Primary => (ReplicationRole::Primary, ReplicationState::Idle),
             Role::Demoting => (ReplicationRole::Primary, ReplicationState::Demoting),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use identity::ForeignTrust;
-use replication::Error;
+use one_way::Error;
 use status::replication::{BANDWIDTH_LIMIT_MIN, RPO_SECONDS, ReplicationSpec, SiteSpec};
 use types::ByteSize;
 

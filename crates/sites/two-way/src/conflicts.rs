@@ -6,9 +6,9 @@ use status::admin::AdminAnswer;
 use status::conflict::{
     ConflictAction, ConflictCursor, ConflictPage, ConflictReport, ConflictRequest, ConflictSide,
 };
-use two_way_merge::conflicts::{self, Conflict, Keep};
-use two_way_merge::{CONFLICTS_DIRECTORY, Error, LOSER, Party, control, printable};
 
+use crate::algorithm::conflicts::{self, Conflict, Keep};
+use crate::algorithm::{CONFLICTS_DIRECTORY, Error, LOSER, Party, control, printable};
 use crate::control::OnLeader;
 
 /// The most conflicts in an answer.

@@ -3,12 +3,12 @@
 use meta_client::MetaService;
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, Envelope, Query, Reply};
-use replication::{Error, ErrorKind};
-pub use two_way_merge::Side;
-pub use two_way_merge::control::Summary;
-use two_way_merge::{Io, Metadata, control, printable};
+use one_way::{Error, ErrorKind};
 use types::VolumeId;
 
+pub use crate::algorithm::Side;
+pub use crate::algorithm::control::Summary;
+use crate::algorithm::{Io, Metadata, control, printable};
 use crate::error::{public, unavailable};
 
 /// A volume in the leader's own process, where commands need no session.

@@ -1,7 +1,8 @@
 //! Translates between the errors of the merge and those of replication, which cross the link and reach users.
 
-use replication::{Error, ErrorKind};
-use two_way_merge::Error as MergeError;
+use one_way::{Error, ErrorKind};
+
+use crate::algorithm::Error as MergeError;
 
 pub(crate) fn unavailable(error: impl ToString) -> MergeError {
     MergeError::Unavailable(error.to_string())

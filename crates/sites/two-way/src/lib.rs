@@ -1,7 +1,8 @@
-//! Runs two-way replication on a cluster. The crate `two-way-merge` has the logic, and this one its I/O.
+//! Runs two-way replication on a cluster. [`algorithm`] has the logic, and the other modules its I/O.
 //!
 //! | module | has |
 //! |---|---|
+//! | [`algorithm`] | turns, the transfer and the three-way merge, without I/O |
 //! | `replicator` | the object that a process drives, and the frames on the link |
 //! | `local`, `writer` | a volume's metadata and disks; the session of a turn |
 //! | `replay` | the replay of intents that a lost mount has left behind |
@@ -9,6 +10,7 @@
 //! | `error` | the translation of errors |
 extern crate alloc;
 
+pub mod algorithm;
 pub mod conflicts;
 pub mod control;
 mod error;
@@ -17,6 +19,6 @@ mod replay;
 mod replicator;
 mod writer;
 
+pub use algorithm::control::Summary;
+pub use algorithm::{Round, Side, SiteNames};
 pub use replicator::{Replicator, Status};
-pub use two_way_merge::control::Summary;
-pub use two_way_merge::{Round, Side, SiteNames};

@@ -8,11 +8,11 @@ use namespace::two_way::TwoWayChange;
 use namespace::{
     Answer, ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query, Reply, VolumeInfo,
 };
-use replication::{ErrorKind, Site};
+use one_way::{ErrorKind, Site};
 use tokio::sync::OnceCell;
-use two_way_merge::{Error, Io, Limits, Metadata, SiteNames, Storage};
 use types::{Ino, PathPolicy, SessionId, VolumeId};
 
+use crate::algorithm::{self, Error, Io, Limits, Metadata, SiteNames, Storage};
 use crate::error::unavailable;
 use crate::writer::Writer;
 
@@ -32,8 +32,8 @@ impl Local {
         Ok(Local { site: site.clone(), info, reader: OnceCell::new(), writer: OnceCell::new() })
     }
 
-    pub(crate) fn for_merge<'a>(&'a self, names: &'a SiteNames) -> two_way_merge::Site<'a> {
-        two_way_merge::Site { metadata: self, storage: self, names, limits: Limits::default() }
+    pub(crate) fn for_merge<'a>(&'a self, names: &'a SiteNames) -> algorithm::Site<'a> {
+        algorithm::Site { metadata: self, storage: self, names, limits: Limits::default() }
     }
 
     pub(crate) async fn writer(&self) -> Result<&Writer, Error> {

@@ -3,9 +3,9 @@
 //! Mounts of a two-way volume log nothing, so such intents date from before the replication or from its first second.
 
 use namespace::{Answer, Attr, LeaseAction, LeaseRequest, LeaseResponse, Query, ReplayPlan, Reply};
-use two_way_merge::{Error, Metadata};
 use types::{Errno, Ino};
 
+use crate::algorithm::{Error, Metadata};
 use crate::error::unavailable;
 use crate::local::Local;
 use crate::writer::Writer;

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::wire_enum;
-use replication::{Error, ErrorKind, Link, Site, frame};
-use two_way_merge::protocol::{Request, Response};
-use two_way_merge::{Io, Peer, Round, SiteNames, printable};
+use one_way::{Error, ErrorKind, Link, Site, frame};
 use types::VolumeId;
 
 use self::inquiry::Checked;
+use crate::algorithm::protocol::{Request, Response};
+use crate::algorithm::{self, Io, Peer, Round, SiteNames, printable};
 use crate::error::{of_peer, public, unavailable};
 use crate::local::Local;
 
@@ -95,14 +95,14 @@ impl Replicator {
         problem.map_or(Ok(total), Err)
     }
 
-    async fn take_turn(&self, position: usize) -> Result<Option<Round>, two_way_merge::Error> {
+    async fn take_turn(&self, position: usize) -> Result<Option<Round>, algorithm::Error> {
         self.close().await;
         let local = Arc::new(Local::open(&self.site, self.volumes[position]).await?);
         *lock(&self.current) = Some(Arc::clone(&local));
         let remote = Remote { replicator: self, position: position as u32 };
         let peer = Checked::new(self, position as u32, &local, &remote);
         let outcome = match local.replay_abandoned().await {
-            Ok(()) => two_way_merge::take_turn(local.for_merge(&self.names), &peer).await,
+            Ok(()) => algorithm::take_turn(local.for_merge(&self.names), &peer).await,
             Err(error) => Err(error),
         };
         self.close().await;
@@ -122,8 +122,8 @@ impl Replicator {
         outcome
     }
 
-    async fn list_skipped(&self, position: usize, local: &Local) -> Result<(), two_way_merge::Error> {
-        let (files, volume) = (two_way_merge::skipped_files(local).await?, printable(&local.info.name));
+    async fn list_skipped(&self, position: usize, local: &Local) -> Result<(), algorithm::Error> {
+        let (files, volume) = (algorithm::skipped_files(local).await?, printable(&local.info.name));
         let files = files.iter().map(|why| format!("in volume {volume}, {why}")).collect();
         lock(&self.status).skipped.insert(position, files);
         Ok(())
@@ -155,8 +155,8 @@ impl Replicator {
         };
         let local = self.open_paired(position, volumes).await?;
         self.check_receiver(position, &local, &request).await.map_err(public)?;
-        two_way_merge::answer(local.for_merge(&self.names), request).await.map_err(|error| match error {
-            two_way_merge::Error::Unsendable(why) => {
+        algorithm::answer(local.for_merge(&self.names), request).await.map_err(|error| match error {
+            algorithm::Error::Unsendable(why) => {
                 let why = format!("in volume {}, {why}", printable(&local.info.name));
                 let error = Error::new(ErrorKind::Refused, why);
                 *lock(&self.unsent) = Some((position as usize, self.site.clock.elapsed(), error.clone()));
@@ -206,7 +206,7 @@ impl Peer for Remote<'_> {
                 Ok(Message::Failed(error)) | Err(error @ Error { kind: ErrorKind::Mismatch, .. }) => {
                     Err(of_peer(error))
                 }
-                _ => Err(two_way_merge::Error::Malformed("check that its role is arbiter or member")),
+                _ => Err(algorithm::Error::Malformed("check that its role is arbiter or member")),
             }
         })
     }

@@ -10,12 +10,12 @@ use meta_client::{Session, SharedSession};
 use namespace::limits::UNPINNED_MAX;
 use namespace::two_way::{Source, Step, TwoWayChange};
 use namespace::{Answer, Command, ExtentRow, Query, Replay, Reply, SessionInfo, VolumeInfo};
-use replication::{ErrorKind, Intake, Site};
+use one_way::{ErrorKind, Intake, Site};
 use tokio::sync::OnceCell;
-use two_way_merge::Error;
 use types::{ExtentId, Ino, PathPolicy};
 
 use self::arrivals::Page;
+use crate::algorithm::Error;
 use crate::error::unavailable;
 
 const FULL: &str = "the disks are too full for the peer's changes; add disks or free space";

@@ -7,7 +7,7 @@ use namespace::limits::INLINE_MAX;
 use namespace::two_way::Name;
 use namespace::{Command, FallocateMode, FileKind, NewKind, RenameMode, Reply, SetAttr, SetTime, XattrMode};
 use random::Random;
-use two_way_merge::CONFLICTS_DIRECTORY;
+use two_way::algorithm::CONFLICTS_DIRECTORY;
 use types::Ino;
 
 use crate::cluster::{Cluster, ROOT};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use random::Random;
-use two_way_merge::conflicts::{self, Keep};
-use two_way_merge::{Error, Limits, Round, control};
+use two_way::algorithm::conflicts::{self, Keep};
+use two_way::algorithm::{Error, Limits, Round, control};
 
 use crate::world::{Faults, TICK, World, finish};
 

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use anyhow::{Context, bail};
-use two_way_merge::conflicts::{self, Conflict, Keep};
-use two_way_merge::{Error, Limits, Rule};
+use two_way::algorithm::conflicts::{self, Conflict, Keep};
+use two_way::algorithm::{Error, Limits, Rule};
 
 use crate::history::Counts;
 use crate::properties::access::Grants;

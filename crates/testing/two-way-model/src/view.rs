@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{ACCESS_ACL, Answer, Attr, FileKind, Query};
-use two_way_merge::CONFLICTS_DIRECTORY;
+use two_way::algorithm::CONFLICTS_DIRECTORY;
 use types::Ino;
 
 use crate::cluster::{Cluster, VOLUME};

@@ -10,9 +10,9 @@ use namespace::two_way::TwoWayChange;
 use namespace::wire::{Reader, Wire};
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
 use random::Random;
-use two_way_merge::conflicts::{self, Conflict};
-use two_way_merge::protocol::{Request, Response};
-use two_way_merge::{
+use two_way::algorithm::conflicts::{self, Conflict};
+use two_way::algorithm::protocol::{Request, Response};
+use two_way::algorithm::{
     Error, Io, Limits, Metadata, Peer, Round, Rule, Side, Site, SiteNames, Storage, control,
 };
 use types::{Nanos, VolumeId};
@@ -146,7 +146,7 @@ impl World {
         let outcome = (0..2).find_map(|site| {
             let port = Port::new(self, site);
             let round =
-                finish(two_way_merge::take_turn(port.site(), &Port::new(self, 1 - site))).transpose()?;
+                finish(two_way::algorithm::take_turn(port.site(), &Port::new(self, 1 - site))).transpose()?;
             Some(round.map(|round| (site, round)))
         });
         self.state().log.push(format!("}} {outcome:?}"));
@@ -278,7 +278,7 @@ impl Peer for Port<'_> {
     fn ask(&self, request: Request) -> Io<'_, Response> {
         Box::pin(async {
             let mut bytes = Vec::new();
-            two_way_merge::answer(self.site(), request).await?.write(&mut bytes);
+            two_way::algorithm::answer(self.site(), request).await?.write(&mut bytes);
             let mut state = self.world.state();
             let (garbage, at) = (state.faults.garbage, state.random.below(bytes.len() as u64));
             if state.chance(garbage) {

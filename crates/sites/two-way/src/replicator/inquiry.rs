@@ -5,13 +5,13 @@
 use std::hash::{BuildHasher, RandomState};
 
 use namespace::wire_enum;
-use replication::{Error, ErrorKind, frame};
+use one_way::{Error, ErrorKind, frame};
 use tokio::sync::OnceCell;
-use two_way_merge::protocol::{Request, Response};
-use two_way_merge::verify::{self, Difference, Findings, Inspector, Question};
-use two_way_merge::{Error as MergeError, Io, Peer, control, printable};
 
 use super::Replicator;
+use crate::algorithm::protocol::{Request, Response};
+use crate::algorithm::verify::{self, Difference, Findings, Inspector, Question};
+use crate::algorithm::{Error as MergeError, Io, Peer, control, printable};
 use crate::error::{of_peer, public, unavailable};
 use crate::local::Local;
 

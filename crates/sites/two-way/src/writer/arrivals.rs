@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use namespace::two_way::{Source, Step, TwoWayAnswer, TwoWayQuery};
 use namespace::{Answer, ExtentRow, Fingerprint, SnapshotAnswer};
-use replication::Paths;
+use one_way::Paths;
 use tokio::sync::OnceCell;
-use two_way_merge::Error;
 use types::{ExtentId, Ino, PathPolicy};
 
 use super::Writer;
+use crate::algorithm::Error;
 use crate::error::unavailable;
 
 /// What is known until the next [`Writer::settle`].

@@ -1,7 +1,7 @@
 //! What is refused, and how the sites recover when their states no longer fit.
 
 use namespace::{Command, Reply, SnapshotChange, SnapshotId};
-use two_way_merge::{Error, control};
+use two_way::algorithm::{Error, control};
 use types::Errno;
 
 use super::with_bug;

@@ -7,8 +7,8 @@ use std::sync::{Mutex, MutexGuard};
 use anyhow::{Context, ensure};
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, ExtentRow, PlacementChange, Query, Reply};
-use two_way_merge::protocol::{Request, Response};
-use two_way_merge::{Error, Io, Metadata, Peer, Site, SiteNames, Storage};
+use two_way::algorithm::protocol::{Request, Response};
+use two_way::algorithm::{Error, Io, Metadata, Peer, Site, SiteNames, Storage};
 use types::{ExtentId, VolumeId};
 
 use super::with_bug;
@@ -64,7 +64,7 @@ impl Sites {
     fn run(&self) -> Option<Error> {
         let step = |site| {
             self.world.state().sites.iter_mut().for_each(|cluster| cluster.clock.0 += TICK / 100);
-            finish(two_way_merge::take_turn(Port(self, site).site(), &Port(self, 1 - site))).err()
+            finish(two_way::algorithm::take_turn(Port(self, site).site(), &Port(self, 1 - site))).err()
         };
         [EAST, WEST].repeat(7).into_iter().fold(None, |last, site| step(site).or(last))
     }
@@ -74,7 +74,7 @@ impl Sites {
     }
 
     fn skipped(&self) -> anyhow::Result<Vec<String>> {
-        Ok(finish(two_way_merge::skipped_files(&Port(self, EAST)))?)
+        Ok(finish(two_way::algorithm::skipped_files(&Port(self, EAST)))?)
     }
 
     /// Only `path` is skipped, and changes cross in both directions.
@@ -171,7 +171,7 @@ impl Peer for Port<'_> {
         if self.0.trouble(self.1).is_old && matches!(request, Request::Diagnose { .. } | Request::Standing) {
             return self.io(|_, _| Err(Error::Unsendable("invalid message".into())));
         }
-        Box::pin(two_way_merge::answer(self.site(), request))
+        Box::pin(two_way::algorithm::answer(self.site(), request))
     }
 }
 

@@ -2,8 +2,8 @@
 
 use namespace::two_way::{Attributes, Step, TwoWayChange};
 use namespace::{ACCESS_ACL, Answer, Command, Query};
-use two_way_merge::conflicts::{self, Keep};
-use two_way_merge::{CONFLICTS_DIRECTORY, Error};
+use two_way::algorithm::conflicts::{self, Keep};
+use two_way::algorithm::{CONFLICTS_DIRECTORY, Error};
 
 use super::with_bug;
 use crate::calls::USERS;

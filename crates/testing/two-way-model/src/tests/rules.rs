@@ -4,8 +4,8 @@ mod access;
 mod links;
 mod removal;
 
-use two_way_merge::CONFLICTS_DIRECTORY;
-use two_way_merge::conflicts::{self, Keep};
+use two_way::algorithm::CONFLICTS_DIRECTORY;
+use two_way::algorithm::conflicts::{self, Keep};
 
 use super::with_bug;
 use crate::history::small_tree;

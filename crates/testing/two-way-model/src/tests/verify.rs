@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use anyhow::{Context, ensure};
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
-use two_way_merge::protocol::{Request, Response};
-use two_way_merge::{Error, Io, Metadata, Peer, Site, SiteNames, Storage, verify};
+use two_way::algorithm::protocol::{Request, Response};
+use two_way::algorithm::{Error, Io, Metadata, Peer, Site, SiteNames, Storage, verify};
 use types::{Ino, Nanos, VolumeId};
 
 use super::with_bug;
@@ -98,7 +98,7 @@ impl Storage for Observer<'_> {
 
 impl Peer for Observer<'_> {
     fn ask(&self, request: Request) -> Io<'_, Response> {
-        Box::pin(two_way_merge::answer(self.site(), request))
+        Box::pin(two_way::algorithm::answer(self.site(), request))
     }
 }
 
@@ -197,7 +197,7 @@ fn an_arrival_gets_the_policy_of_its_file_or_of_the_nearest_directory_that_exist
     world.script("east write d/f 0 5000; east mkdir e/a; east mkdir e/a/b; east write e/a/b/new 0 5000")?;
     let sites = Observer::both(&world);
     for at in [0, 1, 0, 1] {
-        finish(two_way_merge::take_turn(sites[at].site(), &sites[1 - at]))?;
+        finish(two_way::algorithm::take_turn(sites[at].site(), &sites[1 - at]))?;
     }
     let expected = ["d/f", "e"].map(|path| world.state().sites[1].stat(path).map(|attr| attr.ino));
     let places = sites[1].places.lock().expect("no other thread has panicked");

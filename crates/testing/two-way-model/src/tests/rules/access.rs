@@ -1,6 +1,6 @@
 //! No merge gives a user access that they had at neither site.
 
-use two_way_merge::CONFLICTS_DIRECTORY;
+use two_way::algorithm::CONFLICTS_DIRECTORY;
 
 use super::{check, without_ids};
 use crate::world::World;
