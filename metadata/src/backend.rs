@@ -51,8 +51,8 @@ pub struct Backend {
     /// Scheduled snapshots and the trash.
     snapshots: Keeper,
     meter: Arc<Meter>,
-    /// The keeper of the bucket, if there is one.
-    bucket: Option<bucket::Keeping>,
+    /// The bucket sync, if there is one.
+    bucket: Option<bucket::RunningSync>,
     /// The leases of shared mounts, once mounts are served.
     leases: OnceLock<Arc<LeaseServer>>,
     /// One backup at a time: each keeps tables of its moment on the disk.

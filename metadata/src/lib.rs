@@ -8,7 +8,7 @@
 //! | module | has |
 //! |---|---|
 //! | `server` | the metadata process: startup, its RPC and HTTP handlers, and what runs only on the leader, such as raising the feature level |
-//! | `backend` | the service together with the placement driver, repair, scrub and the keeper of the bucket; their part of the status document |
+//! | `backend` | the service together with the placement driver, repair, scrub and the bucket sync; their part of the status document |
 //! | `service`, `running` | commands, linearizable reads; the thread of the partition with its background tasks |
 //! | `changed` | which volumes have changed, and the list of all volumes in memory |
 //! | `changed_keys` | the journal of changed keys, with which a new leader continues the recovery points |

@@ -12,7 +12,7 @@
 //! | `link` | on the main leader: its calls to one partition, and whether that partition is up |
 //! | `coordinator`, `contact` | on the main leader: growth and the balance of leaders; the task that keeps in touch with one partition |
 //! | `router` | on the main leader: all partitions as one metadata service |
-//! | `unified` | on the main leader: all partitions as one namespace, for the keeper of the bucket |
+//! | `unified` | on the main leader: all partitions as one namespace, for the bucket sync |
 //! | `report` | on the main leader: the partitions in the status document |
 
 mod contact;

@@ -57,7 +57,7 @@ pub struct ServerOptions {
     pub advertise: Option<SocketAddr>,
     /// The address of `/metrics`, `/healthz` and `/readyz`.
     pub metrics: Option<SocketAddr>,
-    /// The bucket to which this agent is a gateway.
+    /// The bucket to which this agent is a mover.
     pub bucket: Option<bucket::Options>,
 }
 
@@ -95,7 +95,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let stores =
         AgentServer::new(agent.stores(), Arc::clone(&who), Limits::default(), move |why| counted.count(why));
     if let Some(bucket) = &options.bucket {
-        stores.set_gateway(bucket.gateway(dir.identity().cluster, dir.path(), Arc::clone(&clock)));
+        stores.set_mover(bucket.mover(dir.identity().cluster, dir.path(), Arc::clone(&clock)));
     }
     let serving = tokio::spawn(rpc::serve(listener, who, Limits::default().for_disks(), stores.clone()));
     let announcing = tokio::spawn(announce(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use bucket::{BlobCheck, Bucket, Root};
+use bucket::{BlobCheck, Bucket, RecoveryPoint};
 use namespace::{Answer, Query, Rows, query};
 use placement::check::offline::Faults;
 use serde::Serialize;
@@ -33,7 +33,7 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub(super) fn of(root: &Root) -> Origin {
+    pub(super) fn of(root: &RecoveryPoint) -> Origin {
         Origin { cluster: root.cluster, time: root.time, covered: root.covered.clone() }
     }
 }

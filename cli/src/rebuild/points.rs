@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use bucket::{Recovery, RecoveryError, Root};
+use bucket::{Recovery, RecoveryError, RecoveryPoint};
 use codec::RecoveryKey;
 use metadata::{Options, Restored};
 use object::ObjectStore;
@@ -47,7 +47,7 @@ impl Points {
     }
 
     /// The root of the newest point.
-    pub(crate) fn newest(&self) -> &Root {
+    pub(crate) fn newest(&self) -> &RecoveryPoint {
         self.all[0].root()
     }
 

@@ -1,10 +1,10 @@
-//! Runs the keeper of the bucket on the rows of the metadata service.
+//! Runs the bucket sync on the rows of the metadata service.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use bucket::{Bucket, Keeper, MetadataSource, Observer, Options, Parts, Settings, Writer};
+use bucket::{Bucket, BucketSync, MetadataSource, Observer, Options, Parts, Settings, Writer};
 use clock::Clock;
 use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
@@ -54,7 +54,7 @@ impl MetadataSource for Source {
             let send =
                 |part| sender.blocking_send(part).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
             if backup.write(&mut |part| if part.is_empty() { Ok(()) } else { send(part) }).is_ok() {
-                // The keeper may have stopped.
+                // The bucket sync may have stopped.
                 let _ = send(Vec::new());
             }
         });
@@ -82,17 +82,17 @@ impl MetadataSource for Source {
     }
 }
 
-/// Starts a keeper on a service and its rows.
-type Start = Box<dyn Fn(Arc<dyn MetaService>, Option<Arc<Observed>>) -> Keeper + Send + Sync>;
+/// Starts a bucket sync on a service and its rows.
+type Start = Box<dyn Fn(Arc<dyn MetaService>, Option<Arc<Observed>>) -> BucketSync + Send + Sync>;
 
-/// The keeper of one leadership. It is replaced when the replicas of the partitions change.
-pub(super) struct Keeping {
-    keeper: Arc<Mutex<Arc<Keeper>>>,
+/// The bucket sync of one leadership. It is replaced when the replicas of the partitions change.
+pub(super) struct RunningSync {
+    sync: Arc<Mutex<Arc<BucketSync>>>,
     lags: Arc<Lags>,
     watching: Option<JoinHandle<()>>,
 }
 
-/// What it takes to start a keeper for all partitions.
+/// What it takes to start a bucket sync for all partitions.
 struct Starter {
     start: Start,
     coordinator: Arc<Coordinator>,
@@ -101,31 +101,29 @@ struct Starter {
 }
 
 impl Starter {
-    fn start(&self) -> (Arc<Observed>, Arc<Keeper>) {
+    fn start(&self) -> (Arc<Observed>, Arc<BucketSync>) {
         let observed = Observed::new(&self.coordinator, &self.lags);
         let service = Arc::new(observed.service());
-        let (weak, keeper) = (Arc::downgrade(&service), (self.start)(service, Some(Arc::clone(&observed))));
+        let (weak, sync) = (Arc::downgrade(&service), (self.start)(service, Some(Arc::clone(&observed))));
         let mut offload = self.driver.offload();
         let is_in_cut = offload.is_needed.take();
-        // In this order: once the death is visible, the keeper has seen it.
+        // In this order: once the death is visible, the bucket sync has seen it.
         offload.is_needed = Some(Arc::new(move |id| {
             weak.upgrade().is_some_and(|service| service.may_be_alive(id))
                 || is_in_cut.as_ref().is_some_and(|is_in_cut| is_in_cut(id))
         }));
-        (observed, Arc::new(keeper))
+        (observed, Arc::new(sync))
     }
 
-    async fn watch(self, mut observed: Arc<Observed>, keeper: Weak<Mutex<Arc<Keeper>>>) {
+    async fn watch(self, mut observed: Arc<Observed>, sync: Weak<Mutex<Arc<BucketSync>>>) {
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
             if observed.is_outdated() {
-                let Some(keeper) = keeper.upgrade() else { return };
-                tracing::info!(
-                    "the metadata partitions have changed, so the keeper of the bucket starts again"
-                );
+                let Some(sync) = sync.upgrade() else { return };
+                tracing::info!("the metadata partitions have changed, so the bucket sync starts again");
                 let started = self.start();
                 observed = started.0;
-                *keeper.lock().unwrap_or_else(PoisonError::into_inner) = started.1;
+                *sync.lock().unwrap_or_else(PoisonError::into_inner) = started.1;
             }
             observed.measure_lag();
             if observed.yield_if_incomplete().await {
@@ -135,40 +133,40 @@ impl Starter {
     }
 }
 
-impl Keeping {
-    fn start(backend: &Backend, start: Start) -> Keeping {
+impl RunningSync {
+    fn start(backend: &Backend, start: Start) -> RunningSync {
         let lags = Arc::<Lags>::default();
         let Some(coordinator) = backend.partitions.clone() else {
-            let keeper = Arc::new(Mutex::new(Arc::new(start(backend.service.clone(), None))));
-            return Keeping { keeper, lags, watching: None };
+            let sync = Arc::new(Mutex::new(Arc::new(start(backend.service.clone(), None))));
+            return RunningSync { sync, lags, watching: None };
         };
         let starter =
             Starter { start, coordinator, driver: Arc::clone(&backend.driver), lags: Arc::clone(&lags) };
-        let (observed, keeper) = starter.start();
-        let keeper = Arc::new(Mutex::new(keeper));
-        let watching = Some(tokio::spawn(starter.watch(observed, Arc::downgrade(&keeper))));
-        Keeping { keeper, lags, watching }
+        let (observed, sync) = starter.start();
+        let sync = Arc::new(Mutex::new(sync));
+        let watching = Some(tokio::spawn(starter.watch(observed, Arc::downgrade(&sync))));
+        RunningSync { sync, lags, watching }
     }
 
-    fn keeper(&self) -> Arc<Keeper> {
-        Arc::clone(&self.keeper.lock().unwrap_or_else(PoisonError::into_inner))
+    fn sync(&self) -> Arc<BucketSync> {
+        Arc::clone(&self.sync.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn report(&self) -> BucketReport {
-        let mut report = self.keeper().report();
+        let mut report = self.sync().report();
         self.lags.amend(&mut report, Instant::now());
         report
     }
 }
 
-impl Drop for Keeping {
+impl Drop for RunningSync {
     fn drop(&mut self) {
         self.watching.iter().for_each(JoinHandle::abort);
     }
 }
 
 impl Backend {
-    /// Keeps the bucket current, if there is one. `has_disks`: the disks are in this process, which is then their gateway.
+    /// Keeps the bucket current, if there is one. `has_disks`: the disks are in this process, which is then their mover.
     /// `is_failover`: it has followed another leader before. A cluster's leader sets its partitions first.
     pub fn with_bucket(
         self,
@@ -189,7 +187,7 @@ impl Backend {
             (settings.grace, settings.collect_every) = (grace, grace / 4);
         }
         settings.keep_deleted = settings.grace * u32::from(options.keep_deleted_days);
-        let gateway = has_disks.then(|| options.gateway(cluster, dir.path(), Arc::clone(clock)));
+        let mover = has_disks.then(|| options.mover(cluster, dir.path(), Arc::clone(clock)));
         let (store, clock) = (Arc::clone(&options.store), Arc::clone(clock));
         let (driver, rows) = (Arc::clone(&self.driver), Arc::clone(&self.service));
         let writer = Writer::of_directory(dir.path(), is_failover);
@@ -200,11 +198,11 @@ impl Backend {
                 cluster: *cluster.as_bytes(),
                 clock: Arc::clone(&clock),
             };
-            Keeper::start(Parts {
+            BucketSync::start(Parts {
                 bucket: Bucket { store: Arc::clone(&store), cluster },
                 key: key.clone(),
                 driver: Arc::clone(&driver),
-                gateway: gateway.clone(),
+                mover: mover.clone(),
                 service,
                 source: Arc::new(source),
                 clock: Arc::clone(&clock),
@@ -212,13 +210,13 @@ impl Backend {
                 writer: writer.clone(),
             })
         });
-        Backend { bucket: Some(Keeping::start(&self, start)), ..self }
+        Backend { bucket: Some(RunningSync::start(&self, start)), ..self }
     }
 
     /// Makes a recovery point with every change, unless that takes long.
     pub async fn make_last_point(&self) {
-        if let Some(keeper) = self.bucket.as_ref().map(Keeping::keeper)
-            && !keeper.catch_up(LAST_POINT).await
+        if let Some(sync) = self.bucket.as_ref().map(RunningSync::sync)
+            && !sync.catch_up(LAST_POINT).await
         {
             tracing::warn!("the bucket lacks the latest changes; they are uploaded after the next start");
         }
@@ -226,7 +224,7 @@ impl Backend {
 
     /// The state of the bucket, and what needs attention.
     pub(super) fn bucket_report(&self) -> (Option<BucketReport>, Option<String>) {
-        if let Some(report) = self.bucket.as_ref().map(Keeping::report) {
+        if let Some(report) = self.bucket.as_ref().map(RunningSync::report) {
             let warning = report.warning();
             return (Some(report), warning);
         }

@@ -1,14 +1,14 @@
-//! All partitions as one namespace, for the keeper of the bucket. A cluster has one keeper, and each recovery point covers all
+//! All partitions as one namespace, for the bucket sync. A cluster has one bucket sync, and each recovery point covers all
 //! partitions. docs/design/partitions.md has the reasons.
 //!
-//! The keeper relies on seeing each batch before a query can return its rows. So it watches and reads the replicas in its own
+//! The bucket sync relies on seeing each batch before a query can return its rows. So it watches and reads the replicas in its own
 //! process, which may lag behind their leaders. Its commands go to those leaders, and return when the local replica has applied them.
 //!
 //! | module | has |
 //! |---|---|
 //! | `commands` | which partition gets a change; cuts, and what follows if a partition misses one |
 //! | `reads` | queries |
-//! | `observed` | the local replicas, as one keeper has seen them |
+//! | `observed` | the local replicas, as one bucket sync has seen them |
 //! | `lag` | how far those are behind, for the status |
 
 mod commands;
@@ -33,10 +33,10 @@ use super::router::{Access, Router, Routes};
 
 /// This process's replicas of the partitions.
 trait Replicas: Send + Sync + 'static {
-    /// The number of partitions that the keeper covers.
+    /// The number of partitions that the bucket sync covers.
     fn count(&self) -> u8;
 
-    /// Fails once the keeper may have missed a batch or a partition, and from then on.
+    /// Fails once the bucket sync may have missed a batch or a partition, and from then on.
     fn check(&self) -> Result<(), CallError>;
 
     /// Whether there is a replica of a partition other than 0.
@@ -48,7 +48,7 @@ trait Replicas: Send + Sync + 'static {
     /// Answers from its rows.
     fn peek(&self, partition: u8, query: &Query) -> Option<Answer>;
 
-    /// Waits until every batch that the keeper has seen, or has missed, is visible.
+    /// Waits until every batch that the bucket sync has seen, or has missed, is visible.
     fn settle(&self);
 
     /// Waits until all have what was acknowledged before the call.
@@ -123,7 +123,7 @@ impl Unified {
         self.others().is_empty() || self.replicas.catch_up().await.is_ok()
     }
 
-    /// The partitions other than 0 that the keeper covers.
+    /// The partitions other than 0 that the bucket sync covers.
     fn others(&self) -> std::ops::Range<u8> {
         1..self.replicas.count()
     }
@@ -154,7 +154,7 @@ impl MetaService for Unified {
                 }
                 _ => unified.main.call(envelope).await?,
             };
-            // The keeper uses any command as a barrier.
+            // The bucket sync uses any command as a barrier.
             unified.replicas.settle();
             unified.replicas.check().map(|()| reply)
         })

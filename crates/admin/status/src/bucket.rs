@@ -49,7 +49,7 @@ pub struct BucketReport {
     pub uploaded_bytes: u64,
     /// Reads by applications that needed a GET.
     pub fetched_reads: u64,
-    /// Those that a gateway's cache served.
+    /// Those that a mover's cache served.
     pub cached_reads: u64,
     /// Failed uploads, recovery points and garbage collections.
     pub failures: u64,

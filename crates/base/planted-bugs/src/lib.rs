@@ -229,7 +229,7 @@ impl Bug {
         (Bug::CloneHoldsNothing as u8..=Bug::PruneIgnoresOlderSnapshots as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in the keeper of the bucket. The crate `bucket-model` catches those.
+    /// Whether it is in the bucket sync. The crate `bucket-model` catches those.
     pub fn is_in_bucket(self) -> bool {
         (Bug::CutSparesNothing as u8..=Bug::RebuildLeaks as u8).contains(&(self as u8))
             || (Bug::OneCopyOfMetadata as u8..=Bug::RestoreSharesGeneration as u8).contains(&(self as u8))

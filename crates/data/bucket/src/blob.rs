@@ -1,6 +1,6 @@
 //! A blob: a header; the stored bytes of extents of one volume, each behind its ID; the list of the extents; and a footer.
 //!
-//! The ID before an extent lets a gateway refuse a client that names another volume's blob. The header and the list
+//! The ID before an extent lets a mover refuse a client that names another volume's blob. The header and the list
 //! describe a blob to restored metadata that has no row for it.
 
 use std::ops::Range;

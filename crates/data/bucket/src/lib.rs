@@ -1,17 +1,17 @@
 //! Keeps file data and metadata in an object store, and reads them back; docs/design/bucket.md has the reasons, and
 //! docs/FORMATS/bucket.md the formats.
 //!
-//! A [`LocalGateway`] moves extents between the disks and the bucket. The [`Keeper`] runs on the metadata leader: it has extents
+//! A [`LocalMover`] moves extents between the disks and the bucket. The [`BucketSync`] runs on the metadata leader: it has extents
 //! uploaded, makes recovery points and deletes garbage. A [`Recovery`] reads a recovery point for a rebuild.
 //!
 //! | module | has |
 //! |---|---|
-//! | `objects`, `root` | the names of objects; the roots |
+//! | `objects`, `recovery_point` | the names of objects; the roots |
 //! | `owner`, `writer` | who may write under the prefix, and whether it runs; what tells a process from its copy |
 //! | `blob`, `changes` | the formats of file data and of changed rows |
-//! | `gateway`, `cache` | verified reads and uploads of extents; the cache on the node's disk |
+//! | `mover`, `cache` | verified reads and uploads of extents; the cache on the node's disk |
 //! | `feed` | what has changed since the last recovery point, and which extents wait for their upload |
-//! | `keeper` | the leader's tasks: ownership, uploads, recovery points, garbage collection and compaction |
+//! | `sync` | the leader's tasks: ownership, uploads, recovery points, garbage collection and compaction |
 //! | `presence` | whether an object is there |
 //! | `recovery` | reading a recovery point |
 //! | `blob_check` | looking for all blobs of a recovery point |
@@ -23,13 +23,13 @@ mod cache;
 mod changes;
 mod check;
 mod feed;
-mod gateway;
-mod keeper;
+mod mover;
 mod objects;
 mod owner;
 mod presence;
 mod recovery;
-mod root;
+mod recovery_point;
+mod sync;
 mod writer;
 
 use std::fmt;
@@ -40,17 +40,17 @@ use std::time::Duration;
 use clock::Clock;
 use codec::RecoveryKey;
 use object::ObjectStore;
-use store::Gateway;
+use store::BucketMover;
 use uuid::Uuid;
 
 pub use blob_check::BlobCheck;
 pub use changes::{decode_rows, encode_rows};
 pub use check::{CheckError, Checked, Finding, check};
-pub use gateway::LocalGateway;
-pub use keeper::{Keeper, MetadataSource, Observer, OrderError, Parts, Settings};
-pub use objects::{Bucket, ROOTS, Root};
+pub use mover::LocalMover;
+pub use objects::{Bucket, ROOTS, RecoveryPoint};
 pub use owner::probe::{Liveness, probe_owner};
 pub use recovery::{Recovery, RecoveryError};
+pub use sync::{BucketSync, MetadataSource, Observer, OrderError, Parts, Settings};
 pub use writer::Writer;
 
 /// The bucket of a process, as its flags give it.
@@ -73,10 +73,10 @@ impl fmt::Debug for Options {
 }
 
 impl Options {
-    /// The gateway of a process, with its cache in the data directory.
-    pub fn gateway(&self, cluster: Uuid, data: &Path, clock: Arc<dyn Clock>) -> Arc<dyn Gateway> {
+    /// The mover of a process, with its cache in the data directory.
+    pub fn mover(&self, cluster: Uuid, data: &Path, clock: Arc<dyn Clock>) -> Arc<dyn BucketMover> {
         let bucket = Bucket { store: Arc::clone(&self.store), cluster };
-        Arc::new(LocalGateway::new(bucket, Some((data, self.cache_bytes)), clock))
+        Arc::new(LocalMover::new(bucket, Some((data, self.cache_bytes)), clock))
     }
 }
 

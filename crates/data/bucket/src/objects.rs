@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::blob;
 use crate::owner::{OWNER, Owner};
-pub use crate::root::Root;
+pub use crate::recovery_point::RecoveryPoint;
 
 /// The number of roots, which take turns.
 pub const ROOTS: usize = 4;
@@ -26,7 +26,7 @@ pub(crate) enum Slot {
     Empty,
     /// It is damaged, or has another key.
     Unreadable,
-    Root(Root),
+    Root(RecoveryPoint),
 }
 
 /// The objects of one cluster.
@@ -121,7 +121,7 @@ impl Bucket {
         &self,
         key: &RecoveryKey,
         slot: usize,
-        root: &Root,
+        root: &RecoveryPoint,
     ) -> Result<(), ObjectError> {
         self.store
             .replace(&root_name(slot), key.seal("root", &serde_json::to_vec(root).expect("numbers and text")))

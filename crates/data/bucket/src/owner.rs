@@ -1,6 +1,6 @@
 //! The objects that say who may write under the prefix.
 //!
-//! `owner` and `owner-claim` have the same format. A writer replaces both in each turn; see `keeper::ownership::turns`.
+//! `owner` and `owner-claim` have the same format. A writer replaces both in each turn; see `sync::ownership::turns`.
 
 pub(crate) mod probe;
 #[cfg(test)]

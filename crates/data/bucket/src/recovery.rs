@@ -11,7 +11,7 @@ use types::ObjectId;
 
 use crate::changes::{self, Located};
 use crate::locked;
-use crate::objects::{self, Bucket, FORMAT, ROOTS, Root, Slot};
+use crate::objects::{self, Bucket, FORMAT, ROOTS, RecoveryPoint, Slot};
 
 /// Why a recovery point cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ impl From<ObjectError> for RecoveryError {
 pub struct Recovery {
     bucket: Bucket,
     key: RecoveryKey,
-    root: Root,
+    root: RecoveryPoint,
     keeps_disks: bool,
     /// The names of the objects that could not be read, and were not needed.
     fallbacks: Arc<Mutex<BTreeSet<String>>>,
@@ -94,7 +94,7 @@ impl Recovery {
         }
         skipped.retain(|_| has_twin);
         skipped.extend((!matches!(owner, Ok(Some(_)))).then(|| "owner".to_owned()));
-        let recovery = |root: Root| Recovery {
+        let recovery = |root: RecoveryPoint| Recovery {
             bucket: Bucket { store: Arc::clone(&store), cluster: root.cluster },
             key: key.clone(),
             root,
@@ -115,7 +115,7 @@ impl Recovery {
     }
 
     /// Its root.
-    pub fn root(&self) -> &Root {
+    pub fn root(&self) -> &RecoveryPoint {
         &self.root
     }
 

@@ -10,10 +10,10 @@ use std::time::{Instant, SystemTime};
 
 use uuid::Uuid;
 
-/// The process in which a keeper runs.
+/// The process in which a bucket sync runs.
 #[derive(Clone)]
 pub struct Writer {
-    /// Identifies the data directory until the machine restarts. Only one process runs in a place, so a keeper that finds its own
+    /// Identifies the data directory until the machine restarts. Only one process runs in a place, so a bucket sync that finds its own
     /// place in the owner need not ask whether that writer still runs.
     pub place: u64,
     /// The process has followed the previous leader, so it is not part of a copy that has just been started.
@@ -35,7 +35,7 @@ impl Writer {
         Writer { place, is_successor, entropy }
     }
 
-    /// A writer for simulations, whose numbers follow from `seed`. Each keeper needs a seed of its own.
+    /// A writer for simulations, whose numbers follow from `seed`. Each bucket sync needs a seed of its own.
     pub fn seeded(place: u64, seed: u64) -> Writer {
         let draws = AtomicU64::new(0);
         let entropy = Arc::new(move || hash((seed, draws.fetch_add(1, Ordering::Relaxed))));

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use device::Bytes;
 use namespace::ExtentRow;
 use random::Random;
-use store::{BucketError, Checksummed, DiskId, Gateway, Reader};
+use store::{BucketError, BucketMover, Checksummed, DiskId, Reader};
 use types::ObjectId;
 
 use crate::placement::Placement;
 
-/// The gateways that one read tries.
+/// The movers that one read tries.
 const TRIED: usize = 3;
 
 /// A run includes gaps of up to this many bytes, which cost less than another GET.
@@ -61,12 +61,12 @@ pub async fn read_from_bucket(
 ) -> Result<Bytes, BucketError> {
     let at = row.blob.ok_or_else(|| BucketError::Lost("it was never uploaded".into()))?;
     let no_bucket = || BucketError::Lost("no bucket is configured; start with --bucket".into());
-    let mut gateways: Vec<(DiskId, Arc<dyn Gateway>)> = placement.gateways().ok_or_else(no_bucket)?;
+    let mut movers: Vec<(DiskId, Arc<dyn BucketMover>)> = placement.movers().ok_or_else(no_bucket)?;
     let span = Random::new(at.object.0 ^ u64::from(at.offset / Reader::RUN_SPAN).rotate_right(16)).draw();
-    gateways.sort_by_cached_key(|(disk, _)| Random::new(u128::from_le_bytes(disk.0) as u64 ^ span).draw());
+    movers.sort_by_cached_key(|(disk, _)| Random::new(u128::from_le_bytes(disk.0) as u64 ^ span).draw());
     let mut error = None;
-    for (_, gateway) in gateways.iter().take(TRIED) {
-        match gateway.read(checksummed(row), at, range.clone(), reader).await {
+    for (_, mover) in movers.iter().take(TRIED) {
+        match mover.read(checksummed(row), at, range.clone(), reader).await {
             Ok(bytes) => return Ok(bytes),
             Err(unavailable @ BucketError::Unavailable(_)) => error = Some(unavailable),
             // This agent may have the wrong prefix.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use namespace::{ExtentRow, GroupRow, GroupSlot, SlotState};
-use store::{DiskId, FragmentStore, Gateway, StoreFuture};
+use store::{BucketMover, DiskId, FragmentStore, StoreFuture};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
 use crate::selector::CopySelector;
@@ -138,7 +138,7 @@ pub trait Placement: Send + Sync + 'static {
     }
 
     /// The ways to the bucket that work now, each under a disk of its node; `None` if there will be none.
-    fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn Gateway>)>> {
+    fn movers(&self) -> Option<Vec<(DiskId, Arc<dyn BucketMover>)>> {
         None
     }
 

@@ -11,7 +11,7 @@
 //! | `presence`, `view` | failure detection; a snapshot of the cluster for decisions |
 //! | `plan` | the decisions: groups, rebuilds, moves, node drains, balance and tiers |
 //! | `paths`, `family` | the policies of directories and files; the redundancy of data that clones share |
-//! | `offload`, `temperature` | the border to the keeper of the bucket; the temperature of extents |
+//! | `offload`, `temperature` | the border to the bucket sync; the temperature of extents |
 //! | `providing` | groups for the redundancy of new volumes |
 //! | `fill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |

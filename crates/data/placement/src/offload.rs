@@ -1,6 +1,6 @@
-//! What placement and the keeper of the bucket tell each other. It is in memory only: a new leader finds all of it again.
+//! What placement and the bucket sync tell each other. It is in memory only: a new leader finds all of it again.
 //!
-//! The keeper uploads extents. Placement decides which of them stay on the disks, and brings them back.
+//! The bucket sync uploads extents. Placement decides which of them stay on the disks, and brings them back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
@@ -9,7 +9,7 @@ use extents::{Group, Placement, checksummed, read_from_bucket};
 use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange};
 use status::admin::{AdminAnswer, BucketOrder};
-use store::{BucketError, Checksummed, DiskId, Gateway, Origin, Put, PutError, Reader};
+use store::{BucketError, BucketMover, Checksummed, DiskId, Origin, Put, PutError, Reader};
 use types::{ExtentId, FragmentKind, LayoutId, ObjectId, VolumeId};
 
 use crate::copies;
@@ -24,7 +24,7 @@ pub const DRILL: &str = "read-only-bucket";
 /// Says whether a dead extent is still needed for a recovery point.
 pub type IsNeeded = Arc<dyn Fn(ExtentId) -> bool + Send + Sync>;
 
-/// Passes an administrator's order to the keeper.
+/// Passes an administrator's order to the bucket sync.
 pub type OrderHandler = Arc<dyn Fn(BucketOrder) -> AdminAnswer + Send + Sync>;
 
 /// Looks for the next blobs from this one on, and adds those that it does not find to [`Offload::damaged`].
@@ -67,7 +67,7 @@ pub struct Offload {
     /// Extents have lost their disks, and should be brought back before the next regular pass.
     pub is_pass_wanted: bool,
     /// The way to the bucket on one machine. In a cluster, each agent is one.
-    pub gateway: Option<Arc<dyn Gateway>>,
+    pub mover: Option<Arc<dyn BucketMover>>,
     /// Takes the administrator's orders, if this installation may write to a bucket.
     pub orders: Option<OrderHandler>,
     /// Reclaim spares these extents.
@@ -109,7 +109,7 @@ pub(crate) enum RecallError {
 }
 
 impl Driver {
-    /// The state that is shared with the keeper of the bucket. No other method may be called while it is held.
+    /// The state that is shared with the bucket sync. No other method may be called while it is held.
     pub fn offload(&self) -> MutexGuard<'_, Offload> {
         locked(&self.offload)
     }
@@ -161,18 +161,18 @@ impl Driver {
         }
     }
 
-    /// One gateway for each agent that is available.
-    pub(crate) fn available_gateways(&self) -> Option<Vec<(DiskId, Arc<dyn Gateway>)>> {
+    /// One mover for each agent that is available.
+    pub(crate) fn available_movers(&self) -> Option<Vec<(DiskId, Arc<dyn BucketMover>)>> {
         let (is_configured, local) = {
             let offload = self.offload();
-            (offload.is_configured, offload.gateway.clone())
+            (offload.is_configured, offload.mover.clone())
         };
         let mut nodes = BTreeSet::new();
         let stores = self
             .stores()
             .into_iter()
             .filter(|(_, store)| store.place().is_some_and(|place| nodes.insert(place.at)));
-        let agents = stores.filter_map(|(disk, store)| Some((disk, store.gateway()?)));
+        let agents = stores.filter_map(|(disk, store)| Some((disk, store.mover()?)));
         is_configured.then(|| local.map(|local| (DiskId([0; 16]), local)).into_iter().chain(agents).collect())
     }
 

@@ -11,8 +11,8 @@ use heat::Temperature;
 use types::{Epoch, FragmentId, GroupId};
 
 use crate::fetch::{Fetch, FetchError, StoreAddress, through};
-use crate::gateway::Gateway;
 use crate::header::STORED_MAX;
+use crate::mover::BucketMover;
 use crate::recode::{Recode, Source, recode_through};
 
 /// What a store answers later. Dropping it does not undo the operation: it may still take effect.
@@ -264,7 +264,7 @@ pub trait FragmentStore: Send + Sync + 'static {
     }
 
     /// The agent of a remote disk, as a way to the bucket.
-    fn gateway(self: Arc<Self>) -> Option<Arc<dyn Gateway>> {
+    fn mover(self: Arc<Self>) -> Option<Arc<dyn BucketMover>> {
         None
     }
 

@@ -11,7 +11,7 @@
 //! | module | has |
 //! |---|---|
 //! | `fragments` | the interface of every fragment store |
-//! | `gateway` | the interface of a process that reads and writes the bucket |
+//! | `mover` | the interface of a process that reads and writes the bucket |
 //! | `disk`, `recovery` | formatting, opening and growing a disk; replay after a crash |
 //! | `store`, `shared`, `error` | the API of an open disk; the state shared with the driver; errors |
 //! | `commit`, `record` | the driver: group commit of the journal, and its records |
@@ -35,11 +35,11 @@ mod error;
 mod fetch;
 mod fragments;
 mod freshener;
-mod gateway;
 mod header;
 mod headers;
 mod index;
 mod layout;
+mod mover;
 mod read;
 mod recode;
 mod record;
@@ -61,10 +61,10 @@ pub use fragments::{
     Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,
 };
-pub use gateway::{BucketError, Checksummed, Gateway, GatewayReport, Origin, Reader};
 pub use header::{Header, HeaderError, INLINE_MAX, STORED_MAX};
 pub use index::{Entry, Run};
 pub use layout::{ClusterId, DiskId, FormatOptions, Layout, Region, TooSmall};
+pub use mover::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader};
 pub use recode::{Recode, Source, assemble, assemble_in_background, fragments_of, recode_through};
 pub use record::{Record, RecordError};
 pub use roots::{Copy, CopyError};

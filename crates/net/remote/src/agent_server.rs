@@ -12,7 +12,7 @@ use identity::{Credentials, Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
 use rpc::{Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
-use store::{DiskId, FetchError, FragmentInfo, FragmentStore, Gateway, PutAck, PutError};
+use store::{BucketMover, DiskId, FetchError, FragmentInfo, FragmentStore, PutAck, PutError};
 use types::{Epoch, Errno, GroupId, VolumeId};
 
 use self::backlog::Backlog;
@@ -29,7 +29,7 @@ use crate::messages::{
 };
 use crate::others::PeerAgents;
 use crate::recode::RecodeCall;
-use crate::{gateway, kind};
+use crate::{kind, mover};
 
 /// The most fragments that one answer lists.
 const LIST_MAX: u32 = 16_384;
@@ -41,7 +41,7 @@ pub struct AgentServer {
     backlogs: BTreeMap<DiskId, Arc<Backlog>>,
     read_rooms: BTreeMap<DiskId, ReadRoom>,
     others: PeerAgents,
-    gateway: OnceLock<Arc<dyn Gateway>>,
+    mover: OnceLock<Arc<dyn BucketMover>>,
     served: AtomicU64,
     writes: Arc<AtomicU64>,
     status: AgentStatus,
@@ -69,7 +69,7 @@ impl AgentServer {
             read_rooms: disks.iter().map(|(disk, _)| (*disk, ReadRoom::new())).collect(),
             disks: disks.into_iter().collect(),
             others: PeerAgents::new(who, limits),
-            gateway: OnceLock::new(),
+            mover: OnceLock::new(),
             served: AtomicU64::new(0),
             writes: Arc::default(),
             status: AgentStatus::default(),
@@ -78,8 +78,8 @@ impl AgentServer {
     }
 
     /// Serves the bucket too. Only the first call counts.
-    pub fn set_gateway(&self, gateway: Arc<dyn Gateway>) {
-        self.gateway.get_or_init(|| gateway);
+    pub fn set_mover(&self, mover: Arc<dyn BucketMover>) {
+        self.mover.get_or_init(|| mover);
     }
 
     /// The disks.
@@ -259,7 +259,7 @@ impl AgentServer {
                 })
             }
             kind::BUCKET_READ | kind::UPLOAD | kind::BUCKET_REPORT => {
-                let served = gateway::serve(self.gateway.get(), &self.others, kind, &head)?;
+                let served = mover::serve(self.mover.get(), &self.others, kind, &head)?;
                 Box::pin(async move { Ok(served.await) })
             }
             kind::LIST => {
@@ -351,7 +351,7 @@ fn may(role: Role, kind: u16) -> bool {
 fn volume_of(call: &Message) -> Result<Option<VolumeId>, Refused> {
     Ok(match call.kind {
         kind::PUT => Some(decode::<PutCall>(&call.head)?.put()?.id.extent.volume),
-        kind::BUCKET_READ => Some(gateway::extent_of(&call.head)?.volume),
+        kind::BUCKET_READ => Some(mover::extent_of(&call.head)?.volume),
         _ => None,
     })
 }

@@ -18,7 +18,7 @@
 //! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
 //! | `remote_store`, `failure` | a disk on another node, with its timeout; store errors on the wire |
-//! | `gateway` | an agent as a way to the bucket |
+//! | `mover` | an agent as a way to the bucket |
 //! | `replicas` | the transport of Raft messages |
 //! | `wire`, `partition_calls` | a mount's client for the metadata service; calls to the partitions other than 0 |
 //! | `places` | DNS resolution |
@@ -32,13 +32,13 @@ mod announce;
 mod discard;
 mod failure;
 mod free_space;
-mod gateway;
 mod map;
 mod map_delta;
 mod map_log;
 mod members;
 mod messages;
 mod metadata_server;
+mod mover;
 mod nodes;
 mod others;
 mod partition_calls;

@@ -288,10 +288,10 @@ impl Placement for Map {
         self.known().features
     }
 
-    fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn store::Gateway>)>> {
+    fn movers(&self) -> Option<Vec<(DiskId, Arc<dyn store::BucketMover>)>> {
         let known = self.known();
         let available = known.stores.iter().filter(|(_, store)| !store.has_failed());
-        Some(available.filter_map(|(disk, store)| Some((*disk, Arc::clone(store).gateway()?))).collect())
+        Some(available.filter_map(|(disk, store)| Some((*disk, Arc::clone(store).mover()?))).collect())
     }
 
     fn is_offloading(&self) -> bool {

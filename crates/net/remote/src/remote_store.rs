@@ -21,13 +21,13 @@ use types::{Epoch, FragmentId, GroupId};
 use self::calls::{DiskLink, Wrong};
 use crate::agent_link::{AgentLink, LARGE};
 use crate::free_space::Observed;
-use crate::gateway::RemoteGateway;
 use crate::kind;
 use crate::messages::reads::ReadCall;
 use crate::messages::{
     CheckDone, FenceCall, FetchCall, FetchDone, GrowCall, GrowDone, HaveDone, HeatDone, IdsCall, KnownGroup,
     ListCall, ListDone, UsageCall, UsageDone, fragment_id,
 };
+use crate::mover::RemoteMover;
 use crate::recode::RecodeCall;
 
 /// The heartbeat timeout of a node during a call; heartbeats come each second. After it the caller fails over to another copy or
@@ -234,8 +234,8 @@ impl FragmentStore for RemoteStore {
         })
     }
 
-    fn gateway(self: Arc<Self>) -> Option<Arc<dyn store::Gateway>> {
-        Some(Arc::new(RemoteGateway(Arc::clone(&self.to.link))))
+    fn mover(self: Arc<Self>) -> Option<Arc<dyn store::BucketMover>> {
+        Some(Arc::new(RemoteMover(Arc::clone(&self.to.link))))
     }
 
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use bucket::{Bucket, Keeper, LocalGateway, Parts, Settings, Writer};
+use bucket::{Bucket, BucketSync, LocalMover, Parts, Settings, Writer};
 use codec::RecoveryKey;
 use extents::Extents;
 use extents::memory::MemoryStore;
@@ -51,7 +51,7 @@ pub(crate) fn content(id: ExtentId, len: u32) -> Vec<u8> {
 pub(crate) struct Leader {
     pub(crate) driver: Arc<Driver>,
     _background: Background,
-    pub(crate) keeper: Keeper,
+    pub(crate) sync: BucketSync,
 }
 
 impl Leader {
@@ -68,18 +68,18 @@ impl Leader {
         driver.reconcile().await?;
         let background =
             Background::start(driver.clone(), bad_copies, shared.clone(), clock.clone(), Pace::default());
-        let keeper = Keeper::start(Parts {
+        let sync = BucketSync::start(Parts {
             bucket: bucket(objects),
             key: key(),
             driver: driver.clone(),
-            gateway: Some(Arc::new(LocalGateway::new(bucket(objects), None, clock.clone()))),
+            mover: Some(Arc::new(LocalMover::new(bucket(objects), None, clock.clone()))),
             service: shared.clone(),
             source: shared,
             clock,
             settings: SETTINGS,
             writer,
         });
-        Ok(Leader { driver, _background: background, keeper })
+        Ok(Leader { driver, _background: background, sync })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Runs the real keeper, gateway, placement driver and state machine in simulated time, against an object store that loses and delays
+//! Runs the real bucket sync, mover, placement driver and state machine in simulated time, against an object store that loses and delays
 //! requests.
 //!
 //! Files are overwritten, tiers and leaders change, and now and then everything but the bucket is lost. Every root must rebuild a state

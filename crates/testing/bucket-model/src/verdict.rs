@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use bucket::{LocalGateway, Recovery, RecoveryError};
+use bucket::{LocalMover, Recovery, RecoveryError};
 use namespace::{Answer, ExtentRow, Lookup, MemoryRows, ObjectState, Rows};
-use store::{Gateway, Reader};
+use store::{BucketMover, Reader};
 use types::{ExtentId, Ino, ObjectId, VolumeId};
 
 use crate::cluster::{VOLUMES, bucket, content, key};
@@ -73,12 +73,12 @@ pub(crate) async fn check_rows(
         let problems = namespace::check(rows, volume, &mut |_| ())?;
         ensure!(problems.is_empty(), "volume {volume}: {}", problems[0]);
     }
-    let gateway = LocalGateway::new(bucket(objects), None, Arc::new(clock));
+    let mover = LocalMover::new(bucket(objects), None, Arc::new(clock));
     for row in live_extents(rows)? {
         let Some(at) = row.blob.filter(|at| !objects.is_excused(&bucket(objects).name(at.object))) else {
             continue;
         };
-        let read = gateway.read(extents::checksummed(&row), at, 0..row.stored_len, Reader::Cluster).await;
+        let read = mover.read(extents::checksummed(&row), at, 0..row.stored_len, Reader::Cluster).await;
         ensure!(
             read.with_context(|| format!("extent {}", row.id))? == content(row.id, row.stored_len),
             "extent {} differs",

@@ -1,4 +1,4 @@
-//! A bucket in a cluster: agents are its gateways, leaders change, and everything is lost.
+//! A bucket in a cluster: agents are its movers, leaders change, and everything is lost.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let mut lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
     let _s3 = S3::start_in(&dir.join("s3"), &lab.add_outsider(SERVER)?, address, false)?;
     let has_passed = tally
-        .test("bucket", "cold data is read through any agent, under any leader", || gateways(&mut lab))
+        .test("bucket", "cold data is read through any agent, under any leader", || movers(&mut lab))
         && tally
             .test("bucket", "a cluster that is erased under load is rebuilt", || erased(&mut lab, &rebuild));
     if has_passed { lab.down() } else { Ok(()) }
@@ -47,7 +47,7 @@ fn status(lab: &Lab) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&ask(lab, "status --json")?)?)
 }
 
-fn gateways(lab: &mut Lab) -> anyhow::Result<()> {
+fn movers(lab: &mut Lab) -> anyhow::Result<()> {
     ask(lab, "volume create data --redundancy replica:2 --tier s3-only")?;
     write_synced(&mount(lab, 1, "data", true)?.join("cold"), &content(1_000_000, SIZE))?;
     lab.kill(&target("leader")?)?;

@@ -1,4 +1,4 @@
-//! The keeper's changes, in the partitions that they are about.
+//! The bucket sync's changes, in the partitions that they are about.
 //!
 //! An object that dies remembers the last cut of its partition, and is deleted once all roots are later. That is right only if a
 //! recovery point has everything that happened before its cut. So each partition follows a cut, and the cut waits until the local

@@ -1,6 +1,6 @@
-//! This process's replicas, as one keeper has seen them.
+//! This process's replicas, as one bucket sync has seen them.
 //!
-//! An observer misses the rows of a snapshot that a replica installs, and those of a replica that is opened later. The keeper is then
+//! An observer misses the rows of a snapshot that a replica installs, and those of a replica that is opened later. The bucket sync is then
 //! replaced, as by a new leader. Until that happens all its calls fail, so no recovery point can have a gap.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,11 +32,11 @@ pub(crate) struct Observed {
     /// For the partitions from 1 on.
     replicas: Vec<Option<Seen>>,
     is_outdated: AtomicBool,
-    /// The replicas refer to it weakly, so that they stop copying batches for a keeper that is gone.
+    /// The replicas refer to it weakly, so that they stop copying batches for a bucket sync that is gone.
     observer: OnceLock<Arc<Observer>>,
 }
 
-/// Below the feature level, a replica of release 0.2 may lead again, and the keeper covers only partition 0.
+/// Below the feature level, a replica of release 0.2 may lead again, and the bucket sync covers only partition 0.
 fn present(coordinator: &Coordinator) -> Result<Vec<Option<Seen>>, CallError> {
     let (main, service) = (&coordinator.around.replica, &coordinator.around.service);
     let count = service.partitions()?.count;
@@ -65,12 +65,12 @@ impl Observed {
         })
     }
 
-    /// The metadata service for the keeper.
+    /// The metadata service for the bucket sync.
     pub(crate) fn service(self: &Arc<Observed>) -> Unified {
         Unified::new(self.coordinator.around.service.clone(), &self.coordinator.routes, self.clone())
     }
 
-    /// Whether the keeper has to be replaced.
+    /// Whether the bucket sync has to be replaced.
     pub(crate) fn is_outdated(&self) -> bool {
         self.check().is_err() && self.coordinator.around.service.is_ready()
     }

@@ -1,4 +1,4 @@
-//! The keeper's queries.
+//! The bucket sync's queries.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ impl Unified {
         Ok(all)
     }
 
-    /// After a recovery, each partition may have lost the end of its log. Until the keeper has examined the objects that the rows do
+    /// After a recovery, each partition may have lost the end of its log. Until the bucket sync has examined the objects that the rows do
     /// not know, the counters are those that all partitions bear out.
     async fn counters(&self) -> Result<Answer, CallError> {
         let mut counters = self.look_up(0, bucket_counters()).await?;

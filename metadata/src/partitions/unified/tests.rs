@@ -123,7 +123,7 @@ impl Cluster {
         look_up(lookup, |query| self.unified.read(query)).await.expect("an answer")
     }
 
-    /// The objects as the keeper sees them.
+    /// The objects as the bucket sync sees them.
     async fn states(&self) -> Vec<(u32, ObjectState)> {
         let all = self.look_up(objects_from(object(0), 100)).await;
         all.into_iter().map(|(id, row)| (id.number(), row.state)).collect()

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::probe::{self, Liveness, probe_owner};
 use super::{CLAIM, OWNER, Owner, Registers, Stamp, hand_over, latest_generation, write};
-use crate::{Bucket, Root, locked};
+use crate::{Bucket, RecoveryPoint, locked};
 
 pub(crate) const CLUSTER: Uuid = Uuid::from_u128(1);
 
@@ -165,7 +165,7 @@ async fn an_owner_of_release_0_2_is_alive_if_it_writes_roots() {
     let (bucket, key) = (bucket(0, 0), key());
     write(bucket.store.as_ref(), OWNER, &owner_of(0, 0)).await.unwrap();
     let put = async |slot: usize| {
-        let root = Root { cut: slot as u64 + 1, time: 30 * slot as u64, ..Root::default() };
+        let root = RecoveryPoint { cut: slot as u64 + 1, time: 30 * slot as u64, ..RecoveryPoint::default() };
         bucket.put_root(&key, slot, &root).await.unwrap();
     };
     put(0).await;

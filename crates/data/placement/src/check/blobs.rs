@@ -1,4 +1,4 @@
-//! The first part of a check that `fsck` asks for: the keeper of the bucket looks for every blob.
+//! The first part of a check that `fsck` asks for: the bucket sync looks for every blob.
 //!
 //! It notes those that are missing or damaged, so the rest of the check names the files that need them.
 

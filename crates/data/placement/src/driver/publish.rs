@@ -82,8 +82,8 @@ impl Placement for Driver {
         extents::MetadataFeatures { level, intents, extended_intents }
     }
 
-    fn gateways(&self) -> Option<Vec<(DiskId, Arc<dyn store::Gateway>)>> {
-        self.available_gateways()
+    fn movers(&self) -> Option<Vec<(DiskId, Arc<dyn store::BucketMover>)>> {
+        self.available_movers()
     }
 
     fn is_offloading(&self) -> bool {

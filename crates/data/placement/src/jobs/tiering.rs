@@ -32,7 +32,7 @@ const LOOK: usize = 2_048;
 /// Extents that one step reads from the bucket or the disks.
 const READS_MAX: usize = 32;
 
-/// The most extents that wait for the keeper to take them.
+/// The most extents that wait for the bucket sync to take them.
 const WANTED_MAX: usize = 1 << 16;
 
 /// Usage of the disks in percent: from which data leaves them early, down to which it does, and up to which data returns. The first
@@ -289,7 +289,7 @@ impl Jobs {
             self.driver
                 .change(PlacementChange::Bucket(BucketChange::Detach { extents: work.detach.clone() }))
                 .await?;
-            // The keeper cannot tell from these rows whether a mirrored clone needs them.
+            // The bucket sync cannot tell from these rows whether a mirrored clone needs them.
             let shared = Arc::clone(&self.driver.schemes().tiers.shared);
             let needed = work.detach.iter().filter(|row| shared.contains(&row.id.volume));
             self.driver.offload().wanted.extend(needed.map(|row| (row.id, row.stored_len)));

@@ -28,7 +28,7 @@ pub(crate) enum Move {
 
 /// `leaves_up_to` is the highest temperature at which data of a tiered volume leaves the disks; it rises as they fill.
 ///
-/// The keeper of the bucket finds the extents of mirrored volumes itself.
+/// The bucket sync finds the extents of mirrored volumes itself.
 pub(crate) fn decide(
     tier: Tier,
     place: Place,

@@ -13,12 +13,12 @@ use crate::cluster::{SETTINGS, VOLUMES, content};
 use crate::objects::Objects;
 use crate::{locked, verdict};
 
-/// Without faults, the keeper gets this long for anything that it has to do.
+/// Without faults, the bucket sync gets this long for anything that it has to do.
 pub(super) const PATIENCE: Duration = Duration::from_secs(300);
 
 impl World {
     pub(super) fn state(&self) -> BucketState {
-        self.leader.keeper.report().state
+        self.leader.sync.report().state
     }
 
     pub(super) fn check_names(&self) -> anyhow::Result<()> {
@@ -88,7 +88,7 @@ impl World {
         let mut last = Ok(false);
         for _ in 0..PATIENCE.as_secs() / SETTINGS.rpo.as_secs() {
             self.pass(SETTINGS.rpo).await?;
-            let report = self.leader.keeper.report();
+            let report = self.leader.sync.report();
             if report.state == BucketState::Current && report.syncing.is_empty() && report.backlog_bytes == 0
             {
                 last = self.check_newest(&self.objects.frozen_without_excuses()).await;
@@ -97,7 +97,7 @@ impl World {
                 }
             }
         }
-        let report = self.leader.keeper.report();
+        let report = self.leader.sync.report();
         ensure!(report.state == BucketState::Current, "recovery points do not resume: {report:?}");
         last.context("the state is current, but a rebuild fails")?;
         bail!("the newest root lacks changes: {report:?}")

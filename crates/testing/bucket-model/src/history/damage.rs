@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use bucket::Root;
+use bucket::RecoveryPoint;
 use status::bucket::BucketState;
 use types::ObjectId;
 
@@ -16,7 +16,7 @@ use crate::{locked, verdict};
 
 impl World {
     /// Waits for a recovery point, and for all late requests, which could bring an object back.
-    async fn quiesce(&self) -> anyhow::Result<Root> {
+    async fn quiesce(&self) -> anyhow::Result<RecoveryPoint> {
         self.calm();
         self.pass(Duration::from_millis(LATE_MAX)).await?;
         self.await_current().await?;
@@ -53,7 +53,7 @@ impl World {
                 self.lose_one(name).await.with_context(|| format!("after the loss of {name}"))
             }
             3 => {
-                // Every recovery point may be ruined, so the keeper has to notice and begin again.
+                // Every recovery point may be ruined, so the bucket sync has to notice and begin again.
                 for object in [object].into_iter().chain(root.copy_of(object)) {
                     self.destroy(&self.name(object));
                 }
@@ -98,7 +98,7 @@ impl World {
                 return Ok(());
             }
         }
-        bail!("it is not replaced: {:?}", self.leader.keeper.report())
+        bail!("it is not replaced: {:?}", self.leader.sync.report())
     }
 
     /// What the disk still has is uploaded again. If anything else is lost, the status says so until its files are deleted.
@@ -130,7 +130,7 @@ impl World {
                 return self.delete_snapshots(0);
             }
         }
-        bail!("{:?} are in a lost blob: {:?}", in_blob(self)?, self.leader.keeper.report())
+        bail!("{:?} are in a lost blob: {:?}", in_blob(self)?, self.leader.sync.report())
     }
 
     /// Puts some objects under a hold, which lasts until the end of the history. All other garbage must be deleted.

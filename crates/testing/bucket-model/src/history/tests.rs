@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bucket::LocalGateway;
+use bucket::LocalMover;
 use extents::Placement;
 use extents::memory::MemoryStore;
 use heat::Temperature;
@@ -108,7 +108,7 @@ fn a_restore_keeps_a_blob_that_it_cannot_read() -> anyhow::Result<()> {
     with_world(async |world| {
         let flip_footer = |blob: &mut [u8]| blob[blob.len() - 1] ^= 1;
         restore_after_offload(world, flip_footer).await?;
-        let error = world.leader.keeper.report().error.unwrap_or_default();
+        let error = world.leader.sync.report().error.unwrap_or_default();
         ensure!(error.contains("may hold restored data"), "the status says {error:?}");
         change_blobs(world, flip_footer)?;
         world.settle().await?;
@@ -203,13 +203,13 @@ fn mirrored_data_returns_after_the_loss_of_its_only_disk() -> anyhow::Result<()>
 fn an_upload_to_the_wrong_prefix_leaves_the_data_on_the_disks() -> anyhow::Result<()> {
     with_world(async |world| {
         let elsewhere = Objects::new(0, None);
-        let wrong = Arc::new(LocalGateway::new(bucket(&elsewhere), None, Arc::new(world.service.clock)));
-        let right = world.leader.driver.offload().gateway.replace(wrong);
+        let wrong = Arc::new(LocalMover::new(bucket(&elsewhere), None, Arc::new(world.service.clock)));
+        let right = world.leader.driver.offload().mover.replace(wrong);
         world.fill(S3_ONLY).await?;
         world.settle().await?;
         ensure!(!locked(&elsewhere.0).objects.is_empty(), "nothing was uploaded");
         world.expect(S3_ONLY, "only on the disk", |row| row.blob.is_none()).await?;
-        world.leader.driver.offload().gateway = right;
+        world.leader.driver.offload().mover = right;
         world.settle().await?;
         world.expect(S3_ONLY, "only in the bucket", ExtentRow::is_offloaded).await
     })
@@ -223,12 +223,12 @@ fn a_stream_is_cached_only_when_it_is_repeated() -> anyhow::Result<()> {
         world.settle().await?;
         // The cache is a file without a name.
         let (dir, clock) = (std::env::temp_dir(), Arc::new(world.service.clock));
-        let gateway = LocalGateway::new(bucket(&world.objects), Some((&dir, 4 << 20)), clock);
-        world.leader.driver.offload().gateway = Some(Arc::new(gateway));
+        let mover = LocalMover::new(bucket(&world.objects), Some((&dir, 4 << 20)), clock);
+        world.leader.driver.offload().mover = Some(Arc::new(mover));
         for expected in [(1, 0), (2, 0), (2, 1)] {
             world.expect(S3_ONLY, "only in the bucket", ExtentRow::is_offloaded).await?;
             world.settle().await?;
-            let report = world.leader.keeper.report();
+            let report = world.leader.sync.report();
             ensure!((report.fetched_reads, report.cached_reads) == expected, "{report:?}");
         }
         Ok(())

@@ -151,7 +151,7 @@ impl World {
         self.calm();
         // A late request of the other installation may take the prefix away again.
         for _ in 0..2 * SETTINGS.rpo.as_secs() + LATE_MAX / 1_000 {
-            if self.state() == BucketState::Refused && self.leader.keeper.take_over().is_ok() {
+            if self.state() == BucketState::Refused && self.leader.sync.take_over().is_ok() {
                 self.objects.count("ordered takeovers", 1);
             }
             self.work(1).await?;

@@ -1,0 +1,358 @@
+//! Moves extents between the disks and the bucket, in a process that has the credentials.
+
+mod runs;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use clock::Clock;
+use device::Bytes;
+use futures_util::{StreamExt, stream};
+use heat::{Heat, Temperature};
+use object::ObjectError;
+use store::{
+    BucketError, BucketMover, Checksummed, FetchError, MoverReport, Origin, ReadError, Reader, StoreFuture,
+};
+use tokio::sync::{OnceCell, Semaphore};
+use types::{BlobRef, ExtentId, ObjectId};
+
+use self::runs::{Run, Runs};
+use crate::cache::Cache;
+use crate::objects::Bucket;
+use crate::{blob, locked, seconds};
+
+/// The most GETs at a time.
+fn gets_max() -> usize {
+    budget::sizing().plan.scale(64, 256) as usize
+}
+
+/// The most uploads of a mover at a time. Each holds its blob in memory.
+pub(crate) fn uploads_max() -> usize {
+    budget::sizing().plan.scale(2, 8) as usize
+}
+
+/// Extents that an upload reads from the disks at a time.
+const DISK_READS: usize = 4;
+
+/// A read of at least so many bytes is part of a stream. It is cached only when it is repeated, so that a single scan
+/// neither waits for the cache nor empties it.
+const STREAMED_MIN: usize = 512 << 10;
+
+/// The pause before a read fails as unavailable.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A failed GET is reported for this long, unless another one succeeds.
+const RECENT: Duration = Duration::from_secs(30);
+
+/// The most extents whose heat is known, and the most entries of a report.
+const HEATS_MAX: usize = 1 << 17;
+const REPORTED_MAX: usize = 4_096;
+
+/// The entry of an extent, once a GET has brought it.
+type Flight = OnceCell<Result<Bytes, BucketError>>;
+
+/// The mover of this process.
+pub struct LocalMover(Arc<Inner>);
+
+struct Inner {
+    bucket: Bucket,
+    cache: Option<Cache>,
+    clock: Arc<dyn Clock>,
+    gets: Semaphore,
+    uploads: Semaphore,
+    /// Concurrent readers of an extent share one request.
+    flights: Mutex<HashMap<(ExtentId, BlobRef, u32), Weak<Flight>>>,
+    runs: Runs,
+    seen: Mutex<Seen>,
+}
+
+#[derive(Default)]
+struct Seen {
+    heats: HashMap<ExtentId, Heat>,
+    /// The keys of `heats`, the oldest first.
+    order: VecDeque<ExtentId>,
+    hot: BTreeSet<ExtentId>,
+    damaged: BTreeSet<ObjectId>,
+    fetched: u64,
+    cached: u64,
+    error: Option<(Duration, String)>,
+}
+
+impl Seen {
+    /// Returns whether the extent was read before.
+    fn note_read(&mut self, id: ExtentId, now: u64) -> bool {
+        let before = self.heats.get(&id).copied();
+        let heat = before.unwrap_or(Heat::cold(now)).read(now);
+        if before == Some(heat) {
+            return true;
+        }
+        if before.is_none() {
+            self.order.push_back(id);
+        }
+        self.heats.insert(id, heat);
+        if self.order.len() > HEATS_MAX {
+            self.order.pop_front().map(|oldest| self.heats.remove(&oldest));
+        }
+        if heat.temperature(now) == Temperature::Hot && self.hot.len() < REPORTED_MAX {
+            self.hot.insert(id);
+        }
+        before.is_some()
+    }
+}
+
+impl LocalMover {
+    /// `cache` is the directory and the size of the cache.
+    pub fn new(bucket: Bucket, cache: Option<(&Path, u64)>, clock: Arc<dyn Clock>) -> LocalMover {
+        let cache = cache.filter(|(_, size)| *size > 0).and_then(|(dir, size)| {
+            let created = Cache::create(dir, size);
+            created.inspect_err(|error| tracing::warn!(%error, "cannot create the cache of the bucket; going on without it")).ok()
+        });
+        let (gets, uploads) = (Semaphore::new(gets_max()), Semaphore::new(uploads_max()));
+        LocalMover(Arc::new(Inner {
+            bucket,
+            cache,
+            clock,
+            gets,
+            uploads,
+            flights: Mutex::default(),
+            runs: Runs::new(),
+            seen: Mutex::default(),
+        }))
+    }
+}
+
+impl Inner {
+    /// Sends a GET, and notes whether the store is available.
+    async fn request(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, ObjectError> {
+        let _turn = self.gets.acquire().await;
+        let got = self.bucket.store.get(&self.bucket.name(object), Some(range)).await;
+        locked(&self.seen).error = match &got {
+            Err(ObjectError::Unavailable(why)) => Some((self.clock.elapsed(), why.clone())),
+            _ => None,
+        };
+        got
+    }
+
+    /// The same for a range that must exist.
+    async fn get(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, BucketError> {
+        self.request(object, range).await.map_err(|error| match error {
+            ObjectError::Unavailable(why) => BucketError::Unavailable(why),
+            error => self.damaged(object, &error.to_string()),
+        })
+    }
+
+    fn damaged(&self, object: ObjectId, why: &str) -> BucketError {
+        let (name, mut seen) = (self.bucket.name(object), locked(&self.seen));
+        if seen.damaged.len() < REPORTED_MAX && seen.damaged.insert(object) {
+            tracing::error!(object = name, why, "a blob in the bucket is missing or damaged");
+        }
+        BucketError::Lost(format!("{name}: {why}"))
+    }
+
+    /// The verified entry of an extent. It is read twice before it counts as damaged.
+    async fn fetch(&self, extent: &Checksummed, at: BlobRef) -> Result<Bytes, BucketError> {
+        for _ in 0..2 {
+            let entry = self.get(at.object, blob::entry(extent, at.offset)).await?;
+            if blob::verified(extent, &entry).is_some() {
+                return Ok(entry.into());
+            }
+        }
+        Err(self.damaged(at.object, "an extent has a wrong checksum"))
+    }
+
+    /// The same from the GET of a run. A client has named the run, so only a GET of the extent itself can show damage.
+    async fn fetch_in(
+        &self,
+        run: &Arc<Run>,
+        extent: &Checksummed,
+        at: BlobRef,
+    ) -> Result<Bytes, BucketError> {
+        let get = |range| self.request(at.object, range);
+        match self.runs.entry(run, blob::entry(extent, at.offset), &*self.clock, get).await {
+            Ok(entry) if blob::verified(extent, &entry).is_some() => Ok(entry),
+            Err(ObjectError::Unavailable(why)) => Err(BucketError::Unavailable(why)),
+            Ok(_) | Err(_) => self.fetch(extent, at).await,
+        }
+    }
+
+    /// The verified entry of an extent that an application reads.
+    async fn cached_or_fetched(
+        &self,
+        extent: &Checksummed,
+        at: BlobRef,
+        run: Option<&Arc<Run>>,
+        is_worth_caching: bool,
+    ) -> Result<Bytes, BucketError> {
+        let len = blob::entry(extent, 0).end as usize;
+        if let Some(cache) = &self.cache
+            && let Some(entry) =
+                cache.get(extent.id, len).await.filter(|entry| blob::verified(extent, entry).is_some())
+        {
+            locked(&self.seen).cached += 1;
+            return Ok(entry.into());
+        }
+        let entry = match run {
+            Some(run) => self.fetch_in(run, extent, at).await?,
+            None => self.fetch(extent, at).await?,
+        };
+        locked(&self.seen).fetched += 1;
+        if is_worth_caching && let Some(cache) = &self.cache {
+            cache.put(extent.id, entry.clone()).await;
+        }
+        Ok(entry)
+    }
+
+    fn flight(&self, extent: &Checksummed, at: BlobRef) -> Arc<Flight> {
+        let (key, mut flights) = ((extent.id, at, extent.content_crc), locked(&self.flights));
+        flights.retain(|_, flight| flight.strong_count() > 0);
+        let flight = flights.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        flights.insert(key, Arc::downgrade(&flight));
+        flight
+    }
+
+    async fn read(
+        &self,
+        extent: Checksummed,
+        at: BlobRef,
+        range: Range<u32>,
+        reader: Reader,
+    ) -> Result<Bytes, BucketError> {
+        let entry = match reader {
+            Reader::Cluster => self.fetch(&extent, at).await,
+            Reader::Application | Reader::InRun { .. } => {
+                let run = self.runs.join(at.object, &blob::entry(&extent, at.offset), reader);
+                let is_repeated = locked(&self.seen).note_read(extent.id, seconds(self.clock.now()));
+                let is_worth_caching = is_repeated || range.len() < STREAMED_MIN;
+                let fetch = || self.cached_or_fetched(&extent, at, run.as_ref(), is_worth_caching);
+                self.flight(&extent, at).get_or_init(fetch).await.clone()
+            }
+        };
+        if let Err(BucketError::Unavailable(_)) = entry {
+            self.clock.sleep(PAUSE).await;
+        }
+        let entry = entry?;
+        let stored = entry.len().checked_sub(extent.stored_len as usize).map(|start| &entry[start..]);
+        let bytes = stored.and_then(|stored| stored.get(range.start as usize..range.end as usize));
+        let bytes = bytes.ok_or_else(|| BucketError::Lost("the range is outside the extent".into()))?;
+        // A small slice must not keep a large buffer in memory.
+        Ok(if bytes.len() * 2 > entry.len() { entry.slice_ref(bytes) } else { Bytes::copy_from_slice(bytes) })
+    }
+
+    /// The stored bytes of one extent on the disks, or of several of one blob, which one GET brings. An extent that cannot be read has
+    /// whether it may be later.
+    async fn gather(&self, extents: Vec<(Checksummed, Origin)>) -> Vec<(ExtentId, Result<Vec<u8>, bool>)> {
+        let mut entries = Vec::new();
+        for (extent, origin) in &extents {
+            match origin {
+                Origin::Bucket(at) => entries.push((extent, at.object, blob::entry(extent, at.offset))),
+                Origin::Disks(sources) => {
+                    let read = store::assemble(sources, extent.stored_len, Some(extent.content_crc)).await;
+                    return vec![(
+                        extent.id,
+                        read.map_err(|error| matches!(error, FetchError::Read(ReadError::Io(_)))),
+                    )];
+                }
+            }
+        }
+        let start = entries.iter().map(|(_, _, entry)| entry.start).min().unwrap_or(0);
+        let end = entries.iter().map(|(_, _, entry)| entry.end).max().unwrap_or(0);
+        let span = self.get(entries[0].1, start..end).await;
+        let stored = |(extent, object, entry): (&Checksummed, ObjectId, Range<u64>)| {
+            let stored = span
+                .as_ref()
+                .map_err(|error| matches!(error, BucketError::Unavailable(_)))
+                .and_then(|span| {
+                    let stored = blob::verified(
+                        extent,
+                        &span[(entry.start - start) as usize..(entry.end - start) as usize],
+                    );
+                    stored.map(<[u8]>::to_vec).ok_or_else(|| {
+                        self.damaged(object, "an extent has a wrong checksum");
+                        false
+                    })
+                });
+            (extent.id, stored)
+        };
+        entries.into_iter().map(stored).collect()
+    }
+
+    async fn upload(
+        self: Arc<Self>,
+        object: ObjectId,
+        extents: Vec<(Checksummed, Origin)>,
+    ) -> Result<Vec<(ExtentId, bool)>, BucketError> {
+        let listed: Vec<_> = extents.iter().map(|(extent, _)| *extent).collect();
+        let (_, size) = blob::layout(&listed);
+        if size > blob::BYTES_MAX || extents.len() > blob::EXTENTS_MAX {
+            return Err(BucketError::Lost("the blob would be too large".into()));
+        }
+        let _turn = self.uploads.acquire().await;
+        let (mut builder, mut unread) = (blob::Builder::new(&listed), Vec::new());
+        let of_one_blob = |a: &(_, Origin), b: &(_, Origin)| matches!((&a.1, &b.1), (Origin::Bucket(a), Origin::Bucket(b)) if a.object == b.object);
+        let reads: Vec<_> =
+            extents.chunk_by(of_one_blob).map(|extents| self.gather(extents.to_vec())).collect();
+        let has_blobs = extents.iter().any(|(_, origin)| matches!(origin, Origin::Bucket(_)));
+        let mut reads = stream::iter(reads).buffered(if has_blobs { 1 } else { DISK_READS });
+        while let Some(read) = reads.next().await {
+            for (id, stored) in read {
+                match stored {
+                    Ok(stored) => builder.add(id, &stored),
+                    Err(may_return) => unread.push((id, may_return)),
+                }
+            }
+        }
+        if !unread.is_empty() {
+            return Ok(unread);
+        }
+        let (bytes, name, store) = (builder.finish(), self.bucket.name(object), &self.bucket.store);
+        let footer = bytes[bytes.len() - blob::FOOTER..].to_vec();
+        store.put(&name, bytes).await.map_err(|error| match error {
+            ObjectError::Full(why) => BucketError::Full(why),
+            error => BucketError::Unavailable(error.to_string()),
+        })?;
+        match store.get(&name, Some(size - footer.len() as u64..size)).await {
+            Ok(found) if found == footer => Ok(Vec::new()),
+            Err(ObjectError::Unavailable(why)) => Err(BucketError::Unavailable(why)),
+            _ => {
+                Err(BucketError::Unavailable("the store does not return an object as it was written".into()))
+            }
+        }
+    }
+}
+
+impl BucketMover for LocalMover {
+    fn read(
+        &self,
+        extent: Checksummed,
+        at: BlobRef,
+        range: Range<u32>,
+        reader: Reader,
+    ) -> StoreFuture<Result<Bytes, BucketError>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.read(extent, at, range, reader).await })
+    }
+
+    fn upload(
+        &self,
+        blob: ObjectId,
+        extents: Vec<(Checksummed, Origin)>,
+    ) -> StoreFuture<Result<Vec<(ExtentId, bool)>, BucketError>> {
+        Box::pin(Arc::clone(&self.0).upload(blob, extents))
+    }
+
+    fn report(&self) -> StoreFuture<Result<MoverReport, BucketError>> {
+        let (now, seen) = (self.0.clock.elapsed(), &mut *locked(&self.0.seen));
+        Box::pin(std::future::ready(Ok(MoverReport {
+            hot: std::mem::take(&mut seen.hot).into_iter().collect(),
+            damaged: std::mem::take(&mut seen.damaged).into_iter().collect(),
+            fetched: std::mem::take(&mut seen.fetched),
+            cached: std::mem::take(&mut seen.cached),
+            error: seen.error.clone().filter(|(at, _)| now < *at + RECENT).map(|(_, why)| why),
+        })))
+    }
+}

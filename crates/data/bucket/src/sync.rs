@@ -1,0 +1,357 @@
+//! The tasks of the metadata leader that keep the bucket current.
+//!
+//! | module | has |
+//! |---|---|
+//! | `ownership` | one writer for the prefix, and the names of new objects |
+//! | `inherit` | the objects that a restored backup does not know |
+//! | `mirrors` | which volumes are mirrored, and the search for their existing extents |
+//! | `uploads` | blobs of waiting extents |
+//! | `points` | recovery points |
+//! | `collect` | garbage collection and compaction |
+//! | `verify` | the search for lost objects, and their replacement |
+//! | `drill` | an installation that only reads the bucket |
+//! | `report` | what movers have seen, and the status |
+
+mod collect;
+mod drill;
+mod inherit;
+mod mirrors;
+mod ownership;
+mod points;
+mod report;
+mod uploads;
+mod verify;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use clock::Clock;
+use codec::RecoveryKey;
+use meta_client::{CallError, MetaService};
+use namespace::{Answer, Batch, BucketChange, Command, Envelope, Lookup, ObjectRow, PlacementChange, Reply};
+use object::ObjectError;
+use placement::{Driver, Ownership};
+use status::bucket::BucketReport;
+use store::BucketMover;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use types::{ObjectId, VolumeId};
+
+pub use self::ownership::OrderError;
+use crate::feed::Feed;
+use crate::locked;
+use crate::objects::Bucket;
+
+/// The pause of a task that has nothing to do, and after a failure.
+const IDLE: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_secs(2);
+
+/// Objects per query.
+const PAGE: u32 = 1_024;
+
+/// Sees each batch of rows before it becomes visible.
+pub type Observer = Box<dyn Fn(&Batch) + Send + Sync>;
+
+/// The rows of the metadata service.
+pub trait MetadataSource: Send + Sync + 'static {
+    /// Shows `observer` all batches from now on.
+    fn observe(&self, observer: Observer);
+
+    /// The bytes of a backup of the rows as they are now. An empty part ends it; without one it has failed.
+    fn backup(&self) -> mpsc::Receiver<Vec<u8>>;
+
+    /// The present values of all rows that were written from the batch of this cut on. An empty batch ends them; without one
+    /// they are unknown, and the bucket sync takes a backup instead.
+    fn changed_since(&self, _cut: u64) -> mpsc::Receiver<Batch> {
+        mpsc::channel(1).1
+    }
+}
+
+/// Times and sizes.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// The recovery point objective.
+    pub rpo: Duration,
+    /// The time for which a dead object stays, and before which a blob is not compacted. No PUT takes effect this late.
+    pub grace: Duration,
+    /// The time for which a dead blob stays, for the sake of older metadata backups. It has no effect below `grace`.
+    pub keep_deleted: Duration,
+    /// The time between two garbage collections.
+    pub collect_every: Duration,
+    /// The size at which a blob is full.
+    pub blob_bytes: u64,
+}
+
+impl Settings {
+    /// Those for a recovery point objective.
+    pub fn with_rpo(rpo: Duration) -> Settings {
+        Settings {
+            rpo,
+            grace: Duration::from_secs(24 * 3_600),
+            keep_deleted: Duration::ZERO,
+            collect_every: Duration::from_secs(600),
+            blob_bytes: 32 << 20,
+        }
+    }
+}
+
+/// What a bucket sync works with.
+pub struct Parts {
+    /// The cluster's objects.
+    pub bucket: Bucket,
+    /// The key of its metadata.
+    pub key: RecoveryKey,
+    /// The placement driver.
+    pub driver: Arc<Driver>,
+    /// The mover of this process, on one machine.
+    pub mover: Option<Arc<dyn BucketMover>>,
+    /// The metadata service, for as long as this process leads.
+    pub service: Arc<dyn MetaService>,
+    /// Its rows.
+    pub source: Arc<dyn MetadataSource>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// Times and sizes.
+    pub settings: Settings,
+    /// This process.
+    pub writer: crate::Writer,
+}
+
+/// Why a step has failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+enum Trouble {
+    /// It can be retried.
+    #[error("{0}")]
+    Passing(String),
+    /// The same, once the bucket has room.
+    #[error("{0}")]
+    Full(String),
+    /// The prefix must not be written.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<ObjectError> for Trouble {
+    fn from(error: ObjectError) -> Trouble {
+        match error {
+            ObjectError::Full(why) => Trouble::Full(why),
+            error => Trouble::Passing(error.to_string()),
+        }
+    }
+}
+
+impl From<CallError> for Trouble {
+    fn from(error: CallError) -> Trouble {
+        Trouble::Passing(error.to_string())
+    }
+}
+
+/// A task, which remembers its last failure.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Task {
+    Claim,
+    Upload,
+    Changes,
+    Backup,
+    Point,
+    Mirror,
+    Read,
+    Collect,
+    Verify,
+}
+
+/// The state of the tasks.
+struct Shared {
+    parts: Parts,
+    feed: Arc<Mutex<Feed>>,
+    ownership: ownership::Tenure,
+    /// The open objects that are in use. Garbage collection abandons all others.
+    held: Arc<Mutex<BTreeSet<ObjectId>>>,
+    /// The volumes for whose data recovery points wait; `None` until they are known.
+    covered: Mutex<Option<BTreeSet<VolumeId>>>,
+    figures: Mutex<report::Figures>,
+    points: points::Points,
+}
+
+/// Keeps the bucket current until it is dropped.
+pub struct BucketSync {
+    shared: Arc<Shared>,
+    task: JoinHandle<Infallible>,
+}
+
+impl BucketSync {
+    /// Starts the tasks in the current tokio runtime.
+    pub fn start(parts: Parts) -> BucketSync {
+        let parts = drill::restrict(parts);
+        let feed = Arc::new(Mutex::new(Feed::default()));
+        let (observed, asked) = (Arc::downgrade(&feed), Arc::downgrade(&feed));
+        parts.source.observe(Box::new(move |batch| {
+            observed.upgrade().into_iter().for_each(|feed| locked(&feed).observe(batch))
+        }));
+        {
+            let mut offload = parts.driver.offload();
+            (offload.is_configured, offload.mover) = (true, parts.mover.clone());
+            offload.is_needed = Some(Arc::new(move |id| {
+                !planted_bugs::is(planted_bugs::Bug::CutSparesNothing)
+                    && asked.upgrade().is_some_and(|feed| locked(&feed).needs(id))
+            }));
+        }
+        let figures = Mutex::new(report::Figures::new(parts.clock.elapsed()));
+        let shared = Arc::new(Shared {
+            parts,
+            feed,
+            ownership: ownership::Tenure::default(),
+            held: Arc::default(),
+            covered: Mutex::default(),
+            figures,
+            points: points::Points::default(),
+        });
+        verify::offer_search(&shared);
+        let running = Arc::clone(&shared);
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                never = running.keep(), if !running.parts.driver.is_drill() => never,
+                never = running.watch_movers() => never,
+            }
+        });
+        BucketSync { shared, task }
+    }
+
+    /// The state of the bucket.
+    pub fn report(&self) -> BucketReport {
+        self.shared.report()
+    }
+
+    /// Waits up to `patience` for a recovery point that has every change. Returns whether there is one.
+    pub async fn catch_up(&self, patience: Duration) -> bool {
+        let (shared, began) = (&self.shared, self.shared.elapsed());
+        while !shared.is_current() && !shared.parts.driver.is_drill() {
+            let has_failed = {
+                let mut figures = shared.figures();
+                figures.is_hurried = true;
+                figures.refusal.is_some() || figures.errors.keys().any(|task| *task != Task::Verify)
+            };
+            if has_failed || shared.elapsed() >= began + patience {
+                return false;
+            }
+            shared.sleep(IDLE).await;
+        }
+        true
+    }
+}
+
+impl Drop for BucketSync {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Shared {
+    /// Works for as long as the prefix is this cluster's, and claims it again whenever it is not.
+    async fn keep(&self) -> Infallible {
+        loop {
+            let claimed = match self.claim().await {
+                Ok(()) => self.hold_last_point().await,
+                failed => failed,
+            };
+            let refusal = match self.judge(Task::Claim, claimed) {
+                Ok(Some(())) => {
+                    self.parts.driver.offload().ownership = Ownership::Owned;
+                    tokio::select! {
+                        biased;
+                        Err(why) = self.answer_probes() => Some(why),
+                        Err(why) = self.follow_mirrors() => Some(why),
+                        Err(why) = self.upload_all() => Some(why),
+                        Err(why) = self.make_points() => Some(why),
+                        Err(why) = self.collect_all() => Some(why),
+                        Err(why) = self.verify_all() => Some(why),
+                    }
+                }
+                Ok(None) => None,
+                Err(why) => Some(why),
+            };
+            if let Some(why) = refusal {
+                self.parts.driver.offload().ownership = Ownership::Refused;
+                (*self.feed(), *locked(&self.covered)) = (Feed::default(), None);
+                if self.figures().refusal.replace(why.clone()).as_ref() != Some(&why) {
+                    tracing::error!(why, "the bucket is not used");
+                }
+            }
+            self.sleep(RETRY).await;
+        }
+    }
+
+    /// Notes how a step has ended: `None` if it is to be retried, and an error if the prefix must not be written.
+    fn judge<T>(&self, task: Task, outcome: Result<T, Trouble>) -> Result<Option<T>, String> {
+        let mut figures = self.figures();
+        figures.is_full.insert(task, matches!(outcome, Err(Trouble::Full(_))));
+        match outcome {
+            Ok(done) => {
+                figures.errors.remove(&task);
+                Ok(Some(done))
+            }
+            Err(Trouble::Passing(why) | Trouble::Full(why)) => {
+                figures.failures += 1;
+                if figures.errors.insert(task, why.clone()).as_ref() != Some(&why) {
+                    tracing::warn!(?task, error = why, "a request to the bucket failed; retrying");
+                }
+                Ok(None)
+            }
+            Err(Trouble::Refused(why)) => Err(why),
+        }
+    }
+
+    fn feed(&self) -> MutexGuard<'_, Feed> {
+        locked(&self.feed)
+    }
+
+    fn figures(&self) -> MutexGuard<'_, report::Figures> {
+        locked(&self.figures)
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.parts.clock.elapsed()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        self.parts.clock.sleep(time).await;
+    }
+
+    async fn change(&self, change: BucketChange) -> Result<(), Trouble> {
+        let command = Command::Placement(PlacementChange::Bucket(change));
+        match self.parts.service.call(Envelope { slot: None, command }).await? {
+            Reply::Done => Ok(()),
+            other => Err(Trouble::Passing(format!("the metadata service refused a change: {other:?}"))),
+        }
+    }
+
+    /// On return, every batch that the feed has seen, or has missed, is visible.
+    async fn barrier(&self) -> Result<(), Trouble> {
+        self.change(BucketChange::Abandon { objects: Vec::new() }).await
+    }
+
+    /// The next page of objects from `first` on, which is moved past them; `None` at the end.
+    async fn next_objects(
+        &self,
+        first: &mut ObjectId,
+    ) -> Result<Option<Vec<(ObjectId, ObjectRow)>>, Trouble> {
+        let page = self.look_up(namespace::objects_from(*first, PAGE)).await?;
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        *first = ObjectId(last.0 + 1);
+        Ok(Some(page))
+    }
+
+    async fn look_up<T>(&self, (query, parse): Lookup<T>) -> Result<T, Trouble> {
+        match self.parts.service.read(query).await? {
+            Answer::Rows(rows) => parse(&rows).map_err(|error| Trouble::Passing(error.to_string())),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+fn unexpected(answer: &Answer) -> Trouble {
+    Trouble::Passing(format!("unexpected response from the metadata service: {answer:?}"))
+}

@@ -1,0 +1,112 @@
+//! The interface of a process that has the bucket's credentials, whether it is this one or an agent.
+
+use std::ops::Range;
+
+use device::Bytes;
+use types::{BlobRef, ExtentId, ObjectId};
+
+use crate::fragments::StoreFuture;
+use crate::recode::Source;
+
+/// An extent with what is needed to verify it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Checksummed {
+    /// Its ID.
+    pub id: ExtentId,
+    /// Its stored bytes.
+    pub stored_len: u32,
+    /// CRC-32C over the CRCs of their blocks.
+    pub content_crc: u32,
+}
+
+impl Checksummed {
+    /// The length of its entry in a blob: its ID and its stored bytes.
+    pub fn entry_len(&self) -> u32 {
+        self.stored_len.saturating_add(self.id.to_bytes().len() as u32)
+    }
+}
+
+/// Where the bytes of an extent come from.
+#[derive(Clone)]
+pub enum Origin {
+    /// From the first of these fragments that give its checksum.
+    Disks(Vec<Source>),
+    /// From another blob.
+    Bucket(BlobRef),
+}
+
+/// Who reads an extent from the bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reader {
+    /// An application. The read counts for the extent's heat, and uses the cache.
+    Application,
+    /// An application that reads adjacent extents of the blob at the same time, so that one GET can serve all of them.
+    InRun {
+        /// Where the first entry of the run begins in the blob.
+        start: u32,
+        /// Where its last entry ends.
+        end: u32,
+        /// How many reads name the run.
+        reads: u32,
+    },
+    /// The cluster itself, which needs to know what the bucket has.
+    Cluster,
+}
+
+impl Reader {
+    /// A blob is divided into spans of this many bytes, and all entries of a run begin in one span.
+    pub const RUN_SPAN: u32 = 8 << 20;
+}
+
+/// Why the bucket did not serve a request.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BucketError {
+    /// It may succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The data is missing or damaged.
+    #[error("{0}")]
+    Lost(String),
+    /// The bucket has no room for an upload.
+    #[error("{0}")]
+    Full(String),
+}
+
+/// What a mover has seen.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MoverReport {
+    /// Extents that have turned hot since the last report.
+    pub hot: Vec<ExtentId>,
+    /// Blobs that were found missing or damaged since the last report.
+    pub damaged: Vec<ObjectId>,
+    /// Reads by applications since the last report that needed a GET.
+    pub fetched: u64,
+    /// Those that the cache served.
+    pub cached: u64,
+    /// Why the last GET failed, if that was recently.
+    pub error: Option<String>,
+}
+
+/// Moves extents between the disks and the bucket.
+pub trait BucketMover: Send + Sync + 'static {
+    /// Reads a range of an extent's stored bytes. The whole extent is verified. It pauses before it fails as unavailable, so a caller may
+    /// retry at once.
+    fn read(
+        &self,
+        extent: Checksummed,
+        at: BlobRef,
+        range: Range<u32>,
+        reader: Reader,
+    ) -> StoreFuture<Result<Bytes, BucketError>>;
+
+    /// Writes a blob with these extents in this order, and verifies that it is there. If some of them cannot be read, it writes nothing
+    /// and returns those, each with whether it may be readable later. So all PUTs of one name have the same content.
+    fn upload(
+        &self,
+        blob: ObjectId,
+        extents: Vec<(Checksummed, Origin)>,
+    ) -> StoreFuture<Result<Vec<(ExtentId, bool)>, BucketError>>;
+
+    /// What it has seen.
+    fn report(&self) -> StoreFuture<Result<MoverReport, BucketError>>;
+}
