@@ -1,25 +1,46 @@
-//! Metadata write-back: a mount runs commands itself and sends them later, in their order. An exclusive mount does so for all
-//! of its volume, a shared mount for the inodes on which it has leases.
+//! Metadata write-back: a mount runs commands against its own cache, replies at once, and sends the commands
+//! to the metadata service later, in order. This saves a round trip and a log flush per operation. An
+//! exclusive mount does it for its whole volume, a shared mount for the inodes on which it has write leases.
 //!
-//! A command that finds all its rows in the cache is run here, answered at once and journaled; the service comes to
-//! the same result, at the same time, when it gets there. What reads rows that are not kept (maps, extents) takes its
-//! place in the same order and is answered by the service; until then the inodes it is about are unknown here, and
-//! calls that need them wait.
+//! # Method
 //!
-//! What is durable is always a prefix of that order. [`WriteBackClient::sync`] waits for it. What is not durable yet outlives the
-//! engine: each command is in the journal of the mount's arena before it shows ([`WriteBackClient::resume`]).
+//! The client *predicts* a command: it runs the service's state machine over the cached rows. It then appends
+//! the command, its timestamp and the predicted outcome to the journal, and updates the cache. A background
+//! task sends the journal in batches. The service runs each command with the same timestamp, so it reaches
+//! the same result. If it does not, the session ends with [`SessionError::Diverged`].
+//!
+//! A command that needs rows which are never cached (map rows, extent rows) cannot be predicted. It joins the
+//! same journal, and its caller waits for the service's reply. Until then its inodes are *blocked*: calls
+//! that need their rows wait. If the affected inodes are not known, the command is a *barrier* for all calls.
+//!
+//! # Invariants
+//!
+//! - The journal, the queue and the service see the commands in one order.
+//! - The durable (*acked*) commands are always a prefix of that order. [`WriteBackClient::sync`] waits for
+//!   it.
+//! - A command is in the journal before any caller can see its effect. The journal is in the mount's arena
+//!   (shared memory), so it survives a crash of the engine; see [`WriteBackClient::resume`].
+//! - A fetched row never replaces a cached row, which may contain changes that the service has not received.
+//!
+//! # A read-only service
+//!
+//! A service that is short of disk space refuses changes. Commands whose callers already have a reply stay
+//! queued and are retried. Commands whose callers still wait are *withdrawn*: they become no-ops, and the
+//! callers get the error. Deletions are still sent, together with all earlier commands, because they free
+//! space.
 //!
 //! | module | has |
 //! |---|---|
-//! | `cache`, `ranges`, `view` | the metadata cache and its eviction (LRU); key ranges that it has completely; commands run over it |
-//! | `fetch`, `beside` | cache misses; reads in flight, and what makes their answers stale |
+//! | `call` | the steps of running one command |
+//! | `cache`, `ranges`, `view` | the metadata cache and its eviction (LRU); the fully cached key ranges; the cache as input for the state machine |
+//! | `fetch`, `beside` | cache misses; reads in flight, and detection of stale results |
 //! | `command_log` | the write-back log in the arena, which outlives the engine |
-//! | `queue`, `sender` | commands on their way to the service: order, batches (group commit), backpressure |
+//! | `queue`, `sender` | commands that are not yet durable: order, batches (group commit), backpressure |
 //! | `about` | the read and write sets of commands and queries |
 //! | `read` | queries, from the cache or the service |
 //! | `maps`, `read_map` | the cache of file maps; queries for maps, their misses and prefetches |
-//! | `shared` | shared mounts: which commands and queries their leases cover, and the way of the others to the service |
-//! | `resume` | failover: the next engine sends what the last one had not |
+//! | `shared` | shared mounts: which commands and queries the leases cover, and how the others are sent |
+//! | `resume` | failover: a new engine sends the commands that the previous one left in the journal |
 
 mod about;
 mod beside;
@@ -61,66 +82,67 @@ use self::shared::{Plan, Shared};
 use self::view::{Missing, View};
 use crate::{CallError, Session, SessionError};
 
-/// A place in the order of a mount's commands.
+/// A position in the sequence of a mount's metadata commands.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LogPosition(Seq);
 
 /// A precondition, checked before a command is run: see [`WriteBackClient::call_if`].
 pub type Precondition<'a> = &'a mut (dyn FnMut(Option<&Reply>) -> bool + Send);
 
-/// How a mount keeps rows.
+/// Settings of a mount's metadata cache.
 #[derive(Clone, Debug)]
 pub struct WriteBackOptions {
-    /// About how many bytes of memory rows may take, those of all mounts that have this budget together. Rows that are not at the
-    /// service yet are kept beyond it.
+    /// The approximate memory limit for cached rows, shared by all mounts that use this budget. Changed rows
+    /// that are not yet durable at the service are kept even above the limit.
     pub budget: Arc<Budget>,
 }
 
 impl Default for WriteBackOptions {
-    /// 32 MiB.
+    /// A private budget of 32 MiB.
     fn default() -> WriteBackOptions {
         WriteBackOptions { budget: Budget::alone(32 << 20) }
     }
 }
 
-/// See the module. Cheap to share behind an `Arc`.
+/// The metadata client of one mount, with its cache and write-back journal. Cheap to share behind an `Arc`.
 pub struct WriteBackClient {
     session: Arc<Session>,
     queue: Arc<Queue>,
     log: CommandLog,
     clock: Arc<dyn Clock>,
-    /// Held while a command is run and put into the order. Rows are fetched beside it.
+    /// Held while a command is predicted and journaled. Most fetches from the service release it.
     state: Mutex<State>,
-    /// Readers use it without `state`.
+    /// Cached file maps. Readers use them without locking `state`.
     maps: Arc<Maps>,
     map_misses: AtomicU64,
     sender: JoinHandle<()>,
-    /// What a shared mount has in addition.
+    /// The additional state of a shared mount; `None` on an exclusive mount.
     shared: Option<Shared>,
-    /// Names that requests had made or taken away, or were about to, when an earlier engine died.
+    /// The directory entries that requests had created or removed, or were about to, when the previous engine
+    /// died.
     names_changed: std::sync::Mutex<Vec<(Ino, Vec<u8>)>>,
 }
 
 struct State {
     cache: Cache,
-    /// The time of the last command.
+    /// The timestamp of the last command.
     last: Nanos,
-    /// A command of which it is not known what it changes; 0: there is none. Until it is answered no row is looked at, and
-    /// then they are forgotten.
+    /// The position of a pending command that may change any inode, or 0. The cache is not used until the
+    /// service has replied to that command, and the cached rows are then dropped.
     unknown: Seq,
     /// Inode numbers that a shared mount has reserved and not used yet.
     reserved: Range<u64>,
 }
 
-/// What a look at the cache comes to.
+/// The result of running a command or query against the cache.
 enum Look<T> {
     Found(T),
     Missing(Missing),
 }
 
 impl WriteBackClient {
-    /// A mount over a session that was just opened, and the journal of an arena that was just made. Starts a task of the
-    /// current tokio runtime, which ends with this.
+    /// Creates the client for a newly opened session and the empty journal of a new arena. Spawns the sender
+    /// task on the current tokio runtime; dropping the client stops that task.
     ///
     /// # Errors
     /// If the service does not answer.
@@ -168,23 +190,24 @@ impl WriteBackClient {
         }
     }
 
-    /// Forgets rows that others need the memory of. To be called now and then: a mount that is in use does it by itself.
+    /// Evicts cached rows if other mounts need the memory. Call it periodically, because an idle mount evicts
+    /// nothing by itself.
     pub async fn trim(&self) {
         self.maps.trim();
         let mut state = self.lock().await;
         if self.shared.is_some() {
-            // A mount that held no lease when a quota was set has got no recall.
+            // Setting a quota recalls leases, so a mount that held none was not notified of it.
             state.cache.forget_owner_quotas();
         }
         state.cache.evict_now(self.queue.acked());
     }
 
-    /// Which session it is.
+    /// The identity of the mount's session.
     pub fn info(&self) -> SessionInfo {
         self.session.info()
     }
 
-    /// Commands that were answered and are not at the service yet.
+    /// The number of journaled commands that are not yet durable at the service.
     pub fn pending(&self) -> usize {
         self.queue.len()
     }
@@ -196,27 +219,29 @@ impl WriteBackClient {
 
     /// Runs a command of the mount. `Reply::Failed` is a reply, and changes nothing.
     ///
-    /// On return its effect is visible to every later call, and survives the engine. It is durable after the next [`WriteBackClient::sync`]; that of
-    /// what only the service could run is on return, with that of all commands before it.
-    /// Dropping the future leaves the command either undone or in the order.
+    /// On return the effect is visible to every later call, and survives a crash of the engine. It is durable
+    /// after the next [`WriteBackClient::sync`]. A command that only the service could run is already durable
+    /// on return, as are all commands before it. If the future is dropped, the command either has no effect
+    /// or is journaled and will be applied.
     pub async fn call(&self, command: Command) -> Result<Reply, SessionError> {
         self.call_of(0, command).await
     }
 
-    /// As [`WriteBackClient::call`], of the request `unique` whose one effect it is (0: of none): as long as the request may come
-    /// again its reply is kept, unless it is a refusal. See [`WriteBackClient::answered`].
+    /// As [`WriteBackClient::call`], for the only command of the kernel request `unique` (0: no request). A
+    /// successful reply is kept for as long as the kernel may resend the request. See
+    /// [`WriteBackClient::answered`].
     pub async fn call_of(&self, unique: u64, command: Command) -> Result<Reply, SessionError> {
         // Only a precondition can prevent a reply.
         let reply = self.run(unique, command, None).await?;
         Ok(reply.expect("no precondition was given"))
     }
 
-    /// As [`WriteBackClient::call_of`], if `precondition` accepts the reply, which it gets before anything is done:
-    /// `None` if it does not. It does not get a refusal of the command itself; of a command that only the service can
-    /// run it gets `None`.
+    /// As [`WriteBackClient::call_of`], but first passes the predicted reply to `precondition`. If that
+    /// returns `false`, nothing changes and the result is `None`. The precondition is skipped if the command
+    /// is predicted to fail, and receives `None` if only the service can run the command.
     ///
-    /// `precondition` is called at most once with each look at the rows, while no other command is run; after it has
-    /// returned `true`, the command is in the order. It must not call back.
+    /// `precondition` is called at most once per attempt, while no other command runs. Once it has returned
+    /// `true`, the command is submitted. It must not call back into this client.
     pub async fn call_if(
         &self,
         unique: u64,
@@ -379,22 +404,23 @@ impl WriteBackClient {
         Ok(())
     }
 
-    /// Promises that the command of the request `unique` is done, even if the service refuses changes for now: its
-    /// caller was answered. `false` if it is not on its way: not yet in the order, or answered.
+    /// Marks the queued command of the request `unique` as acknowledged to its caller, so that it is not
+    /// withdrawn if the service is read-only. Returns `false` if the command is not queued: it is not
+    /// journaled yet, or already durable.
     pub fn promise(&self, unique: u64) -> bool {
         self.queue.promise(unique)
     }
 
-    /// Waits until every command that was answered before this was called is durable.
+    /// Waits until every command that had returned before this call is durable.
     ///
     /// # Errors
-    /// If it is not. After `SessionError::Call(CallError::ReadOnly)` they are kept and may be durable later, after
-    /// anything else they are lost.
+    /// If the commands are not durable. After `SessionError::Call(CallError::ReadOnly)` they stay queued and
+    /// may become durable later. After any other error they are lost.
     pub async fn sync(&self) -> Result<(), SessionError> {
         self.sync_to(self.mark()).await
     }
 
-    /// As [`WriteBackClient::sync`], for what was answered up to this place.
+    /// As [`WriteBackClient::sync`], for the commands up to `place`.
     pub async fn sync_to(&self, place: LogPosition) -> Result<(), SessionError> {
         match self.queue.wait(place.0).await {
             Ok(()) => self.check(),
@@ -402,48 +428,51 @@ impl WriteBackClient {
         }
     }
 
-    /// Nothing new is called from now on, only what was accepted before: a service that refuses changes takes it as long as it has any
-    /// room.
+    /// Declares that all further commands only complete work that the mount has already accepted. A read-only
+    /// service applies such commands as long as it has any space left.
     pub fn only_finishes(&self) {
         self.session.promises(true);
     }
 
-    /// The end of the order as it is now.
+    /// The position of the last journaled command.
     pub fn mark(&self) -> LogPosition {
         LogPosition(self.queue.last())
     }
 
-    /// Whether everything up to this place is durable.
+    /// Whether all commands up to `place` are durable.
     pub fn is_durable(&self, place: LogPosition) -> bool {
         self.queue.acked() >= place.0
     }
 
-    /// Whether nothing can become durable any more.
+    /// Whether the session has ended, so that no further command can become durable.
     pub fn is_over(&self) -> bool {
         self.queue.over().is_some()
     }
 
-    /// Resolves when everything up to this place is durable or never will be. Nothing is sent earlier for it.
+    /// Resolves when all commands up to `place` are durable, or the session has ended. Unlike a sync, it does
+    /// not make the sender send them sooner.
     pub async fn passed(&self, place: LogPosition) {
         self.queue.passed(place.0).await;
     }
 
-    /// The session, for what needs no order: the watermark of its extents, and its end.
+    /// The underlying session, for calls that need no ordering with the journal: advancing the mark of
+    /// settled extent IDs, and closing.
     pub fn session(&self) -> &Session {
         &self.session
     }
 
     /// Makes everything durable and ends the session; later commands get an error.
     ///
-    /// Durable on return. With an error the session may be open until a later incarnation of the node.
+    /// Durable on return. After an error the session may stay open until the node registers again after a
+    /// restart.
     pub async fn close(&self) -> Result<(), SessionError> {
-        // A command that is being run ends first, and none is run after this.
+        // The lock waits for a running command, and keeps new commands out.
         let _guard = self.lock().await;
         let synced = self.sync().await;
         self.queue.end(&SessionError::Closed);
         self.sender.abort();
         if let Err(SessionError::Call(CallError::ReadOnly(_))) = synced {
-            // What could not be sent for now, another engine can send as long as the session is open.
+            // Leave the session open, so that a later engine can still send the queued commands.
             return synced;
         }
         let closed = self.session.close().await;
@@ -451,7 +480,7 @@ impl WriteBackClient {
         closed
     }
 
-    /// The rows and the order, without what was taken out of it.
+    /// Locks the cache, after unblocking the inodes of commands that were withdrawn from the queue.
     async fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock().await;
         for Withdrawn { seq, command } in self.queue.take_withdrawn() {
@@ -464,7 +493,7 @@ impl WriteBackClient {
         state
     }
 
-    /// Why nothing can be run any more, or for now.
+    /// Fails if the queue has ended, with the reason.
     fn check(&self) -> Result<(), SessionError> {
         match self.queue.over() {
             Some(over) => Err(over),
@@ -476,7 +505,7 @@ impl WriteBackClient {
         &self,
         told: Result<Result<Reply, SessionError>, oneshot::error::RecvError>,
     ) -> Result<Reply, SessionError> {
-        // The queue completes every waiting call, unless the sender was ended with it.
+        // The queue completes every waiting call, unless the sender task was aborted.
         told.unwrap_or_else(|_gone| Err(self.queue.over().unwrap_or(SessionError::Closed)))
     }
 
@@ -493,7 +522,8 @@ impl Drop for WriteBackClient {
 }
 
 impl State {
-    /// The command that has to be answered before any row is looked at.
+    /// Returns the pending command that must be acked before the cache may be used. Once that command is
+    /// acked, this drops the rows that it may have changed.
     fn barrier(&mut self, queue: &Queue) -> Option<Seq> {
         if self.unknown > queue.acked() {
             return Some(self.unknown);
@@ -504,7 +534,7 @@ impl State {
         None
     }
 
-    /// Whether the row of an inode is here, or will be once its last command is answered.
+    /// Whether an inode's row is cached, even if a pending command blocks the inode.
     fn knows(&self, queue: &Queue, slot: SlotRef, ino: Ino) -> bool {
         let group = self.cache.group(ino, queue.acked());
         group.is_some_and(|group| group.knows(&namespace::inode_key(slot.volume, ino)))
@@ -532,7 +562,7 @@ fn look<T>(view: View<'_>, found: Result<T, RowsError>) -> Result<Look<T>, Sessi
     }
 }
 
-/// The time up to which the service has changed rows.
+/// The timestamp up to which the service has applied changes.
 async fn applied_time(session: &Session) -> Result<Nanos, SessionError> {
     let (query, parse) = namespace::lookup_time(session.info().volume);
     match session.read(query).await? {

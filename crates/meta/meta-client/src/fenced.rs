@@ -1,4 +1,5 @@
-//! Fencing that a shared mount can recover from: the service's command, and the mount's query.
+//! Fencing that a shared mount can recover from: the command that fences a session, and the query with which
+//! the mount finds out.
 
 use clock::SystemClock;
 use namespace::{Answer, Command, FenceRecord, SessionInfo};
@@ -7,8 +8,8 @@ use types::{SessionId, VolumeId};
 use crate::retry::until_answered;
 use crate::{CallError, MetaService};
 
-/// The command that closes a session which is in the way, but lets its mount resume in a new one. Below feature level 2 it only
-/// closes the session.
+/// The command that closes a session which blocks other mounts, but lets its mount resume in a new session.
+/// Below feature level 2 it only closes the session.
 ///
 /// # Errors
 /// If the service does not answer.
@@ -23,7 +24,7 @@ pub async fn fence_command(
     })
 }
 
-/// Whether the answer to [`namespace::row_of_level`] shows at least that level.
+/// Whether the answer to [`namespace::row_of_level`] shows feature level 2 or higher.
 pub(crate) fn is_level_2(answer: &Answer) -> bool {
     matches!(answer, Answer::Rows(rows) if namespace::level_in(rows).is_ok_and(|level| level >= 2))
 }

@@ -1,8 +1,20 @@
-//! The leases of a shared mount: which it holds, and its requests about them.
+//! The leases of a shared mount: which ones it holds, and the requests that acquire, renew and return them.
 //!
-//! The mount polls with [`Leases::poll`] for as long as it lives. It answers a recall with [`Leases::begin_return`], flushes,
-//! invalidates the kernel's caches, calls [`WriteBackClient::lower_leases`](crate::WriteBackClient::lower_leases) and then
-//! [`Leases::release`].
+//! A read lease lets the mount cache an inode, and a write lease lets it buffer changes to the inode. The
+//! mount calls [`Leases::poll`] in a loop for as long as it lives. Each poll renews all leases and may
+//! deliver recalls. If polls fail for too long, the leases expire and the cache is no longer used.
+//!
+//! The mount handles a recall in these steps:
+//!
+//! 1. [`Leases::begin_return`] stops new uses of the lease.
+//! 2. The mount flushes its buffered writes and invalidates the kernel's caches.
+//! 3. [`WriteBackClient::lower_leases`](crate::WriteBackClient::lower_leases) updates the metadata cache and
+//!    waits until the journaled changes are durable.
+//! 4. [`Leases::release`] tells the service.
+//!
+//! A lease can be lost and regained while a read is in progress. So a reader takes a [`Leases::stamp`] first,
+//! and checks afterwards that the lease has been held since that stamp. A *direct* command, which bypasses
+//! the journal, suspends caching of its inodes while it runs.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +35,7 @@ use crate::{CallError, Session, SessionError};
 /// After a refusal the mount does not ask for the same lease again for this long.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
-/// Direct changes of an inode within this time of each other form a series.
+/// Direct commands that change an inode within this time of each other form a series.
 ///
 /// Each change drops the inode's cached rows, and a directory's are expensive to fetch again. So within a series a few reads after
 /// each change go to the service instead. Their number starts at zero, and doubles whenever a change drops rows that were fetched
@@ -32,7 +44,8 @@ const SERIES_GAP: Duration = Duration::from_millis(500);
 const DIRECT_READS_MIN: u32 = 4;
 const DIRECT_READS_MAX: u32 = 64;
 
-/// How long [`Leases::await_return`] waits. A return takes longer only if something is wrong with the disks or the service.
+/// How long [`Leases::await_return`] waits. Returning a lease takes longer only if something is wrong with
+/// the disks or the service.
 const RETURN_WAIT: Duration = Duration::from_millis(500);
 
 /// A second change of an inode within this time makes a write lease worth asking for.
@@ -44,7 +57,7 @@ pub struct Leases {
     consistency: Consistency,
     began: Instant,
     state: Mutex<State>,
-    /// The mount has joined, or a return has ended.
+    /// Signals that the mount has joined the lease service, or has finished returning a lease.
     changed: Notify,
 }
 
@@ -55,16 +68,17 @@ struct State {
     recent: FxHashMap<Ino, Recent>,
 }
 
-/// What has happened to an inode lately.
+/// The recent direct changes and lease refusals of one inode.
 #[derive(Default)]
 struct Recent {
-    /// Direct commands of this mount that are changing it.
+    /// The number of this mount's direct commands that are changing the inode.
     changing: u32,
-    /// When the last one ended.
+    /// When the last direct command ended.
     changed: Option<Duration>,
-    /// The stamp of that moment.
+    /// The lease stamp taken when the last direct command ended.
     stamp: u64,
-    /// The reads since then that found no cached rows, and how many of them go to the service; see [`SERIES_GAP`].
+    /// The cache misses since the last direct command, and how many of them go to the service without filling
+    /// the cache; see [`SERIES_GAP`].
     reads: u32,
     direct_reads: u32,
     /// The lease that the service last refused, and when.
@@ -76,9 +90,9 @@ struct Recent {
 pub enum Polled {
     /// These leases of this generation must be returned.
     Recalls(u64, Vec<Downgrade>),
-    /// All leases must be returned, and then [`Leases::join`] be called.
+    /// The mount must return all leases and then call [`Leases::join`].
     Reset {
-        /// The argument for that.
+        /// The argument for [`Leases::join`].
         leader: u64,
         /// An earlier engine may have had leases.
         had_leases: bool,
@@ -87,13 +101,13 @@ pub enum Polled {
     Unsupported,
 }
 
-/// Inodes that a direct command is changing, until this is dropped.
+/// Marks inodes as being changed by a direct command, until it is dropped.
 pub(crate) struct Changing<'a>(&'a Leases, Vec<Ino>);
 
-/// Leases that are being returned, until this is dropped.
+/// Marks leases as being returned, until it is dropped.
 pub struct Returning<'a>(&'a Leases, Vec<Ino>);
 
-/// A request for leases. If it is dropped, its grants are ignored.
+/// A lease request in flight. If it is dropped, the leases that it is granted are ignored.
 struct Acquiring<'a>(&'a Leases, Acquisition);
 
 impl Drop for Changing<'_> {
@@ -167,7 +181,7 @@ impl Leases {
         self.began.elapsed()
     }
 
-    /// The mount's mode.
+    /// The mount's consistency mode.
     pub fn consistency(&self) -> Consistency {
         self.consistency
     }
@@ -187,7 +201,8 @@ impl Leases {
         self.state().is_supported
     }
 
-    /// Notes whether the service grants leases. While it does not, requests are those of release 0.1.
+    /// Records whether the service grants leases. While it does not, the mount sends only requests that
+    /// release 0.1 understands.
     pub fn set_supported(&self, is_supported: bool) {
         self.state().is_supported = is_supported;
         self.changed.notify_waiters();
@@ -198,12 +213,14 @@ impl Leases {
         self.state().holdings.stamp()
     }
 
-    /// Whether what was read of an inode after `stamp` is still current, except for this mount's own changes.
+    /// Whether data that was read from an inode after `stamp` is still current, except for this mount's own
+    /// changes.
     pub fn is_current(&self, ino: Ino, stamp: u64) -> bool {
         self.state().holdings.read_since(ino, self.now()).is_some_and(|since| since <= stamp)
     }
 
-    /// For how long the kernel may cache what was read of an inode after `stamp`, unless it is recalled.
+    /// How long the kernel may cache data that was read from an inode after `stamp`, unless the lease is
+    /// recalled.
     pub fn lifetime(&self, ino: Ino, stamp: u64) -> Duration {
         let (state, now) = (self.state(), self.now());
         let is_current = state.holdings.read_since(ino, now).is_some_and(|since| since <= stamp);
@@ -221,14 +238,15 @@ impl Leases {
             && !holdings.remaining(self.now()).is_zero()
     }
 
-    /// If writes to a file may be buffered: a number that changes whenever the file's write lease was lost in between.
+    /// Identifies the current write lease on a file: the number changes whenever the lease is lost and
+    /// regained. `None` if writes to the file may not be buffered.
     pub fn write_term(&self, ino: Ino) -> Option<u64> {
         let (holdings, now) = (&mut self.state().holdings, self.now());
         holdings.touch(ino, now);
         holdings.write_since(ino, now).filter(|_| !holdings.is_returning(ino))
     }
 
-    /// Whether the mount has a lease on an inode that the service may have ended.
+    /// Whether the mount has an expired lease on an inode, which the service may have revoked.
     pub fn is_doubtful(&self, ino: Ino) -> bool {
         let holdings = &self.state().holdings;
         holdings.lease(ino) > Lease::None && holdings.remaining(self.now()).is_zero()
@@ -250,7 +268,7 @@ impl Leases {
             .collect()
     }
 
-    /// The generation, and the serial number, with which leases are returned without a recall.
+    /// The generation and serial number to use when returning leases voluntarily, without a recall.
     pub fn position(&self) -> (u64, u64) {
         let holdings = &self.state().holdings;
         (holdings.generation(), holdings.serial())
@@ -320,7 +338,8 @@ impl Leases {
         Returning(self, inos)
     }
 
-    /// Waits for a moment if a lease on the inode is being returned. Returns whether it was, and can be acquired again.
+    /// Waits briefly if a lease on the inode is being returned. Returns `true` if it was being returned and
+    /// can now be acquired again.
     pub async fn await_return(&self, ino: Ino) -> bool {
         let (until, mut was_returning) = (Instant::now() + RETURN_WAIT, false);
         loop {
@@ -336,7 +355,7 @@ impl Leases {
         }
     }
 
-    /// Tells the service of leases that were lowered.
+    /// Tells the service which leases the mount has downgraded or given up.
     ///
     /// # Errors
     /// If the session is over.
@@ -347,14 +366,15 @@ impl Leases {
         Ok(())
     }
 
-    /// Asks for the lease that the kernel's pages of a file need, and waits for its turn. The caller must check whether the mount
-    /// has the lease afterwards, and ask again if not.
+    /// Requests the lease that the kernel needs to cache pages of a file, and waits for this mount's turn.
+    /// The caller must check afterwards whether the mount has the lease, and ask again if not.
     ///
     /// # Errors
     /// If the session is over.
     pub async fn acquire_for_pages(&self, ino: Ino, lease: Lease) -> Result<(), SessionError> {
-        // A return that begins while a request is on its way voids the grant. If two mounts kept asking at once, each one's request
-        // would recall the other's void grant for ever. So after the second, this waits for its return.
+        // A grant is void if the lease starts being returned while the request is in flight. If two mounts
+        // kept asking at once, each request would recall the other mount's void grant forever. So after two
+        // attempts, wait for the return to finish.
         for _ in 0..2 {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
@@ -374,8 +394,9 @@ impl Leases {
         Ok(())
     }
 
-    /// Asks for a read lease on a directory above something that the mount changes, so that its name need not be checked for each
-    /// change. Its `parent` is leased too if nothing conflicts. The mode `close-to-open` takes no other read leases.
+    /// Requests a read lease on an ancestor directory of an inode that the mount changes, so that the
+    /// ancestor's name need not be checked for each change. Its `parent` is leased too if nothing conflicts.
+    /// The mode `close-to-open` takes no other read leases.
     ///
     /// # Errors
     /// If the session is over.
@@ -449,8 +470,8 @@ impl Leases {
             let state = self.state();
             (state.is_supported, state.holdings.lease(ino))
         };
-        // Maps are read even under a doubtful lease, for the page fills that its return waits for. Other readers ask for the
-        // attributes first.
+        // Maps are read even under an expired lease, because returning that lease waits for page cache fills,
+        // which need the map. All other readers request the attributes first.
         let is_leased = match query {
             Query::Lookup { .. } | Query::LookupMany { .. } | Query::ReadDir { attrs: true, .. } => false,
             Query::Map { .. } => lease >= Lease::Read,

@@ -12,7 +12,7 @@
 //! | module | has |
 //! |---|---|
 //! | `exclusive` | metadata write-back: caches of rows and file maps, command log, batches, failover; `exclusive.rs` has a table of its modules |
-//! | `leasing` | the leases of a shared mount, and its requests about them |
+//! | `leasing` | the leases of a shared mount: acquiring, renewing and returning them |
 //! | `session`, `slots` | sessions, exclusive and shared; idempotence: a command slot applies each command once |
 //! | `fenced` | fencing from which a shared mount resumes |
 //! | `service`, `protocol`, `remote` | the interface of the metadata service; its messages; the client for a service in another process |

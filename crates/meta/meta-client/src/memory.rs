@@ -8,20 +8,21 @@ use types::{Nanos, VolumeId};
 
 use crate::{CallError, MetaFuture, MetaService};
 
-/// What goes wrong with one call.
+/// A fault to inject into one call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// It is applied, and the reply is lost.
+    /// The command is applied, and the reply is lost.
     LoseReply,
-    /// It is lost before it is applied.
+    /// The command is lost before it is applied.
     LoseCall,
-    /// It is refused before it is logged.
+    /// The command is refused as read-only before it is logged.
     ReadOnly,
-    /// It is applied, and the service stops.
+    /// The command is applied, and then the service stops.
     StopAfter,
 }
 
-/// Applies commands one by one, each at a time of its own, a microsecond after the last. It forgets with the process.
+/// A metadata service that keeps its rows only in memory. It applies commands one at a time, with timestamps
+/// one microsecond apart.
 #[derive(Debug, Default)]
 pub struct MemoryService {
     state: Mutex<State>,
@@ -34,10 +35,10 @@ struct State {
     now: i64,
     faults: VecDeque<Fault>,
     reads: u64,
-    /// Reads whose answer will be lost.
+    /// How many of the next reads will lose their answer.
     lost_reads: u32,
     stopped: bool,
-    /// Why changes are refused that were not promised.
+    /// If set, the service is read-only for this reason. Promised commands are still applied.
     read_only: Option<String>,
 }
 
@@ -47,12 +48,12 @@ impl MemoryService {
         MemoryService::default()
     }
 
-    /// Runs a command of no session, and answers its reply.
+    /// Runs a command outside any session, and returns its reply.
     pub fn run(&self, command: Command) -> Reply {
         self.state().call(Envelope { slot: None, command }).expect("the service runs")
     }
 
-    /// A new volume of so many bytes.
+    /// Creates a volume with a size limit in bytes.
     pub fn create_volume(&self, name: &str, limit: u64) -> VolumeId {
         let (name, cred) = (name.as_bytes().to_vec(), Cred { uid: 0, gid: 0 });
         match self.run(Command::CreateVolume { name, limit, hash_key: [1; 16], mode: 0o755, cred }) {
@@ -61,12 +62,12 @@ impl MemoryService {
         }
     }
 
-    /// How many queries it has got.
+    /// How many queries the service has received.
     pub fn reads(&self) -> u64 {
         self.state().reads
     }
 
-    /// The next calls meet these, one each.
+    /// Injects these faults into the next calls, one per call.
     pub fn fail_next(&self, faults: impl IntoIterator<Item = Fault>) {
         self.state().faults.extend(faults);
     }
@@ -76,14 +77,14 @@ impl MemoryService {
         self.state().lost_reads = count;
     }
 
-    /// Starts again after it has stopped, with all that it had applied.
+    /// Restarts a stopped service. All applied commands are kept.
     pub fn start(&self) {
         let mut state = self.state();
         state.stopped = false;
         state.changes.forget();
     }
 
-    /// Refuses changes that were not promised, or takes them again.
+    /// Makes the service read-only for the reason `why`, or writable again with `None`.
     pub fn refuse(&self, why: Option<String>) {
         self.state().read_only = why;
     }

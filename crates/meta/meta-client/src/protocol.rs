@@ -1,5 +1,5 @@
-//! The messages between a [`Remote`](crate::Remote) and the metadata service, as bytes; drawn in
-//! docs/FORMATS/metadata-protocol.md. The connection under it carries whole messages.
+//! The encoding of the messages between a [`Remote`](crate::Remote) and the metadata service. The layout is
+//! in docs/FORMATS/metadata-protocol.md. The underlying connection delivers whole messages.
 
 use namespace::{Answer, DecodeError, Envelope, LeaseRequest, LeaseResponse, Partitions, Query, Reply};
 use types::VolumeId;
@@ -7,79 +7,83 @@ use types::VolumeId;
 /// The version that this release speaks.
 const VERSION: u8 = 1;
 
-/// The deduplication id of a command that has no slot. A client waits for one of them at a time: the service answers
-/// a copy of its last one as the first, and refuses those of earlier ones.
+/// The deduplication ID of a command that has no slot. A client has one such command in flight at a time. The
+/// service answers a duplicate of the client's latest command with the original reply, and refuses duplicates
+/// of earlier commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
-    /// Drawn by the client when it starts.
+    /// A random ID that the client chooses when it starts.
     pub client: u64,
-    /// One more with each such command of the client.
+    /// Counts the client's commands that have no slot.
     pub number: u64,
 }
 
 /// A request to the service. It may arrive more than once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Answered with [`Response::Answer`].
+    /// A query, answered with [`Response::Answer`].
     Read(Query),
     /// A command with a slot, answered with [`Response::Reply`].
     Call(Envelope),
-    /// A command without a slot, answered so too.
+    /// A command without a slot, answered with [`Response::Reply`].
     Numbered(Ticket, Envelope),
-    /// Whether it takes changes: [`Response::ReadOnly`].
+    /// Asks whether the service accepts changes. Answered with [`Response::ReadOnly`].
     Room,
-    /// Whether it takes at least essential and promised commands: [`Response::ReadOnly`]. Release 0.1 refuses this request.
+    /// Asks whether the service accepts at least essential and promised commands. Answered with
+    /// [`Response::ReadOnly`]. Release 0.1 refuses this request.
     Reserve,
-    /// About leases: [`Response::Lease`]. Release 0.1 refuses this request.
+    /// A lease request, answered with [`Response::Lease`]. Release 0.1 refuses this request.
     Lease(LeaseRequest),
 }
 
 /// The response to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// What was read.
+    /// The answer to a query.
     Answer(Answer),
     /// The reply to a command.
     Reply {
         /// The reply.
         reply: Reply,
-        /// Why the next command will be refused, unless it was promised.
+        /// Set if the service is read-only, with the reason. It will then refuse commands that were not
+        /// promised.
         read_only: Option<String>,
     },
     /// Why changes are refused at the moment, if they are.
     ReadOnly(Option<String>),
     /// The response to a lease request.
     Lease(LeaseResponse),
-    /// The request is about a volume of another partition, and was not run. Send it where these partitions say.
+    /// The request concerns a volume of another partition, and was not run. The client uses this partition
+    /// layout to resend it.
     Elsewhere(Partitions),
-    /// No answer now; the same request is to be sent again.
+    /// The service cannot answer now. The client must send the same request again.
     Later(String),
-    /// No answer ever.
+    /// The service refuses the request permanently.
     Refused(Refusal, String),
 }
 
-/// Why something is refused.
+/// Why the service refuses a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum Refusal {
-    /// The bytes are no request of this release.
+    /// The bytes are not a valid request of this release.
     Malformed = 1,
-    /// This role may not do that.
+    /// The client's role does not permit the request.
     NotAllowed = 2,
-    /// It concerns a session or a volume that another node has.
+    /// The request concerns a session or a volume that belongs to another node.
     NotYours = 3,
-    /// More is asked for at once than an answer holds.
+    /// The request asks for more than fits in one response.
     TooMuch = 4,
-    /// A late copy of a command whose client has gone on.
+    /// The request is a delayed duplicate, and its client has sent newer commands since.
     Late = 5,
 }
 
 impl Refusal {
-    /// All of them.
+    /// All kinds of refusal.
     pub const ALL: [Refusal; 5] =
         [Refusal::Malformed, Refusal::NotAllowed, Refusal::NotYours, Refusal::TooMuch, Refusal::Late];
 
-    /// As metrics call it.
+    /// The name of this refusal in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Refusal::Malformed => "malformed",
@@ -91,22 +95,22 @@ impl Refusal {
     }
 }
 
-/// Why bytes are no message.
+/// Why a message cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
-    /// Too short, or of another version.
+    /// The message is truncated, or has another version.
     #[error("the message is truncated or is not version {VERSION}")]
     Head,
-    /// A command with a slot has no number, and one without a slot has one.
+    /// A command has both a slot and a ticket number, or neither.
     #[error("a command must have either a slot or a number, but not both")]
     Slot,
-    /// What it carries cannot be read.
+    /// The message body cannot be decoded.
     #[error(transparent)]
     Body(#[from] DecodeError),
 }
 
 impl Request {
-    /// The volume that it is about, which determines its partition.
+    /// The volume that the request concerns, which determines its partition.
     pub fn volume(&self) -> Option<VolumeId> {
         match self {
             Request::Read(query) => query.volume(),
@@ -116,7 +120,7 @@ impl Request {
         }
     }
 
-    /// Its bytes.
+    /// Encodes the request.
     pub fn to_bytes(&self) -> Vec<u8> {
         match self {
             Request::Read(query) => message(1, &[&namespace::encode_query(query)]),
@@ -134,7 +138,7 @@ impl Request {
     /// Reads what [`Request::to_bytes`] wrote.
     ///
     /// # Errors
-    /// Bytes that no program of this version writes.
+    /// If the bytes are not a valid request of this version.
     pub fn from_bytes(bytes: &[u8]) -> Result<Request, ProtocolError> {
         match opened(bytes)? {
             (1, body) => Ok(Request::Read(namespace::decode_query(body)?)),
@@ -159,7 +163,7 @@ impl Request {
 }
 
 impl Response {
-    /// Its bytes.
+    /// Encodes the response.
     pub fn to_bytes(&self) -> Vec<u8> {
         match self {
             Response::Answer(answer) => message(1, &[&namespace::encode_answer(answer)]),
@@ -182,7 +186,7 @@ impl Response {
     /// Reads what [`Response::to_bytes`] wrote.
     ///
     /// # Errors
-    /// Bytes that no program of this version writes.
+    /// If the bytes are not a valid response of this version.
     pub fn from_bytes(bytes: &[u8]) -> Result<Response, ProtocolError> {
         match opened(bytes)? {
             (1, body) => Ok(Response::Answer(namespace::decode_answer(body)?)),

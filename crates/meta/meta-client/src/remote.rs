@@ -1,8 +1,9 @@
-//! A metadata service in another process.
+//! The client for a metadata service in another process.
 //!
-//! Whatever happens to connections and to the service, a call ends with its reply: until then it is a pause. So a
-//! request may be run more than once, and each has to be idempotent. A command with a slot applies once. One without
-//! a slot does too while the service lives ([`Ticket`]), and comes to the same when it is repeated to the next one.
+//! A call is retried until it gets a reply, so a lost connection or a restarting service only delays it. A
+//! request may therefore arrive more than once, and must be idempotent. A command with a slot applies exactly
+//! once. A command without a slot is deduplicated by its [`Ticket`] while the same service process runs, and
+//! has the same result if it is repeated after a restart.
 //!
 //! A client assumes that there is one partition until a response says otherwise.
 
@@ -15,20 +16,20 @@ use namespace::{
     Answer, Envelope, LeaseRequest, LeaseResponse, PARTITIONS_MAX, Partitions, Query, Reply, VolumeInfo,
 };
 use request_id::{RequestId, warn_limited};
-use tokio::sync::Mutex as Turns;
+use tokio::sync::Mutex as AsyncMutex;
 use types::{Ino, VolumeId};
 
 use crate::protocol::{Request, Response, Ticket};
 use crate::retry::{Backoff, draw};
 use crate::{CallError, MetaFuture, MetaService};
 
-/// Volumes that are asked for at once.
+/// The page size for listing volumes.
 const VOLUMES: u32 = 8_192;
 
-/// Names of a path that are asked for at once.
+/// The most path components that one request asks for.
 const NAMES: u32 = 4_096;
 
-/// What comes back over a [`Wire`], later. Dropping it gives the request up, which may still arrive.
+/// The future response from a [`Wire`]. Dropping it abandons the request, which may still reach the service.
 pub type WireFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, WireError>> + Send>>;
 
 /// Why a request has no response.
@@ -44,8 +45,8 @@ pub enum WireError {
 
 /// Carries requests to the metadata service.
 pub trait Wire: Send + Sync + 'static {
-    /// Sends `request` again and again until it is answered, however long that takes. It may arrive several times, and
-    /// copies of it after the response.
+    /// Sends `request` repeatedly until it is answered, however long that takes. The service may receive it
+    /// several times, even after the response.
     fn ask(&self, request: Vec<u8>) -> WireFuture;
 
     /// As [`Wire::ask`], to the leader of a partition other than 0.
@@ -63,18 +64,20 @@ struct Inner {
     clock: Arc<dyn Clock>,
     /// The random id of this client.
     client: u64,
-    /// The partitions, by the last response that has named them.
+    /// The partition layout from the last response that contained one.
     partitions: Mutex<Partitions>,
-    /// For each partition, the number of the last command without a slot; held while it is waited for.
-    last: [Turns<u64>; PARTITIONS_MAX as usize],
+    /// For each partition, the ticket number of the last command without a slot. The lock is held while that
+    /// command is in flight.
+    last: [AsyncMutex<u64>; PARTITIONS_MAX as usize],
     /// A partition that refuses changes, and why, by its last response.
     read_only: Mutex<Option<(u8, String)>>,
-    /// Each request that is being retried holds a clone.
+    /// Counts the requests that are being retried: each holds a clone.
     retried: Arc<()>,
 }
 
 impl Remote {
-    /// The service at the other end of `wire`. `clock` times the backoff while it starts.
+    /// Creates a client for the service at the other end of `wire`. `clock` times the retries while the
+    /// service starts.
     pub fn new(wire: Arc<dyn Wire>, clock: Arc<dyn Clock>) -> Remote {
         let (last, read_only, retried) = Default::default();
         let partitions = Mutex::new(Partitions::ONE);
@@ -105,7 +108,7 @@ impl MetaService for Remote {
     }
 
     fn read_only(&self) -> Option<String> {
-        self.0.last_told().clone().map(|(_, why)| why)
+        self.0.last_read_only().clone().map(|(_, why)| why)
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
@@ -132,7 +135,8 @@ impl MetaService for Remote {
 }
 
 impl Inner {
-    /// A refusal for want of room has to come before the command is sent: of what was sent, a copy may be applied later.
+    /// Fails if a partition that was read-only still is. This check must come before the command is sent:
+    /// once it is sent, a duplicate may be applied later, so it can no longer be reported as refused.
     async fn check_room(&self) -> Result<(), CallError> {
         let Some(partition) = self.read_only_partition() else { return Ok(()) };
         let why = match self.ask_in(partition, &Request::Room).await? {
@@ -178,7 +182,7 @@ impl Inner {
         }
     }
 
-    /// All volumes, by name.
+    /// Lists all volumes page by page, and sorts them by name.
     async fn volumes(&self) -> Result<Answer, CallError> {
         let mut all: Vec<VolumeInfo> = Vec::new();
         loop {
@@ -197,7 +201,7 @@ impl Inner {
         }
     }
 
-    /// A whole path, from its end to the root.
+    /// Reads the full path of an inode in pieces, from the inode up to the root.
     async fn path(&self, volume: VolumeId, ino: Ino) -> Result<Answer, CallError> {
         let (mut whole, mut ino) = (Vec::new(), ino);
         loop {
@@ -214,7 +218,8 @@ impl Inner {
         }
     }
 
-    /// Sends a request to the partition of its volume, and returns that with its response. A ticket gets its number here.
+    /// Sends a request to the partition of its volume, and returns the partition with the response. Assigns
+    /// the ticket number of a command without a slot.
     async fn ask(&self, mut request: Request) -> Result<(u8, Response), CallError> {
         let (volume, mut backoff) = (request.volume(), None::<Backoff>);
         loop {
@@ -237,7 +242,8 @@ impl Inner {
         }
     }
 
-    /// Sends a request to a partition again and again until there is a response with an answer.
+    /// Sends a request to a partition, and retries for as long as the service responds with
+    /// [`Response::Later`].
     async fn ask_in(&self, partition: u8, request: &Request) -> Result<Response, CallError> {
         let (request, mut backoff) = (request.to_bytes(), Backoff::new());
         let (request_id, mut retried) = (RequestId::current_or_new(), None);
@@ -267,16 +273,16 @@ impl Inner {
         }
     }
 
-    fn last_told(&self) -> MutexGuard<'_, Option<(u8, String)>> {
+    fn last_read_only(&self) -> MutexGuard<'_, Option<(u8, String)>> {
         locked(&self.read_only)
     }
 
     fn read_only_partition(&self) -> Option<u8> {
-        self.last_told().as_ref().map(|(partition, _)| *partition)
+        self.last_read_only().as_ref().map(|(partition, _)| *partition)
     }
 
     fn note_read_only(&self, partition: u8, why: Option<String>) {
-        let mut told = self.last_told();
+        let mut told = self.last_read_only();
         match why {
             Some(why) => *told = Some((partition, why)),
             None => drop(told.take_if(|(full, _)| *full == partition)),

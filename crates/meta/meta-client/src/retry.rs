@@ -1,4 +1,4 @@
-//! Retries with exponential backoff: a lost reply, or a service that restarts, is a pause.
+//! Retries with exponential backoff, so that a lost reply or a restarting service only delays a call.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -7,10 +7,10 @@ use clock::Clock;
 
 use crate::{CallError, MetaFuture};
 
-/// Between the first two sendings; it doubles from one to the next.
+/// The pause before the first retry. It doubles with each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// The longest pause: a caller waits not much longer than the service is away.
+/// The longest pause. It is short, so that callers continue soon after the service is back.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// While many requests are being retried, the longest pause grows by this much for each, up to [`CROWDED_PAUSE_MAX`]. Their retries
@@ -18,7 +18,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const PAUSE_PER_REQUEST: Duration = Duration::from_micros(500);
 const CROWDED_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The backoff between sendings of one thing.
+/// The backoff between the retries of one request.
 pub(crate) struct Backoff(Duration);
 
 impl Backoff {
@@ -43,8 +43,8 @@ impl Backoff {
     }
 }
 
-/// Sends the same until there is an answer that says what became of it, or `is_over` says that it does not matter any
-/// more. It may be run more than once: that must do no harm.
+/// Repeats `send` until the outcome is known, or until `is_over` reports that it no longer matters. The
+/// request may be run more than once, so it must be idempotent.
 pub(crate) async fn until_answered<T>(
     clock: &dyn Clock,
     is_over: impl Fn() -> bool + Send,
@@ -54,7 +54,8 @@ pub(crate) async fn until_answered<T>(
     loop {
         let error = match send().await {
             Err(error @ CallError::Lost(_)) => error,
-            // Refused now, but an earlier sending may have been applied: only its reply tells.
+            // This attempt was refused, but an earlier one may have been applied. Only a real reply can
+            // settle that.
             Err(error @ CallError::ReadOnly(_)) if was_lost => error,
             answer => return answer,
         };

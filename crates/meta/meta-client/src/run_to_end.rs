@@ -1,4 +1,4 @@
-//! Futures that are run to their end even if they are dropped.
+//! Futures that run to completion even if they are dropped.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
 
-/// A future that is finished by a task of the current tokio runtime if it is dropped too early. Without a runtime, or
-/// while one shuts down, it is dropped.
+/// A future that, if dropped before completion, continues as a task on the current tokio runtime. If there is
+/// no runtime, or the runtime is shutting down, the work is canceled.
 pub struct RunToEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
 
 impl<T: Send + 'static> RunToEnd<T> {

@@ -6,23 +6,24 @@ use std::pin::Pin;
 use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Query, Reply};
 use types::VolumeId;
 
-/// An answer of the service that will come. Dropping it does not undo the command: it may still be applied.
+/// A future response of the service. Dropping it does not cancel the command, which may still be applied.
 pub type MetaFuture<T> = Pin<Box<dyn Future<Output = Result<T, CallError>> + Send>>;
 
-/// Why there is no answer.
+/// Why a call to the metadata service failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
     /// The service stopped, or it lost its rows or its log; whether the command was applied is unknown.
     #[error("the metadata service has stopped: {0}")]
     Stopped(String),
-    /// The reply was lost on its way; whether the command was applied is unknown. With a slot it can be repeated.
+    /// The reply was lost, so it is unknown whether the command was applied. A command with a slot can safely
+    /// be repeated.
     #[error("the metadata service's reply was lost: {0}")]
     Lost(String),
-    /// Its filesystem is nearly full. Reads and [essential](namespace::Command::is_essential) commands go on; other
-    /// changes are refused before they are logged.
+    /// The service's filesystem is nearly full. Reads and [essential](namespace::Command::is_essential)
+    /// commands still work; other changes are refused before they are logged.
     #[error("the metadata service is read-only: {0}")]
     ReadOnly(String),
-    /// The service does not do this for this client, and never will. Nothing was applied.
+    /// The service permanently refuses this request from this client. Nothing was applied.
     #[error("the metadata service refused the request: {0}")]
     Refused(String),
 }
@@ -30,7 +31,7 @@ pub enum CallError {
 /// Where a new volume goes, if the metadata has several partitions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Affinity {
-    /// Any partition; they take turns.
+    /// Any partition, chosen round-robin.
     #[default]
     Any,
     /// The partition of this volume.
@@ -46,8 +47,9 @@ pub trait MetaService: Send + Sync + 'static {
     /// Logs and applies a command. Its effect is durable when the reply arrives.
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply>;
 
-    /// As [`MetaService::call`], of what was answered already, or keeps data within reach: it is taken as long as there is any room, also
-    /// by a service that refuses changes.
+    /// As [`MetaService::call`], for a *promised* command: one that was already acknowledged to an
+    /// application, or that keeps data accessible. Even a read-only service accepts it, as long as any space
+    /// is left.
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
         self.call(envelope)
     }
@@ -58,12 +60,13 @@ pub trait MetaService: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Why it refuses changes at the moment, if it does: those that were not promised.
+    /// The reason why the service currently refuses commands that were not promised, or `None` if it is
+    /// writable.
     fn read_only(&self) -> Option<String> {
         None
     }
 
-    /// Reads rows that hold every command answered before this was called.
+    /// Runs a query. The answer reflects every command whose reply arrived before this call.
     fn read(&self, query: Query) -> MetaFuture<Answer>;
 
     /// Answers a shared mount's request about its leases.

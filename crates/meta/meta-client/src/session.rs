@@ -1,4 +1,19 @@
-//! Sessions: a mount's registration with its volume's partition, whose command slots apply each command once.
+//! Sessions. A session registers a mount with its volume's metadata partition, and applies each of the
+//! mount's commands exactly once.
+//!
+//! Replies can be lost, so commands are retried, and the service must recognize the duplicates. A session has
+//! 256 *command slots* for this. A command takes a free slot and that slot's next sequence number. The
+//! service stores each slot's last sequence number and reply, and answers a duplicate with the stored reply.
+//!
+//! The rules that make this safe:
+//!
+//! - A slot is reused only after the outcome of its command is known. If the caller is canceled, a background
+//!   task waits for the reply.
+//! - A command that a read-only service refuses was never logged, so the slot's next command reuses its
+//!   sequence number.
+//! - After any other error the outcome is unknown. The session then ends, and the slot is never reused.
+//! - A shared session reserves [`JOURNAL_SLOT`] for its journal batches, so that they never wait for a slot
+//!   behind commands that wait for another mount.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +29,8 @@ use crate::run_to_end::RunToEnd;
 use crate::slots::{JOURNAL_SLOT, SLOTS, SlotTable};
 use crate::{CallError, MetaService};
 
-/// How many numbers are asked for to open a session. One is not enough if another mount began and ended meanwhile.
+/// How many session numbers are tried when opening a session. A number can be taken by another mount between
+/// the query and the command.
 const NUMBERS_MAX: u32 = 16;
 
 /// Why a session was not opened.
@@ -23,13 +39,13 @@ pub enum OpenSessionError {
     /// Another session has the volume exclusively.
     #[error("the volume is mounted on node {node:016x}")]
     Busy {
-        /// Its node, which can be the same.
+        /// The node of that session, which may be this node.
         node: u64,
     },
     /// There is no such volume.
     #[error("volume {0} does not exist")]
     NoVolume(VolumeId),
-    /// The node has been started again since: this process is an old one.
+    /// The node has been restarted since this process started, so this process is obsolete.
     #[error("a newer process has started with this node's identity")]
     OldIncarnation,
     /// The last mount was lost with synced writes in the intent log. An exclusive session must replay them first.
@@ -43,38 +59,39 @@ pub enum OpenSessionError {
         "the volume is a replication secondary; run `holdfast replication promote` first, or mount a clone of it"
     )]
     Secondary,
-    /// Two-way replication changes the volume, so no mount can have it alone.
+    /// Two-way replication also changes the volume, so it cannot be mounted exclusively.
     #[error("the volume is replicated both ways, so it must be mounted with --shared, or as ReadWriteMany")]
     TwoWay,
-    /// The service refused with an error that opening a session does not have.
+    /// The service returned an error that is not expected when opening a session.
     #[error("the metadata service refused the session: {0}")]
     Refused(Errno),
-    /// The service answered something that is no answer to the command.
+    /// The service's response does not match the request.
     #[error("unexpected response from the metadata service")]
     Protocol,
-    /// There was no answer.
+    /// The call to the service failed.
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// Why a command or a read of a session has no answer.
+/// Why a command or query of a session failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SessionError {
     /// The session was closed or fenced by the service: the command was not applied, and no later one will be.
     #[error("the session was fenced; another mount may be using the volume")]
     Fenced,
-    /// The session was closed here.
+    /// This process has closed the session.
     #[error("the session is closed")]
     Closed,
-    /// The service found a slot used out of order. It is a bug, and the session is of no more use.
+    /// The service found a command slot used out of order. This is a bug, and the session cannot be used any
+    /// more.
     #[error("a command slot was used out of order; this is a bug; remount the volume")]
     SlotMisuse,
-    /// The service came to another result than this mount, which had answered for it already. It is a bug: what the
-    /// mount answered since cannot be kept.
+    /// The service's result for a command differs from the result that this mount had already returned. This
+    /// is a bug, and the changes that the mount acknowledged since then are lost.
     #[error("this mount has diverged from the metadata service: {0}; this is a bug; remount the volume")]
     Diverged(String),
-    /// The service gave no answer, and will not. After `ReadOnly` the session goes on; after anything else it is of no
-    /// more use, and whether the command was applied is unknown. A reply that is only lost is waited for.
+    /// The call failed. After `ReadOnly` the session stays usable. After any other error it is unusable, and
+    /// it is unknown whether the command was applied. A lost reply is retried instead of causing this error.
     #[error(transparent)]
     Call(#[from] CallError),
 }
@@ -88,26 +105,27 @@ struct Inner {
     service: Arc<dyn MetaService>,
     info: SessionInfo,
     clock: SystemClock,
-    /// The session keeps [`JOURNAL_SLOT`] for its journal, because other commands run beside that.
+    /// The session reserves [`JOURNAL_SLOT`] for its journal, because other commands run concurrently with
+    /// journal batches.
     is_shared: bool,
-    /// As many permits as `slots` has free ones.
+    /// One permit for each free slot in `slots`.
     permits: Semaphore,
     slots: Mutex<SlotTable>,
     make_way: MakeWay,
-    /// Why the session is over, once it is.
+    /// Set when the session ends, with the reason.
     over: Mutex<Option<SessionError>>,
-    /// What is sent was answered before.
+    /// All commands are sent as promised, because they were already acknowledged to applications.
     promises: AtomicBool,
     /// [`Session::close`] has sent its command.
     is_closing: AtomicBool,
 }
 
 impl Session {
-    /// Registers a mount of `volume` on `node`, in the start `incarnation` of that node. However many replies are lost,
-    /// it opens one session. The caller must replay the volume's intents before it reads or changes a file.
+    /// Registers an exclusive mount of `volume` on `node`; `incarnation` counts the starts of that node.
+    /// Exactly one session is opened, however many replies are lost. The caller must replay the volume's
+    /// intents before it reads or changes a file.
     ///
-    /// Durable on return. Dropping the future may leave an open session behind, which a later incarnation of the node
-    /// closes.
+    /// Durable on return. Dropping the future may leave a session open, which the node's next start closes.
     pub async fn open(
         service: Arc<dyn MetaService>,
         volume: VolumeId,
@@ -117,7 +135,7 @@ impl Session {
         Session::open_as(service, volume, node, incarnation, false).await
     }
 
-    /// As [`Session::open`]; others may have the volume too if it is shared.
+    /// As [`Session::open`]. With `is_shared`, other mounts may use the volume at the same time.
     async fn open_as(
         service: Arc<dyn MetaService>,
         volume: VolumeId,
@@ -126,7 +144,8 @@ impl Session {
         is_shared: bool,
     ) -> Result<Session, OpenSessionError> {
         let (clock, nonce) = (SystemClock::new(), draw());
-        // Older releases do not know the commands, so they are sent only once the service has reported intents.
+        // Older releases do not know `OpenAdopting` and `JoinShared`, so these are sent only after the
+        // service has refused the plain command.
         let mut adopts = false;
         for _ in 0..NUMBERS_MAX {
             let ask = || service.read(Query::NextSession { volume });
@@ -145,7 +164,7 @@ impl Session {
             match until_answered(&clock, || false, open).await? {
                 Reply::Session(info) => return Ok(Session::with(service, info, SlotTable::new(), is_shared)),
                 Reply::Held(holder) => return Err(OpenSessionError::Busy { node: holder.node }),
-                // The number was another one's meanwhile.
+                // Another session has taken this number meanwhile.
                 Reply::Failed(Errno::EAGAIN) => {}
                 Reply::Failed(Errno::EUCLEAN) if is_shared => return Err(OpenSessionError::HasIntents),
                 Reply::Failed(Errno::EUCLEAN) => adopts = true,
@@ -154,8 +173,8 @@ impl Session {
                 Reply::Failed(Errno::EBUSY) => return Err(OpenSessionError::RollingBack),
                 Reply::Failed(Errno::EROFS) => return Err(OpenSessionError::Secondary),
                 Reply::Failed(Errno::ENOENT) => return Err(OpenSessionError::NoVolume(volume)),
-                // Metadata that was restored from a backup may not know this start of the node. Registering it
-                // fails if there is a later one.
+                // Metadata that was restored from a backup may not know this incarnation of the node.
+                // Registering it fails if a later incarnation is known.
                 Reply::Failed(Errno::ESTALE) => {
                     let command = Command::RegisterNode { node, incarnation };
                     let register = || service.call(Envelope { slot: None, command: command.clone() });
@@ -170,8 +189,9 @@ impl Session {
         Err(OpenSessionError::Refused(Errno::EAGAIN))
     }
 
-    /// Goes on with a session that another process opened, which used its first slot only, and there `answered` as the last
-    /// sequence whose fate is known. That process is dead: two would void each other's commands.
+    /// Resumes an exclusive session that another process opened. That process used only slot 0, and
+    /// `answered` is the last sequence number whose outcome is known. It must be dead, because two processes
+    /// would invalidate each other's commands.
     ///
     /// # Errors
     /// `Fenced` if the session is not open any more.
@@ -210,12 +230,12 @@ impl Session {
         }
     }
 
-    /// The sequence of the next [`Session::call_journal`].
+    /// The sequence number of the next [`Session::call_journal`].
     pub(crate) fn next_sequence(&self) -> u64 {
         self.inner.slots().next_of(if self.inner.is_shared { JOURNAL_SLOT } else { 0 })
     }
 
-    /// Which session it is.
+    /// The identity of the session.
     pub fn info(&self) -> SessionInfo {
         self.inner.info
     }
@@ -223,15 +243,15 @@ impl Session {
     /// Logs and applies a command of the mount, once. Its effect is durable when the reply arrives; `Reply::Failed`
     /// is a reply.
     ///
-    /// At most 256 are in flight; more wait for their turn. Dropping the future before it was first polled, or while
-    /// it waits for its turn, does nothing; later it leaves the command to be applied, and a task of the current tokio
-    /// runtime waits for its reply, because the slot must not be used before.
+    /// At most 256 commands are in flight; further ones wait for a slot. Dropping the future before it has a
+    /// slot does nothing. After that the command is still applied, and a task on the current tokio runtime
+    /// waits for its reply, because the slot must not be reused earlier.
     pub async fn call(&self, command: Command) -> Result<Reply, SessionError> {
         self.call_and_keep(command, |_| false, false).await.map(|(reply, _)| reply)
     }
 
-    /// As [`Session::call`], for a batch of the journal; only one may be in flight. One that `is_promised` goes through
-    /// [`MetaService::call_promised`], and is refused if the reserve is used up.
+    /// As [`Session::call`], for a journal batch; only one may be in flight. If `is_promised`, the batch is
+    /// sent with [`MetaService::call_promised`], and is refused if the service's reserved space is used up.
     pub(crate) async fn call_journal(
         &self,
         command: Command,
@@ -255,7 +275,8 @@ impl Session {
         match until_answered(&inner.clock, || inner.over().is_some(), || inner.service.lease(request.clone()))
             .await?
         {
-            // A poll can learn of the close before the reply to it arrives.
+            // A poll can learn that the session is closed before the reply to this process's own close
+            // arrives.
             LeaseResponse::Fenced if inner.is_closing.load(Ordering::Acquire) => Err(SessionError::Closed),
             LeaseResponse::Fenced => Err(inner.end(SessionError::Fenced)),
             response => Ok(response),
@@ -272,7 +293,8 @@ impl Session {
         self.settle(0).await
     }
 
-    /// As [`Session::call`], and answers which slot was used. It stays taken if its reply is to be `kept`.
+    /// As [`Session::call`], but also returns the slot that was used. The slot stays taken if `kept` accepts
+    /// the reply.
     async fn call_and_keep(
         &self,
         command: Command,
@@ -302,12 +324,13 @@ impl Session {
         RunToEnd::new(slot_use).await
     }
 
-    /// Whether what is called from now on was answered already: see [`MetaService::call_promised`].
+    /// Sets whether further commands are sent as promised; see [`MetaService::call_promised`].
     pub(crate) fn promises(&self, promises: bool) {
         self.inner.promises.store(promises, Ordering::Relaxed);
     }
 
-    /// Reads rows that hold the effect of every command answered before this was called. Dropping it is safe.
+    /// Runs a query. The answer reflects every command whose reply arrived before this call. Dropping the
+    /// future is safe.
     pub async fn read(&self, query: Query) -> Result<Answer, SessionError> {
         self.check_open()?;
         let inner = &self.inner;
@@ -320,8 +343,9 @@ impl Session {
         self.inner.over().clone().map_or(Ok(()), Err)
     }
 
-    /// Tells the service that every extent counter below `mark` is committed or given up: later commits of them are
-    /// refused, and fragments of them that no row names are garbage.
+    /// Tells the service that all of this session's extent IDs with a counter below `mark` are committed or
+    /// abandoned. The service then refuses commits of those IDs, and their fragments are garbage unless a row
+    /// refers to them.
     ///
     /// Durable on return. The mark never moves down, so a repeat or a dropped future does no harm.
     pub async fn settle(&self, mark: u64) -> Result<(), SessionError> {
@@ -336,7 +360,8 @@ impl Session {
         }
     }
 
-    /// Changes what the mount keeps for its volume's storage policy. Dropping the future is safe.
+    /// Changes the state that the mount maintains for its volume's storage policy. Dropping the future is
+    /// safe.
     pub async fn change_policy(&self, change: namespace::PolicyChange) -> Result<Reply, SessionError> {
         let SessionInfo { volume, session, .. } = self.inner.info;
         if let Some(over) = self.inner.over().clone() {
@@ -352,9 +377,9 @@ impl Session {
         }
     }
 
-    /// Ends the session when every command in flight has its reply; later ones get `Closed`.
+    /// Closes the session once all commands in flight have their replies. Later commands fail with `Closed`.
     ///
-    /// Durable on return. Dropping the future leaves the session open until a later incarnation of the node.
+    /// Durable on return. Dropping the future leaves the session open until the node's next start.
     pub async fn close(&self) -> Result<(), SessionError> {
         let inner = &self.inner;
         let slots = SLOTS as u32 - u32::from(inner.is_shared);
@@ -374,7 +399,7 @@ impl Session {
 }
 
 impl Inner {
-    /// Sends a command under a taken slot. What comes back decides whether the slot is free again.
+    /// Sends a command in a slot that the caller has taken. The outcome decides whether the slot is freed.
     async fn use_slot(
         self: Arc<Inner>,
         slot: u8,
@@ -384,7 +409,8 @@ impl Inner {
     ) -> Result<Reply, SessionError> {
         match self.send(envelope, is_promised).await {
             Ok(Reply::Fenced) => Err(self.end(SessionError::Fenced)),
-            // An older sequence of a slot is never waited for: it is taken again only after its reply.
+            // `ReplyGone` is a bug too: a slot is reused only after its reply, so no caller waits for an
+            // older sequence number.
             Ok(Reply::SlotMisuse | Reply::ReplyGone) => Err(self.end(SessionError::SlotMisuse)),
             Ok(reply) => {
                 self.slots().answered(slot);
@@ -401,7 +427,7 @@ impl Inner {
         }
     }
 
-    /// The slot can be used for another command.
+    /// Frees a slot for another command.
     fn give_back(&self, slot: u8) {
         if self.is_shared && slot == JOURNAL_SLOT {
             return;
@@ -410,15 +436,16 @@ impl Inner {
         self.permits.add_permits(1);
     }
 
-    /// Sends until there is a reply or an error that a repeat does not help. The same envelope each time: the service
-    /// knows a repeat by its slot, and those that a session sends without a slot do the same again.
+    /// Sends the same envelope until there is a reply or a permanent error. The service recognizes a
+    /// duplicate by its slot, and the commands that a session sends without a slot are idempotent.
     async fn send(&self, envelope: Envelope, is_promised: bool) -> Result<Reply, CallError> {
-        // Others may wait for a lock that is given up, whatever room there is. So may a request leave the queue.
+        // Releasing a lock, or leaving a lock's wait queue, must work even on a read-only service, because
+        // other mounts may be waiting.
         let is_unlock = matches!(
             envelope.command,
             Command::Unlock { .. } | Command::Lock { request: 1.., waits: false, .. }
         );
-        // Before the first sending: afterwards the command may have been applied.
+        // Check before the first attempt, because afterwards the command may have been applied.
         if is_promised && !self.promises.load(Ordering::Relaxed) {
             self.service.check_reserve().await?;
         }
@@ -429,7 +456,7 @@ impl Inner {
         until_answered(&self.clock, || self.over().is_some(), send).await
     }
 
-    /// Notes why the session is of no more use, unless a reason is known, and turns waiting callers away.
+    /// Ends the session and fails the callers that wait for a slot. Only the first reason is kept.
     fn end(&self, why: SessionError) -> SessionError {
         let mut over = self.over();
         if over.is_none() {

@@ -1,4 +1,4 @@
-//! The table of a session's command slots: which are free, and the sequence each has reached.
+//! The table of a session's command slots: which are free, and each slot's last sequence number.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ pub(crate) use namespace::JOURNAL_SLOT;
 /// How many commands of one session can be in flight.
 pub(crate) const SLOTS: usize = 256;
 
-/// Slots that no command is using, and every slot's last sequence.
+/// The free slots, and every slot's last sequence number.
 ///
-/// A slot that is taken and not given back stays unusable: that is the right end for a command whose fate is unknown,
-/// because another command under the same sequence could be answered with the reply of the first.
+/// A slot that is taken and never given back stays unusable. That is intended if its command's outcome is
+/// unknown, because another command with the same sequence number could receive the first command's reply.
 #[derive(Debug)]
 pub(crate) struct SlotTable {
     free: BTreeSet<u8>,
@@ -23,20 +23,21 @@ impl SlotTable {
         SlotTable { free: (0..=u8::MAX).collect(), last: [0; SLOTS] }
     }
 
-    /// The table of a session that goes on: its first slot has reached `last`, the others were never used.
+    /// The table of a resumed exclusive session: slot 0 has reached the sequence number `last`, and the
+    /// others were never used.
     pub(crate) fn resumed(last: u64) -> SlotTable {
         let mut table = SlotTable::new();
         table.last[0] = last;
         table
     }
 
-    /// The sequence that the next command of a slot has.
+    /// The sequence number of a slot's next command.
     pub(crate) fn next_of(&self, slot: u8) -> u64 {
         self.last[usize::from(slot)] + 1
     }
 
-    /// The lowest free slot and the sequence that its next command has. Low ones first, so that a session that does
-    /// one thing at a time has one slot row.
+    /// Takes the lowest free slot, and returns it with the sequence number for its next command. Low slots
+    /// come first, so that a session without concurrency needs only one slot row at the service.
     pub(crate) fn take(&mut self) -> Option<(u8, u64)> {
         let slot = self.free.pop_first()?;
         Some((slot, self.last[usize::from(slot)] + 1))
@@ -48,7 +49,8 @@ impl SlotTable {
         self
     }
 
-    /// A slot has reached `last` in another process, where it may still be taken.
+    /// Restores a slot's state from a previous process: its last sequence number, and whether it is still
+    /// taken.
     pub(crate) fn found(&mut self, slot: u8, last: u64, is_taken: bool) {
         self.last[usize::from(slot)] = last;
         if is_taken {
@@ -61,13 +63,13 @@ impl SlotTable {
         self.free.len()
     }
 
-    /// The command of a taken slot was answered under its sequence.
+    /// Advances a taken slot's sequence number, because its command has a reply.
     pub(crate) fn answered(&mut self, slot: u8) {
         self.last[usize::from(slot)] += 1;
     }
 
-    /// A taken slot is free again. If its command was not [answered](SlotTable::answered), it was refused before it was logged, and the
-    /// next one has the same sequence.
+    /// Frees a taken slot. If its command was not [answered](SlotTable::answered), the service refused it
+    /// without logging it, and the next command reuses the sequence number.
     pub(crate) fn give_back(&mut self, slot: u8) {
         assert!(self.free.insert(slot), "a free slot was given back");
     }

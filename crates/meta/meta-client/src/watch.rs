@@ -7,10 +7,11 @@ use types::VolumeId;
 
 use crate::{CallError, MetaService};
 
-/// The volumes that one task has yet to look at. At first, and after a change of leader, those are all volumes.
+/// The volumes that one background task still has to examine. At first, and after a change of leader, these
+/// are all volumes.
 #[derive(Debug, Default)]
 pub struct VolumeWatch {
-    /// One for each partition.
+    /// The position up to which changes were read, for each partition.
     marks: Vec<ChangeMark>,
     existing: BTreeSet<VolumeId>,
     pending: BTreeMap<VolumeId, Option<VolumeInfo>>,
@@ -44,7 +45,7 @@ impl VolumeWatch {
         Ok(self.pending.iter().map(|(id, volume)| (*id, volume.clone())).collect())
     }
 
-    /// Leaves a volume out until it changes again.
+    /// Marks a volume as handled, so that it is not returned until it changes again.
     pub fn done(&mut self, volume: VolumeId) {
         self.pending.remove(&volume);
     }
@@ -69,7 +70,7 @@ mod tests {
     use super::{VolumeId, VolumeWatch};
     use crate::memory::MemoryService;
 
-    /// The changed volumes with their sizes, which are then done.
+    /// Returns the changed volumes with their size limits, and marks them as done.
     async fn take(watch: &mut VolumeWatch, service: &MemoryService) -> Vec<(VolumeId, Option<u64>)> {
         let changed = watch.changed(service).await.expect("an answer");
         changed.iter().for_each(|(id, _)| watch.done(*id));

@@ -4,8 +4,9 @@ use namespace::limits::UNPINNED_MAX;
 use namespace::{Command, Content, Query};
 use types::{ExtentId, Ino};
 
-/// Extents that the command brings in; `None` if only the service can run it: it also names other extents, or goes by rows
-/// of quotas that were removed, which the service's own work takes away at any time.
+/// The new extents that a command commits. `None` if only the service can run the command: it also refers to
+/// existing extents, or it depends on the rows of removed quotas, which the service may delete in the
+/// background at any time.
 pub(super) fn fresh_extents(command: &Command) -> Option<Vec<ExtentId>> {
     let commit = match command {
         Command::Commit(commit) => commit,
@@ -20,8 +21,9 @@ pub(super) fn fresh_extents(command: &Command) -> Option<Vec<ExtentId>> {
     segments.iter().all(|segment| fresh.contains(&segment.extent)).then_some(fresh)
 }
 
-/// The inode to whose map the command adds: if nothing is known of it, it most likely has one, which only the service has,
-/// and fetching its row to find out is not worth the while.
+/// The inode to whose file map a command adds segments. If that inode is not cached, it most likely has map
+/// rows already, so only the service can run the command, and fetching the inode's row to find out would
+/// waste a round trip.
 pub(super) fn inode_with_map(command: &Command) -> Option<Ino> {
     match command {
         Command::Commit(commit) if matches!(commit.content, Content::Segments { .. }) => Some(commit.ino),
@@ -29,12 +31,13 @@ pub(super) fn inode_with_map(command: &Command) -> Option<Ino> {
     }
 }
 
-/// The inodes whose rows a command may change that only the service can run; `None`: it can be any.
+/// The inodes whose rows the service may change when it runs an unpredicted command. `None` if it may change
+/// any inode.
 pub(super) fn inodes_of(command: &Command) -> Option<Vec<Ino>> {
     match command {
         Command::Commit(commit) => Some(vec![commit.ino]),
         Command::Replay(replay) => Some(vec![replay.commit.ino]),
-        // The source stays as it is.
+        // The source file is not changed.
         Command::CopyRange { to, .. } => Some(vec![*to]),
         Command::SetAttr { ino, .. }
         | Command::Fallocate { ino, .. }
@@ -48,8 +51,8 @@ pub(super) fn inodes_of(command: &Command) -> Option<Vec<Ino>> {
     }
 }
 
-/// The inodes that a command releases, if that is all it does and it cannot be refused. Their rows are of no more use: they
-/// are dropped, which costs less than running the command over them.
+/// The inodes that a command releases, if it does nothing else and cannot fail. The caller drops their cached
+/// rows, which are no longer needed; that is cheaper than predicting the command.
 pub(super) fn released(command: &Command) -> Vec<Ino> {
     match command {
         Command::UnpinAll { inos } if inos.len() <= UNPINNED_MAX => inos.clone(),
@@ -69,7 +72,8 @@ pub(super) fn content_of(command: &Command) -> Option<Ino> {
     }
 }
 
-/// Whether a question is about what the service does by itself, which no command has to come there for.
+/// Whether a query reads state that the service itself maintains, so that the mount need not sync its journal
+/// first.
 pub(super) fn is_of_service(query: &Query) -> bool {
     matches!(
         query,

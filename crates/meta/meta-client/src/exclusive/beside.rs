@@ -1,7 +1,8 @@
-//! Reads in flight: rows are read at the service while commands go on being run here.
+//! Tracks row fetches that are in flight while the mount continues to run commands.
 //!
-//! What comes back can be older than what was done meanwhile, and the cache may have forgotten that again. So the
-//! inodes of a read are noted before it, and every change of one of these makes the answer stale.
+//! A fetched row can be older than a local change made during the fetch, and the cache may have evicted that
+//! change by the time the row arrives. So each fetch registers its inodes first, and any change to one of
+//! them marks the fetch as stale (*overtaken*). The caller then discards the result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,40 +10,41 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 use types::Ino;
 
-/// Rows on their way.
+/// All fetches in flight.
 #[derive(Debug, Default)]
 pub(super) struct InFlightReads(Vec<Entry>);
 
 #[derive(Debug)]
 struct Entry {
-    /// Ascending.
+    /// The inodes whose rows are fetched, sorted.
     inodes: Vec<Ino>,
     /// The first key that was asked for.
     from: Vec<u8>,
     is_overtaken: Arc<AtomicBool>,
-    /// Ends with the reading.
+    /// Closed when the fetch ends.
     end: watch::Receiver<()>,
 }
 
-/// One of them; it ends when it is dropped.
+/// The registration of one fetch. Dropping it ends the fetch.
 pub(super) struct InFlightRead {
     is_overtaken: Arc<AtomicBool>,
     _end: watch::Sender<()>,
 }
 
-/// The end of another reading of the same rows.
-pub(super) struct Same(watch::Receiver<()>);
+/// Waits for an identical fetch that is already in flight.
+pub(super) struct DuplicateRead(watch::Receiver<()>);
 
 impl InFlightReads {
-    /// Rows of these inodes, which ascend, are about to be read from `from` on. If the same read is in flight already
-    /// it is better to wait for that.
-    pub(super) fn begin(&mut self, inodes: Vec<Ino>, from: &[u8]) -> Result<InFlightRead, Same> {
+    /// Registers a fetch of rows of `inodes`, which must be sorted, starting at the key `from`. If an
+    /// identical fetch is in flight and not stale, returns a handle to wait for that fetch instead.
+    pub(super) fn begin(&mut self, inodes: Vec<Ino>, from: &[u8]) -> Result<InFlightRead, DuplicateRead> {
+        debug_assert!(inodes.is_sorted(), "the inodes of a fetch are searched by bisection");
         self.0.retain(|entry| entry.end.has_changed().is_ok());
         let is_same = |entry: &&Entry| {
             entry.from == from && entry.inodes == inodes && !entry.is_overtaken.load(Ordering::Relaxed)
         };
         if let Some(same) = self.0.iter().find(is_same) {
-            return Err(Same(same.end.clone()));
+            return Err(DuplicateRead(same.end.clone()));
         }
         let (sender, end) = watch::channel(());
         let is_overtaken = Arc::new(AtomicBool::new(false));
@@ -50,7 +52,7 @@ impl InFlightReads {
         Ok(InFlightRead { is_overtaken, _end: sender })
     }
 
-    /// Something of an inode changes, or what is known of it.
+    /// Marks the fetches of an inode as stale, because the inode or its cached state has changed.
     pub(super) fn overtake(&mut self, ino: Ino) {
         for entry in &self.0 {
             if entry.inodes.binary_search(&ino).is_ok() {
@@ -59,21 +61,21 @@ impl InFlightReads {
         }
     }
 
-    /// Anything may have changed.
+    /// Marks all fetches as stale.
     pub(super) fn overtake_all(&mut self) {
         self.0.iter().for_each(|entry| entry.is_overtaken.store(true, Ordering::Relaxed));
     }
 }
 
 impl InFlightRead {
-    /// Whether what was read is older than what is known, or may be.
+    /// Whether the fetched rows may be older than the mount's own changes.
     pub(super) fn is_overtaken(&self) -> bool {
         self.is_overtaken.load(Ordering::Relaxed)
     }
 }
 
-impl Same {
-    /// Waits for it; what it has found is in the cache then, or it was given up.
+impl DuplicateRead {
+    /// Waits until the other fetch has put its rows in the cache or was abandoned.
     pub(super) async fn wait(mut self) {
         // Nothing is ever sent, so this ends with the sender.
         let _ = self.0.changed().await;

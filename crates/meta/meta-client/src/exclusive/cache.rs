@@ -1,8 +1,21 @@
-//! The metadata cache of an exclusive mount (LRU): rows of the service with everything on top that was journaled.
+//! The metadata cache of a mount (LRU): rows from the service, with all journaled changes applied on top.
 //!
-//! Rows are kept by inode. What is known of an inode is either everything but its map (`whole`: the mount made it), or
-//! ranges of keys. A row that lies in a known range and is not here does not exist. Nothing here ever replaces a known
-//! row by one that was fetched: what is known may be newer.
+//! Rows are cached and evicted per inode, in a [`Group`]. The cache must also know which rows do *not* exist,
+//! for example to create a name without asking the service. So a group records which keys it covers: either
+//! all rows of the inode except its file map (`whole`, if this mount created the inode), or a set of key
+//! ranges. A covered key without a row does not exist. The few rows that belong to no inode, such as the
+//! volume's usage, are kept separately in `shared`.
+//!
+//! Commands are identified by their journal position, and `acked` is the last one that is durable at the
+//! service. The rules are:
+//!
+//! - A fetched row never replaces a covered key, because the cached state may be newer.
+//! - A group with a command after `acked` is *busy* and is never evicted: a new fetch would lack that
+//!   command's changes. The cache can therefore exceed its budget; see [`Cache::is_overfull`].
+//! - A command that only the service can run *blocks* its groups. Their rows cannot be used while it is
+//!   pending, and are stale once it is acked. They are kept only in case the command is withdrawn.
+//! - Changing, blocking, evicting or invalidating a group marks the fetches in flight for that inode as
+//!   stale.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -20,41 +33,41 @@ use super::beside::InFlightReads;
 use super::maps::{Edit, Maps};
 use super::ranges::Ranges;
 
-/// Bytes that a row costs beside its key and value.
+/// The memory overhead of a cached row in bytes, in addition to its key and value.
 const ROW_BYTES: usize = 96;
 
-/// Bytes that an inode costs beside its rows.
+/// The memory overhead of a cached inode in bytes, in addition to its rows.
 const GROUP_BYTES: usize = 256;
 
-/// What an overfull cache keeps, in eighths of its budget.
+/// Eviction shrinks the cache to this many eighths of its budget.
 const KEEP_EIGHTHS: usize = 7;
 
-/// Rows that are not at the service yet are kept beyond the budget up to so many more bytes, and as much again.
-const BEYOND: usize = 256 << 10;
+/// Rows with unsent changes may grow the cache to twice its budget plus this many bytes.
+const OVERFULL_SLACK_BYTES: usize = 256 << 10;
 
-/// The most rows of no inode. Each user and each group can have one.
+/// The most cached rows that belong to no inode. Each user and each group can have such a row.
 const SHARED_MAX: usize = 1 << 16;
 
-/// A place in the order of journaled commands; the first is 1.
+/// A command's position in the journal, starting at 1.
 pub(super) type Seq = u64;
 
-/// What is known of one inode.
+/// The cached rows of one inode.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) rows: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Everything but map rows is known.
+    /// All rows of the inode are cached, except its map rows.
     pub(super) whole: bool,
     pub(super) ranges: Ranges,
-    /// The last journaled command that changed it.
+    /// The last journaled command that changed the inode.
     pub(super) changed: Seq,
-    /// The last of them that may have changed its data, or its size.
+    /// The last journaled command that may have changed the file's data or size.
     pub(super) content: Seq,
-    /// A journaled command whose effect on it is not known here; 0: there is none. The rows are those before it: worth
-    /// nothing, unless it is withdrawn.
+    /// A journaled command whose effect on the inode could not be predicted, or 0. `rows` shows the state
+    /// before that command, so it becomes usable again only if the command is withdrawn.
     pub(super) blocked: Seq,
-    /// The last journaled command until whose reply its map cannot be cached.
+    /// The file's map must not be cached until this journaled command is acked.
     pub(super) unmapped: Seq,
-    /// A name in it was looked up whose inode was not known here.
+    /// A lookup in this directory has found a name whose inode was not cached.
     pub(super) is_looked_up: Cell<bool>,
     /// The cookie of the last name whose inode was prefetched, on a shared mount.
     pub(super) prefetched: Cell<u64>,
@@ -68,29 +81,30 @@ pub(super) struct Group {
 #[derive(Debug)]
 pub(super) struct Cache {
     groups: FxHashMap<Ino, Group>,
-    /// Rows of no inode: value, and the last journaled command that changed it. Those that do not exist are not here.
+    /// The existing rows that belong to no inode, each with the last journaled command that changed it.
     shared: BTreeMap<Vec<u8>, (Vec<u8>, Seq)>,
     bytes: usize,
-    /// The memory that it may take, which others have a part in.
+    /// This cache's share of a memory budget that other caches also use.
     share: Share,
-    /// Above this size it is worth looking again for what can go, if not everything could go that should.
-    look_above: usize,
+    /// After an eviction that could not free enough, the size above which to try again.
+    rescan_above: usize,
     clock: Cell<u64>,
-    /// Rows that are on their way here.
+    /// The fetches in flight.
     pub(super) readings: InFlightReads,
     /// File maps are cached apart from the rows, and dropped together with them.
     maps: Arc<Maps>,
 }
 
 impl Cache {
-    /// An empty one that tries to take no more memory than it may.
+    /// Creates an empty cache that tries to stay within `share`.
     pub(super) fn new(share: Share, maps: Arc<Maps>) -> Cache {
         let (groups, shared) = (FxHashMap::default(), BTreeMap::new());
         let (clock, readings) = (Cell::new(0), InFlightReads::default());
-        Cache { groups, shared, bytes: 0, share, look_above: 0, clock, readings, maps }
+        Cache { groups, shared, bytes: 0, share, rescan_above: 0, clock, readings, maps }
     }
 
-    /// What is known of an inode; it counts as used. While it is blocked it is there, and says so.
+    /// The cached rows of an inode, which are marked as recently used. A blocked group is returned too, so
+    /// the caller must check `blocked`.
     pub(super) fn group(&self, ino: Ino, acked: Seq) -> Option<&Group> {
         let group = self.groups.get(&ino).filter(|group| !group.is_stale(acked))?;
         self.clock.set(self.clock.get() + 1);
@@ -102,7 +116,7 @@ impl Cache {
         self.shared.get(key).map(|(value, _)| value)
     }
 
-    /// Takes in rows of an inode, which are all that the service has in `from..to`.
+    /// Caches fetched rows of an inode. They must be all the rows that the service has in `from..to`.
     pub(super) fn learn(
         &mut self,
         ino: Ino,
@@ -125,12 +139,12 @@ impl Cache {
         self.bytes = (self.bytes + group.bytes).saturating_sub(before);
     }
 
-    /// Takes in a row of no inode.
+    /// Caches a fetched row that belongs to no inode.
     pub(super) fn learn_shared(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.shared.entry(key).or_insert((value, 0));
     }
 
-    /// Makes the changes of the journaled command `seq`.
+    /// Applies the predicted row changes of the journaled command `seq`.
     pub(super) fn change(&mut self, seq: Seq, batch: Batch) {
         for (key, write) in batch {
             match namespace::home(&key) {
@@ -143,7 +157,7 @@ impl Cache {
                         self.shared.remove(&key);
                     }
                 },
-                // Never cached as rows: reclaim changes them too.
+                // These rows are never cached, because the service's background reclaim changes them too.
                 Home::Map(_) | Home::Extent(_) | Home::Reclaim => {}
             }
         }
@@ -153,11 +167,13 @@ impl Cache {
         self.readings.overtake(ino);
         let group = self.groups.entry(ino).or_default();
         let before = group.bytes;
+        debug_assert!(group.changed <= seq, "commands change the cache in journal order");
         group.changed = seq;
         let known = group.knows(&key);
         match write {
             Write::Put(value) => {
-                // Before an inode is changed it was read. One that was not read is new, and all of it is known.
+                // A command reads an inode before changing it. So an uncached inode is new, and has no other
+                // rows.
                 group.whole |= !known && group.blocked == 0 && namespace::is_inode_row(&key);
                 if !group.knows(&key) {
                     group.ranges.add_one(&key);
@@ -180,7 +196,8 @@ impl Cache {
         self.maps.forget(ino);
     }
 
-    /// The journaled command `seq`, which only the service can run, is about to be sent.
+    /// Updates the cached file maps for the journaled command `seq`, which only the service can run, before
+    /// that command is sent.
     pub(super) fn prepare_maps(&mut self, seq: Seq, command: &Command) {
         match (Edit::of(command), inodes_of(command)) {
             (Some(edit), _) => self.maps.submit(seq, edit),
@@ -196,27 +213,32 @@ impl Cache {
         self.maps.forget(ino);
     }
 
-    /// The effect of the journaled command `seq` on an inode is not known until it is answered.
+    /// Blocks an inode until the service has replied to the journaled command `seq`, whose effect could not
+    /// be predicted.
     pub(super) fn block(&mut self, ino: Ino, seq: Seq) {
         self.readings.overtake(ino);
         if self.groups.get(&ino).is_some_and(|group| group.blocked != 0) {
-            // Not even a withdrawal makes these rows true again.
+            // The rows predate an earlier blocking command, so they stay invalid even if this command is
+            // withdrawn.
             self.empty(ino);
         }
         self.groups.entry(ino).or_default().blocked = seq;
     }
 
-    /// The journaled command `seq`, which is about this inode, was taken out of the order: it changes nothing.
+    /// Unblocks an inode, because the journaled command `seq` that blocked it was withdrawn and has no
+    /// effect.
     pub(super) fn withdraw(&mut self, ino: Ino, seq: Seq) {
         self.readings.overtake(ino);
         let Some(group) = self.groups.get_mut(&ino) else { return };
         if group.blocked == seq {
-            // Without any row what others did before it is unknown too, until it is at the service.
+            // If the rows were dropped, the effects of earlier commands went with them. Block until those are
+            // acked.
             group.blocked = if group.whole || !group.ranges.is_empty() { 0 } else { group.changed };
         }
     }
 
-    /// The rows of an inode, or of all, may be changed by someone else from now on.
+    /// Drops the cached rows of an inode, or of all inodes for `WHOLE_VOLUME`, because the service or another
+    /// mount may now change them.
     pub(super) fn invalidate(&mut self, ino: Ino, acked: Seq) {
         match ino {
             _ if planted_bugs::is(Bug::MapOutlivesLease) => {}
@@ -235,7 +257,7 @@ impl Cache {
         }
         let group = self.empty(ino);
         if group.is_busy(acked) {
-            // What is fetched before its commands are at the service would lack them.
+            // Block the inode until its commands are acked: rows fetched earlier would lack their changes.
             group.blocked = group.blocked.max(group.changed);
         } else {
             self.groups.remove(&ino);
@@ -251,7 +273,7 @@ impl Cache {
         group
     }
 
-    /// Forgets everything that no journaled command after `acked` has changed.
+    /// Drops all rows, except those of inodes and keys that a command after `acked` has changed or blocks.
     pub(super) fn forget_acked(&mut self, acked: Seq) {
         self.readings.overtake_all();
         self.groups.retain(|_, group| group.is_busy(acked));
@@ -259,7 +281,7 @@ impl Cache {
         self.forget_shared(acked);
     }
 
-    /// As [`Cache::forget_acked`], only of rows of no inode.
+    /// As [`Cache::forget_acked`], but only for the rows that belong to no inode.
     pub(super) fn forget_shared(&mut self, acked: Seq) {
         self.shared.retain(|_, (_, changed)| *changed > acked);
     }
@@ -269,14 +291,14 @@ impl Cache {
         self.shared.retain(|key, _| !namespace::decides_owner_quotas(key));
     }
 
-    /// Makes room if the budget is used up: what was not used for long goes, if it is all at the service.
+    /// If the cache exceeds its budget, evicts the least recently used inodes that have no pending commands.
     pub(super) fn evict(&mut self, acked: Seq) {
         if self.shared.len() > SHARED_MAX {
             self.forget_shared(acked);
         }
         self.share.hold(self.size() as u64);
         let budget = self.budget();
-        if self.size() <= budget.max(self.look_above) {
+        if self.size() <= budget.max(self.rescan_above) {
             return;
         }
         let mut idle: Vec<(u64, Ino)> = self
@@ -291,28 +313,29 @@ impl Cache {
                 break;
             }
             if let Some(group) = self.groups.remove(&ino) {
-                // What is on its way can lack what was known here, and is at the service only since.
+                // A fetch in flight may predate changes that were acked since, and the cache no longer has
+                // them.
                 self.readings.overtake(ino);
                 self.bytes = self.bytes.saturating_sub(group.bytes);
             }
         }
         self.share.hold(self.size() as u64);
-        // What could not go now is not looked through again for each command.
-        self.look_above = if self.size() > budget { self.size() + budget / 8 } else { 0 };
+        // If too little could be evicted, wait for some growth instead of scanning again for every command.
+        self.rescan_above = if self.size() > budget { self.size() + budget / 8 } else { 0 };
     }
 
-    /// Whether so much is not at the service yet that it has to come there before more is added.
+    /// Whether unsent changes take so much memory that they must be acked before more are added.
     pub(super) fn is_overfull(&self) -> bool {
-        self.size() > self.budget().saturating_mul(2).saturating_add(BEYOND)
+        self.size() > self.budget().saturating_mul(2).saturating_add(OVERFULL_SLACK_BYTES)
     }
 
-    /// As [`Cache::evict`], after a wait that it should be worth.
+    /// As [`Cache::evict`], but scans even if the last scan freed too little. Use it after waiting for acks.
     pub(super) fn evict_now(&mut self, acked: Seq) {
-        self.look_above = 0;
+        self.rescan_above = 0;
         self.evict(acked);
     }
 
-    /// The most bytes that it should take now.
+    /// The current size limit in bytes.
     fn budget(&self) -> usize {
         usize::try_from(self.share.room()).unwrap_or(usize::MAX)
     }
@@ -323,12 +346,13 @@ impl Cache {
 }
 
 impl Group {
-    /// Whether it is known if there is such a row.
+    /// Whether the cache can tell if a row with this key exists.
     pub(super) fn knows(&self, key: &[u8]) -> bool {
         self.whole || self.ranges.has(key)
     }
 
-    /// The end of what is known from `key` on, at most `to`; `None` if `key` is not known.
+    /// The end of the fully cached range that contains `key`, capped at `to`. `None` if `key` is in no such
+    /// range.
     pub(super) fn known_until<'a>(&'a self, key: &[u8], to: &'a [u8]) -> Option<&'a [u8]> {
         if self.whole {
             return Some(to);
@@ -336,7 +360,7 @@ impl Group {
         Some(self.ranges.end_of(key)?.min(to))
     }
 
-    /// Known rows of a range.
+    /// The cached rows in `from..to`.
     pub(super) fn range(
         &self,
         from: &[u8],
@@ -349,7 +373,7 @@ impl Group {
         self.changed > acked || self.blocked > acked
     }
 
-    /// Whether a command that is answered by now has made the rows worth nothing.
+    /// Whether the rows are outdated, because the service has applied the command that blocked them.
     fn is_stale(&self, acked: Seq) -> bool {
         self.blocked != 0 && self.blocked <= acked
     }
@@ -380,7 +404,7 @@ mod tests {
         let budget = 64 << 10;
         let mut cache = Cache::new(Budget::alone(budget).join(), Arc::new(Maps::new(Share::default())));
         for ino in 1..=100_u8 {
-            // As the names of a directory come: 100 rows of about 200 bytes each.
+            // Like a fetch of directory entries: 100 rows of about 200 bytes each.
             let rows = (0..100).map(|n| (vec![ino, n], vec![n; 100])).collect();
             cache.learn(Ino(ino.into()), 0, &[ino], &[ino + 1], rows);
             cache.evict(0);

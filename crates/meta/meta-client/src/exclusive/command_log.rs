@@ -1,7 +1,8 @@
-//! The write-back log in the arena: commands are stored before they show, and read again by the next engine.
+//! The write-back log in the arena. A command is stored here before its effect is visible, so that the next
+//! engine can recover it after a crash.
 //!
-//! The order of stores is that of docs/design/takeover.md. A store that the kernel has no memory for is
-//! tried again until it has: by then its effect is promised, and waiting loses nothing.
+//! docs/design/takeover.md gives the order of the writes. If the kernel cannot allocate memory for a write,
+//! the write is retried until it succeeds: its effect is already promised, and waiting loses nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +14,20 @@ use namespace::{Journaled, Reply};
 use super::cache::Seq;
 use crate::{CallError, SessionError};
 
-/// Until a store is tried again.
+/// The pause before a failed write to the journal is retried.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Room for the reply to a command that only the service runs: that to a journaled command has two attributes at most.
+/// The bytes reserved for the reply to a command that only the service can run. Such a reply contains the
+/// attributes of at most two inodes.
 const REPLY_ROOM: usize = 512;
 
-/// The journal of the arena, and time to wait for it. Places in the queue are the `jseq` of its entries.
+/// The arena's command journal, with a clock for retries. An entry's `jseq` is also its position in the
+/// queue.
 #[derive(Clone)]
 pub(super) struct CommandLog {
     journal: Arc<CommandJournal>,
     clock: Arc<dyn Clock>,
-    /// The last entry of an engine before this one.
+    /// The last entry that a previous engine wrote.
     found: Seq,
 }
 
@@ -51,13 +54,14 @@ impl CommandLog {
         self.journal.answered_through(self.found, running);
     }
 
-    /// Whether there is no room for a command of so many bytes.
+    /// Whether the journal lacks space for a command of this size.
     pub(super) fn is_full_for(&self, bytes: usize) -> bool {
         self.journal.is_full_for(bytes + 2 * REPLY_ROOM)
     }
 
-    /// Stores a command that was run, or is to be run by the service, behind all others: its effect and what shows
-    /// that it was run, in one. `reply` is what the request `unique` is answered; without a request it is not stored.
+    /// Appends a command to the journal. One atomic write records both the command and the evidence that its
+    /// request has run. `reply` is the predicted reply to the request `unique`; it is not stored if `unique`
+    /// is 0.
     pub(super) async fn append(&self, unique: u64, command: &Journaled, reply: Option<&Reply>) -> Seq {
         let command = namespace::encode_journaled(command);
         let (reply, reply_room) = match reply {
@@ -81,12 +85,14 @@ impl CommandLog {
         }
     }
 
-    /// The commands `first` to `last` are about to be sent under the sequence `seq`.
+    /// Records that the commands `first..=last` are about to be sent as a batch with the slot sequence number
+    /// `seq`.
     pub(super) async fn sends(&self, seq: u64, first: Seq, last: Seq) {
         self.store(|| self.journal.set_busy(seq, first, last)).await;
     }
 
-    /// What was sent under `seq` is at the service up to `last`, and these requests have their replies.
+    /// Records that the batch `seq` is durable up to the command `last`, and stores the service's replies for
+    /// the requests in it.
     pub(super) async fn acked(&self, seq: u64, last: Seq, replies: &[(Seq, Reply)]) {
         for (jseq, reply) in replies {
             let mut reply = namespace::encode_reply(reply);
@@ -103,17 +109,19 @@ impl CommandLog {
         self.store(|| self.journal.ack(last)).await;
         self.store(|| self.journal.set_free(seq)).await;
         if let Err(error) = self.journal.reclaim() {
-            // The next batch does it.
+            // The next batch tries again.
             tracing::debug!(%error, "cannot release unused command journal space");
         }
     }
 
-    /// What was to be sent under `seq` was refused without being logged: the sequence was not used.
+    /// Records that the service refused the batch `seq` without logging it, so that the sequence number is
+    /// still unused.
     pub(super) async fn refused(&self, seq: u64) {
         self.store(|| self.journal.set_free(seq - 1)).await;
     }
 
-    /// A command is taken out of the order, whose batch was refused before. Whether it is: if not, it stays.
+    /// Withdraws a command whose batch was refused. Returns `false` if that fails; the command then stays in
+    /// the journal.
     pub(super) fn withdraw(&self, seq: Seq) -> bool {
         let withdrawn = self.journal.withdraw(seq);
         withdrawn
@@ -130,7 +138,7 @@ impl CommandLog {
 
     async fn pause(&self) {
         self.clock.sleep(RETRY).await;
-        // A simulated clock does not wait: other tasks get their turn here.
+        // A simulated clock returns at once, so yield to let other tasks run.
         tokio::task::yield_now().await;
     }
 }

@@ -10,36 +10,38 @@ use super::view::Missing;
 use super::{Look, State, WriteBackClient, wrong_answer};
 use crate::SessionError;
 
-/// Rows that are fetched at once: the beginning of a directory, or what comes next of it.
+/// The most rows that one fetch reads, such as the first or the next entries of a directory.
 const FETCH_ROWS: u32 = 1024;
 
-/// What comes with the first name that is looked up in a directory. After a second lookup most likely all of them are
-/// looked up:
-/// then [`FETCH_ROWS`] come.
+/// How many inodes are prefetched by the first lookup in a directory. A second lookup suggests that all names
+/// will be looked up, so it prefetches [`FETCH_ROWS`].
 const FIRST_NAMES: u32 = 32;
 
-/// On a shared mount, the first names of so many subdirectories come along too: a path most likely continues in one of them.
+/// On a shared mount, a fetch also reads the first entries of this many subdirectories, because a path most
+/// likely continues in one of them.
 const SUBDIRECTORIES: usize = 8;
 
-/// On a shared mount, one in so many lookups that miss a name fetches more of the directory, until so many rows are cached. Only the
-/// inodes of cached names can be leased and fetched together.
+/// On a shared mount, one in this many lookups of an uncached name fetches more of the directory, until
+/// `DIRECTORY_ROWS_MAX` rows are cached. Inodes can be leased and fetched in bulk only if their names are
+/// cached.
 const MISSES_PER_FETCH: u32 = 16;
 const DIRECTORY_ROWS_MAX: usize = 16 << 10;
 
 /// Key and value.
 type Row = (Vec<u8>, Vec<u8>);
 
-/// What was fetched for one command or question.
+/// The state of the fetches for one command or query.
 #[derive(Default)]
 pub(super) struct Fetched {
-    /// Keys of rows of no inode that do not exist.
+    /// Keys that belong to no inode, and that the service reported as not existing.
     pub(super) absent: Vec<Vec<u8>>,
-    /// Rows came too late, because their inode was changed meanwhile. The next are fetched under the lock, or a
-    /// directory that changes all the time would never be read.
+    /// A fetch was discarded because its inode changed meanwhile. Further fetches hold the cache lock;
+    /// otherwise a directory that changes constantly could never be read.
     was_overtaken: bool,
-    /// A name is looked up, and those beside it are taken along: most likely they are next.
+    /// The query is a lookup. Neighboring names are fetched too, because they are likely to be looked up
+    /// next.
     looks_up: bool,
-    /// The other names whose inodes are fetched with the one that is missing.
+    /// The other directory entries whose inodes are fetched together with the missing inode.
     siblings: Option<Vec<DirEntry>>,
 }
 
@@ -57,7 +59,7 @@ fn continuation(group: &Group, first: &[u8], end: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl WriteBackClient {
-    /// Gets rows that were missing, so that it is worth looking again.
+    /// Fetches or waits for the missing rows, so that the caller can try the cache again.
     pub(super) async fn fetch(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -69,7 +71,7 @@ impl WriteBackClient {
                 drop(state);
                 self.queue.wait(seq).await?;
             }
-            // Few, and every command needs them.
+            // Fetched under the lock: these rows are few, and every command needs them.
             Missing::Shared(key) => match self.row(&key).await?.pop() {
                 Some((key, value)) => state.cache.learn_shared(key, value),
                 None => fetched.absent.push(key),
@@ -87,7 +89,8 @@ impl WriteBackClient {
                     .and_then(|group| continuation(group, &first, &end));
                 let is_one =
                     to.len() == from.len() + 1 && to.starts_with(&from) && !takes_more && next.is_none();
-                // The beginning of a directory first: most are known whole after that, and then absent names too.
+                // Fetch a directory from its start. Most directories fit in one fetch, after which lookups of
+                // absent names need no request either.
                 let (from, to) = match next {
                     Some(next) => (next, end),
                     None if unread && !is_one && first.len() < from.len() => (first, end),
@@ -99,7 +102,7 @@ impl WriteBackClient {
                         false => self.rows(&from, &to, FETCH_ROWS).await,
                     }
                 };
-                let found = self.beside(state, vec![ino], &from, fetched, read).await?;
+                let found = self.fetch_unlocked(state, vec![ino], &from, fetched, read).await?;
                 if let Some((mut state, (rows, until))) = found {
                     state.cache.learn(ino, acked, &from, &until, rows);
                 }
@@ -111,8 +114,10 @@ impl WriteBackClient {
         Ok(())
     }
 
-    /// Reads rows of these inodes, which ascend, while others go on; `None` if it is to be looked what is known now.
-    async fn beside<'a, T>(
+    /// Runs `read`, a fetch of rows of the sorted `inodes`, with the cache unlocked unless an earlier attempt
+    /// was stale. Returns `None` if the result is stale or another task fetched the same rows; the caller
+    /// must then check the cache again.
+    async fn fetch_unlocked<'a, T>(
         &'a self,
         mut state: MutexGuard<'a, State>,
         inodes: Vec<Ino>,
@@ -139,7 +144,7 @@ impl WriteBackClient {
         Ok((!fetched.was_overtaken).then_some((state, found)))
     }
 
-    /// Reads rows at the service.
+    /// Reads rows from the service.
     async fn stored(&self, query: Query) -> Result<Vec<Row>, SessionError> {
         match self.session.read(query).await? {
             Answer::Rows(rows) => Ok(rows),
@@ -147,12 +152,13 @@ impl WriteBackClient {
         }
     }
 
-    /// One row, if it exists: by its key, because a range steps over all versions that a row had lately.
+    /// Reads one row, if it exists. This is a point lookup, because a range scan would step over all recent
+    /// versions of the row.
     async fn row(&self, key: &[u8]) -> Result<Vec<Row>, SessionError> {
         self.stored(Query::RowsAt { keys: vec![key.to_vec()] }).await
     }
 
-    /// Rows of a range, and where the part ends that they are all of.
+    /// Reads up to `max` rows of a range. Also returns the key up to which the result is complete.
     async fn rows(&self, from: &[u8], to: &[u8], max: u32) -> Result<(Vec<Row>, Vec<u8>), SessionError> {
         let query = Query::Rows { from: from.to_vec(), to: to.to_vec(), max };
         let rows = self.stored(query).await?;
@@ -167,8 +173,9 @@ impl WriteBackClient {
         Ok((rows, until))
     }
 
-    /// Gets an inode's row that a name stands for, and with it those of other names of the directory: of all that a listing with
-    /// attributes tells, or of those that are most likely looked up next.
+    /// Fetches the inode row that a directory entry refers to, together with the inodes of other entries of
+    /// that directory: all that a listing with attributes returns, or those that are most likely to be looked
+    /// up next.
     pub(super) async fn fetch_named(
         &self,
         state: MutexGuard<'_, State>,
@@ -209,7 +216,8 @@ impl WriteBackClient {
             let (rows, names) = join(self.stored(Query::RowsAt { keys }), names).await;
             Ok((rows?, names?))
         };
-        let Some((mut state, (rows, names))) = self.beside(state, inodes, &first, fetched, read).await?
+        let Some((mut state, (rows, names))) =
+            self.fetch_unlocked(state, inodes, &first, fetched, read).await?
         else {
             return Ok(());
         };
@@ -225,7 +233,7 @@ impl WriteBackClient {
         Ok(())
     }
 
-    /// The names of a directory whose inodes a lookup or a listing is about to need, as far as they are cached.
+    /// The cached entries of a directory whose inodes a lookup or a listing is about to need.
     pub(super) fn siblings(
         &self,
         state: &State,

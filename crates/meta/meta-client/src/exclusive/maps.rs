@@ -1,15 +1,20 @@
-//! The cache of file maps, which lets reads proceed without the metadata service.
+//! The cache of file maps, which lets reads proceed without the metadata service. A file map says which
+//! extent holds each range of a file.
 //!
-//! A cached map shows the file after all commands that have been answered. Lookups take only a shard's read lock, never the
-//! client's `state`, which a command may hold while it waits for the service. These rules keep a map current:
+//! A cached map shows the file after all commands that have returned to their callers. It may be partial:
+//! ranges are added by misses and prefetches, and removed by eviction. Lookups take only a shard's read lock,
+//! never the client's `state`, which a command may hold while it waits for the service. These rules keep a
+//! map current:
 //!
-//! - A commit, rewrite or write through the journal is an [`Edit`]. It is applied to the map when its reply arrives, in the
-//!   journal's order and before its caller is woken.
-//! - Any other change of content, and the loss of a lease, drops the file's map. A change of attributes alone updates them.
-//! - The service's answer may or may not include the edits that are in flight beside it, so a [`Fill`] leaves out their ranges.
-//!   A fill is discarded if the file's map was dropped since it began.
-//! - The service moves and frees extents without telling the mount. Extents never change, so an old row cannot yield wrong
-//!   bytes. The read fails instead, and reports the row with [`Maps::note_outdated`].
+//! - A commit, rewrite or write through the journal is an [`Edit`]. It is applied to the map when its reply
+//!   arrives, in the journal's order and before its caller is woken.
+//! - Any other change of content, and the loss of a lease, drops the file's map. A change of attributes alone
+//!   updates the attributes that are cached with the map.
+//! - A [`Fill`] is a query whose answer is to be cached. The answer may or may not include the edits that
+//!   were in flight at the same time, so their ranges are left out. A fill is discarded if the file's map was
+//!   dropped since it began.
+//! - The service moves and frees extents without telling the mount. Extents never change, so an old row
+//!   cannot yield wrong bytes. The read fails instead, and reports the row with [`Maps::note_outdated`].
 
 mod edit;
 mod pieces;
@@ -33,18 +38,20 @@ const SHARDS: usize = 16;
 /// The memory that a file takes beside its pieces and inline bytes, mostly for the first node of its B-tree.
 const FILE_BYTES: u64 = 1_536;
 
-/// What an overfull cache keeps, in eighths of its budget.
+/// Eviction shrinks the cache to this many eighths of its budget.
 const KEEP_EIGHTHS: u64 = 7;
 
-/// The segments that are prefetched for a stream at first, and at most. The number doubles with each prefetch.
+/// The size of a sequential reader's first and largest map prefetch, in segments. The size doubles with each
+/// prefetch.
 const AHEAD_MIN: u32 = 256;
 const AHEAD_MAX: u32 = 4_096;
 
 /// The most outdated rows that are collected before their segments are removed.
 const OUTDATED_MAX: usize = 4_096;
 
-/// Segments that are only in the bucket are forgotten once in so many calls of [`Maps::trim`]. Reading them still succeeds after
-/// their extents have returned to the disks, so nothing else would reveal that.
+/// Cached segments whose data is only in the bucket are dropped once in this many calls of [`Maps::trim`].
+/// Reads from the bucket still succeed after an extent has returned to the disks, so the mount would
+/// otherwise never notice the faster copy.
 const OFFLOADED_TRIMS: u64 = 60;
 
 /// The first `max` segments that touch a range of a file.
@@ -62,14 +69,15 @@ impl MapRange {
     }
 }
 
-/// A part of a map that a stream will need. The file gets no other prefetch until this is dropped.
+/// A part of a file map that a sequential reader will need. The file gets no other prefetch until this is
+/// dropped.
 #[derive(Debug)]
 pub struct Prefetch {
     pub(super) range: MapRange,
     _running: Arc<()>,
 }
 
-/// A query at the service whose answer is to be cached.
+/// A map query in flight whose answer is to be cached.
 pub(super) struct Fill<'a> {
     maps: &'a Maps,
     ino: Ino,
@@ -80,14 +88,14 @@ pub(super) struct Fill<'a> {
 #[derive(Debug)]
 pub(super) struct Maps {
     shards: [Shard; SHARDS],
-    /// The edits without a reply, in the journal's order.
+    /// The edits that await the service's reply, in journal order.
     pending: Mutex<VecDeque<(Seq, Edit)>>,
-    /// Rows that reads have found outdated, and that segments may still contain.
+    /// Extent rows that reads have found outdated, and that cached segments may still contain.
     outdated: RwLock<FxHashMap<ExtentId, ExtentRow>>,
     has_outdated: AtomicBool,
     share: Mutex<Share>,
     bytes: AtomicU64,
-    /// Counts fills. It is also the time for eviction, so that a lookup seldom writes to shared memory.
+    /// Counts fills. It also serves as the LRU clock, so that a lookup seldom writes to shared memory.
     clock: AtomicU64,
     trims: AtomicU64,
 }
@@ -103,10 +111,10 @@ struct File {
     /// As in [`Answer::Map`]; `None` until the first fill has ended.
     prefix: Option<Vec<u8>>,
     pieces: Pieces,
-    /// The fills in flight, each with the ranges of the edits that were in flight beside it.
+    /// The fills in flight, each with the file ranges that concurrent edits change.
     fills: Vec<(u64, Vec<Range<u64>>)>,
     used: AtomicU64,
-    /// The segments of the last prefetch.
+    /// The size of the last prefetch, in segments.
     ahead: u32,
     prefetch: Weak<()>,
 }
@@ -116,7 +124,8 @@ impl File {
         FILE_BYTES + self.prefix.as_ref().map_or(0, Vec::len) as u64 + self.pieces.len() as u64 * PIECE_BYTES
     }
 
-    /// What to prefetch for a stream at `offset`, if less than half of that amount is known.
+    /// The range to prefetch for a sequential reader at `offset`, if less than half a prefetch is cached
+    /// ahead of it.
     fn next_prefetch(&self, ino: Ino, offset: u64) -> Option<MapRange> {
         let size = self.attr.filter(|_| self.prefix.is_some() && self.prefetch.strong_count() == 0)?.size;
         let max = (self.ahead * 2).clamp(AHEAD_MIN, AHEAD_MAX);
@@ -180,8 +189,9 @@ impl Maps {
         is_first.then_some(Prefetch { range, _running: running })
     }
 
-    /// Call this before the query is sent, while no command can enter the journal. `attr` has the file's current attributes;
-    /// without them, the query must wait for all commands that have changed them.
+    /// Registers a fill. Call this before the query is sent, while no command can enter the journal. `attr`
+    /// is the file's current attributes; if it is `None`, the query must wait for all commands that have
+    /// changed them.
     pub(super) fn begin_fill(&self, ino: Ino, attr: Option<Attr>) -> Fill<'_> {
         let edited = {
             let pending = lock(&self.pending);
@@ -203,7 +213,8 @@ impl Maps {
     pub(super) fn submit(&self, seq: Seq, edit: Edit) {
         self.update(edit.ino, |file| {
             file.fills.iter_mut().for_each(|(_, edited)| edited.extend(edit.ranges()));
-            // Otherwise a reader could get the new bytes from the service, and a later one the old bytes from here.
+            // Drop the range now. Otherwise a reader could get the new bytes from the service, and a later
+            // reader the old bytes from this cache.
             if edit.is_visible {
                 edit.ranges().for_each(|range| file.pieces.forget(&range));
             }
@@ -228,7 +239,7 @@ impl Maps {
         }
     }
 
-    /// Notes a change of a file that leaves its content as it is.
+    /// Updates a file's cached attributes after a change that did not affect its content.
     pub(super) fn set_attr(&self, ino: Ino, attr: Attr) {
         self.update(ino, |file| file.attr = Some(attr));
     }
@@ -246,7 +257,8 @@ impl Maps {
 
     /// Notes that an extent was freed, or no longer has this row. Lookups that would return the row miss from now on.
     ///
-    /// Nothing leads from an extent to its segments, so they are removed later, for many rows in one pass.
+    /// There is no index from an extent to its segments, so the segments are removed later, for many rows in
+    /// one pass.
     pub(super) fn note_outdated(&self, row: &ExtentRow) {
         if read(&self.outdated).len() >= OUTDATED_MAX {
             self.sweep(false);
@@ -256,7 +268,7 @@ impl Maps {
         self.has_outdated.store(true, Relaxed);
     }
 
-    /// Removes outdated segments, and returns memory that others need. Call it about once a second.
+    /// Removes outdated segments, and frees memory that other caches need. Call it about once a second.
     pub(super) fn trim(&self) {
         let ends_period = (self.trims.fetch_add(1, Relaxed) + 1).is_multiple_of(OFFLOADED_TRIMS);
         if ends_period || self.has_outdated.load(Relaxed) {
@@ -280,7 +292,8 @@ impl Maps {
         }
     }
 
-    /// Makes room if the budget is used up. The least recently used files go, and of the last one only as much as is needed.
+    /// If the cache exceeds its budget, evicts the least recently used file maps. The last map is evicted
+    /// only as far as needed.
     fn evict(&self) {
         let mut share = lock(&self.share);
         if self.bytes.load(Relaxed) > share.room() {
@@ -320,7 +333,7 @@ impl Maps {
         if files.get(&ino).is_some_and(condition)
             && let Some(file) = files.remove(&ino)
         {
-            // Freeing a long map takes a while.
+            // Freeing a long map is slow, so release the shard's lock first.
             drop(files);
             self.bytes.fetch_sub(file.bytes(), Relaxed);
         }

@@ -1,5 +1,20 @@
-//! The write-back queue: commands that were run here, or wait to be, on their way to the service in one order, sent
-//! in batches.
+//! The write-back queue: the journaled commands that are not yet durable at the service, in journal order.
+//!
+//! Callers [`push`](Queue::push) commands. The sender task copies a prefix as a batch with [`Queue::take`],
+//! and removes it with [`Queue::ack`] once the service has replied. Only one batch is in flight, so a refused
+//! batch is simply taken again. Commands normally wait briefly to form larger batches, but are sent at once
+//! when a caller waits for one or a batch is full.
+//!
+//! Invariants:
+//!
+//! - Positions are consecutive and equal those in the arena's journal. A withdrawn command keeps its position
+//!   as a no-op.
+//! - `acked` only grows, and all commands up to it are durable.
+//! - A batch that a previous engine may have sent is taken with exactly the same commands, because the
+//!   service recognizes the repeat by its sequence number alone.
+//! - A command is withdrawn only while its caller still waits for the reply.
+//!
+//! The queue is bounded in commands and bytes; beyond that, callers wait for acks.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,13 +26,13 @@ use tokio::sync::{Notify, oneshot};
 use super::cache::Seq;
 use crate::{CallError, SessionError};
 
-/// Commands that may wait to be sent or answered; beyond, callers wait (backpressure).
+/// The most commands in the queue. Further callers wait (backpressure).
 const WAITING_MAX: usize = 8192;
 
-/// Bytes of such commands.
+/// The most bytes of commands in the queue.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of a batch beyond which no command is added: a log entry holds 256 KiB.
+/// The size limit of a batch in bytes. It must fit in a Raft log entry of 256 KiB.
 const BATCH_BYTES: usize = 192 << 10;
 
 const _: () = {
@@ -27,7 +42,8 @@ const _: () = {
     assert!(INLINE_MAX as usize + NAME_MAX + SYMLINK_MAX < BATCH_BYTES, "so does any other single command");
 };
 
-/// Commands of a batch whose replies are wanted: their replies are in the batch's, which the slot keeps.
+/// The most commands per batch that need a reply from the service. Their replies are part of the batch's
+/// reply, which the service stores in the command slot.
 const BATCH_REPLIES: usize = 32;
 
 /// The most waiting requests whose IDs are kept for the log.
@@ -36,47 +52,48 @@ const REQUESTS_MAX: usize = 64;
 /// The receiver of the service's reply.
 pub(super) type Waiter = oneshot::Sender<Result<Reply, SessionError>>;
 
-/// How far the service has come.
+/// How much of the queue the service has made durable, and whether it accepts more.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Progress {
-    /// The last command that is durable at the service, with all before it.
+    /// The last command that is durable at the service, as are all commands before it.
     pub(super) acked: Seq,
-    /// Why nothing more will be, once that is so.
+    /// Set once no further command can become durable, with the reason.
     pub(super) over: Option<SessionError>,
     /// Why the service refuses changes at the moment.
     pub(super) refusing: Option<CallError>,
-    /// How often it did.
+    /// How many times the service has refused a batch.
     refusals: u64,
 }
 
 struct Item {
     journaled: Journaled,
-    /// The request that asked for it; 0: none.
+    /// The ID of the kernel request that issued the command, or 0.
     unique: u64,
     bytes: usize,
     waiter: Option<Waiter>,
-    /// Its caller was answered before there is a reply: it is not taken out of the order.
+    /// The caller was acknowledged before the service replied, so the command must not be withdrawn.
     promised: bool,
 }
 
-/// Taken to be sent, in order; they stay in the queue until they are acked.
+/// A batch to send. Its commands stay in the queue until they are acked.
 pub(super) struct Taken {
     pub(super) commands: Vec<Journaled>,
-    /// Those whose replies are wanted: place, and the request that is answered with it; 0: none.
+    /// The commands that need a reply from the service: each one's position and kernel request ID (0: none).
     pub(super) wanting: Vec<(Seq, u64)>,
-    /// They may be at the service already: they are sent until there is a reply, and never otherwise.
+    /// A previous engine may have sent this batch already. It must be resent unchanged until the service
+    /// replies.
     pub(super) may_be_there: bool,
-    /// The first of them.
+    /// The position of the first command.
     pub(super) first: Seq,
-    /// The last of them.
+    /// The position of the last command.
     pub(super) last: Seq,
-    /// A deletion is among them or waits behind them.
+    /// A deletion is in this batch or queued behind it.
     pub(super) precedes_deletion: bool,
     /// The ID of the request that has waited longest, or a new one if none waits.
     pub(super) request_id: RequestId,
 }
 
-/// A command that was taken out of the order, because the service refused changes and its caller got the error.
+/// A command that was canceled because the service is read-only. Its caller got the error.
 pub(super) struct Withdrawn {
     pub(super) seq: Seq,
     pub(super) command: Command,
@@ -84,12 +101,12 @@ pub(super) struct Withdrawn {
 
 struct State {
     items: VecDeque<Item>,
-    /// Those that were not taken by [`Queue::take_withdrawn`] yet.
+    /// Withdrawn commands that [`Queue::take_withdrawn`] has not returned yet.
     withdrawn: Vec<Withdrawn>,
-    /// The place of the first of `items`.
+    /// The position of the first of `items`.
     first: Seq,
     bytes: usize,
-    /// A caller waits for this one, so it is to be sent at once.
+    /// The last command that a caller waits for. Commands up to it are sent without delay.
     wanted: Seq,
     /// The last command of a batch that an earlier engine may have sent.
     sent: Option<Seq>,
@@ -118,15 +135,16 @@ pub(super) struct Queue {
     progress: Mutex<Progress>,
     /// Wakes callers in the order in which they began to wait, so that a simulation can be repeated.
     progressed: Notify,
-    /// There is something to send, or a caller waits.
+    /// Wakes the sender task: there are commands to send, or a caller waits.
     pub(super) work: Notify,
-    /// A request was answered, so that its entry can go.
+    /// Signals that a kernel request was answered, so that its journal entry can be freed.
     pub(super) room: Notify,
 }
 
 impl Queue {
-    /// A queue behind `acked`. `sent`: the last command, of those that are pushed next, of a batch that an earlier
-    /// engine may have sent.
+    /// Creates an empty queue whose first command has the position `acked + 1`. If a previous engine had a
+    /// batch in flight, `sent` is the position of that batch's last command; the caller pushes those commands
+    /// next.
     pub(super) fn new(acked: Seq, sent: Option<Seq>) -> Arc<Queue> {
         let (items, withdrawn) = (VecDeque::new(), Vec::new());
         let state = State {
@@ -148,7 +166,7 @@ impl Queue {
         })
     }
 
-    /// Puts a command behind all others, at the place `seq`, which is the next.
+    /// Appends a command. `seq` must be the next position.
     pub(super) fn push(&self, seq: Seq, unique: u64, journaled: Journaled, waiter: Option<Waiter>) {
         let bytes = weight(&journaled.command);
         let mut state = self.state();
@@ -170,26 +188,27 @@ impl Queue {
         }
     }
 
-    /// The command of a request is done whatever comes, as if it had been answered. `false`: it is not on its way.
+    /// Protects the queued command of the request `unique` from being withdrawn. Returns `false` if there is
+    /// no such command.
     pub(super) fn promise(&self, unique: u64) -> bool {
         let mut state = self.state();
         let item = state.items.iter_mut().find(|item| item.unique == unique);
         item.map(|item| item.promised = true).is_some()
     }
 
-    /// The place of the last command so far.
+    /// The position of the last command that was pushed.
     pub(super) fn last(&self) -> Seq {
         let state = self.state();
         state.first + state.items.len() as u64 - 1
     }
 
-    /// How many commands wait, and whether that is too many.
+    /// Whether the queue has reached its limit of commands or bytes.
     pub(super) fn is_full(&self) -> bool {
         let state = self.state();
         state.items.len() >= WAITING_MAX || state.bytes >= WAITING_BYTES_MAX
     }
 
-    /// How many commands wait.
+    /// The number of queued commands.
     pub(super) fn len(&self) -> usize {
         self.state().items.len()
     }
@@ -235,7 +254,7 @@ impl Queue {
         self.progress().refusing.is_some()
     }
 
-    /// The service accepts all changes again.
+    /// Records that the service accepts all changes again.
     pub(super) fn clear_refusal(&self) {
         self.advance(|progress| progress.refusing = None);
     }
@@ -257,16 +276,17 @@ impl Queue {
         }
     }
 
-    /// Waits until the command at `seq`, and all before it, are durable at the service.
+    /// Waits until the command at `seq`, and all before it, are durable at the service. They are sent without
+    /// delay.
     ///
     /// # Errors
-    /// If they will not be, or not soon: the service refuses changes.
+    /// If the session has ended, or the service refuses the commands because it is read-only.
     pub(super) async fn wait(&self, seq: Seq) -> Result<(), SessionError> {
         if self.acked() >= seq {
             return Ok(());
         }
         let refusals = self.progress().refusals;
-        // A service that refuses is asked once more for each waiting caller.
+        // Each waiting caller causes one more attempt, even if the service refused the last batch.
         self.want(seq);
         let now = self.until(|now| now.acked >= seq || now.over.is_some() || now.refusals > refusals).await;
         match now {
@@ -278,12 +298,13 @@ impl Queue {
         }
     }
 
-    /// Waits until the command at `seq`, and all before it, are durable at the service, or never will be. Does not hurry.
+    /// Waits until the command at `seq`, and all before it, are durable or the session has ended. Does not
+    /// make the sender send them sooner.
     pub(super) async fn passed(&self, seq: Seq) {
         self.until(|now| now.acked >= seq || now.over.is_some()).await;
     }
 
-    /// Waits until there is room for one more, or a reason that there will not be any.
+    /// Waits until the queue has room for another command, or sending fails.
     pub(super) async fn wait_for_room(&self) {
         while self.is_full() {
             let first = self.state().first;
@@ -293,7 +314,7 @@ impl Queue {
         }
     }
 
-    /// Waits until something happens that may make room in the journal: `has_room` looks.
+    /// Unless `has_room` is already true, waits for an event that may free space in the arena's journal.
     pub(super) async fn wait_for_journal(&self, has_room: impl Fn() -> bool) {
         let answered = self.room.notified();
         if has_room() {
@@ -304,14 +325,14 @@ impl Queue {
             (state.first, state.items.is_empty())
         };
         match is_empty {
-            // All of it is acked, so requests are waited for that are about to be answered.
+            // All commands are acked, so the journal is held only by requests that are about to be answered.
             true => answered.await,
-            // The waiting command meets the error again.
+            // The error can be ignored: the caller's next attempt runs into it again.
             false => drop(self.wait(first).await),
         }
     }
 
-    /// A caller waits for the command at `seq`.
+    /// Records that a caller waits for the command at `seq`, and wakes the sender task.
     pub(super) fn want(&self, seq: Seq) {
         let mut state = self.state();
         state.wanted = state.wanted.max(seq);
@@ -327,15 +348,16 @@ impl Queue {
         (!state.items.is_empty(), full || state.wanted >= state.first)
     }
 
-    /// The next batch.
+    /// Returns the next batch, without removing its commands. The queue must not be empty.
     pub(super) fn take(&self) -> Taken {
         let state = self.state();
+        debug_assert!(!state.items.is_empty(), "a batch has at least one command");
         let (mut commands, mut wanting, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (seq, item) in (state.first..).zip(&state.items) {
             let wants = item.journaled.expected == Expected::Reply;
             let full = bytes + item.bytes > BATCH_BYTES || wanting.len() + usize::from(wants) > BATCH_REPLIES;
             let ends = match state.sent {
-                // The same bytes as then, whatever they were chosen by.
+                // Repeat the previous engine's batch exactly, whatever size limits that engine used.
                 Some(sent) => seq > sent,
                 None => full || commands.len() == JOURNAL_COMMANDS_MAX,
             };
@@ -359,7 +381,8 @@ impl Queue {
         self.state().requests.iter().map(|(_, id)| *id).collect()
     }
 
-    /// A batch is durable, and these are the replies that were wanted. `read_only`: why the service refuses other changes.
+    /// Removes the commands up to `last`, which are durable, and passes `replies` to their waiting callers.
+    /// `read_only` says why the service refuses other changes, if it does.
     pub(super) fn ack(&self, last: Seq, replies: Vec<Reply>, read_only: Option<String>) {
         let mut replies = replies.into_iter();
         let mut told = Vec::new();
@@ -377,6 +400,8 @@ impl Queue {
             };
             told.extend(item.waiter.zip(reply));
         }
+        debug_assert_eq!(state.first, last + 1, "an acked batch is a prefix of the queue");
+        debug_assert!(!state.items.is_empty() || state.bytes == 0, "an empty queue counts no bytes");
         drop(state);
         self.advance(|progress| {
             progress.acked = last;
@@ -388,15 +413,16 @@ impl Queue {
         }
     }
 
-    /// The service refuses changes for now: what was answered waits here until it takes them, what was not is refused, if
-    /// `withdraw` can take it out of the journal.
+    /// Handles a batch that the read-only service refused. Commands that were acknowledged to their callers
+    /// stay queued. Each other command fails with `why`, provided that `withdraw` succeeds in canceling it in
+    /// the journal.
     pub(super) fn refuse(&self, why: &CallError, withdraw: impl Fn(Seq) -> bool) {
         let mut refused = Vec::new();
         let mut state = self.state();
         let State { items, withdrawn, first, .. } = &mut *state;
         for (seq, item) in (*first..).zip(items) {
             let Some(waiter) = item.waiter.take_if(|_| !item.promised && withdraw(seq)) else { continue };
-            // Its place in the order stays, and it does nothing there.
+            // Keep the command's position, but replace it with a no-op.
             let time = item.journaled.time;
             let nothing = Journaled { time, expected: Expected::Reply, command: nothing() };
             let command = std::mem::replace(&mut item.journaled, nothing).command;
@@ -414,12 +440,12 @@ impl Queue {
         }
     }
 
-    /// Commands that were taken out of the order since this was asked last.
+    /// Returns the commands that were withdrawn since the last call.
     pub(super) fn take_withdrawn(&self) -> Vec<Withdrawn> {
         std::mem::take(&mut self.state().withdrawn)
     }
 
-    /// Nothing more will be acked.
+    /// Ends the queue: no further command will be acked, and all waiting callers get `why`.
     pub(super) fn end(&self, why: &SessionError) {
         let waiters: Vec<Waiter> =
             self.state().items.iter_mut().filter_map(|item| item.waiter.take()).collect();
@@ -441,7 +467,7 @@ pub(super) fn nothing() -> Command {
     Command::Unpin { ino: types::Ino(0) }
 }
 
-/// About how many bytes a command has, and not less than its encoding in a journal.
+/// The approximate size of a command in bytes. It is never less than the command's encoding in the journal.
 pub(super) fn weight(command: &Command) -> usize {
     const FIXED: usize = 128;
     const SEGMENT: usize = 80;

@@ -1,14 +1,14 @@
-//! Key ranges that the cache has completely: a key in one of them without a row does not exist.
+//! The key ranges that are fully cached. If a key in such a range has no cached row, the row does not exist.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Ranges that do not touch: each ends before the next begins.
+/// A set of key ranges, as a map from start to end. The ranges neither overlap nor adjoin.
 #[derive(Debug, Default)]
 pub(super) struct Ranges(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Ranges {
-    /// Whether there are none.
+    /// Whether the set has no ranges.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -19,7 +19,7 @@ impl Ranges {
         (key < end.as_slice()).then_some(end)
     }
 
-    /// Whether `key` lies in one.
+    /// Whether `key` lies in one of the ranges.
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.end_of(key).is_some()
     }
@@ -30,7 +30,8 @@ impl Ranges {
             return;
         }
         let (mut from, mut to) = (from.to_vec(), to.to_vec());
-        // From the last that begins at or before the end, backwards to the first that reaches the beginning.
+        // Merge backwards, from the last range that starts at or before `to` to the first that reaches
+        // `from`.
         while let Some((start, end)) =
             self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(to.as_slice()))).next_back()
         {
@@ -42,6 +43,7 @@ impl Ranges {
             from = from.min(start);
             to = to.max(end);
         }
+        debug_assert!(!self.has(&from) && !self.has(&to), "all touching ranges were merged");
         self.0.insert(from, to);
     }
 
@@ -57,7 +59,7 @@ impl Ranges {
 mod tests {
     use super::Ranges;
 
-    /// Against a set of single keys, over many orders of adding.
+    /// Compares the ranges with a plain set of keys, over many random sequences of additions.
     #[test]
     fn ranges_hold_what_was_added_and_nothing_else() {
         let mut random = random::Random::new(7);

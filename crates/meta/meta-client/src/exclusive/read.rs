@@ -9,7 +9,8 @@ use super::view::{Missing, View};
 use super::{Look, State, WriteBackClient, look};
 use crate::{CallError, SessionError};
 
-/// How often one query asks for leases before it goes to the service: for its inode, and for those behind names.
+/// How many times one query asks for leases, on its inode or on the inodes of directory entries, before it is
+/// sent to the service instead.
 const ACQUISITIONS_MAX: u32 = 3;
 
 impl WriteBackClient {
@@ -19,7 +20,7 @@ impl WriteBackClient {
         Box::pin(self.read_directly(ino, query)).await
     }
 
-    /// Runs a query, with the effect of every command that was answered before.
+    /// Runs a query. The answer reflects every command that has returned before this call.
     pub async fn read(&self, query: Query) -> Result<Answer, SessionError> {
         if let Query::Map { ino, start, end, max, .. } = query {
             return self.read_map(MapRange { ino, range: start..end, max }).await;
@@ -27,7 +28,7 @@ impl WriteBackClient {
         let Some((_, ino)) = query.target() else {
             if !is_of_service(&query) {
                 match Box::pin(self.sync()).await {
-                    // What is there can be read all the same.
+                    // A read-only service refuses the sync, but can still answer the query.
                     Ok(()) | Err(SessionError::Call(CallError::ReadOnly(_))) => {}
                     Err(error) => return Err(error),
                 }
@@ -50,7 +51,8 @@ impl WriteBackClient {
             }
             match self.answer(&state, &query, &fetched.absent)? {
                 Look::Found(answer) => {
-                    // Only now: what was fetched for one question has to stay until it is answered.
+                    // Evict only now: the rows that were fetched for this query had to stay until it was
+                    // answered.
                     state.cache.evict(self.queue.acked());
                     return Ok(answer);
                 }
@@ -67,15 +69,15 @@ impl WriteBackClient {
                         return Box::pin(self.read_directly(ino, query)).await;
                     }
                 }
-                // The service has to know what was done to the inode here. What it does itself at this moment may be in
-                // the answer or not: both are correct.
+                // Only the service can answer, and it first needs this mount's changes to the inode. Its
+                // concurrent background work may or may not show in the answer; both are correct.
                 Look::Missing(Missing::Foreign) => {
                     let needed = state.cache.group(ino, self.queue.acked()).map_or(0, |group| group.changed);
                     drop(state);
                     Box::pin(self.queue.wait(needed)).await?;
                     return Box::pin(self.read_inode(ino, query)).await;
                 }
-                // What a name stands for.
+                // The missing row is the inode that a directory entry refers to.
                 Look::Missing(Missing::Rows(of, key, _))
                     if of != ino && matches!(query, Query::Lookup { .. } | Query::ReadDir { .. }) =>
                 {

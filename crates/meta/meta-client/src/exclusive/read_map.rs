@@ -1,4 +1,4 @@
-//! Queries for file maps: answered from the cache of maps, which misses and prefetches fill.
+//! Queries for file maps. They are answered from the map cache, which is filled by misses and prefetches.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +16,7 @@ const EXTRA_SEGMENTS: u32 = 16;
 /// Why a map is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// A reader waits for it.
+    /// A read is waiting for the map.
     Miss,
     Prefetch,
     /// The answer is not to be cached.
@@ -27,7 +27,8 @@ impl WriteBackClient {
     /// Answers a [`Query::Map`].
     pub(super) async fn read_map(&self, wanted: MapRange) -> Result<Answer, SessionError> {
         self.check()?;
-        // The lease comes first: whatever the cache contains after this check was current at some time since.
+        // Check the lease first: anything found in the cache afterwards was current at some moment since the
+        // check.
         if self.may_cache(wanted.ino)
             && let Some(answer) = self.maps.lookup(&wanted)
         {
@@ -47,7 +48,8 @@ impl WriteBackClient {
         Box::pin(self.fetch_map(&MapRange { ino, range: 0..1, max: 1 }, Purpose::Uncached)).await
     }
 
-    /// What to pass to [`WriteBackClient::prefetch_map`] for a stream at `offset`. `None` if enough is cached, or nothing can be.
+    /// The argument for [`WriteBackClient::prefetch_map`] for a sequential reader at `offset`. `None` if
+    /// enough of the map is cached, or the map cannot be cached.
     pub fn begin_map_prefetch(&self, ino: Ino, offset: u64) -> Option<Prefetch> {
         self.may_cache(ino).then(|| self.maps.begin_prefetch(ino, offset))?
     }
@@ -92,8 +94,8 @@ impl WriteBackClient {
                 count_miss();
                 return self.read_directly(ino, query).await;
             }
-            // The service must have the commands that were answered here. Those that it is running for this mount have not
-            // been answered, so its answer is correct with or without them.
+            // The service must first have every command that has returned to its caller. Unpredicted commands
+            // in flight have not returned yet, so the answer is correct with or without them.
             let (acked, attr) = (self.queue.acked(), self.cached_attr(&state, ino));
             let (needed, unmapped) = state.cache.group(ino, acked).map_or((0, 0), |group| {
                 let lacks_only_map = missing == Missing::Foreign && attr.is_some();
@@ -152,7 +154,8 @@ impl WriteBackClient {
     }
 }
 
-/// What a miss fetches. It covers the wanted range unless that consists of segments shorter than a block.
+/// The range that a cache miss fetches. It covers the wanted range, unless that range consists of segments
+/// shorter than a block.
 fn widened(MapRange { ino, range, max }: &MapRange) -> MapRange {
     let blocks = u32::try_from(range.end.saturating_sub(range.start) / BLOCK).unwrap_or(u32::MAX);
     let end = range.end.saturating_add(u64::from(EXTRA_SEGMENTS) * EXTENT_MAX);
@@ -160,7 +163,8 @@ fn widened(MapRange { ino, range, max }: &MapRange) -> MapRange {
     MapRange { ino: *ino, range: range.start..end, max }
 }
 
-/// An answer of the service with the mount's own attributes of the file, if only those are newer.
+/// Replaces the attributes in the service's answer with the mount's cached attributes, if those are at least
+/// as new and have the same size.
 fn with_newer_attr(mut answer: Answer, own: Option<Attr>) -> Answer {
     if let Answer::Map { attr, .. } | Answer::Inline { attr, .. } = &mut answer
         && let Some(own) = own.filter(|own| own.change >= attr.change && own.size == attr.size)

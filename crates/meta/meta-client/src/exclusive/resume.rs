@@ -1,8 +1,9 @@
-//! Failover: a mount goes on where an engine died.
+//! Engine failover: a new engine continues with the session and journal of an engine that died.
 //!
-//! The batch that was on its way is sent again first, with the same sequence and the same bytes, then everything else
-//! that is not at the service; only then are rows fetched. So there is nothing to be run again here, and what commits
-//! refer to is known at the service before the first query.
+//! The new engine first resends the batch that was in flight, with the same sequence number and the same
+//! commands, so that the service applies it exactly once. It then sends all other commands that are not
+//! durable, and only then fetches rows. Thus no command has to be predicted again, and the service knows the
+//! extents of all commits before the first query.
 
 use std::sync::{Arc, PoisonError};
 
@@ -16,28 +17,29 @@ use super::queue::{Queue, nothing};
 use super::{WriteBackClient, WriteBackOptions, applied_time};
 use crate::{MetaService, Session, SessionError};
 
-/// Why a mount does not go on. What is in its arena stays there.
+/// Why a mount cannot be resumed. The contents of its arena are kept.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ResumeError {
     /// The session has ended, or the service gives no answer.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// An entry is not what this release writes.
+    /// A journal entry is not in a format that this release writes.
     #[error("cannot decode command journal entry {jseq}: {source}")]
     Entry {
-        /// Its place in the order.
+        /// The entry's position in the journal.
         jseq: u64,
-        /// Why.
+        /// The decoding error.
         source: DecodeError,
     },
 }
 
 impl WriteBackClient {
-    /// A mount over the session and the journal of an engine that is dead. On return all that it answered is at the
-    /// service: records of its arena that are not above `applied` of their inode's row are mapped.
+    /// Creates the client from the session and journal of a dead engine. On return, every command that the
+    /// dead engine acknowledged is durable. So each write record in the arena with a sequence number up to
+    /// its inode's `applied` is already in the file's map.
     ///
-    /// A service that refuses changes takes these all the same, as long as it has any room; then it is waited for. Dropping the future
-    /// is a death like any other.
+    /// A read-only service accepts these commands as long as it has any space left; otherwise this waits for
+    /// space. Dropping the future is as safe as another crash of the engine.
     pub async fn resume(
         service: Arc<dyn MetaService>,
         info: SessionInfo,
@@ -85,8 +87,8 @@ impl WriteBackClient {
         }
     }
 
-    /// Directories, and the names in them that requests of an earlier engine had made or taken away, of which it is
-    /// not known whether they were answered. The second call returns nothing.
+    /// The directory entries that the previous engine's requests created or removed, and whose replies the
+    /// kernel may not have received. A second call returns nothing.
     pub fn take_names_changed(&self) -> Vec<(Ino, Vec<u8>)> {
         std::mem::take(&mut *self.names_changed.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -98,8 +100,8 @@ impl WriteBackClient {
         }
     }
 
-    /// What the request `unique` is to be answered: it was run, by this engine or by one before. `None` if its effect is
-    /// in no journal, or the reply to it is not known yet.
+    /// The stored reply to the request `unique`, if this engine or a previous one has run it. `None` if the
+    /// request is in no journal, or the service has not replied yet.
     ///
     /// # Errors
     /// If the arena cannot be read.
@@ -110,8 +112,9 @@ impl WriteBackClient {
         }
     }
 
-    /// The request `unique` has its reply, or will not come again for another reason: what is kept of it may go. Each
-    /// call with a `unique` has to be followed by this at last, or the journal fills up and all commands wait.
+    /// Frees the stored reply of the request `unique`, because the kernel has the reply or will not resend
+    /// the request. Every call with a `unique` must eventually be followed by this one; otherwise the journal
+    /// fills up and all commands wait.
     pub fn answered(&self, unique: u64) {
         if let Some(shared) = &self.shared {
             shared.session.answered(unique);
@@ -121,8 +124,9 @@ impl WriteBackClient {
         }
     }
 
-    /// No request of an earlier engine comes again but those that came by now and are not [`WriteBackClient::answered`]:
-    /// `running` are those.
+    /// Declares that the kernel has resent all requests of the previous engine, and frees their stored
+    /// replies. `running` lists the resent requests that are not [`WriteBackClient::answered`] yet; their
+    /// replies are kept.
     pub fn resends_ended(&self, running: &[u64]) {
         if let Some(shared) = &self.shared {
             shared.session.have_come(running);

@@ -12,15 +12,15 @@ use super::maps::Maps;
 use super::queue::{Queue, Taken};
 use crate::{CallError, Session, SessionError};
 
-/// How long commands gather while no caller waits for one.
+/// How long the sender collects commands for a batch while no caller waits.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// How long until a batch is tried again that the service refused for want of space on its own disk.
+/// The pause before retrying a batch that the service refused because its own disk is full.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// Runs until the session is over. One batch is in flight at a time: its slot makes it apply once, and the next comes
-/// after it. Without an answer it is repeated by the session; what a dropped future leaves behind is lost, as by a
-/// death of the process.
+/// Sends batches until the session ends. Only one batch is in flight, which keeps the order, and its command
+/// slot makes it apply exactly once. The session resends a batch whose reply is lost. Dropping the future has
+/// the same effect as a crash: the queued commands are not sent.
 pub(super) async fn run(
     session: Arc<Session>,
     queue: Arc<Queue>,
@@ -43,8 +43,9 @@ pub(super) async fn run(
         let seq = session.next_sequence();
         log.sends(seq, first, last).await;
         let journal = Command::Journal { commands };
-        // A read-only service accepts deletions, but they cannot overtake earlier commands. Those use its reserve too:
-        // there are few, because the mount accepts no more once it knows that the service is read-only.
+        // A read-only service accepts deletions, but a deletion cannot overtake earlier commands. So those
+        // commands use the service's reserved space too. They are few, because the mount accepts no more once
+        // it knows that the service is read-only.
         let is_read_only = queue.is_refused() || session.read_only().is_some();
         let began = Instant::now();
         let is_promised = precedes_deletion && is_read_only && !journal.is_essential();
@@ -66,16 +67,17 @@ pub(super) async fn run(
             }
             Err(SessionError::Call(error @ CallError::ReadOnly(_))) => {
                 if !may_be_there {
-                    // The slot first: what it says is on its way must not change.
+                    // Clear the journal's record of the batch in flight first: commands must not change while
+                    // it lists them.
                     log.refused(seq).await;
                     queue.refuse(&error, |seq| log.withdraw(seq));
                 }
                 tokio::select! {
                     () = clock.sleep(RETRY) => {}
-                    // A caller waits.
+                    // A caller waits, so retry at once.
                     () = queue.work.notified() => {}
                 }
-                // A simulated clock does not wait: other tasks get their turn here.
+                // A simulated clock returns at once, so yield to let other tasks run.
                 tokio::task::yield_now().await;
             }
             Err(error) => {
@@ -104,7 +106,7 @@ fn log_batch(queue: &Queue, request_id: RequestId, took: Duration, error: Option
     }
 }
 
-/// Lets commands gather, until a caller waits for one.
+/// Waits for more commands to batch, until [`LINGER`] has passed, a caller waits or a batch is full.
 async fn gather(queue: &Queue, clock: &dyn Clock) {
     let mut linger = clock.sleep(LINGER);
     loop {

@@ -1,8 +1,21 @@
-//! Write-back on a shared mount.
+//! Metadata write-back on a shared mount, where other mounts may change the same volume.
 //!
-//! A command enters the journal only if the mount has write leases on all inodes that it reads or changes. So the service never
-//! holds a journal back, and returning a lease never waits for another mount. Any other command waits for the journal, and is then
-//! sent directly.
+//! [`Shared::plan`] chooses one of three paths for each command:
+//!
+//! 1. The command is predicted and journaled, as on an exclusive mount. This needs write leases on all inodes
+//!    that it reads or changes, and a reserved inode number if it creates an inode.
+//! 2. The command is journaled without a prediction, and its caller waits for the reply. This needs the same
+//!    leases, and is only for commands that involve no directory entry.
+//! 3. The command is sent *directly*: it waits until the journal is durable, and then uses a command slot of
+//!    its own while the service recalls conflicting leases. The mount drops its cached rows of the changed
+//!    inodes.
+//!
+//! Because leases cover the journal's commands, the service never delays a journal batch to recall a lease.
+//! So returning a lease, which flushes the journal, never waits for another mount, and two mounts cannot
+//! deadlock.
+//!
+//! Commands that depend on state outside the leases are never predicted: those subject to a quota, those that
+//! seem to exceed the volume's space, and renames that move a directory to another parent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -25,13 +38,14 @@ use crate::{CallError, SessionError, SharedSession};
 /// How many leases one command asks for before it is sent directly. A rename needs four.
 const ACQUISITIONS_MAX: u32 = 6;
 
-/// What the client of a shared mount has in addition.
+/// The additional client state of a shared mount.
 pub(super) struct Shared {
     pub(super) session: SharedSession,
     leases: Leases,
     /// Held while inode numbers are being reserved.
     reserving: tokio::sync::Mutex<()>,
-    /// Direct commands that remove or move a name. Each changes a file that is not known until its reply.
+    /// The number of direct commands in flight that remove or move a name. Each changes an inode that is not
+    /// known until its reply arrives.
     unlinking: AtomicU32,
     /// See [`WriteBackClient::keep_replies_at_service`].
     keeps_replies: AtomicBool,
@@ -48,7 +62,7 @@ impl Drop for Unlinking<'_> {
     }
 }
 
-/// What one command has tried so far.
+/// Tracks one command's attempts to get what its prediction needs.
 pub(super) struct Route {
     may_predict: bool,
     acquisitions: u32,
@@ -57,17 +71,17 @@ pub(super) struct Route {
 /// The next step of a command.
 #[allow(clippy::large_enum_variant)] // it is matched at once, and the large variant is the common one
 pub(super) enum Plan {
-    /// It is treated as on an exclusive mount.
+    /// Handle the command as on an exclusive mount.
     Journal(Look<(Batch, Reply)>),
-    /// It could be predicted after this.
+    /// Get a lease or inode numbers, then try the prediction again.
     Prepare(Need),
-    /// It is sent to the service outside the journal.
+    /// Send the command to the service outside the journal.
     Direct,
 }
 
 /// What a prediction lacks.
 pub(super) enum Need {
-    /// A write lease. `is_first`: it is the first inode that the command changes.
+    /// A write lease. `is_first` says that this is the first inode that the command changes.
     Lease { ino: Ino, is_first: bool },
     /// Numbers for new inodes.
     Numbers,
@@ -75,7 +89,8 @@ pub(super) enum Need {
 
 impl Route {
     fn of(command: &Command) -> Route {
-        // The others depend on the volume's free space, on other sessions or on the volume's counter of inodes.
+        // Commands not listed here depend on the volume's free space, on other sessions or on the volume's
+        // inode counter.
         let may_predict = match command {
             Command::Rename { mode, .. } => {
                 !matches!(mode, RenameMode::Whiteout | RenameMode::NoReplaceWhiteout)
@@ -97,7 +112,8 @@ impl Route {
 }
 
 impl Shared {
-    /// Decides how a command is run. `known` has what [`View::with`] takes, unless the command cannot be predicted.
+    /// Decides how to run a command. `known` holds the arguments for [`View::with`], or is `None` if the
+    /// command cannot be predicted.
     pub(super) fn plan(
         &self,
         state: &mut State,
@@ -108,19 +124,23 @@ impl Shared {
         route: &mut Route,
     ) -> Result<Plan, SessionError> {
         match command {
-            // The lease is held while its writes are buffered. After their commit the service ignores it.
+            // The write lease is held while the intent's writes are buffered. Once they are committed, the
+            // service ignores the intent.
             Command::Intent(_) => return Ok(Plan::Journal(Look::Found((Batch::new(), Reply::Done)))),
-            // It needs no lease, and must not wait for a slot: requests for its blocked file may have them all.
+            // A replay needs no lease. It must not wait for a command slot, because requests that wait for
+            // the replayed file may hold all slots.
             Command::Replay(_) => return Ok(Plan::Journal(Look::Missing(Missing::Foreign))),
             _ => {}
         }
         let creates = matches!(command, Command::Create { .. } | Command::CreateNameless { .. });
-        // The service may be changing this very file, and a prediction would give its change counter a second meaning.
+        // A direct unlink in flight may be changing this same file. A prediction could then give two
+        // different states the same change counter.
         let may_be_unlinked =
             self.unlinking.load(Ordering::Relaxed) > 0 && command.targets().names.is_empty();
         let may_predict = route.may_predict && self.leases.writes_back() && !may_be_unlinked;
         if let Some((fresh, absent)) = known.filter(|_| may_predict) {
-            // Without a number the prediction only shows whether it is worth reserving some.
+            // If no inode number is reserved, predict with a dummy number, only to learn whether reserving
+            // some is worthwhile.
             let number = creates.then_some(Ino(if state.reserved.is_empty() {
                 u64::MAX
             } else {
@@ -158,7 +178,8 @@ impl Shared {
         })
     }
 
-    /// Whether a rename may give a directory another parent. The service checks those for cycles, by the parents that it knows.
+    /// Whether a rename may move a directory to another parent. The service must run such a rename, because
+    /// it checks for cycles with the parent links that it has stored.
     fn moves_directory(&self, state: &State, queue: &Queue, slot: SlotRef, command: &Command) -> bool {
         let Command::Rename { parent, new_parent, .. } = command else { return false };
         let is_leased = |ino| self.leases.may_cache(ino);
@@ -170,7 +191,8 @@ impl Shared {
             })
     }
 
-    /// A predicted command is about to enter the journal.
+    /// Updates the reserved inode numbers and the leases for a predicted command that is about to enter the
+    /// journal.
     pub(super) fn note_predicted(&self, state: &mut State, command: &Command, expected: Expected) {
         let created = match expected {
             Expected::Ino(ino) => {
@@ -240,7 +262,7 @@ impl WriteBackClient {
         self.shared.iter().for_each(|shared| shared.declines_writes.store(declines, Ordering::Relaxed));
     }
 
-    /// How the command of a request begins its way.
+    /// The initial routing state for a command of the request `unique`.
     pub(super) fn route(&self, unique: u64, command: &Command) -> Route {
         let mut route = Route::of(command);
         route.may_predict &= unique == 0 || !self.keeps_replies_at_service();
@@ -252,7 +274,8 @@ impl WriteBackClient {
         self.shared.as_ref().map(|shared| &shared.leases)
     }
 
-    /// Makes sure that the mount has a write lease on a file, if it can get one at once. Returns whether it has.
+    /// Acquires a write lease on a file if that is possible without waiting. Returns whether the mount holds
+    /// the lease.
     ///
     /// # Errors
     /// If the session is over.
@@ -289,7 +312,8 @@ impl WriteBackClient {
         let last = self.queue.last();
         drop(state);
         if may_have_changes {
-            // Other mounts wait for this, so it may use the reserve of a read-only service. Without one it waits for space.
+            // Other mounts are waiting, so the commands may use the reserved space of a read-only service. If
+            // that is used up, wait for space.
             let _ = self.queue.drain_for_deletion().await;
             self.queue.passed(last).await;
         }
@@ -341,7 +365,8 @@ impl WriteBackClient {
         }
     }
 
-    /// Gets what a prediction lacks. If that is not to be had, the command will not be predicted.
+    /// Acquires the lease or the inode numbers that a prediction needs. If that fails, the command will not
+    /// be predicted.
     pub(super) async fn prepare(
         &self,
         shared: &Shared,
@@ -359,7 +384,7 @@ impl WriteBackClient {
         Ok(())
     }
 
-    /// Returns whether the mount has numbers for new inodes.
+    /// Reserves inode numbers if none are left. Returns whether the mount has any.
     async fn reserve_numbers(&self, shared: &Shared) -> Result<bool, SessionError> {
         let _one = shared.reserving.lock().await;
         if !self.lock().await.reserved.is_empty() {
@@ -374,8 +399,8 @@ impl WriteBackClient {
         Ok(count > 0)
     }
 
-    /// Sends a command outside the journal, after everything that is in it. The service recalls what other mounts cache of the
-    /// command's inodes, and this mount stops caching them itself.
+    /// Sends a command outside the journal, once all journaled commands are durable. The service recalls
+    /// other mounts' leases on the command's inodes, and this mount drops its own cached rows of them.
     pub(super) async fn call_directly(
         &self,
         shared: &Shared,

@@ -1,4 +1,5 @@
-//! The cache as rows that commands run over; what is not known stops them, and is remembered.
+//! Presents the cache as rows for the service's state machine. Reading an uncached row fails, and the view
+//! records what was missing.
 
 use std::cell::RefCell;
 
@@ -7,29 +8,29 @@ use types::{ExtentId, Ino, VolumeId};
 
 use super::cache::{Cache, Group, Seq};
 
-/// Why a command or question could not be run over the cache.
+/// Why a command or query could not run against the cache.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Missing {
-    /// Rows of an inode from here on, up to the end.
+    /// The inode's rows in this key range are not cached.
     Rows(Ino, Vec<u8>, Vec<u8>),
-    /// A row of no inode.
+    /// A row that belongs to no inode is not cached.
     Shared(Vec<u8>),
-    /// The inode's rows are known once this command is answered.
+    /// The inode is blocked until the service has replied to this command.
     Blocked(Ino, Seq),
     /// A shared mount lacks the lease for this inode.
     Unleased(Ino),
-    /// Rows that are never kept: only the service can run it.
+    /// The rows are of a kind that is never cached, so only the service can run the command or query.
     Foreign,
 }
 
-/// One look at the cache.
+/// The cache as seen by one attempt to run a command or query.
 pub(super) struct View<'a> {
     cache: &'a Cache,
     volume: VolumeId,
     acked: Seq,
     /// Extents that were never committed before.
     fresh: &'a [ExtentId],
-    /// Rows of no inode that do not exist, as far as was asked for this look.
+    /// Keys that belong to no inode, and that were fetched for this command or query and found not to exist.
     absent: &'a [Vec<u8>],
     missing: RefCell<Option<Missing>>,
     /// On a shared mount: whether an inode's rows may be used.
@@ -41,17 +42,17 @@ impl<'a> View<'a> {
         View { cache, volume, acked, fresh: &[], absent: &[], missing: RefCell::new(None), is_leased: None }
     }
 
-    /// With extents that were never committed, and rows of no inode that are known not to exist.
+    /// Declares new extents and absent keys, so that the view reports their rows as not existing.
     pub(super) fn with(self, fresh: &'a [ExtentId], absent: &'a [Vec<u8>]) -> View<'a> {
         View { fresh, absent, ..self }
     }
 
-    /// With only the inodes that `is_leased` accepts.
+    /// Restricts the view to the inodes that `is_leased` accepts.
     pub(super) fn leased(self, is_leased: &'a dyn Fn(Ino) -> bool) -> View<'a> {
         View { is_leased: Some(is_leased), ..self }
     }
 
-    /// What the last failure was owed to.
+    /// The cause of the last failed read.
     pub(super) fn into_missing(self) -> Option<Missing> {
         self.missing.into_inner()
     }
@@ -61,7 +62,7 @@ impl<'a> View<'a> {
         Err(RowsError(String::from("a row is not cached")))
     }
 
-    /// The inode's group, unless a command on its way makes what is known of it meaningless.
+    /// The inode's cached rows. Fails if the mount lacks the lease, or a pending command blocks the inode.
     fn group(&self, ino: Ino) -> Result<Option<&'a Group>, RowsError> {
         if self.is_leased.is_some_and(|is_leased| !is_leased(ino)) {
             return self.fail(Missing::Unleased(ino));
@@ -124,10 +125,10 @@ impl Rows for View<'_> {
         let ino = match namespace::home(from) {
             Home::Inode(ino) => ino,
             Home::Map(ino) => return self.check_no_map(ino),
-            // Nothing that a mount runs reads these by range.
+            // No command or query of a mount scans rows of the other kinds.
             _ => return self.fail(Missing::Foreign),
         };
-        // A range over several inodes is nothing that a mount reads.
+        // A mount never scans a range that spans several inodes.
         if !namespace::ends_among_siblings(from, to) {
             return self.fail(Missing::Foreign);
         }

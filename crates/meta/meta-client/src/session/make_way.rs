@@ -1,8 +1,9 @@
-//! Waiting for other mounts without a command slot.
+//! Lets a command wait for other mounts' leases without occupying a command slot.
 //!
-//! A command keeps its slot while the service recalls leases for it, and cannot give the slot back, because a copy of the command
-//! may still be applied. Commands that wait for an unresponsive holder could thus take all slots. So only a few commands are sent
-//! at once as they come. Each further one first asks the service to make way for it, which needs no slot.
+//! A command keeps its slot while the service recalls leases for it, and cannot give the slot back, because a
+//! duplicate of the command may still be applied. Commands that wait for an unresponsive lease holder could
+//! thus take all slots. So only a limited number of commands are sent immediately. Each further command first
+//! asks the service to recall the conflicting leases (to *make way*), which needs no slot.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,13 +15,14 @@ use tokio::time::Instant;
 use super::{Session, SessionError};
 use crate::CallError;
 
-/// The most commands in flight that have not made way first. A gateway also keeps 128 slots for replies.
+/// The most commands in flight that were sent without recalling conflicting leases first. A gateway also
+/// keeps 128 slots for replies.
 const UNANNOUNCED_MAX: usize = 64;
 
-/// After a leader of release 0.2 has refused the request, it is not sent for this long.
+/// How long the session sends no `MakeWay` request after a leader of release 0.2 has refused one.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 
-/// What a session needs for this.
+/// A session's state for `MakeWay` requests.
 pub(super) struct MakeWay {
     unannounced: Semaphore,
     refused: Mutex<Option<Instant>>,
@@ -37,8 +39,9 @@ impl MakeWay {
 }
 
 impl Session {
-    /// Has the service recall the leases of other mounts that conflict with `uses`. Returns `false` if some are left, which happens
-    /// only unless it `waits`. A service that cannot do this counts as having none. Dropping the future is safe.
+    /// Asks the service to recall other mounts' leases that conflict with `uses`. Returns `false` if
+    /// conflicts remain, which is possible only if `waits` is false. If the service does not support the
+    /// request, returns `true`. Dropping the future is safe.
     ///
     /// # Errors
     /// If the session is over.

@@ -1,4 +1,4 @@
-//! Exactly once, with the real state machine behind calls that get lost.
+//! Tests that commands apply exactly once on the real state machine when calls and replies are lost.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{MetaService, OpenSessionError, SessionError};
 
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
 
-/// A service with one volume, on a node in its first start.
+/// A service with one volume, and one node in its first incarnation.
 async fn prepared() -> (Arc<MemoryService>, VolumeId) {
     let service = Arc::new(MemoryService::new());
     assert_eq!(service.run(Command::RegisterNode { node: 7, incarnation: 1 }), Reply::Done);

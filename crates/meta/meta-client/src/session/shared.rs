@@ -1,4 +1,4 @@
-//! Shared sessions: several mounts have one volume.
+//! Shared sessions, which let several mounts use one volume.
 //!
 //! When the service runs a request's command directly, the result stays in the command's slot until the request is answered. A
 //! process that resumes the session therefore runs no request twice.
@@ -16,10 +16,10 @@ use crate::retry::{draw, until_answered};
 use crate::slots::{JOURNAL_SLOT, SlotTable};
 use crate::{CallError, MetaService};
 
-/// How often a session is asked for again that another process went on with at the same time.
+/// How many times resuming is tried if another process resumes the same session concurrently.
 const TRIES: u32 = 16;
 
-/// One of several mounts of a volume. Cheap to share behind an `Arc`.
+/// The session of one of several mounts of a volume. Cheap to share behind an `Arc`.
 pub struct SharedSession {
     session: Arc<Session>,
     requests: Mutex<Requests>,
@@ -28,19 +28,19 @@ pub struct SharedSession {
 /// The requests that were run, and their results.
 #[derive(Default)]
 struct Requests {
-    /// The slot that says so, by the request's number.
+    /// The command slot that holds each request's result, by request ID.
     slots: HashMap<u64, u8>,
-    /// What came of those that an earlier process has run.
+    /// The results of requests that a previous process ran.
     found: HashMap<u64, Reply>,
 }
 
-/// Whether a reply shows that its request was run. One that changed nothing may be run again.
-fn shows_a_run(reply: &Reply) -> bool {
+/// Whether a reply shows that its request took effect. A request that changed nothing may safely run again.
+fn took_effect(reply: &Reply) -> bool {
     !matches!(reply, Reply::Failed(_) | Reply::Copied { bytes: 0, .. })
 }
 
 impl SharedSession {
-    /// As [`Session::open`]; `Busy` only while one has the volume exclusively.
+    /// As [`Session::open`], but fails with `Busy` only while the volume is mounted exclusively.
     pub async fn open(
         service: Arc<dyn MetaService>,
         volume: VolumeId,
@@ -51,8 +51,8 @@ impl SharedSession {
         Ok(SharedSession { session: Arc::new(session), requests: Mutex::default() })
     }
 
-    /// Goes on with a session that another process opened. Of commands of that one which are still under way none is applied
-    /// from now on, and [`SharedSession::reply_to`] tells what came of its requests.
+    /// Resumes a session that another process opened. That process's commands in flight can no longer be
+    /// applied, and [`SharedSession::reply_to`] returns the results of the requests that it ran.
     ///
     /// # Errors
     /// `Fenced` if the session is not open any more.
@@ -71,7 +71,7 @@ impl SharedSession {
                 true => Command::ReopenBeside { volume, session, epoch, nonce },
                 false => Command::Reopen { volume, session, epoch, nonce },
             };
-            // What this session has answered has to stay within reach.
+            // Reopen even on a read-only service: data that this session acknowledged must stay accessible.
             let reopen = || service.call_promised(Envelope { slot: None, command: command.clone() });
             let info = match until_answered(&clock, || false, reopen).await? {
                 Reply::Session(info) => info,
@@ -98,20 +98,22 @@ impl SharedSession {
         &self.session
     }
 
-    /// The next batch of the journal repeats the one that an earlier process sent under `seq`.
+    /// Makes the next journal batch reuse the sequence number `seq`, under which a previous process sent that
+    /// batch.
     pub(crate) fn repeat_journal(&self, seq: u64) {
         self.session.inner.slots().found(JOURNAL_SLOT, seq - 1, false);
     }
 
-    /// As [`Session::call`], of the command that is the effect of a request, 0 for none. Each number has to be
-    /// followed by [`SharedSession::answered`] at last, or a slot is lost. To be polled to its end.
+    /// As [`Session::call`], for the command of the kernel request `request` (0: none). Each request must
+    /// eventually be passed to [`SharedSession::answered`], or its slot leaks. The future must be polled to
+    /// completion.
     pub async fn call_for(&self, request: u64, command: Command) -> Result<Reply, SessionError> {
         if request == 0 {
             return self.session.call(command).await;
         }
         let command = Command::ForRequest { request, command: Plain(Box::new(command)) };
-        let (reply, slot) = self.session.call_and_keep(command, shows_a_run, false).await?;
-        if shows_a_run(&reply)
+        let (reply, slot) = self.session.call_and_keep(command, took_effect, false).await?;
+        if took_effect(&reply)
             && let Some(older) = self.requests().slots.insert(request, slot)
         {
             self.session.inner.give_back(older);
@@ -119,17 +121,17 @@ impl SharedSession {
         Ok(reply)
     }
 
-    /// What came of a request that an earlier process has run; `None` if it has to be run.
+    /// The result of a request that a previous process ran. `None` if the request still has to run.
     pub fn reply_to(&self, request: u64) -> Option<Reply> {
         self.requests().found.get(&request).cloned()
     }
 
-    /// All such results, by request.
+    /// The results of all requests that a previous process ran, by request ID.
     pub fn replies(&self) -> HashMap<u64, Reply> {
         self.requests().found.clone()
     }
 
-    /// A request has its reply: its result is not needed any more, and its slot is free again.
+    /// Discards the stored result of a request that has been answered, and frees its slot.
     pub fn answered(&self, request: u64) {
         let slot = {
             let mut requests = self.requests();
@@ -141,7 +143,8 @@ impl SharedSession {
         }
     }
 
-    /// No request of an earlier process comes again but these, which have no reply yet.
+    /// Declares that the kernel has resent all requests of the previous process. Frees their stored results,
+    /// except those of the `running` requests, which are not answered yet.
     pub fn have_come(&self, running: &[u64]) {
         let found: Vec<u64> = self.requests().found.keys().copied().collect();
         found.iter().filter(|request| !running.contains(request)).for_each(|request| self.answered(*request));
@@ -152,11 +155,12 @@ impl SharedSession {
     }
 }
 
-/// The slots as an earlier process has left them: those that show a run stay taken.
+/// Rebuilds the slot table that a previous process left. Slots that hold the result of an effective request
+/// stay taken.
 fn found(used: Vec<SlotUse>) -> (SlotTable, Requests) {
     let (mut table, mut requests) = (SlotTable::new(), Requests::default());
     for SlotUse { slot, seq, request, reply } in used {
-        let request = request.filter(|_| shows_a_run(&reply));
+        let request = request.filter(|_| took_effect(&reply));
         table.found(slot, seq, request.is_some());
         if let Some(request) = request {
             requests.slots.insert(request, slot);

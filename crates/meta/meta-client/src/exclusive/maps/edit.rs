@@ -12,16 +12,16 @@ use super::pieces::Pieces;
 #[derive(Debug)]
 pub(in crate::exclusive) struct Edit {
     pub(super) ino: Ino,
-    /// Each with its extent's row, if the command contains that.
+    /// The written segments, each with its extent's row if the command contains that row.
     segments: Vec<(Segment, Option<ExtentRow>)>,
-    /// The last write that a commit includes.
+    /// For a commit, the sequence number of the last write that it includes.
     applied: Option<Dseq>,
     /// Whether readers see other bytes after the command. A commit stores what they already see in the arena.
     pub(super) is_visible: bool,
 }
 
 impl Edit {
-    /// `None` if the command may change a map in any other way.
+    /// The edit that a command makes. `None` for any command whose effect on the map is not known in advance.
     pub(in crate::exclusive) fn of(command: &Command) -> Option<Edit> {
         let edit = |ino: &Ino, segments: &[Segment], extents: &[ExtentRow]| {
             let row = |segment: &Segment| extents.iter().find(|row| row.id == segment.extent).copied();

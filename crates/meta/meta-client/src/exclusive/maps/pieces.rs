@@ -1,4 +1,4 @@
-//! The known parts of one file's map.
+//! The cached parts of one file's map.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,8 @@ use namespace::{ExtentRow, MapSegment};
 struct Piece {
     end: u64,
     is_hole: bool,
-    /// As in [`MapSegment::data`]. The row is large, and would waste space in the empty parts of a B-tree's nodes.
+    /// As in [`MapSegment::data`]. The row is behind a pointer because it is large, and would waste space in
+    /// the unused slots of B-tree nodes.
     row: Option<Arc<ExtentRow>>,
     offset: u32,
 }
@@ -31,14 +32,14 @@ impl Piece {
 pub(super) const PIECE_BYTES: u64 =
     (2 * size_of::<(u64, Piece)>() + size_of::<(u64, u64, ExtentRow)>()) as u64;
 
-/// Segments and holes that do not overlap. A gap between them is unknown.
+/// Non-overlapping segments and holes of a file. A gap between them is a range that is not cached.
 ///
 /// Each segment is exactly one of the service's map rows, because compaction replaces rows only if it names them exactly.
 #[derive(Debug, Default)]
 pub(super) struct Pieces(BTreeMap<u64, Piece>);
 
 impl Pieces {
-    /// What the service's answer to a query for at most `max` segments of `range` shows.
+    /// Builds the pieces from the service's answer to a query for at most `max` segments of `range`.
     pub(super) fn from_answer(range: &Range<u64>, max: u32, segments: &[MapSegment]) -> Pieces {
         let (mut pieces, mut at) = (Vec::with_capacity(segments.len() + 1), range.start);
         for segment in segments {
@@ -109,7 +110,7 @@ impl Pieces {
         }
     }
 
-    /// Adds newer pieces in place of those that they touch.
+    /// Adds newer pieces, replacing the cached pieces that they overlap.
     pub(super) fn merge(&mut self, newer: Pieces) {
         for (start, piece) in newer.0 {
             self.forget(&(start..piece.end));
