@@ -48,8 +48,8 @@ impl GatewayServers {
         let nodes = Nodes::start(Arc::clone(&backend.driver), Arc::clone(&metadata), Limits::default())?;
 
         let disks = AgentServer::new(disks, Arc::clone(&agent), Limits::default(), drop);
-        if let Some((_, bucket)) = backend.driver.gateways().into_iter().flatten().next() {
-            disks.set_gateway(bucket);
+        if let Some((_, mover)) = backend.driver.movers().into_iter().flatten().next() {
+            disks.set_mover(mover);
         }
         let (listener, at) = listen((Ipv4Addr::LOCALHOST, 0).into())?;
         nodes.publish_own_disks(at, Arc::clone(&disks));
