@@ -26,11 +26,11 @@ pub(super) fn check_addresses(args: &NfsArgs) -> anyhow::Result<()> {
 
 pub(super) async fn start(args: &NfsArgs, gateway: Arc<Gateway>, stop: Stop) -> anyhow::Result<Server> {
     let exports = Arc::new(Exports { gateway, policy: args.policy() });
-    let options = nfs4::Options { lease: Duration::from_secs(args.lease_seconds), pnfs: args.pnfs };
-    let version_4 = nfs4::Server::start(exports.clone(), options)
+    let options = nfs::v4::Options { lease: Duration::from_secs(args.lease_seconds), pnfs: args.pnfs };
+    let version_4 = nfs::v4::Server::start(exports.clone(), options)
         .await
         .map_err(|errno| anyhow!("cannot read the gateway's locks: {errno}"))?;
-    let programs = [nfs3::programs(&exports), version_4.programs()].concat();
+    let programs = [nfs::v3::programs(&exports), version_4.programs()].concat();
     tokio::spawn(version_4.maintain());
     // The program for data servers is not for clients.
     let for_clients = programs.iter().filter(|program| !program.authenticates_calls());

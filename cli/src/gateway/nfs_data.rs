@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 use gateway::Gateway;
 use nfs::Exports;
-use nfs4::DataServer;
+use nfs::v4::DataServer;
 
 use super::{Server, Stop};
 use crate::args::NfsDataArgs;

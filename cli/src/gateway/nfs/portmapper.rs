@@ -127,7 +127,7 @@ impl Registrar {
         self.has_rpcbind |= added.is_ok();
         let problem = match added {
             // A machine that is an NFS client has a lock manager of its own, which also refuses locks.
-            Ok(taken) => taken.iter().find(|program| **program != nfs3::LOCK_MANAGER).map(|program| {
+            Ok(taken) => taken.iter().find(|program| **program != nfs::v3::LOCK_MANAGER).map(|program| {
                 format!("rpcbind lists another server for program {program}; stop that server")
             }),
             Err(error) => Some(format!("cannot listen on {} ({}), and {error}", self.at, self.cause)),

@@ -3,8 +3,8 @@
 //! A handle contains no state of a process, so every gateway of a volume accepts it for as long as the file exists.
 
 use gateway::{Gateway, Ino, Volume, VolumeId};
+use onc_rpc::xdr::{DecodeError, Decoder};
 use subtle::ConstantTimeEq;
-use xdr::{DecodeError, Decoder};
 
 use crate::status::Status;
 

@@ -1,7 +1,9 @@
-//! What all NFS versions share. The crates `nfs3` and `nfs4` contain the protocols.
+//! The NFS servers. [`v3`] and [`v4`] contain the protocols, and the other modules what they share.
 //!
 //! | module | has |
 //! |---|---|
+//! | `v3` | NFS 3 and MOUNT |
+//! | `v4` | NFS 4.1 and pNFS |
 //! | `exports` | the exported volumes, and the clients that may use them |
 //! | `handle` | file handles, which survive restarts |
 //! | `squash` | the user for whom a call runs |
@@ -13,6 +15,8 @@ mod exports;
 mod handle;
 mod squash;
 mod status;
+pub mod v3;
+pub mod v4;
 
 pub use device::Device;
 pub use exports::{Exports, Policy};

@@ -4,11 +4,10 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use xdr::{DecodeError, Decoder, Encoder};
-
 use crate::limits::RECORD_MAX;
 use crate::message::{self, AuthSys, Header, Rejection};
 use crate::record::{self, Mark};
+use crate::xdr::{DecodeError, Decoder, Encoder};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -81,7 +80,7 @@ impl Client {
 
     /// Waits for the next reply, which must have one fragment. Returns its xid and its encoded results.
     pub fn receive(&mut self) -> Result<(u32, Vec<u8>), ClientError> {
-        let mut mark = [0; xdr::UNIT];
+        let mut mark = [0; crate::xdr::UNIT];
         self.stream.read_exact(&mut mark)?;
         let mark = Mark(u32::from_be_bytes(mark));
         if !mark.is_last() || mark.len() > RECORD_MAX {

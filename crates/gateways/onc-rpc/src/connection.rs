@@ -10,7 +10,6 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::{sleep, timeout};
-use xdr::Encoder;
 
 use crate::limits::SMALL;
 use crate::limits::pool::{Account, Memory, Place, Places, Reservation};
@@ -18,6 +17,7 @@ use crate::message::{self, Call, Peer, Rejection};
 use crate::program::{self, NULL};
 use crate::record::{self, Mark, Progress};
 use crate::server::{Refusal, Server};
+use crate::xdr::Encoder;
 
 /// Only root can bind a port below this one.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;

@@ -5,6 +5,7 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `xdr` | the encoding of all messages |
 //! | `message` | the headers of calls and replies; credentials |
 //! | `record` | record marking, which delimits messages in a stream |
 //! | `program` | the interface of a service, and the choice of one for a call |
@@ -21,6 +22,7 @@ pub mod portmap;
 mod program;
 mod record;
 mod server;
+pub mod xdr;
 
 pub use client::{Client, ClientError};
 pub use limits::{Limits, PAYLOAD_MAX, RECORD_MAX, SMALL};

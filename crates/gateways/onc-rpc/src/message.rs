@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::OnceCell;
-use xdr::{DecodeError, Decoder, Encoder};
 
 use crate::limits::SMALL;
 use crate::limits::pool::{Account, Reservation};
+use crate::xdr::{DecodeError, Decoder, Encoder};
 
 /// The security flavor without credentials.
 pub const AUTH_NONE: u32 = 0;

@@ -3,10 +3,9 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use xdr::Encoder;
-
 use crate::limits::RECORD_MAX;
 use crate::message::{Call, Header, Rejection};
+use crate::xdr::Encoder;
 
 /// The procedure that every program has, and that does nothing.
 pub(crate) const NULL: u32 = 0;

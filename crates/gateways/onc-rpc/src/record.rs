@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use xdr::Encoder;
 
 use crate::limits::RECORD_MAX;
+use crate::xdr::Encoder;
 
 const LAST_FRAGMENT: u32 = 1 << 31;
 

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore};
-use xdr::{Encoder, fuzz};
 
 use crate::record::{self, Mark, Progress};
+use crate::xdr::{Encoder, fuzz};
 use crate::{
     Admission, AuthSys, Call, Client, ClientError, Header, Limits, PAYLOAD_MAX, Peer, Program, RECORD_MAX,
     Refusal, Rejection, ReplyFuture, Server,
@@ -72,7 +72,7 @@ impl Program for Echo {
             }
             if matches!(call.header.procedure, READ | WAIT_AND_READ) {
                 self.reads_asked.fetch_add(1, SeqCst);
-                call.reserve_reply(PAYLOAD_MAX + xdr::UNIT).await;
+                call.reserve_reply(PAYLOAD_MAX + crate::xdr::UNIT).await;
                 self.reads.fetch_add(1, SeqCst);
                 return Ok(Encoder::new().attach(vec![0; PAYLOAD_MAX]).clone());
             }
@@ -195,7 +195,7 @@ fn a_wrong_field_is_rejected_and_the_connection_stays_open() {
         (17, Rejection::GarbageArgs),
     ] {
         let mut call = echo_call();
-        call[word * xdr::UNIT] = 0xff;
+        call[word * crate::xdr::UNIT] = 0xff;
         client.send_raw(&record::frame(Encoder::new().fixed(&call).clone()).to_vec()).unwrap();
         assert_eq!(rejection(client.receive()), Some(expected), "word {word}");
     }

@@ -1,7 +1,7 @@
 //! An NFS 4.1 client that locks, reads and writes one file. It never retries, so a test sees each status.
 
 use anyhow::{Context, ensure};
-use xdr::{Decoder, Encoder};
+use onc_rpc::xdr::{Decoder, Encoder};
 
 use crate::harness::gateway::Gateway;
 

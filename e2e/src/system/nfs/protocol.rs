@@ -7,10 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use onc_rpc::xdr::{Decoder, Encoder};
 use onc_rpc::{Client, ClientError, PAYLOAD_MAX, Rejection};
 use random::content;
 use tooling::shell;
-use xdr::{Decoder, Encoder};
 
 use super::url;
 use crate::harness::gateway::{Gateway, GatewaySite};

@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-use xdr::{DecodeError, Decoder};
 
 use super::PROGRAM;
 use super::table::{SET, Table, Transport, UNSET, universal_address};
 use crate::limits::SMALL;
 use crate::message::{self, Header, Rejection};
 use crate::record::{self, Mark};
+use crate::xdr::{DecodeError, Decoder};
 
 /// Where `rpcbind` listens on Linux.
 pub const RPCBIND_SOCKET: &str = "/run/rpcbind.sock";

@@ -2,11 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use xdr::{Decoder, Encoder};
-
 use super::{PORT, PROGRAM, VERSIONS};
 use crate::message::{Call, Rejection};
 use crate::program::NULL;
+use crate::xdr::{Decoder, Encoder};
 
 pub(super) const SET: u32 = 1;
 pub(super) const UNSET: u32 = 2;

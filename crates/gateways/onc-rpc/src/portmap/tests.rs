@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::net::{TcpListener, UdpSocket};
-use xdr::{Decoder, Encoder, fuzz};
 
 use super::table::{DUMP, GETADDR, GETADDRLIST, GETVERSADDR, SET, Transport};
 use super::{PROGRAM, Table, VERSIONS, reply_to_datagram, serve};
 use crate::message::decode_reply;
+use crate::xdr::{Decoder, Encoder, fuzz};
 use crate::{Admission, Call, Client, Header, Peer, Refusal, Rejection, SMALL};
 
 const NFS: u32 = 100_003;

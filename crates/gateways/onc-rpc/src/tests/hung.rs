@@ -3,9 +3,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use xdr::Encoder;
-
 use super::{ECHO, READ, Rig, WAIT_AND_READ, data, echo, is_closed, until};
+use crate::xdr::Encoder;
 use crate::{Client, Limits, PAYLOAD_MAX};
 
 const NEVER: Duration = Duration::from_secs(3_600);

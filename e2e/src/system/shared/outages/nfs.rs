@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use onc_rpc::Client;
-use xdr::{Decoder, Encoder};
+use onc_rpc::xdr::{Decoder, Encoder};
 
 use crate::harness::cluster::{Lab, SHARED_VOLUME};
 use crate::harness::wait::until_some;
