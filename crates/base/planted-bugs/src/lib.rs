@@ -219,7 +219,7 @@ impl Bug {
             || (Bug::MapOutlivesLease as u8..=Bug::WakeUpAssumed as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in the lease protocol itself. The crate `lease-model` catches those too.
+    /// Whether it is in the lease protocol itself. The crate `protocol-models` catches those too.
     pub fn is_in_lease_protocol(self) -> bool {
         (Bug::GrantDuringChange as u8..=Bug::WriterNotFenced as u8).contains(&(self as u8))
     }

@@ -1,4 +1,4 @@
-//! The order of requests, the back-off from contended inodes, and idle writers. `lease-model` checks the protocol as a whole.
+//! The order of requests, the back-off from contended inodes, and idle writers. `protocol-models` checks the protocol as a whole.
 
 use alloc::vec;
 use alloc::vec::Vec;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use leases::{SERVICE_TERM, Ticket};
 use stateright::{Model, Property};
 
-use crate::scope::{MOUNTS, Scope};
-use crate::state::{Ask, Sent, State};
+use crate::lease::scope::{MOUNTS, Scope};
+use crate::lease::state::{Ask, Sent, State};
 
 pub(crate) const EXCLUSIVE: &str = "no change is applied while another session may use a lease";
 pub(crate) const RECALLED: &str = "no read is answered past another session's write lease";

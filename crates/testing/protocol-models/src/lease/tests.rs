@@ -6,10 +6,10 @@ use std::sync::{PoisonError, RwLock};
 use planted_bugs::Bug;
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::Op::{Read, ReadDirectly, Return, Write, WriteAlone, WriteDirectly};
-use crate::model::{ENDS, EXCLUSIVE, FENCED, FRESH, RECALLED};
-use crate::scope::MOUNTS;
-use crate::{Faults, Op, Protocol, Scope};
+use crate::lease::Op::{Read, ReadDirectly, Return, Write, WriteAlone, WriteDirectly};
+use crate::lease::model::{ENDS, EXCLUSIVE, FENCED, FRESH, RECALLED};
+use crate::lease::scope::MOUNTS;
+use crate::lease::{Faults, Op, Protocol, Scope};
 
 /// A bug is planted in the whole process, so no other test may run meanwhile.
 static PLANTING: RwLock<()> = RwLock::new(());

@@ -7,9 +7,9 @@ use leases::{Access, Event, Renewal, Request, Table, Ticket, Verdict};
 use namespace::{Lease, WHOLE_VOLUME};
 use types::Ino;
 
-use crate::model::{EXCLUSIVE, FENCED, RECALLED};
-use crate::scope::MOUNTS;
-use crate::state::{Ask, FILE, Response, Sent, State, Writes, other, session};
+use crate::lease::model::{EXCLUSIVE, FENCED, RECALLED};
+use crate::lease::scope::MOUNTS;
+use crate::lease::state::{Ask, FILE, Response, Sent, State, Writes, other, session};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Service {

@@ -1,8 +1,8 @@
 //! One FUSE connection with the applications behind it. Its descriptor outlives every engine.
 
-use crate::file::Answer;
-use crate::history::History;
-use crate::scope::{APPS, CALLS_MAX, Op, Scope};
+use crate::failover::file::Answer;
+use crate::failover::history::History;
+use crate::failover::scope::{APPS, CALLS_MAX, Op, Scope};
 
 /// Which request it is: never used twice, never 0, and in no order that an engine may rely on.
 pub(crate) type Unique = u8;

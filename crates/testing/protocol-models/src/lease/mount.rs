@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use leases::{Acquisition, Holdings};
 use namespace::{Downgrade, Lease, WHOLE_VOLUME};
 
-use crate::model::FRESH;
-use crate::scope::{MOUNTS, Op};
-use crate::state::{Ask, FILE, Response, Sent, State, Writes};
+use crate::lease::model::FRESH;
+use crate::lease::scope::{MOUNTS, Op};
+use crate::lease::state::{Ask, FILE, Response, Sent, State, Writes};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Mount {

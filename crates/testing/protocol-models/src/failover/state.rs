@@ -1,11 +1,11 @@
 //! A state of the model: engine, arena, kernel, applications and metadata service at one moment.
 
-use crate::arena::Arena;
-use crate::engine::Engine;
-use crate::file::Answer;
-use crate::kernel::{Kernel, UNIQUES, Unique, op_of};
-use crate::scope::{APPS, Op, Scope};
-use crate::service::{Message, Rows, Service};
+use crate::failover::arena::Arena;
+use crate::failover::engine::Engine;
+use crate::failover::file::Answer;
+use crate::failover::kernel::{Kernel, UNIQUES, Unique, op_of};
+use crate::failover::scope::{APPS, Op, Scope};
+use crate::failover::service::{Message, Rows, Service};
 
 /// A state of the model. `Debug` shows it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -60,7 +60,7 @@ impl State {
         if !self.kernel.reply(unique, answer) {
             return;
         }
-        let app = (unique as usize - 1) / crate::scope::CALLS_MAX;
+        let app = (unique as usize - 1) / crate::failover::scope::CALLS_MAX;
         match op_of(scope, unique) {
             Op::Read => {}
             Op::Fsync => {

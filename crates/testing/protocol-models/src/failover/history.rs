@@ -1,7 +1,7 @@
 //! Whether some order of the calls explains what applications were told (linearizability, Herlihy and Wing 1990).
 
-use crate::file::{Answer, File};
-use crate::scope::{APPS, Op};
+use crate::failover::file::{Answer, File};
+use crate::failover::scope::{APPS, Op};
 
 /// What an application is at.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -67,8 +67,8 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::History;
-    use crate::file::{Answer, File};
-    use crate::scope::Op;
+    use crate::failover::file::{Answer, File};
+    use crate::failover::scope::Op;
 
     fn seen(value: u8) -> Answer {
         File { value, ..File::default() }.seen()

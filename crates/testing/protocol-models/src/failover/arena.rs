@@ -1,8 +1,8 @@
 //! Shared memory that outlives engines. Each change here is one store.
 
-use crate::kernel::Unique;
-use crate::scope::APPS;
-use crate::service::Command;
+use crate::failover::kernel::Unique;
+use crate::failover::scope::APPS;
+use crate::failover::service::Command;
 
 /// The order of records.
 pub(crate) type Dseq = u8;

@@ -1,12 +1,12 @@
 //! The way of a request through an engine, one store, message or system call at a time.
 
-use crate::arena::Arena;
-use crate::engine::{At, Engine, Task};
-use crate::file::Answer;
-use crate::kernel::op_of;
-use crate::scope::{Mistake, Op, Scope};
-use crate::service::{Command, Message, Reply, Rows};
-use crate::state::State;
+use crate::failover::arena::Arena;
+use crate::failover::engine::{At, Engine, Task};
+use crate::failover::file::Answer;
+use crate::failover::kernel::op_of;
+use crate::failover::scope::{Mistake, Op, Scope};
+use crate::failover::service::{Command, Message, Reply, Rows};
+use crate::failover::state::State;
 
 /// Whether the next step of a task can be taken.
 pub(crate) fn can_step(state: &State, scope: &Scope, of: usize, task: usize) -> bool {

@@ -1,11 +1,11 @@
 //! The start of an engine: every start but the first is a take-over.
 
-use crate::arena::{BACKGROUND, SLOTS};
-use crate::engine::{At, Phase, Task};
-use crate::kernel::Unique;
-use crate::scope::{Mistake, Scope};
-use crate::service::Command;
-use crate::state::State;
+use crate::failover::arena::{BACKGROUND, SLOTS};
+use crate::failover::engine::{At, Phase, Task};
+use crate::failover::kernel::Unique;
+use crate::failover::scope::{Mistake, Scope};
+use crate::failover::service::Command;
+use crate::failover::state::State;
 
 /// Whether the start can go on.
 pub(crate) fn can_go_on(state: &State, scope: &Scope, of: usize) -> bool {

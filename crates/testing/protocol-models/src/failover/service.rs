@@ -1,8 +1,8 @@
 //! The metadata service: rows, and command slots that make a repeat harmless.
 
-use crate::arena::{Dseq, Entry, SLOTS};
-use crate::file::{Answer, File};
-use crate::kernel::{UNIQUES, Unique};
+use crate::failover::arena::{Dseq, Entry, SLOTS};
+use crate::failover::file::{Answer, File};
+use crate::failover::kernel::{UNIQUES, Unique};
 
 /// A change of the rows.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 use namespace::{Downgrade, Lease};
 use types::{Ino, SessionId};
 
-use crate::mount::Mount;
-use crate::scope::{Faults, MOUNTS, Op, Scope};
-use crate::service::Service;
+use crate::lease::mount::Mount;
+use crate::lease::scope::{Faults, MOUNTS, Op, Scope};
+use crate::lease::service::Service;
 
 pub(crate) const FILE: Ino = Ino(2);
 

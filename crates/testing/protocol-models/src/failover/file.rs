@@ -1,6 +1,6 @@
 //! The one file of the model, as an application may see it.
 
-use crate::scope::Op;
+use crate::failover::scope::Op;
 
 /// What a call returns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

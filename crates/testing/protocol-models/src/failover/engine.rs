@@ -1,11 +1,11 @@
 //! An engine: its memory, which dies with it, and what it does in the background.
 
-use crate::arena::{Arena, BACKGROUND, Record, SLOTS};
-use crate::file::Answer;
-use crate::kernel::Unique;
-use crate::scope::{Mistake, Scope};
-use crate::service::{Command, Message, Reply, Rows};
-use crate::state::State;
+use crate::failover::arena::{Arena, BACKGROUND, Record, SLOTS};
+use crate::failover::file::Answer;
+use crate::failover::kernel::Unique;
+use crate::failover::scope::{Mistake, Scope};
+use crate::failover::service::{Command, Message, Reply, Rows};
+use crate::failover::state::State;
 
 /// How far an engine's start has come.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -2,13 +2,13 @@
 
 use stateright::{Model, Property};
 
-use crate::arena::REQUESTS;
-use crate::engine::{At, Chore, Engine, Phase, Task, chores, do_chore};
-use crate::recovery;
-use crate::scope::{APPS, Mistake, Scope};
-use crate::serve;
-use crate::service::{Reply, Rows};
-use crate::state::State;
+use crate::failover::arena::REQUESTS;
+use crate::failover::engine::{At, Chore, Engine, Phase, Task, chores, do_chore};
+use crate::failover::recovery;
+use crate::failover::scope::{APPS, Mistake, Scope};
+use crate::failover::serve;
+use crate::failover::service::{Reply, Rows};
+use crate::failover::state::State;
 
 /// The model of one scope.
 #[derive(Clone, Debug)]

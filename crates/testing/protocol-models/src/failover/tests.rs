@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::Takeover;
-use crate::model::{ACCEPTED, ANSWERED, FSYNC, KEPT, LINEARIZABLE, ONCE, ONE_ENGINE};
-use crate::scope::{APPS, Mistake, Mode, Op, Scope};
+use crate::failover::Takeover;
+use crate::failover::model::{ACCEPTED, ANSWERED, FSYNC, KEPT, LINEARIZABLE, ONCE, ONE_ENGINE};
+use crate::failover::scope::{APPS, Mistake, Mode, Op, Scope};
 
 /// Calls of both applications.
 type Scripts = [&'static [Op]; APPS];
