@@ -7,6 +7,18 @@ use tooling::suite::Tier;
 use crate::dev_build;
 use crate::test::{Timings, unit};
 
+/// The names that crates had in release 0.2, each with the crate that now contains its code.
+const FORMER_NAMES: &[(&str, &str)] = &[
+    ("failover-model", "protocol-models"),
+    ("lease-model", "protocol-models"),
+    ("nfs3", "nfs"),
+    ("nfs4", "nfs"),
+    ("replication", "one-way"),
+    ("two-way-merge", "two-way"),
+    ("web-console", "admin-api"),
+    ("xdr", "onc-rpc"),
+];
+
 /// Arguments of `check`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
@@ -24,6 +36,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let known = dev_build::crates()?;
     let mut packages = Vec::new();
     for name in &args.crates {
+        let name =
+            FORMER_NAMES.iter().find(|(old, _)| *old == name.as_str()).map_or(name.as_str(), |(_, new)| *new);
         let found = known.iter().find(|known| known.is_named(name)).with_context(|| {
             let names: Vec<&str> = known.iter().map(|known| known.directory.as_str()).collect();
             format!("there is no crate {name}; the crates are {}", names.join(", "))
