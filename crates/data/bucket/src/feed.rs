@@ -54,6 +54,14 @@ impl Cut {
     }
 }
 
+/// Extents of one volume that are to be uploaded together.
+pub(crate) struct NextBlob {
+    pub(crate) volume: VolumeId,
+    pub(crate) ids: Vec<ExtentId>,
+    pub(crate) bytes: u64,
+    pub(crate) is_full: bool,
+}
+
 /// How far the search for a mirrored volume's existing extents is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Search {
@@ -198,27 +206,33 @@ impl Feed {
             && self.pending.range(extents_of(volume)).nth(SEARCH_PAUSES).is_none()
     }
 
-    /// Takes the extents of the next blob of about `bytes`. Unless a cut waits for it or `is_urgent`, only a full one.
-    pub(crate) fn take(&mut self, bytes: u64, is_urgent: bool) -> Option<Vec<ExtentId>> {
-        let next = |extents: &Sizes, is_urgent: bool| {
-            volumes_of(extents).find_map(|volume| {
-                let (mut ids, mut size) = (Vec::new(), 0);
+    /// Takes the extents for the next blob of about `bytes`, from a volume for which `may_start` holds. The blob is a full one,
+    /// unless the cut waits for it or `is_urgent` holds for its volume.
+    pub(crate) fn take(
+        &mut self,
+        bytes: u64,
+        may_start: impl Fn(VolumeId) -> bool,
+        is_urgent: impl Fn(VolumeId) -> bool,
+    ) -> Option<NextBlob> {
+        let find = |extents: &Sizes, is_for_cut: bool| {
+            volumes_of(extents).filter(|volume| may_start(*volume)).find_map(|volume| {
+                let mut next = NextBlob { volume, ids: Vec::new(), bytes: 0, is_full: false };
                 for (id, len) in extents.range(extents_of(volume)).filter(|(id, _)| !self.taken.contains(id))
                 {
-                    ids.push(*id);
-                    size += blob::cost(*len);
-                    if size >= bytes || ids.len() == blob::EXTENTS_MAX {
-                        return Some(ids);
+                    next.ids.push(*id);
+                    next.bytes += blob::cost(*len);
+                    if next.bytes >= bytes || next.ids.len() == blob::EXTENTS_MAX {
+                        return Some(NextBlob { is_full: true, ..next });
                     }
                 }
-                Some(ids).filter(|ids| is_urgent && !ids.is_empty())
+                Some(next).filter(|next| !next.ids.is_empty() && (is_for_cut || is_urgent(volume)))
             })
         };
-        let of_cut =
-            self.cut.as_ref().and_then(|cut| next(&cut.dead, true).or_else(|| next(&cut.waiting, true)));
-        let ids = of_cut.or_else(|| next(&self.pending, is_urgent))?;
-        self.taken.extend(&ids);
-        Some(ids)
+        let for_cut =
+            self.cut.as_ref().and_then(|cut| find(&cut.dead, true).or_else(|| find(&cut.waiting, true)));
+        let next = for_cut.or_else(|| find(&self.pending, false))?;
+        self.taken.extend(&next.ids);
+        Some(next)
     }
 
     /// Whether it has every row that has changed since they were last taken.

@@ -36,6 +36,11 @@ pub(crate) fn uploads_max() -> usize {
     budget::sizing().plan.scale(2, 8) as usize
 }
 
+/// A small upload takes only a part of one of those places: one share for each [`SHARE_BYTES`]. More bytes at once would time out
+/// on a slow link.
+const SHARES: usize = 16;
+const SHARE_BYTES: u64 = 64 << 10;
+
 /// Extents that an upload reads from the disks at a time.
 const DISK_READS: usize = 4;
 
@@ -112,7 +117,7 @@ impl LocalMover {
             let created = Cache::create(dir, size);
             created.inspect_err(|error| tracing::warn!(%error, "cannot create the cache of the bucket; going on without it")).ok()
         });
-        let (gets, uploads) = (Semaphore::new(gets_max()), Semaphore::new(uploads_max()));
+        let (gets, uploads) = (Semaphore::new(gets_max()), Semaphore::new(uploads_max() * SHARES));
         LocalMover(Arc::new(Inner {
             bucket,
             cache,
@@ -291,7 +296,7 @@ impl Inner {
         if size > blob::BYTES_MAX || extents.len() > blob::EXTENTS_MAX {
             return Err(BucketError::Lost("the blob would be too large".into()));
         }
-        let _turn = self.uploads.acquire().await;
+        let _permit = self.uploads.acquire_many(size.div_ceil(SHARE_BYTES).min(SHARES as u64) as u32).await;
         let (mut builder, mut unread) = (blob::Builder::new(&listed), Vec::new());
         let of_one_blob = |a: &(_, Origin), b: &(_, Origin)| matches!((&a.1, &b.1), (Origin::Bucket(a), Origin::Bucket(b)) if a.object == b.object);
         let reads: Vec<_> =

@@ -1,5 +1,7 @@
 //! Has movers pack waiting extents into blobs.
 
+mod schedule;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,12 +14,13 @@ use placement::Readable;
 use store::{BucketError, Origin};
 use types::{ExtentId, ObjectId};
 
+use self::schedule::Schedule;
 use super::{IDLE, RETRY, Shared, Task, Trouble};
 use crate::blob;
 use crate::mover::uploads_max;
 
-/// The most uploads of a cluster at a time.
-const AT_ONCE_MAX: usize = 32;
+/// The most full blobs that a cluster uploads at a time.
+const SLOTS_MAX: usize = 32;
 
 /// An extent counts as lost after so many failed reads in a row. One may only have met a move.
 const READS_MAX: u32 = 3;
@@ -32,7 +35,8 @@ type Unread = Vec<(ExtentId, bool)>;
 impl Shared {
     pub(super) async fn upload_all(&self) -> Result<Infallible, String> {
         let (mut running, mut failed_reads) = (FuturesUnordered::new(), BTreeMap::<ExtentId, u32>::new());
-        let (mut paused_until, mut flushed, mut resting) = (self.elapsed(), self.elapsed(), Vec::new());
+        let (mut paused_until, mut resting) = (self.elapsed(), Vec::new());
+        let mut schedule = Schedule::new(self.parts.settings, self.elapsed());
         let mut last_healthy = self.elapsed();
         loop {
             let is_failing = self.figures().errors.contains_key(&Task::Upload);
@@ -43,20 +47,17 @@ impl Shared {
                 self.feed().taken.remove(&id);
             }
             let movers = self.parts.driver.movers().map_or(0, |movers| movers.len());
-            let most = if is_failing { 1 } else { (movers * uploads_max()).clamp(1, AT_ONCE_MAX) };
-            let is_urgent = is_pressed || now >= flushed + self.parts.settings.rpo;
-            while now >= paused_until && running.len() < most {
-                let Some(ids) = self.feed().take(self.parts.settings.blob_bytes, is_urgent) else {
-                    flushed = if is_urgent { now } else { flushed };
-                    break;
-                };
-                running.push(async move { (self.upload(&ids, &[]).await, ids) });
+            let slots = (movers * uploads_max()).clamp(1, SLOTS_MAX);
+            // While uploads fail, one at a time finds out whether they work again.
+            while now >= paused_until && (!is_failing || running.is_empty()) {
+                let Some(next) = schedule.start(&mut self.feed(), slots, is_pressed, now) else { break };
+                running.push(async move { (self.upload(&next.ids, &[]).await, next) });
             }
             if running.is_empty() && resting.is_empty() && self.feed().backlog().0 == 0 {
                 self.figures().errors.remove(&Task::Upload);
                 failed_reads.clear();
             }
-            let (outcome, ids) = tokio::select! {
+            let (outcome, ended) = tokio::select! {
                 biased;
                 // Both are cancel safe: the uploads stay in their set.
                 Some(ended) = running.next() => ended,
@@ -64,7 +65,8 @@ impl Shared {
             };
             let unread = self.judge(Task::Upload, outcome)?;
             let (retry, mut feed) = (self.elapsed() + RETRY, self.feed());
-            ids.iter().for_each(|id| _ = feed.taken.remove(id));
+            schedule.finish(&ended, unread.is_none());
+            ended.ids.iter().for_each(|id| _ = feed.taken.remove(id));
             paused_until = if unread.is_none() { retry } else { paused_until };
             for (id, may_return) in unread.into_iter().flatten() {
                 let failures = failed_reads.entry(id).or_default();
