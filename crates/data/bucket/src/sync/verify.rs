@@ -26,6 +26,7 @@ use types::ObjectId;
 pub(super) use self::search::offer_search;
 use super::{IDLE, RETRY, Shared, Task, Trouble};
 use crate::presence::Presence;
+use crate::seconds;
 
 /// GETs that are sent at a time.
 const AT_ONCE: usize = 16;
@@ -101,6 +102,12 @@ impl Walk {
     }
 }
 
+/// How many of `count` objects a new leader skips, if each round verifies `share` of them. It depends only on the time, so leaders
+/// that change often still reach every object.
+fn head_start(count: u64, share: u64, round_number: u64) -> u64 {
+    round_number % count.div_ceil(share).max(1) * share
+}
+
 /// What one round leaves to the next.
 #[derive(Default)]
 struct Verifier {
@@ -150,6 +157,11 @@ impl Shared {
         metadata.and(blobs).and(repairs)
     }
 
+    /// The number of rounds since 1970, on which all leaders agree.
+    fn round_number(&self) -> u64 {
+        seconds(self.parts.clock.now()) / self.parts.settings.rpo.as_secs().max(1)
+    }
+
     /// Counts an object that was found missing or damaged.
     pub(super) fn note_lost(&self, name: &str) {
         tracing::error!(object = name, "an object in the bucket is missing or damaged");
@@ -165,7 +177,13 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, FAILURES_MAX, ObjectError, ObjectId, Presence, Walk};
+    use super::{Duration, FAILURES_MAX, ObjectError, ObjectId, Presence, Walk, head_start};
+
+    #[test]
+    fn leaders_that_last_one_round_reach_every_object() {
+        assert_eq!([0, 1, 2, 3].map(|round| head_start(40, 16, round)), [0, 16, 32, 0]);
+        assert_eq!([0, 16].map(|count| head_start(count, 16, 205)), [0, 0]);
+    }
 
     #[test]
     fn only_a_pass_from_the_first_object_to_the_last_is_complete() {

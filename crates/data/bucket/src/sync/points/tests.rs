@@ -200,6 +200,26 @@ async fn a_new_leader_does_not_continue_a_chain_that_is_known_to_be_broken() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leaders_that_last_one_round_verify_all_metadata() {
+    let (rig, mut sync, mut point) = started().await;
+    while point.root().objects().count() < 70 {
+        rig.write(2, put(2, 10));
+        point = check(&rig, &sync).await;
+    }
+    let late = point.root().changes[point.root().changes.len() - 2];
+    let name = sync.shared.parts.bucket.name(ObjectId(late));
+    drop(sync);
+    rig.state().objects.remove(&name).unwrap();
+    for _ in 0..8 {
+        sync = rig.lead().await;
+        sleep(RPO).await;
+        drop(sync);
+    }
+    assert!(rig.state().objects.contains_key(&name), "no leader has repaired {name}");
+    assert_eq!(rig.state().backups, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_revocation_starts_a_recovery_point_and_a_heartbeat_does_not() {
     let (rig, sync, first) = started().await;
     for (name, starts) in [("client/thief", false), ("member/thief", true)] {

@@ -7,9 +7,8 @@ use namespace::{ObjectRow, ObjectState};
 use object::ObjectError;
 use types::ObjectId;
 
-use super::{AT_ONCE, Walk};
+use super::{AT_ONCE, Walk, head_start};
 use crate::presence::Presence;
-use crate::seconds;
 use crate::sync::report::REMEMBERED_MAX;
 use crate::sync::{Shared, Trouble};
 
@@ -20,12 +19,6 @@ const PASS_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The blobs of one round.
 fn share(blobs: u64, round: Duration) -> u64 {
     blobs.div_ceil((PASS_MAX.as_secs() / round.as_secs().max(1)).max(1)).max(BLOBS_MIN)
-}
-
-/// How many blobs a new leader skips. It depends only on the time, so leaders that change often still reach every blob.
-fn head_start(blobs: u64, round: Duration, now_seconds: u64) -> u64 {
-    let share = share(blobs, round);
-    now_seconds / round.as_secs().max(1) % blobs.div_ceil(share).max(1) * share
 }
 
 impl Shared {
@@ -64,7 +57,7 @@ impl Shared {
         while let Some(page) = self.next_objects(&mut first).await? {
             blobs += page.iter().filter(|(_, object)| object.state == ObjectState::Stored).count() as u64;
         }
-        let skipped = head_start(blobs, self.parts.settings.rpo, seconds(self.parts.clock.now()));
+        let skipped = head_start(blobs, share(blobs, self.parts.settings.rpo), self.round_number());
         if skipped == 0 {
             return Ok(0);
         }
@@ -127,18 +120,12 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, head_start, share};
+    use super::{Duration, share};
 
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
     fn the_rate_of_requests_is_that_of_the_manual() {
         assert_eq!([0, 161_280, 161_281, 1_000_000].map(|blobs| share(blobs, MINUTE)), [16, 16, 17, 100]);
-    }
-
-    #[test]
-    fn leaders_that_last_one_round_reach_every_blob() {
-        assert_eq!([0, 60, 120, 180].map(|now| head_start(40, MINUTE, now)), [0, 16, 32, 0]);
-        assert_eq!([0, 16].map(|blobs| head_start(blobs, MINUTE, 12_345)), [0, 0]);
     }
 }

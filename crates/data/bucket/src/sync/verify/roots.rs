@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use object::ObjectError;
 use types::ObjectId;
 
-use super::{AT_ONCE, Walk};
+use super::{AT_ONCE, Walk, head_start};
 use crate::objects::{self, ROOTS, RecoveryPoint, Slot};
 use crate::presence::{self, Presence};
 use crate::sync::{Shared, Trouble};
@@ -33,14 +33,33 @@ fn named(slots: &Slots) -> BTreeSet<ObjectId> {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) walk: Walk,
+    /// Whether this leader has chosen where its walk and its whole reads begin.
+    has_begun: bool,
     /// The last object that was read whole, and the bytes that may still be read. A large object makes them negative.
-    last_whole: u64,
+    last_whole: Option<u64>,
     credit: i64,
     /// The highest cut that each slot was seen to have.
     cuts: [u64; ROOTS],
     lost_slots: BTreeSet<usize>,
     /// The lost objects that roots still name.
     lost: BTreeSet<ObjectId>,
+}
+
+impl State {
+    /// Gives a new leader its [`head_start`] among the objects.
+    fn begin(&mut self, all: &BTreeSet<ObjectId>, round_number: u64) {
+        if self.has_begun || all.is_empty() {
+            return;
+        }
+        let last_skipped = |share: usize| {
+            let skipped = head_start(all.len() as u64, share as u64, round_number) as usize;
+            all.iter().take(skipped).last().map(|id| id.0)
+        };
+        self.walk.next = last_skipped(HEADERS).map_or(0, |id| id + 1);
+        // The first round is certain to read only one object whole.
+        self.last_whole = last_skipped(1);
+        self.has_begun = true;
+    }
 }
 
 impl Shared {
@@ -58,6 +77,7 @@ impl Shared {
     pub(super) async fn verify_metadata(&self, state: &mut State, slots: &Slots) -> Result<(), Trouble> {
         self.verify_slots(state, slots);
         let all = named(slots);
+        state.begin(&all, self.round_number());
         state.lost.retain(|id| all.contains(id));
         state.walk.unanswered.retain(|id, _| all.contains(id));
         let (mut suspects, mut outcome) = (Vec::new(), Ok(()));
@@ -105,7 +125,7 @@ impl Shared {
         ids.extend(state.walk.unanswered.keys());
 
         state.credit = (state.credit + WHOLE_BYTES).min(WHOLE_BYTES);
-        let later = all.range((Excluded(ObjectId(state.last_whole)), Unbounded));
+        let later = all.range((state.last_whole.map_or(Unbounded, |id| Excluded(ObjectId(id))), Unbounded));
         for id in later.chain(all).copied().take(WHOLE_MAX.min(all.len())).collect::<Vec<_>>() {
             if state.credit <= 0 {
                 break;
@@ -114,7 +134,7 @@ impl Shared {
             let stored = bucket.store.get(&name, None).await;
             state.credit -= stored.as_ref().map_or(0, |stored| stored.len() as i64);
             found.push((id, presence::judge(stored, |stored| self.parts.key.open(&name, stored).is_some())));
-            state.last_whole = id.0;
+            state.last_whole = Some(id.0);
             ids.remove(&id);
         }
         for ids in Vec::from_iter(ids).chunks(AT_ONCE) {
