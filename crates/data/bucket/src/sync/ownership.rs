@@ -198,6 +198,8 @@ impl Shared {
                 }
                 _ => record.start_series((self.parts.writer.entropy)(), 0),
             }
+        } else {
+            record.resume_series(found);
         }
         let grace = self.parts.settings.grace;
         let latest = seconds(self.parts.clock.now()) + grace.as_secs();

@@ -62,7 +62,9 @@ impl Facts<'_> {
     /// Fails if the prefix is another cluster's, or if new roots would get another key than the present ones.
     pub(super) fn check_identity(&self, key: u64, may_change_key: bool) -> Result<(), Refusal> {
         self.found.iter().try_for_each(|found| check_cluster(self.cluster, found))?;
-        let is_same_key = match self.record.key {
+        // The recorded key is that of the last prefix that was claimed, which may have been another, empty one.
+        let is_same_prefix = self.found.newest().is_none() || self.record.is_current_in(self.found);
+        let is_same_key = match self.record.key.filter(|_| is_same_prefix) {
             _ if self.roots.iter().all(|slot| *slot == Slot::Empty) => true,
             // The roots cannot tell: all may be damaged, and during a change each key opens some.
             Some(known) if !self.is_restored() => known == key,

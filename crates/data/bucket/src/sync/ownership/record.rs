@@ -10,7 +10,7 @@ use crate::owner::{Owner, Registers, Stamp};
 /// The key of the replicated record.
 pub(super) const KEY: &str = "bucket/writer";
 
-/// The most attempts since the last win whose tokens are remembered. Older ones count as superseded.
+/// The most attempts since the last win whose tokens are remembered.
 const ATTEMPTS_MAX: usize = 256;
 
 /// The series that are remembered, for late PUTs and for a return to a former prefix.
@@ -24,6 +24,15 @@ struct Series {
     won: u64,
     /// The tokens of the attempts since.
     attempts: Vec<u64>,
+    /// How many more attempts there were since, whose tokens were dropped.
+    #[serde(default)]
+    forgotten: u64,
+}
+
+impl Series {
+    fn last_turn(&self) -> u64 {
+        self.won + self.forgotten + self.attempts.len() as u64
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -33,7 +42,7 @@ pub(super) struct Record {
     pub(super) generation: u32,
     /// The current one is the last.
     series: Vec<Series>,
-    /// The fingerprint of the recovery key.
+    /// The fingerprint of the recovery key in the prefix of the current series.
     pub(super) key: Option<u64>,
     /// Nothing is deleted before this time, in seconds since 1970, so that the previous owner can take the prefix back.
     pub(super) keep_until: u64,
@@ -55,18 +64,42 @@ impl Record {
             let unused = self.series.iter().position(|series| series.won == 0);
             self.series.remove(unused.unwrap_or(0));
         }
-        self.series.push(Series { id, won, attempts: Vec::new() });
+        self.series.push(Series { id, won, attempts: Vec::new(), forgotten: 0 });
     }
 
-    /// Notes an attempt, and returns its series and its turn.
-    pub(super) fn attempt(&mut self, token: u64) -> (u64, u64) {
+    /// Whether the owner object or its claim shows that the current series was written to this prefix.
+    pub(super) fn is_current_in(&self, found: &Registers) -> bool {
+        let current = self.series.last().map(|series| series.id);
+        found.iter().filter_map(|owner| owner.writer).any(|stamp| Some(stamp.series) == current)
+    }
+
+    /// After a return to a former prefix, makes its series the current one again, so that no series is written to two prefixes.
+    pub(super) fn resume_series(&mut self, found: &Registers) {
+        let newest = found.newest().filter(|owner| owner.generation() == self.generation);
+        if !self.is_current_in(found)
+            && let Some(stamp) = newest.and_then(|owner| owner.writer)
+            && let Some(index) = self.series.iter().position(|series| series.id == stamp.series)
+        {
+            self.series[index..].rotate_left(1);
+        }
+    }
+
+    /// Notes an attempt, and returns its series and its turn. `found` is what the bucket has now.
+    ///
+    /// If there are too many, the oldest token that is not in the bucket is dropped. Should its PUT arrive after all, it looks like
+    /// another writer's, and the administrator must take the prefix back. Counting it as won would let a copy go unnoticed instead.
+    pub(super) fn attempt(&mut self, token: u64, found: &Registers) -> (u64, u64) {
         let series = self.series.last_mut().expect("a claim starts a series");
-        if series.attempts.len() == ATTEMPTS_MAX {
-            series.attempts.remove(0);
-            series.won += 1;
+        let is_stored =
+            |token: u64| found.iter().filter_map(|owner| owner.writer).any(|stamp| stamp.token == token);
+        if series.attempts.len() >= ATTEMPTS_MAX
+            && let Some(oldest) = series.attempts.iter().position(|token| !is_stored(*token))
+        {
+            series.attempts.remove(oldest);
+            series.forgotten += 1;
         }
         series.attempts.push(token);
-        (series.id, series.won + series.attempts.len() as u64)
+        (series.id, series.last_turn())
     }
 
     /// Forgets the last attempt, which the store has rejected. Such a fault can last for days.
@@ -77,7 +110,7 @@ impl Record {
     /// Notes that the last attempt has won.
     pub(super) fn win(&mut self) {
         if let Some(series) = self.series.last_mut() {
-            series.won += std::mem::take(&mut series.attempts).len() as u64;
+            (series.won, series.forgotten, series.attempts) = (series.last_turn(), 0, Vec::new());
         }
     }
 

@@ -16,7 +16,7 @@ use super::refusal::{Failure, Refusal};
 use super::turns::{Context, Ledger, Turns};
 use crate::objects::Slot;
 use crate::owner::tests::{CLUSTER, Paused, bucket, owner_of};
-use crate::owner::{Owner, Registers, hand_over};
+use crate::owner::{Owner, Registers, Stamp, hand_over};
 use crate::sync::Trouble;
 use crate::{Bucket, RecoveryPoint, Writer, locked};
 
@@ -286,7 +286,46 @@ fn failed_claims_of_another_prefix_leave_the_way_back_open() {
     let mut start = Start::finding(owner_of(0, 5));
     for id in 100..120 {
         start.record.start_series(id, 0);
-        start.record.attempt(id);
+        start.record.attempt(id, &Registers::default());
     }
     assert_eq!(start.plan(), plan(0, false));
+}
+
+#[test]
+fn failed_attempts_never_make_the_stamps_of_a_copy_known() {
+    let mut record = Record::default();
+    record.start_series(7, 5);
+    let stamp = |turn, token| Stamp { series: 7, turn, token, place: 1, poll_ms: 500 };
+    // Only the first attempt reaches the bucket.
+    let found = Registers { owner: Some(owner_of(0, 6)), claim: None };
+    for turn in 6..1_000 {
+        assert_eq!(record.attempt(turn, &found), (7, turn));
+    }
+    assert!(record.knows(&stamp(6, 6)) && record.knows(&stamp(999, 999)));
+    assert!(!record.knows(&stamp(6, 0)) && !record.knows(&stamp(7, 0)));
+    assert!(serde_json::to_vec(&record).unwrap().len() < 2_000, "the record grows without a bound");
+    record.win();
+    assert!(record.knows(&stamp(7, 7)) && !record.knows(&stamp(1_000, 0)));
+    assert_eq!(record.attempt(1, &found), (7, 1_000));
+}
+
+#[test]
+fn a_key_that_was_used_in_another_prefix_is_refused_in_the_former_one() {
+    const OTHER_KEY: u64 = 1;
+    let mut back = Start::finding(owner_of(0, 5));
+    back.record.start_series(8, 3);
+    back.record.key = Some(OTHER_KEY);
+    assert_eq!(back.facts().check_identity(KEY, false), Ok(()), "the former key opens the roots");
+    back.roots = vec![Slot::Unreadable];
+    assert_eq!(back.facts().check_identity(OTHER_KEY, false), Err(Refusal::OtherKey));
+
+    // After the return, the other prefix is the former one.
+    back.record.resume_series(&back.found);
+    back.record.key = Some(KEY);
+    assert_eq!(back.facts().check_identity(KEY, false), Ok(()));
+    assert_eq!(back.record.attempt(9, &back.found), (7, 6));
+    let mut other = owner_of(0, 3);
+    other.writer.iter_mut().for_each(|stamp| stamp.series = 8);
+    back.found = Registers { claim: Some(other.clone()), owner: Some(other) };
+    assert_eq!(back.facts().check_identity(KEY, false), Err(Refusal::OtherKey));
 }

@@ -97,7 +97,7 @@ impl Turns {
         found.merge_into(&mut self.generations);
 
         let token = (with.writer.entropy)();
-        let (series, turn) = self.record.attempt(token);
+        let (series, turn) = self.record.attempt(token, &found);
         with.ledger.save(&self.record).await?;
         let stamp =
             Stamp { series, turn, token, place: with.writer.place, poll_ms: with.poll.as_millis() as u64 };
