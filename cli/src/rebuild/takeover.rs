@@ -17,7 +17,7 @@ pub(crate) fn confirm(runtime: &Runtime, points: &Points) -> anyhow::Result<()> 
     let (location, root, clock) = (escaped(&points.store.location()), points.newest(), SystemClock::new());
     let liveness = runtime
         .block_on(bucket::probe_owner(points.store.as_ref(), &points.key, &clock))
-        .with_context(|| format!("cannot take {location} over ({FOR_A_DRILL})"))?;
+        .with_context(|| format!("cannot find out whether {location} is in use (add --yes if its owner is stopped; {FOR_A_DRILL})"))?;
     let (cluster, newest) = (root.cluster, time(root.time));
     let state = match (liveness, io::stdin().is_terminal()) {
         (Liveness::Silent, false) => return Ok(()),

@@ -8,7 +8,7 @@ pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 
-use futures_util::future::try_join;
+use futures_util::future::{join, try_join};
 use object::{ObjectError, ObjectStore};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -23,6 +23,9 @@ const GENERATIONS_MAX: usize = 16;
 
 /// A handover fails after so many attempts.
 const ATTEMPTS_MAX: usize = 10;
+
+/// In so many of them it insists on reading both objects, so that a brief fault does not hide a running owner's write.
+const STRICT_ATTEMPTS: usize = 3;
 
 /// Generations, each with the number below which it may have written objects.
 pub(crate) type Generations = BTreeMap<u32, u32>;
@@ -85,7 +88,22 @@ impl Registers {
         Ok(Registers { owner, claim })
     }
 
-    /// The same, and leaves out every claim of another cluster.
+    /// Like [`Registers::of`], but if the store fails to return one object, the other stands in for it. Each turn writes both, so a
+    /// single broken object need not block a rebuild.
+    pub(crate) async fn of_either(bucket: &Bucket) -> Result<Registers, ObjectError> {
+        let store = bucket.store.as_ref();
+        let (owner, claim) = join(read(store, OWNER), read(store, CLAIM)).await;
+        let claim = claim.map(|claim| claim.filter(|claim| claim.cluster == bucket.cluster));
+        match (owner, claim) {
+            (Ok(owner), Ok(claim)) => Ok(Registers { owner, claim }),
+            (Ok(Some(one)), Err(_)) | (Err(_), Ok(Some(one))) => {
+                Ok(Registers { owner: Some(one.clone()), claim: Some(one) })
+            }
+            (Err(error), _) | (_, Err(error)) => Err(error),
+        }
+    }
+
+    /// Like [`Registers::read`], but leaves out every claim of another cluster.
     pub(crate) async fn of(bucket: &Bucket) -> Result<Registers, ObjectError> {
         let mut found = Registers::read(bucket.store.as_ref()).await?;
         found.claim.take_if(|claim| claim.cluster != bucket.cluster);
@@ -123,15 +141,17 @@ pub(crate) async fn write(store: &dyn ObjectStore, name: &str, owner: &Owner) ->
 }
 
 /// The highest generation that has claimed the prefix.
-pub(crate) async fn latest_generation(store: &dyn ObjectStore) -> Result<u32, ObjectError> {
-    Ok(Registers::read(store).await?.newest().map_or(0, Owner::generation))
+pub(crate) async fn latest_generation(bucket: &Bucket) -> Result<u32, ObjectError> {
+    Ok(Registers::of_either(bucket).await?.newest().map_or(0, Owner::generation))
 }
 
 /// Gives the prefix to a generation that has not started yet. A running owner stops before its next upload, root or deletion.
 pub(crate) async fn hand_over(bucket: &Bucket, generation: u32) -> Result<(), ObjectError> {
-    let (store, mut failure) = (bucket.store.as_ref(), None);
-    for _ in 0..ATTEMPTS_MAX {
-        let found = match Registers::of(bucket).await {
+    let (store, mut failure, mut has_written_both) = (bucket.store.as_ref(), None, false);
+    for attempt in 0..ATTEMPTS_MAX {
+        let is_strict = attempt < STRICT_ATTEMPTS;
+        let found = if is_strict { Registers::of(bucket).await } else { Registers::of_either(bucket).await };
+        let found = match found {
             Ok(found) => found,
             Err(error) => {
                 failure = Some(error);
@@ -143,7 +163,8 @@ pub(crate) async fn hand_over(bucket: &Bucket, generation: u32) -> Result<(), Ob
             let why = "another installation has taken the prefix over meanwhile; run the command again";
             return Err(ObjectError::Unavailable(why.into()));
         }
-        if found.iter().filter(|owner| is_handed(owner)).count() == 2 {
+        // An object that cannot be read has the handover only if it was just written.
+        if found.iter().filter(|owner| is_handed(owner)).count() == 2 && (is_strict || has_written_both) {
             // This only makes an idle owner notice sooner.
             let _ = probe::send(store, generation.into()).await;
             return Ok(());
@@ -151,8 +172,11 @@ pub(crate) async fn hand_over(bucket: &Bucket, generation: u32) -> Result<(), Ob
         let mut generations = Generations::from([(generation, 0)]);
         found.merge_into(&mut generations);
         let owner = Owner { format: FORMAT, cluster: bucket.cluster, generations, writer: None };
+        has_written_both = true;
         for name in [CLAIM, OWNER] {
-            failure = write(store, name, &owner).await.err().or(failure);
+            if let Err(error) = write(store, name, &owner).await {
+                (failure, has_written_both) = (Some(error), false);
+            }
         }
     }
     let why = "the owner of the prefix keeps writing to it; stop that installation";

@@ -8,6 +8,7 @@ use types::ObjectId;
 
 use crate::blob;
 use crate::objects::Bucket;
+use crate::owner::Registers;
 
 /// The beginning of a sealed object that identifies it.
 const SEALED_HEADER: Range<u64> = 0..8;
@@ -30,8 +31,8 @@ impl Bucket {
 
     /// Whether the prefix belongs to this cluster. A blob that another prefix lacks is not lost.
     pub async fn is_of_cluster(&self) -> Result<bool, ObjectError> {
-        let owner = crate::objects::owner(self.store.as_ref()).await?;
-        Ok(owner.is_some_and(|owner| owner.cluster == self.cluster))
+        let found = Registers::of_either(self).await?;
+        Ok(found.owner.or(found.claim).is_some_and(|owner| owner.cluster == self.cluster))
     }
 
     pub(crate) async fn find_blob(&self, id: ObjectId, size: u32) -> Result<Presence, ObjectError> {

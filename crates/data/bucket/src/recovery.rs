@@ -165,7 +165,7 @@ impl Recovery {
 
     /// The highest generation that has owned the prefix.
     pub async fn latest_generation(&self) -> Result<u32, RecoveryError> {
-        let latest = crate::owner::latest_generation(self.bucket.store.as_ref()).await?;
+        let latest = crate::owner::latest_generation(&self.bucket).await?;
         Ok(latest.max((self.root.cut >> 32) as u32))
     }
 

@@ -21,9 +21,8 @@ const POLL_MAX: Duration = Duration::from_secs(5);
 /// The time that an owner gets for its answer, beside two of its polls.
 const SLACK: Duration = Duration::from_secs(3);
 
-/// The time between two looks for the answer, and between two attempts of a request.
+/// The time between two looks for the answer.
 const PAUSE: Duration = Duration::from_millis(250);
-const ATTEMPTS_MAX: usize = 6;
 
 /// The time between two roots of a busy cluster with the default objective.
 const ROOT_INTERVAL_MAX: u64 = 30;
@@ -42,8 +41,9 @@ pub(crate) fn poll_interval(rpo: Duration) -> Duration {
     (rpo / 4).clamp(POLL_MIN, POLL_MAX)
 }
 
+/// A probe that arrives late or twice only causes another turn, so the store may repeat its PUT.
 pub(crate) async fn send(store: &dyn ObjectStore, number: u64) -> Result<(), ObjectError> {
-    store.replace(PROBE, number.to_string().into_bytes()).await
+    store.put(PROBE, number.to_string().into_bytes()).await
 }
 
 /// The last probe. It needs an answer whenever it changes.
@@ -59,7 +59,7 @@ pub async fn probe_owner(
     key: &RecoveryKey,
     clock: &dyn Clock,
 ) -> Result<Liveness, ObjectError> {
-    let found = patiently(clock, || Registers::read(store)).await?;
+    let found = Registers::read(store).await?;
     match found.owner.as_ref().or(found.claim.as_ref()) {
         Some(owner) if owner.writer.is_none() && !owner.is_handed_over() => {
             watch_roots(store, key, clock).await
@@ -80,12 +80,16 @@ pub(crate) async fn ask(
     };
     // The claim is written first, so a late PUT of a dead writer is not above this rank.
     let rank = before.newest().map(Owner::rank);
-    patiently(clock, || send(store, clock.now().0 as u64)).await?;
+    send(store, clock.now().0 as u64).await?;
     let deadline = clock.elapsed() + 2 * Duration::from_millis(poll_ms).min(POLL_MAX) + SLACK;
     loop {
         clock.sleep(PAUSE).await;
         let is_last = clock.elapsed() >= deadline;
-        let owner = patiently(clock, || super::read(store, OWNER)).await?;
+        let owner = match super::read(store, OWNER).await {
+            // An answer stays in the object, so only the last look must succeed.
+            Err(_) if !is_last => continue,
+            owner => owner?,
+        };
         if owner.is_some_and(|owner| {
             Some(owner.rank()) > rank && owner.writer.is_some_and(|stamp| !is_own(&stamp))
         }) {
@@ -102,13 +106,13 @@ async fn watch_roots(
     key: &RecoveryKey,
     clock: &dyn Clock,
 ) -> Result<Liveness, ObjectError> {
-    let before = cuts_and_times(patiently(clock, || objects::roots(store, key)).await?);
+    let before = cuts_and_times(objects::roots(store, key).await?);
     let intervals = before.windows(2).map(|pair| pair[1].1.saturating_sub(pair[0].1));
     let Some(interval) = intervals.min() else { return Ok(Liveness::Silent) };
     let deadline = clock.elapsed() + Duration::from_secs(interval.min(ROOT_INTERVAL_MAX)) + SLACK;
     while clock.elapsed() < deadline {
         clock.sleep(4 * PAUSE).await;
-        if cuts_and_times(patiently(clock, || objects::roots(store, key)).await?).last() > before.last() {
+        if cuts_and_times(objects::roots(store, key).await?).last() > before.last() {
             return Ok(Liveness::Alive);
         }
     }
@@ -124,19 +128,4 @@ fn cuts_and_times(slots: Vec<Slot>) -> Vec<(u64, u64)> {
     roots.sort_unstable();
     roots.dedup();
     roots
-}
-
-/// Repeats a request while the store is unavailable.
-async fn patiently<T, F: Future<Output = Result<T, ObjectError>>>(
-    clock: &dyn Clock,
-    request: impl Fn() -> F,
-) -> Result<T, ObjectError> {
-    for _ in 1..ATTEMPTS_MAX {
-        match request().await {
-            Err(ObjectError::Unavailable(_)) => {}
-            outcome => return outcome,
-        }
-        clock.sleep(PAUSE).await;
-    }
-    request().await
 }

@@ -41,6 +41,8 @@ struct State {
     objects: BTreeMap<String, Vec<u8>>,
     random: Random,
     fault_percent: u64,
+    /// Every GET of this object fails.
+    broken: Option<&'static str>,
 }
 
 /// A store whose requests take a random time. A PUT that fails takes effect later, also if its caller is gone.
@@ -48,7 +50,11 @@ struct State {
 struct Store(Arc<Mutex<State>>);
 
 pub(crate) fn bucket(seed: u64, fault_percent: u64) -> Bucket {
-    let state = State { objects: BTreeMap::new(), random: Random::new(seed), fault_percent };
+    with_broken_object(seed, fault_percent, None)
+}
+
+fn with_broken_object(seed: u64, fault_percent: u64, broken: Option<&'static str>) -> Bucket {
+    let state = State { objects: BTreeMap::new(), random: Random::new(seed), fault_percent, broken };
     Bucket { store: Arc::new(Store(Arc::new(Mutex::new(state)))), cluster: CLUSTER }
 }
 
@@ -69,8 +75,9 @@ impl ObjectStore for Store {
 
     fn get(&self, name: &str, _: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
         let (store, name, (delay, fails)) = (self.clone(), name.to_owned(), self.fate());
+        let is_broken = locked(&self.0).broken == Some(name.as_str());
         Box::pin(async move {
-            if fails {
+            if fails || is_broken {
                 return Err(ObjectError::Unavailable("a fault".into()));
             }
             sleep(delay).await;
@@ -138,7 +145,22 @@ async fn a_handover_does_not_undo_a_later_takeover() {
     let bucket = bucket(0, 0);
     write(bucket.store.as_ref(), CLAIM, &owner_of(8, 1)).await.unwrap();
     assert!(hand_over(&bucket, 8).await.is_err());
-    assert_eq!(latest_generation(bucket.store.as_ref()).await, Ok(8));
+    assert_eq!(latest_generation(&bucket).await, Ok(8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handover_needs_only_one_readable_owner_object() {
+    for (broken, other) in [(OWNER, CLAIM), (CLAIM, OWNER)] {
+        let bucket = with_broken_object(0, 0, Some(broken));
+        let store = bucket.store.as_ref();
+        write(store, broken, &owner_of(3, 9)).await.unwrap();
+        assert!(hand_over(&bucket, 8).await.is_err(), "the reservations are unknown");
+        write(store, other, &owner_of(3, 9)).await.unwrap();
+        assert_eq!((latest_generation(&bucket).await, bucket.is_of_cluster().await), (Ok(3), Ok(true)));
+        assert_eq!(hand_over(&bucket, 8).await, Ok(()), "without {broken}");
+        let handed = super::read(store, other).await.unwrap().unwrap();
+        assert_eq!(handed.generations, [(3, 64), (8, 0)].into());
+    }
 }
 
 #[tokio::test(start_paused = true)]
