@@ -41,8 +41,14 @@ fn check(args: &StoreArgs) -> anyhow::Result<ExitCode> {
             Finding::Holds(text) => print_line(format_args!("ok       {text}")),
             Finding::Unknown(text) => print_line(format_args!("unknown  {text}")),
             Finding::Warning(text) => print_line(format_args!("warning  {text}")),
+            Finding::Danger(text) => print_line(format_args!("danger   {text}")),
         }?;
     }
+    anyhow::ensure!(
+        !checked.findings.iter().any(|finding| matches!(finding, Finding::Danger(_))),
+        "{} would lose data; correct it as the line with `danger` says",
+        store.location()
+    );
     let owner = checked
         .owner
         .map_or("no cluster uses it yet".into(), |cluster| format!("it belongs to cluster {cluster}"));

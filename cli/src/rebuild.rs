@@ -48,7 +48,13 @@ pub fn run(args: &RebuildArgs) -> anyhow::Result<ExitCode> {
     args.data.as_deref().map(must_be_new).transpose()?;
     let runtime = runtime()?;
     let source = match (&args.backup, &args.recovery_key) {
-        (Some(file), _) => crate::backup::verify(file).map(|_| Source::Backup(file))?,
+        (Some(file), _) => {
+            let cluster = Uuid::from_bytes(crate::backup::verify(file)?.0.cluster);
+            if !args.skip_check {
+                runtime.block_on(must_be_of_cluster(&Bucket { store: Arc::clone(&store), cluster }))?;
+            }
+            Source::Backup(file)
+        }
         (None, Some(key)) => Source::Bucket(Points::find(&runtime, Arc::clone(&store), key)?),
         (None, None) => bail!("give --recovery-key"),
     };
@@ -108,6 +114,17 @@ pub fn run(args: &RebuildArgs) -> anyhow::Result<ExitCode> {
     }
     if args.json { print_json(&outcome) } else { print(outcome.text(args.data.as_deref())) }?;
     Ok(if outcome.is_as_promised() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A backup does not name its prefix, and with the wrong one every file would look damaged.
+async fn must_be_of_cluster(bucket: &Bucket) -> anyhow::Result<()> {
+    let (location, cluster) = (bucket.store.location(), bucket.cluster);
+    ensure!(
+        bucket.is_of_cluster().await.with_context(|| format!("cannot read the owner of {location}"))?,
+        "{location} does not belong to cluster {cluster}, whose backup this is; check the bucket and the prefix, or add \
+         --skip-check to use them anyway"
+    );
+    Ok(())
 }
 
 fn must_be_new(data: &Path) -> anyhow::Result<()> {

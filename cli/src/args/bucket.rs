@@ -100,7 +100,7 @@ pub enum BucketWhat {
     /// Try the settings of a bucket, and explain what is wrong with them.
     ///
     /// The command writes, reads, replaces and deletes one small object, and reads the bucket's versioning and lifecycle rules if
-    /// it may. It exits with 1 if the bucket cannot be used, and with 0 after warnings.
+    /// it may. It exits with 1 if the bucket cannot be used or would lose data, and with 0 after warnings.
     #[command(mut_arg("bucket", |arg| arg.required(true)))]
     Check(StoreArgs),
     /// Take the bucket from a rebuild, a restore or a copy of this cluster.

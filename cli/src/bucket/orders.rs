@@ -21,6 +21,10 @@ pub(super) async fn run(order: BucketOrder, args: &OrderArgs) -> anyhow::Result<
     let server = Server::of(&args.server)?;
     let before = report(&server).await?;
     let location = escaped(&before.location);
+    ensure!(
+        before.state != BucketState::ReadOnly,
+        "this is a drill, which never writes to {location}; to replace the real installation, rebuild without --read-only"
+    );
     if before.state == BucketState::Refused && !args.yes {
         confirm(order, &before)?;
     }

@@ -242,3 +242,29 @@ fn without_disks(mut page: CheckPage) -> CheckPage {
     }
     page
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{BTreeMap, Damage, Outcome, Uuid};
+
+    #[test]
+    fn a_recovery_point_that_lacks_partitions_names_them_and_fails() {
+        let mut outcome = Outcome {
+            cluster: Uuid::nil(),
+            recovery_point: 0,
+            volumes: Vec::new(),
+            missing_blobs: 0,
+            unreadable_blobs: BTreeMap::new(),
+            unchecked_blobs: 0,
+            check_error: None,
+            lost_partitions: Vec::new(),
+            is_read_only: false,
+            problems: Vec::new(),
+            damage: Damage::default(),
+        };
+        assert!(outcome.is_as_promised());
+        outcome.lost_partitions = vec![3];
+        assert!(!outcome.is_as_promised());
+        assert!(outcome.text(None).contains("lost: all volumes of these metadata partitions: 3;"));
+    }
+}

@@ -8,7 +8,7 @@ use crate::objects;
 const FIRST: &[u8] = b"written by holdfast bucket check";
 const SECOND: &[u8] = b"replaced by holdfast bucket check";
 
-/// A bucket that works.
+/// A bucket whose requests work.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checked {
     /// The cluster that owns the prefix.
@@ -26,6 +26,8 @@ pub enum Finding {
     Unknown(&'static str),
     /// It does not hold. The text says what follows, and what to do.
     Warning(String),
+    /// It does not hold, and data would be lost. The text says what to do.
+    Danger(String),
 }
 
 /// Why the bucket cannot be used.
@@ -123,7 +125,7 @@ fn judge(Behavior { checks_uploads, is_versioned, lifecycle }: &Behavior) -> [Fi
     };
     let rules = match lifecycle.as_ref().map(|rules| &rules.harmful_rules[..]) {
         Some([]) => Finding::Holds("no lifecycle rule deletes or archives current objects"),
-        Some(names) => Finding::Warning(format!(
+        Some(names) => Finding::Danger(format!(
             "data will be lost, because lifecycle rules delete or archive objects under the prefix; remove them: {}",
             names.join(", ")
         )),
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn unchecked_uploads_kept_versions_and_harmful_rules_give_warnings() {
+    fn unchecked_uploads_and_kept_versions_give_warnings_and_harmful_rules_are_a_danger() {
         let rules = |expires_noncurrent, harmful: &[&str]| {
             Some(Lifecycle {
                 expires_noncurrent,
@@ -215,8 +217,10 @@ mod tests {
             (true, Some(true), rules(true, &["tidy"]), [false, false, true]),
         ] {
             let behavior = Behavior { checks_uploads: Some(checks), is_versioned, lifecycle };
+            let [uploads, versions, rules] = judge(&behavior);
+            let warns = |found| matches!(found, Finding::Warning(_));
             assert_eq!(
-                judge(&behavior).map(|found| matches!(found, Finding::Warning(_))),
+                [warns(uploads), warns(versions), matches!(rules, Finding::Danger(_))],
                 expected,
                 "{behavior:?}"
             );

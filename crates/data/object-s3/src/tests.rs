@@ -103,6 +103,7 @@ async fn lasting_failures_have_their_kind_and_are_not_repeated() {
         ("DELETE", 403, "InvalidAccessKeyId", "Unavailable"),
         ("GET", 403, "AccessDenied", "Unavailable"),
         ("GET", 404, "", "Unavailable"),
+        ("GET", 407, "", "Unavailable"),
         ("GET", 501, "NotImplemented", "Unavailable"),
         ("GET", 404, "NoSuchKey", "NotFound"),
         ("GET", 403, "InvalidObjectState", "Unreadable"),
