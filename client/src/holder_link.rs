@@ -3,12 +3,13 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use fuse_mount::{Agreed, Look, MountPoint};
 use holder::{HolderClient, HolderClientError, Item, Role, StoredMount};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::HeldMount;
@@ -93,24 +94,20 @@ impl Link {
         self.is_driven
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A copy of what is kept under a name for a mount, or for [`NO_MOUNT`].
     pub fn item(&self, mount: u32, name: holder::Name) -> Option<OwnedFd> {
-        self.state().kept.find(mount, name)?.try_clone().ok()
+        self.state.lock().kept.find(mount, name)?.try_clone().ok()
     }
 
     /// The mounts by number, with their volumes.
     pub fn mounts(&self) -> Vec<(u32, String)> {
-        self.state().kept.mounts().map(|mount| (mount.number, mount.volume.clone())).collect()
+        self.state.lock().kept.mounts().map(|mount| (mount.number, mount.volume.clone())).collect()
     }
 
     /// A mount. Its requests are kept where the kernel does not give them again, or if they `must_be`.
     pub fn mount(&self, number: u32, was_served: bool, must_be: bool) -> anyhow::Result<HeldMount> {
         let device = self.item(number, holder::Name::device());
-        let mount = self.state().kept.mounts().find(|mount| mount.number == number).cloned();
+        let mount = self.state.lock().kept.mounts().find(|mount| mount.number == number).cloned();
         let (Some(device), Some(StoredMount { place, agreed, .. })) = (device, mount) else {
             bail!("the holder has no mount {number}")
         };
@@ -132,7 +129,7 @@ impl Link {
         agreed: Agreed,
         device: BorrowedFd<'_>,
     ) -> io::Result<u32> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let number = state.kept.mounts().map(|mount| mount.number).max().unwrap_or(0) + 1;
         let mount = StoredMount { number, volume: volume.to_string(), place, agreed };
         if let Some(client) = &mut state.client {
@@ -188,7 +185,7 @@ impl Link {
 
     /// Stores a descriptor of a mount with the holder, so that it outlives this process.
     pub fn keep(&self, mount: u32, name: holder::Name, descriptor: BorrowedFd<'_>) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let copy = Arc::new(descriptor.try_clone_to_owned()?);
         if let Some(client) = &mut state.client {
             match client.put(mount, &name, descriptor) {
@@ -202,18 +199,18 @@ impl Link {
 
     /// Whether a mount that is kept is still in the mount table.
     pub fn is_mounted(&self, number: u32) -> bool {
-        self.state().kept.mounts().any(|mount| mount.number == number && is_there(mount))
+        self.state.lock().kept.mounts().any(|mount| mount.number == number && is_there(mount))
     }
 
     /// Whether any of them is.
     pub fn has_mounts(&self) -> bool {
-        self.state().kept.mounts().any(is_there)
+        self.state.lock().kept.mounts().any(is_there)
     }
 
     /// Removes a mount from the holder. If it is still mounted, it stays and returns errors, because unmounting would
     /// expose the underlying directory.
     pub fn let_go(&self, number: u32) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(client) = &mut state.client
             && let Err(error) = client.drop_mount(number)
         {
@@ -224,7 +221,7 @@ impl Link {
 
     /// Tells that the mount is served.
     pub fn ready(self: &Arc<Link>) -> anyhow::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.is_final, state.was_used) = (true, true);
         if let Some(client) = &mut state.client
             && let Err(error) = client.ready()
@@ -268,46 +265,46 @@ impl Link {
 
     /// Whether an engine has served before this one.
     pub fn has_served(&self) -> bool {
-        self.state().was_used
+        self.state.lock().was_used
     }
 
     /// Whether another engine would have something to go on with.
     fn has_work(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.was_used && !state.has_stored
     }
 
     /// All that was accepted is stored.
     pub fn has_stored(&self) {
-        self.state().has_stored = true;
+        self.state.lock().has_stored = true;
     }
 
     /// From now on another engine has nothing to go on with, whatever becomes of this one.
     pub fn closes(&self) {
-        self.state().is_final = true;
+        self.state.lock().is_final = true;
     }
 
     /// Whether a holder keeps the mount should this process die.
     pub fn is_held(&self) -> bool {
-        self.state().client.is_some()
+        self.state.lock().client.is_some()
     }
 
     /// Waits for the holder to exit or exec, hands all descriptors to its successor, and repeats.
     fn follow(&self) {
         loop {
-            let life = self.state().client.as_ref().and_then(|client| client.life().ok());
+            let life = self.state.lock().client.as_ref().and_then(|client| client.life().ok());
             if let Some(life) = life {
                 while poll(&mut [PollFd::new(&life, PollFlags::empty())], None).is_err() {}
                 tracing::warn!(
                     "the connection to the holder closed (expected during an upgrade); still serving, and \
                      waiting for a new holder"
                 );
-                self.state().client = None;
+                self.state.lock().client = None;
             }
             while !self.is_held() {
                 std::thread::sleep(LOOK);
                 let Ok(mut next) = HolderClient::connect(&self.socket, Role::Engine) else { continue };
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 match next.give(&state.kept) {
                     Ok(()) => state.client = Some(next),
                     Err(error) => {
@@ -321,13 +318,13 @@ impl Link {
 
     /// Whether there are mounts that outlive this process, and the holder too.
     pub fn has_driven(&self) -> bool {
-        self.is_driven && self.state().kept.mounts().next().is_some()
+        self.is_driven && self.state.lock().kept.mounts().next().is_some()
     }
 
     /// Tells the holder that the engine has finished, with the error if it `failed`. Sends nothing if the next engine
     /// should retry, because earlier buffered writes are intact.
     pub fn end(&self, failed: Option<String>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_driven = self.is_driven && state.kept.mounts().next().is_some();
         if is_driven || failed.is_some() && !state.is_final {
             return;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -16,6 +16,7 @@ use daemon::tuning::Tuning;
 use extents::Placement;
 use meta_client::{MetaService, OpenSessionError, ResumeError, SessionError};
 use namespace::{Answer, Query, SessionInfo};
+use parking_lot::Mutex;
 use placement::Driver;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -126,10 +127,6 @@ pub fn find_left(link: &Link) -> Found {
     link.mounts().into_iter().filter_map(arena).map(find).collect()
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Mounts {
     /// Serves every volume that the holder keeps a mount for; what is named on the command line and not there yet is made.
     /// Where a volume was closed and unmounted before the last engine died its mount is let go.
@@ -232,7 +229,7 @@ impl Mounts {
             _ => find_volume(service.as_ref(), name).await?,
         };
         if left.is_none() {
-            let mut ours: Vec<_> = locked(&self.sessions).values().copied().collect();
+            let mut ours: Vec<_> = self.sessions.lock().values().copied().collect();
             // A mount that has resumed has another session than at its start.
             ours.extend(self.all().iter().map(|one| (one.volume, one.mount.session().session)));
             close_left(service.as_ref(), volume, *node, &ours).await?;
@@ -253,7 +250,7 @@ impl Mounts {
             Some(left) => crate::resume(options, left).await?,
         };
         let SessionInfo { volume, session, .. } = opened.session();
-        locked(&self.sessions).insert(number, (volume, session));
+        self.sessions.lock().insert(number, (volume, session));
         let link = Arc::clone(link);
         Ok((volume, opened.keeping_arenas(Arc::new(move |arena| link.keep(number, Name::of_arena(), arena)))))
     }
@@ -266,7 +263,7 @@ impl Mounts {
         volume: VolumeId,
         was_served: bool,
     ) -> anyhow::Result<Option<Keys>> {
-        let offered = locked(&self.offered).get(&volume).cloned();
+        let offered = self.offered.lock().get(&volume).cloned();
         let is_needed = !was_served && {
             let answer = self.service().read(Query::Volume { volume }).await?;
             matches!(answer, Answer::Volume(volume) if volume.options.is_encrypted())
@@ -297,12 +294,12 @@ impl Mounts {
             let master = master.clone();
             tokio::spawn(async move { one.rewrap(&master).await });
         }
-        locked(&self.offered).insert(volume, master);
+        self.offered.lock().insert(volume, master);
     }
 
     /// Forgets the master keys of a volume that the driver has detached.
     pub(crate) fn forget_keys(&self, volume: VolumeId) {
-        locked(&self.offered).remove(&volume);
+        self.offered.lock().remove(&volume);
     }
 
     /// Another node has the volume, and one of the two does not share it.
@@ -372,7 +369,7 @@ impl Mounts {
         let mount = opened.serve().await?;
         let one =
             Arc::new(Mounted { number, name: name.to_string(), volume, mount, flushing: Arc::default() });
-        locked(&self.served).insert(number, Arc::clone(&one));
+        self.served.lock().insert(number, Arc::clone(&one));
         let tell = self.tell_ended.clone();
         tokio::spawn(async move {
             one.mount.ended().await;
@@ -398,7 +395,7 @@ impl Mounts {
         };
         let served = served.await;
         if served.is_err() {
-            locked(&self.sessions).remove(&number);
+            self.sessions.lock().remove(&number);
             link.let_go(number);
         }
         served
@@ -434,12 +431,12 @@ impl Mounts {
 
     /// The mounts that are served.
     pub fn all(&self) -> Vec<Arc<Mounted>> {
-        locked(&self.served).values().cloned().collect()
+        self.served.lock().values().cloned().collect()
     }
 
     /// The mount of a volume.
     pub fn of(&self, volume: VolumeId) -> Option<Arc<Mounted>> {
-        locked(&self.served).values().find(|one| one.volume == volume).cloned()
+        self.served.lock().values().find(|one| one.volume == volume).cloned()
     }
 
     /// Resolves with the number of a mount that was unmounted, and whether it was the last one. Each is told once.
@@ -447,16 +444,16 @@ impl Mounts {
     pub async fn ended(&self) -> (u32, bool) {
         let number = self.hear_ended.lock().await.recv().await;
         let number = number.expect("self owns a sender");
-        let mut ended = locked(&self.ended);
+        let mut ended = self.ended.lock();
         ended.insert(number);
-        let is_last = locked(&self.served).keys().all(|number| ended.contains(number));
+        let is_last = self.served.lock().keys().all(|number| ended.contains(number));
         (number, is_last)
     }
 
     /// Resolves when a mount has gone, with all that it had accepted stored.
     pub async fn gone(&self, number: u32) {
         let mut gone = self.gone.subscribe();
-        while locked(&self.served).contains_key(&number) {
+        while self.served.lock().contains_key(&number) {
             if gone.changed().await.is_err() {
                 return;
             }
@@ -465,7 +462,7 @@ impl Mounts {
 
     /// Flushes and stops an unusable mount; other mounts continue. The flush is retried unless the session is lost.
     pub async fn let_go(&self, number: u32) {
-        let Some(one) = locked(&self.served).get(&number).cloned() else { return };
+        let Some(one) = self.served.lock().get(&number).cloned() else { return };
         while let Err(error) = one.mount.flush().await {
             if one.mount.is_over() || !one.mount.has_buffered_writes() {
                 break;
@@ -496,9 +493,9 @@ impl Mounts {
                 );
             }
         }
-        locked(&self.served).remove(&number);
-        locked(&self.sessions).remove(&number);
-        locked(&self.ended).remove(&number);
+        self.served.lock().remove(&number);
+        self.sessions.lock().remove(&number);
+        self.ended.lock().remove(&number);
         self.gone.send_replace(());
     }
 

@@ -3,14 +3,15 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use clock::Clock;
 use fuse::BackgroundRoom;
 use meta_client::{CallError, OpenSessionError, find_fence_record};
 use namespace::FenceRecord;
+use parking_lot::Mutex;
 use shared_mount::Resumable;
 use vfs::Loss;
 
@@ -51,7 +52,7 @@ impl Current {
     }
 
     pub(crate) fn get(&self) -> Arc<RunningVolume> {
-        Arc::clone(&self.volume.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.volume.lock())
     }
 
     pub(crate) fn note_resume(&self, lost: u64) {
@@ -138,7 +139,7 @@ impl Recovery {
         let reopen = || shared::reopen(&self.options, old.session.info(), &loss);
         let volume = retry(clock.as_ref(), volume, may_retry, reopen).await?;
         let running = self.resume(volume, loss).await?;
-        *current.volume.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(running);
+        *current.volume.lock() = Arc::new(running);
         current.note_resume(lost);
         Ok(())
     }

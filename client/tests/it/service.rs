@@ -1,10 +1,11 @@
 //! A metadata service in memory: the real state machine over an ordered map.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use clock::{Clock, SystemClock};
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Cred, Entry, Envelope, MemoryRows, Query, Reply};
+use parking_lot::Mutex;
 use types::GroupId;
 
 /// A partition with one volume, `main`, and one group.
@@ -46,7 +47,7 @@ impl MemoryMeta {
     }
 
     fn apply(&self, envelope: Envelope) -> Reply {
-        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.lock();
         let entry = Entry { time: self.clock.now(), commands: vec![envelope] };
         let (batch, mut replies) =
             namespace::apply(&*rows, &entry).expect("rows that the state machine wrote");
@@ -65,7 +66,7 @@ impl MetaService for MemoryMeta {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.lock();
         let answer = namespace::query(&*rows, &query).map_err(|error| CallError::Stopped(error.to_string()));
         Box::pin(std::future::ready(answer))
     }
