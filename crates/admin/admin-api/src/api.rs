@@ -1,10 +1,11 @@
 //! The entry of every request: authorization, the audit trail, and the server's plain routes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::api::Access;
@@ -154,13 +155,13 @@ impl<B: Backend> Api<B> {
             tokio::time::sleep(history::INTERVAL).await;
             // Without a leader the graphs have a gap.
             if let Ok(summary) = self.fetch(SUMMARY).await {
-                self.history.lock().unwrap_or_else(PoisonError::into_inner).add(&summary);
+                self.history.lock().add(&summary);
             }
         }
     }
 
     pub(crate) fn samples(&self, volume: Option<&str>) -> Vec<Sample> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).samples(volume)
+        self.history.lock().samples(volume)
     }
 
     /// Passes a call on to the server, if its route is listed here.

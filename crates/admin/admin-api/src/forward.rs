@@ -5,12 +5,12 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Either};
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::message::{Call, Failure, Reply, explanation, reply};
@@ -88,7 +88,7 @@ impl Forwarded {
     }
 
     fn unfinished(&self) -> MutexGuard<'_, HashMap<u64, Unfinished>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

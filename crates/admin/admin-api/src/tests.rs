@@ -1,8 +1,9 @@
 //! The API over a server that answers from a table.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use status::api::Access;
 use status::finding::Finding;
@@ -26,9 +27,9 @@ impl Backend for Table {
     }
 
     async fn send(&self, call: Call) -> Result<Reply, Failure> {
-        self.calls.lock().unwrap().push(call.clone());
+        self.calls.lock().push(call.clone());
         let claims: Vec<Claim> =
-            self.volumes.lock().unwrap().iter().map(|name| Claim::unknown(name.to_string())).collect();
+            self.volumes.lock().iter().map(|name| Claim::unknown(name.to_string())).collect();
         Ok(crate::json(&match call.path.as_str() {
             routes::OVERVIEW if claims.is_empty() => return Err(Failure::unavailable("no leader")),
             routes::OVERVIEW => json!(Overview { claims, ..Overview::empty(0, Platform::Cluster) }),
@@ -54,7 +55,7 @@ impl Backend for Table {
     }
 
     async fn announce(&self, _: &Caller, what: &str, _: bool) {
-        self.announced.lock().unwrap().push(what.to_owned());
+        self.announced.lock().push(what.to_owned());
     }
 }
 
@@ -97,9 +98,9 @@ async fn a_viewer_reaches_the_server_with_no_change_and_no_question_about_files(
     for call in calls {
         let refusal = ask(&api, Access::Viewer, call.clone()).await.unwrap_err();
         assert_eq!(refusal.status, StatusCode::FORBIDDEN, "{call:?}");
-        assert!(api.backend().calls.lock().unwrap().is_empty(), "{call:?}");
+        assert!(api.backend().calls.lock().is_empty(), "{call:?}");
         ask(&api, Access::Admin, call).await.unwrap();
-        api.backend().calls.lock().unwrap().pop().unwrap();
+        api.backend().calls.lock().pop().unwrap();
     }
     let unlisted = ask(&api, Access::Admin, Call::post("/disks/fail/1", &())).await;
     assert_eq!(unlisted.unwrap_err().status, StatusCode::NOT_FOUND);
@@ -116,7 +117,7 @@ async fn only_an_admin_sees_file_names() {
             assert_eq!(text.contains("secret"), access == Access::Admin, "{text}");
         }
     }
-    assert!(api.backend().announced.lock().unwrap().is_empty());
+    assert!(api.backend().announced.lock().is_empty());
 }
 
 #[tokio::test]
@@ -126,9 +127,9 @@ async fn a_change_names_a_claim_and_is_recorded_under_the_authenticated_name() {
     ask(&api, Access::Admin, Call::post("/admin", &json!({"by": "other", "request": request})))
         .await
         .unwrap();
-    let sent: Value = api.backend().calls.lock().unwrap()[0].document().unwrap();
+    let sent: Value = api.backend().calls.lock()[0].document().unwrap();
     assert_eq!((&sent["by"], &sent["request"]["volume"]), (&json!("account (ada)"), &json!("pvc-db")));
-    let announced = api.backend().announced.lock().unwrap().concat();
+    let announced = api.backend().announced.lock().concat();
     assert!(announced.contains("shop/db") && !announced.contains("secret"), "{announced}");
 }
 
@@ -137,7 +138,7 @@ async fn pages_miss_nothing_when_entries_go() {
     let api = Api::new(Table { volumes: Mutex::new(vec!["c", "a", "b", "a-1"]), ..Table::default() });
     let first = ask(&api, Access::Viewer, get("claims", "limit=2")).await.unwrap();
     assert_eq!((&first["items"][1]["volume"], &first["total"]), (&json!("a-1"), &json!(4)));
-    *api.backend().volumes.lock().unwrap() = vec!["b", "c"];
+    *api.backend().volumes.lock() = vec!["b", "c"];
     let query = format!("limit=2&fresh=true&after={}", first["next"].as_str().unwrap());
     let second = ask(&api, Access::Viewer, get("claims", &query)).await.unwrap();
     assert_eq!((&second["items"][0]["volume"], &second["next"]), (&json!("b"), &Value::Null));
@@ -197,10 +198,10 @@ async fn a_number_reaches_the_server_exactly_or_not_at_all() {
         ask(&api, Access::Admin, Call::post("/api/v1/admin", &request))
     };
     assert_eq!(delete("number", json!(first)).await.unwrap_err().status, StatusCode::CONFLICT);
-    assert!(api.backend().calls.lock().unwrap().is_empty());
+    assert!(api.backend().calls.lock().is_empty());
     let answer = delete("number_exact", json!((first + 1).to_string())).await.unwrap();
     assert_eq!(answer["jobs"][0]["id_exact"], "1");
-    let sent: Value = api.backend().calls.lock().unwrap()[0].document().unwrap();
+    let sent: Value = api.backend().calls.lock()[0].document().unwrap();
     assert_eq!(sent["request"]["number"], first + 1);
 }
 
@@ -210,7 +211,7 @@ async fn only_a_session_of_the_named_node_is_evicted() {
     for (id, node, is_evicted) in [("a/1", "other", false), ("a/2", "n", false), ("a/1", "n", true)] {
         let call = Call::post("/api/v1/sessions/evict", &json!({"id": id, "node": node}));
         assert_eq!(ask(&api, Access::Admin, call).await.is_ok(), is_evicted);
-        let calls = api.backend().calls.lock().unwrap();
+        let calls = api.backend().calls.lock();
         assert_eq!(calls.iter().any(|call| call.path.starts_with(routes::EVICT)), is_evicted);
     }
 }
