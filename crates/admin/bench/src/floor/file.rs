@@ -9,8 +9,8 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, DirEntryExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use fuser::{
@@ -18,10 +18,10 @@ use fuser::{
     KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
+use parking_lot::Mutex;
 
 use super::attr::{kind, of_disk, time, ttl};
 use super::paths::Paths;
-use super::tree::lock;
 use super::{NAME_TTL, served};
 
 const GENERATION: Generation = Generation(0);
@@ -51,13 +51,13 @@ impl Files {
     }
 
     fn path(&self, ino: INodeNo) -> io::Result<PathBuf> {
-        let path = lock(&self.paths).path(ino.0).map(PathBuf::from);
+        let path = self.paths.lock().path(ino.0).map(PathBuf::from);
         path.ok_or_else(|| io::Error::from_raw_os_error(libc::ENOENT))
     }
 
     fn tell(&self, path: PathBuf) -> io::Result<FileAttr> {
         let found = fs::symlink_metadata(&path)?;
-        let ino = lock(&self.paths).tell(path);
+        let ino = self.paths.lock().tell(path);
         Ok(of_disk(ino, &found))
     }
 
@@ -71,12 +71,12 @@ impl Files {
 
     fn keep(&self, file: File) -> FileHandle {
         let handle = self.handle();
-        lock(&self.open).insert(handle.0, Arc::new(file));
+        self.open.lock().insert(handle.0, Arc::new(file));
         handle
     }
 
     fn file(&self, handle: FileHandle) -> io::Result<Arc<File>> {
-        lock(&self.open).get(&handle.0).cloned().ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF))
+        self.open.lock().get(&handle.0).cloned().ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF))
     }
 
     fn listing(&self, ino: INodeNo) -> io::Result<Vec<Listed>> {
@@ -90,7 +90,7 @@ impl Files {
     }
 
     fn listed(&self, handle: FileHandle) -> io::Result<Arc<Vec<Listed>>> {
-        let listing = lock(&self.listings).get(&handle.0).cloned();
+        let listing = self.listings.lock().get(&handle.0).cloned();
         listing.ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF))
     }
 
@@ -168,7 +168,7 @@ impl Filesystem for Files {
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, count: u64) {
-        lock(&self.paths).forget(ino.0, count);
+        self.paths.lock().forget(ino.0, count);
     }
 
     fn getattr(&self, _request: &Request, ino: INodeNo, _handle: Option<FileHandle>, reply: ReplyAttr) {
@@ -216,7 +216,7 @@ impl Filesystem for Files {
     fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let removed = self.path(parent).map(|dir| dir.join(name)).and_then(|path| {
             fs::remove_file(&path)?;
-            lock(&self.paths).remove(&path);
+            self.paths.lock().remove(&path);
             Ok(())
         });
         empty(reply, removed);
@@ -225,7 +225,7 @@ impl Filesystem for Files {
     fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let removed = self.path(parent).map(|dir| dir.join(name)).and_then(|path| {
             fs::remove_dir(&path)?;
-            lock(&self.paths).remove(&path);
+            self.paths.lock().remove(&path);
             Ok(())
         });
         empty(reply, removed);
@@ -250,7 +250,7 @@ impl Filesystem for Files {
                 return Err(io::Error::from_raw_os_error(libc::EPERM));
             }
             fs::rename(&from, &to)?;
-            lock(&self.paths).rename(&from, to);
+            self.paths.lock().rename(&from, to);
             Ok(())
         };
         empty(reply, moved());
@@ -346,7 +346,7 @@ impl Filesystem for Files {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        lock(&self.open).remove(&handle.0);
+        self.open.lock().remove(&handle.0);
         reply.ok();
     }
 
@@ -366,7 +366,7 @@ impl Filesystem for Files {
         match self.listing(ino) {
             Ok(listing) => {
                 let handle = self.handle();
-                lock(&self.listings).insert(handle.0, Arc::new(listing));
+                self.listings.lock().insert(handle.0, Arc::new(listing));
                 reply.opened(handle, FopenFlags::empty());
             }
             Err(error) => reply.error(Errno::from(error)),
@@ -412,7 +412,7 @@ impl Filesystem for Files {
             let Ok(attr) = found else { continue };
             if reply.add(attr.ino, cookie, &entry.name, &ttl(&attr), &attr, GENERATION) {
                 if !dots {
-                    lock(&self.paths).forget(attr.ino.0, 1);
+                    self.paths.lock().forget(attr.ino.0, 1);
                 }
                 break;
             }
@@ -428,7 +428,7 @@ impl Filesystem for Files {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        lock(&self.listings).remove(&handle.0);
+        self.listings.lock().remove(&handle.0);
         reply.ok();
     }
 

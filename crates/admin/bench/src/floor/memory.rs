@@ -2,7 +2,6 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::sync::Mutex;
 use std::time::SystemTime;
 
 use fuser::{
@@ -10,9 +9,10 @@ use fuser::{
     LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
     ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
+use parking_lot::Mutex;
 
 use super::attr::{time, ttl};
-use super::tree::{COOKIE_FIRST, Tree, lock};
+use super::tree::{COOKIE_FIRST, Tree};
 use super::{NAME_TTL, served};
 
 const GENERATION: Generation = Generation(0);
@@ -46,7 +46,7 @@ impl Filesystem for Memory {
     }
 
     fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let found = lock(&self.0).lookup(parent.0, name);
+        let found = self.0.lock().lookup(parent.0, name);
         match found {
             // Node id 0: the kernel remembers that there is nothing.
             Err(error) if i32::from(error) == libc::ENOENT => {
@@ -58,11 +58,11 @@ impl Filesystem for Memory {
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, count: u64) {
-        lock(&self.0).forget(ino.0, count);
+        self.0.lock().forget(ino.0, count);
     }
 
     fn getattr(&self, _request: &Request, ino: INodeNo, _handle: Option<FileHandle>, reply: ReplyAttr) {
-        let found = lock(&self.0).attr(ino.0);
+        let found = self.0.lock().attr(ino.0);
         match found {
             Ok(attr) => reply.attr(&ttl(&attr), &attr),
             Err(error) => reply.error(error),
@@ -87,7 +87,7 @@ impl Filesystem for Memory {
         _flags: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let changed = lock(&self.0).change(ino.0, |attr| {
+        let changed = self.0.lock().change(ino.0, |attr| {
             attr.perm = mode.map_or(attr.perm, |mode| (mode & 0o7777) as u16);
             attr.uid = uid.unwrap_or(attr.uid);
             attr.gid = gid.unwrap_or(attr.gid);
@@ -112,17 +112,17 @@ impl Filesystem for Memory {
     ) {
         let perm = (mode & !umask & 0o7777) as u16;
         let owner = (request.uid(), request.gid());
-        let made = lock(&self.0).make(parent.0, name, FileType::Directory, perm, owner);
+        let made = self.0.lock().make(parent.0, name, FileType::Directory, perm, owner);
         entry(reply, made);
     }
 
     fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let done = lock(&self.0).remove(parent.0, name, false);
+        let done = self.0.lock().remove(parent.0, name, false);
         empty(reply, done);
     }
 
     fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let done = lock(&self.0).remove(parent.0, name, true);
+        let done = self.0.lock().remove(parent.0, name, true);
         empty(reply, done);
     }
 
@@ -139,7 +139,7 @@ impl Filesystem for Memory {
         if !flags.is_empty() {
             return reply.error(fuser::Errno::EINVAL);
         }
-        let done = lock(&self.0).rename((parent.0, name), (new_parent.0, new_name));
+        let done = self.0.lock().rename((parent.0, name), (new_parent.0, new_name));
         empty(reply, done);
     }
 
@@ -159,7 +159,7 @@ impl Filesystem for Memory {
     ) {
         let perm = (mode & !umask & 0o7777) as u16;
         let owner = (request.uid(), request.gid());
-        let made = lock(&self.0).make(parent.0, name, FileType::RegularFile, perm, owner);
+        let made = self.0.lock().make(parent.0, name, FileType::RegularFile, perm, owner);
         match made {
             Ok(attr) => {
                 reply.created(&ttl(&attr), &attr, GENERATION, FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE);
@@ -179,10 +179,10 @@ impl Filesystem for Memory {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let found = lock(&self.0).content(ino.0);
+        let found = self.0.lock().content(ino.0);
         match found {
             Ok((content, size)) => {
-                let bytes = lock(&content).read(offset, len, size);
+                let bytes = content.lock().read(offset, len, size);
                 reply.data(&bytes);
             }
             Err(error) => reply.error(error),
@@ -201,14 +201,14 @@ impl Filesystem for Memory {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let found = lock(&self.0).content(ino.0);
+        let found = self.0.lock().content(ino.0);
         let (content, _) = match found {
             Ok(found) => found,
             Err(error) => return reply.error(error),
         };
-        lock(&content).write(offset, data);
+        content.lock().write(offset, data);
         let end = offset + data.len() as u64;
-        let changed = lock(&self.0).change(ino.0, |attr| {
+        let changed = self.0.lock().change(ino.0, |attr| {
             attr.size = attr.size.max(end);
             attr.mtime = SystemTime::now();
         });
@@ -237,7 +237,9 @@ impl Filesystem for Memory {
         after: u64,
         mut reply: ReplyDirectory,
     ) {
-        let listed = lock(&self.0)
+        let listed = self
+            .0
+            .lock()
             .list(ino.0, after, |cookie, name, ino, kind| !reply.add(INodeNo(ino), cookie, kind, name));
         match listed {
             Ok(()) => reply.ok(),
@@ -253,7 +255,7 @@ impl Filesystem for Memory {
         after: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         let mut told = Vec::new();
         let listed = tree.list(ino.0, after, |cookie, name, ino, _| {
             let Ok(attr) = tree.attr(ino) else { return true };

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::{OsStr, OsString};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, FileType};
+use parking_lot::Mutex;
 
 use super::attr::fresh;
 
@@ -208,7 +209,7 @@ impl Tree {
         node.attr.ctime = SystemTime::now();
         node.attr.blocks = node.attr.size.div_ceil(512);
         if let (Body::File(content), true) = (&node.body, node.attr.size < before) {
-            lock(content).truncate(node.attr.size);
+            content.lock().truncate(node.attr.size);
         }
         Ok(node.attr)
     }
@@ -259,11 +260,6 @@ impl Names {
             self.by_cookie.remove(&cookie);
         }
     }
-}
-
-/// What a thread that panicked left is as good as before: nothing here is half done.
-pub(super) fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
