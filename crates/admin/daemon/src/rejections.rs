@@ -1,8 +1,8 @@
 //! Counts peers and calls that were refused, by reason.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rpc::Rejection;
 
 /// Connections and calls that were refused, by reason.
@@ -12,7 +12,7 @@ pub struct Refusals(Mutex<BTreeMap<&'static str, u64>>);
 impl Refusals {
     /// One more.
     pub fn count(&self, why: Rejection) {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         *counts.entry(why.as_str()).or_default() += 1;
     }
 
@@ -26,7 +26,7 @@ impl Refusals {
         &self,
         others: impl IntoIterator<Item = (&'static str, u64)>,
     ) -> BTreeMap<String, u64> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut counts = self.0.lock().clone();
         for (why, count) in others.into_iter().filter(|(_, count)| *count > 0) {
             *counts.entry(why).or_default() += count;
         }
