@@ -1,11 +1,12 @@
 use std::future::{Future, pending};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, ThreadId};
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{Helped, Scope, before_waiting, leave, waits_here};
@@ -132,7 +133,7 @@ fn a_dropped_future_is_gone_although_it_can_still_be_woken() {
     let mut task = Helped::new(async move {
         let _of_task = of_task;
         std::future::poll_fn(|cx| {
-            *keep.lock().expect("whole") = Some(cx.waker().clone());
+            *keep.lock() = Some(cx.waker().clone());
             Poll::<()>::Ready(())
         })
         .await;
@@ -142,7 +143,7 @@ fn a_dropped_future_is_gone_although_it_can_still_be_woken() {
     drop(task);
     assert_eq!(dropped.load(Ordering::SeqCst), 1);
     let scope = Scope::enter();
-    kept.lock().expect("whole").take().expect("it was polled").wake();
+    kept.lock().take().expect("it was polled").wake();
     scope.help(); // and nothing comes of it
 }
 
