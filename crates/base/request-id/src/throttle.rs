@@ -1,7 +1,8 @@
 //! A rate limit for warnings that every request could cause.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Each call site logs at most this many warnings in a window.
 const BURST: u32 = 10;
@@ -39,7 +40,7 @@ impl Throttle {
 
     /// If an event may be logged, returns how many were suppressed since the last one.
     pub fn admit(&self, now: Instant) -> Option<u64> {
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         if window.began.is_none_or(|began| now.duration_since(began) >= WINDOW) {
             (window.began, window.admitted) = (Some(now), 0);
         }
