@@ -6,7 +6,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `partition` | a running replica: elections, leader lease, group commit, backpressure, membership changes, checkpoints; `partition.rs` has a table of its modules |
+//! | `partition` | a running replica: elections, leader lease, group commit, backpressure, membership changes, checkpoints; `partition.rs` lists its modules |
 //! | `log`, `record` | the write-ahead log: group commit, recovery, truncation, purge; record encoding |
 //! | `machine` | the replicated state machine: log entries are applied as batches of rows |
 //! | `rows`, `lsm_rows` | the row store: its interface; the LSM tree on disk |

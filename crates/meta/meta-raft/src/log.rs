@@ -1,8 +1,33 @@
-//! Raft's write-ahead log with group commit: the entries of all groups in one stream of batches, each flushed once.
+//! The Raft write-ahead log, with group commit.
 //!
-//! One task writes. It takes everything that was queued while the last batch was on its way, writes it as one, and
-//! then completes the waiting calls. The entries that are not purged stay in memory: openraft reads each one again to
-//! apply it.
+//! # Writing
+//!
+//! One task writes the log (`writer.rs`). It takes all jobs that were queued during the previous write, writes their
+//! records together, and completes the jobs once the records are durable. Entries stay in memory until they are
+//! purged, because openraft reads each entry again to apply it. The log on disk is read only during recovery.
+//!
+//! The log is append-only, so every change is a record: an entry, a vote, a truncation or a purge mark. Recovery
+//! replays the records in order (`recover.rs`). Each record carries its group number, but a log holds only one group.
+//!
+//! # Reusing space
+//!
+//! Once the rows are synced up to some entry, openraft purges the log up to that entry. The purge mark and the
+//! current vote are then written again at the end of the log, so that the space before the oldest remaining entry can
+//! be freed.
+//!
+//! # Invariants
+//!
+//! - The entries in memory are consecutive, and start right after the last purged entry.
+//! - openraft sees a vote, an append or a truncation complete only after it is durable.
+//! - Space is freed only when no purge mark or truncation is waiting to be written. Until then, recovery would still
+//!   need the entries that they remove.
+//! - A failed write stops the partition, and the queued jobs fail.
+//!
+//! # Telling loss from purge
+//!
+//! Because space is reused, the log on disk may start at any entry. Recovery accepts that only if a purge mark covers
+//! all earlier entries. Each mark also names the last entry written before it, so recovery notices when unpurged
+//! entries are missing.
 
 mod backend;
 mod journal;

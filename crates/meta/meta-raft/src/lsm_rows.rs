@@ -1,11 +1,30 @@
-//! The row store on disk: one LSM tree without a write-ahead log of its own, since the Raft log replays what a crash
-//! has lost; a second log could disagree with it.
+//! The row store on disk: a key-value store for metadata, built on one LSM tree.
 //!
-//! What the tree lacks is added here: syncs and views of whole batches, and an end of views that live too long
-//! (`generation.rs`); a check of the manifest before the tree is opened (`check.rs`); compaction that fits the free space
-//! (`room.rs`).
+//! # Durability
 //!
-//! A snapshot of another replica becomes a tree of its own beside the one that it replaces (`staged.rs`, `place.rs`).
+//! The tree has no write-ahead log. The Raft log replays whatever a crash loses, and a second log could disagree with
+//! it. A commit only inserts a batch into the memtable, and a sync flushes the memtable to table files. Each batch
+//! includes the position of its log entry, so after a crash the rows themselves say where replay must start.
+//!
+//! # Invariants
+//!
+//! - A sync makes only whole batches durable. The memtable is rotated under the same lock that a commit holds.
+//! - A read view sees only whole batches. All writes of a batch share one sequence number, which becomes readable
+//!   after the last insert (`generation.rs`).
+//! - A view never returns rows of a later batch. Views pin memtables and old tables, so they expire after a few
+//!   syncs. An expired view returns errors, and its caller retries with a new view.
+//! - After a failed sync, every later sync fails too, because the state on disk is unknown.
+//!
+//! # Snapshots
+//!
+//! A snapshot from another replica is written to a new tree in its own directory, called a generation (`staged.rs`).
+//! An atomic rename of a pointer file makes it current (`place.rs`), so a crash leaves either the old or the new
+//! rows. The old generation is deleted when its last reader is done.
+//!
+//! # Additions to lsm-tree
+//!
+//! `check.rs` verifies the manifest's checksum before the tree is opened. `room.rs` limits compaction to the free
+//! space.
 
 mod check;
 mod frozen;
@@ -33,17 +52,18 @@ pub use place::rows_folder;
 pub use room::Room;
 pub use staged::StagedRows;
 
-/// The first key behind table 0.
+/// The first key after table 0, which holds each replica's local state.
 const FIRST: [u8; 1] = [1];
 
-/// A key behind those of all tables.
+/// A key that sorts after the keys of all tables.
 const END: [u8; 1] = [0xff];
 
-/// Rows below a folder.
+/// A row store in a directory on disk.
 pub struct LsmRows {
     now: RwLock<Arc<Generation>>,
     place: Generations,
-    /// The newest generation that was begun. Each has its own folder: a snapshot may come while another one is being installed.
+    /// The number of the newest generation that was started. Each generation has its own directory, because a
+    /// snapshot may arrive while another is being installed.
     newest: AtomicU64,
     log: [u8; 16],
     room: OnceLock<MakeRoom>,
@@ -53,27 +73,30 @@ pub struct LsmRows {
     changes: Mutex<ChangeLog>,
 }
 
-/// Sees each batch before it becomes visible, on the thread that applies it.
+/// A callback that receives each batch before the batch becomes visible. It runs on the thread that applies the
+/// batch.
 pub type Observer = Box<dyn Fn(&Batch) + Send + Sync>;
 
 /// Like an [`Observer`], and also gets the index of the batch's log entry.
 pub type Recorder = Box<dyn Fn(u64, &Batch) + Send + Sync>;
 
-/// Makes room for a sync if there is little, and says how much there is.
+/// A callback that runs before a sync. It frees disk space if space is low, and reports how much is available.
 pub type MakeRoom = Box<dyn Fn() -> Room + Send + Sync>;
 
 impl LsmRows {
-    /// Makes empty rows in a new folder, for the log with this id. Durable on return but for the folder's own name.
+    /// Creates an empty store in a new directory, tied to the log with ID `log`. Durable on return, except that the
+    /// caller must sync the parent directory.
     pub fn create(path: &Path, log: [u8; 16]) -> Result<(), RowsOpenError> {
         Generation::create(path, log)
     }
 
-    /// Opens the rows of the log with this id, as they were at the last sync. `path` is that of the first generation.
+    /// Opens the store as of its last sync, and checks that it belongs to the log with ID `log`. `path` is the
+    /// directory of generation 0.
     pub fn open(path: &Path, log: [u8; 16]) -> Result<LsmRows, RowsOpenError> {
         let place = Generations::new(path);
         let number = place.current()?;
         let generation = Generation::open(&place.folder(number), number, log)?;
-        // Only now: what is opened counts.
+        // Delete the other generations only after the current one has opened successfully.
         place.tidy(number).map_err(|source| RowsOpenError::Io { path: path.to_path_buf(), source })?;
         let (now, newest) = (RwLock::new(Arc::new(generation)), AtomicU64::new(number));
         Ok(LsmRows {
@@ -89,17 +112,18 @@ impl LsmRows {
         })
     }
 
-    /// Shows `observer` all batches from now on, instead of an earlier one. It does not see a snapshot that is installed.
+    /// Passes all future batches to `observer`, replacing any earlier observer. Installed snapshots are not passed to
+    /// it.
     pub fn observe(&self, observer: Observer) {
         *self.observer.write().unwrap_or_else(PoisonError::into_inner) = Some(observer);
     }
 
-    /// Waits until every batch that an observer has seen, or has missed, is visible.
+    /// Waits until all commits in progress are visible, whether or not an observer saw their batches.
     pub fn settle(&self) {
         drop(self.observer.write().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Shows `recorder` the batches of all log entries from now on. Only the first call counts.
+    /// Passes the batches of all future log entries to `recorder`. Only the first call has an effect.
     pub fn record_with(&self, recorder: Recorder) {
         let _ = self.recorder.set(recorder);
     }
@@ -109,14 +133,14 @@ impl LsmRows {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has `make_room` called at the start of each sync from now on. Only the first call counts.
+    /// Registers `make_room` to be called at the start of each sync. Only the first call has an effect.
     pub fn before_sync(&self, make_room: MakeRoom) {
-        // A second one would belong to a second owner, which rows do not have.
+        // The store has a single owner, so no second callback is expected.
         let _ = self.room.set(make_room);
     }
 
-    /// Calls `guard` with the present feature level, and from now on before a batch or a snapshot sets one. Only the first
-    /// call counts.
+    /// Calls `guard` with the current feature level now, and again before any batch or snapshot sets a level. Only
+    /// the first guard is registered.
     pub fn guard_level(&self, guard: LevelGuard) -> Result<(), RowsError> {
         self.level_guard.get_or_init(|| guard)(self.feature_level()?)
     }
@@ -133,7 +157,7 @@ impl LsmRows {
         self.now().is_deferred()
     }
 
-    /// Waits until no sync is under way: nothing is written below the folder then until the next one.
+    /// Waits for a running sync to finish. Nothing is then written to the store's directory until the next sync.
     pub fn quiesce(&self) {
         self.now().quiesce();
     }
@@ -165,7 +189,7 @@ impl RowStore for LsmRows {
         if let Some((recorder, position)) = self.recorder.get().zip(applied.position) {
             recorder(position.index, &batch);
         }
-        // Held until the batch is visible.
+        // This lock is held until the batch is visible; `settle` relies on that.
         let observer = self.observer.read().unwrap_or_else(PoisonError::into_inner);
         observer.iter().for_each(|observer| observer(&batch));
         let volumes = ChangeLog::volumes_in(&batch);

@@ -1,4 +1,4 @@
-//! The replicated state machine behind openraft's interface: applies log entries as row batches, and installs
+//! Implements openraft's state machine interface: applies log entries as batches of row changes, and installs
 //! snapshots.
 
 use std::io;
@@ -21,12 +21,13 @@ use crate::runtime::Rt;
 use crate::snapshot::members_in;
 use crate::stop::Stop;
 
-/// What the entries of a group mean. Pure: equal entries over equal rows give equal rows and replies.
+/// Interprets a group's log entries. It must be deterministic: the same entry and rows always give the same changes
+/// and replies.
 pub trait StateMachine: Send + Sync + 'static {
-    /// The bytes that are logged for an entry.
+    /// Encodes an entry for the log.
     fn encode(&self, entry: &Entry) -> Vec<u8>;
 
-    /// What an entry's bytes change, and one reply for each of its commands.
+    /// Computes the row changes of an encoded entry, and one reply for each of its commands.
     fn apply(&self, rows: &dyn Rows, entry: &[u8]) -> Result<(Batch, Vec<Reply>), RowsError>;
 }
 
@@ -46,11 +47,11 @@ impl StateMachine for Namespace {
     }
 }
 
-/// What applying, syncing and reporting share.
+/// The apply and sync progress of a replica, shared by the state machine, the checkpoint task and the statistics.
 pub(crate) struct Progress {
-    /// Entries are applied up to here.
+    /// The last applied log entry.
     pub(crate) applied: watch::Sender<Option<Position>>,
-    /// Rows are durable up to here: what licenses the purge of the log.
+    /// The position up to which the rows are durable. The log may be purged up to there.
     pub(crate) synced: Mutex<Option<Applied>>,
     /// Commands that were applied since the partition was opened.
     pub(crate) commands: std::sync::atomic::AtomicU64,
@@ -61,7 +62,8 @@ impl Progress {
         self.synced.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Notes that rows are durable. What was synced while a snapshot took their place is older than that.
+    /// Records that the rows are durable up to `applied`. An older position is ignored; it comes from a sync that ran
+    /// while a snapshot replaced the rows.
     pub(crate) fn note_synced(&self, applied: Applied) {
         let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
         if synced.as_ref().is_none_or(|synced| synced.position <= applied.position) {
@@ -76,7 +78,7 @@ pub(crate) struct Machine<R, M> {
     pub(crate) machine: Arc<M>,
     pub(crate) progress: Arc<Progress>,
     pub(crate) log: Arc<LogShared>,
-    /// There are others, which may lack rows that this one has.
+    /// Whether the group can have other replicas, which may need a snapshot of these rows.
     pub(crate) has_others: bool,
     pub(crate) stop: Stop,
 }
@@ -103,17 +105,17 @@ impl<R: RowStore, M: StateMachine> Machine<R, M> {
     }
 }
 
-/// The data of what openraft calls a snapshot.
+/// The content of an openraft snapshot.
 pub(crate) enum Snapshot<R: RowStore> {
-    /// No data: it says how far the log may be purged.
+    /// No rows. Such a snapshot only tells openraft how far it may purge the log.
     Report,
-    /// All rows, for another replica, which must support their feature level.
+    /// All rows, to be sent to another replica. The receiver must support feature level `level`.
     Frozen { rows: R::Frozen, level: u32 },
-    /// All rows, from another replica.
+    /// All rows, received from another replica.
     Staged(R::Staged),
 }
 
-/// Reports the synced rows.
+/// Builds a snapshot without rows, which reports the synced position to openraft.
 pub(crate) struct SyncedReport<R>(Applied, PhantomData<fn() -> R>);
 
 impl<R: RowStore> RaftSnapshotBuilder<Types> for SyncedReport<R> {
@@ -149,10 +151,12 @@ impl<R: RowStore, M: StateMachine> RaftStateMachine<Types> for Machine<R, M> {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            // A quorum of the others may have committed it before it is durable here. Rows must never be ahead of the
-            // log: then an end that the log has lost could not be told from one that it never had.
+            // A quorum of other replicas may commit an entry before it is durable here. Wait, so that the rows never
+            // get ahead of the local log. Otherwise recovery could not tell a log that lost its tail from one that
+            // never had it.
             self.log.is_durable(entry.log_id.into()).await;
-            // The next entry sees this one's rows, so each has its own batch; none of them costs I/O.
+            // Each entry gets its own batch, because the next entry must see its changes. Committing a batch needs no
+            // I/O.
             match self.apply_one(&entry) {
                 Ok(replies) => {
                     if let Some(responder) = responder {
@@ -179,7 +183,7 @@ impl<R: RowStore, M: StateMachine> RaftStateMachine<Types> for Machine<R, M> {
         SyncedReport(self.progress.synced().unwrap_or_default(), PhantomData)
     }
 
-    /// The rows are durable on return, and the log is purged then.
+    /// The new rows are durable on return. openraft purges the log afterwards.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<Types>,
@@ -207,7 +211,8 @@ impl<R: RowStore, M: StateMachine> RaftStateMachine<Types> for Machine<R, M> {
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, Snapshot<R>>>, io::Error> {
         if self.has_others {
             let (applied, rows) = self.rows.freeze().map_err(io::Error::other)?;
-            // After the freeze: the level never falls, so that of the frozen rows is no higher.
+            // Read the level after freezing the rows. The level never falls, so this is at least the level of the
+            // frozen rows.
             let level = self.rows.feature_level().map_err(io::Error::other)?;
             let data = Snapshot::Frozen { rows, level };
             return Ok(applied.position.is_some().then(|| snapshot(&applied, data)));

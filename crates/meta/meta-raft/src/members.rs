@@ -6,10 +6,10 @@ use crate::reader::{Reader, put_position, put_text};
 use crate::record::Position;
 use crate::rows::FormatError;
 
-/// The version of a list without addresses.
+/// The format version of a member list without addresses.
 const VERSION: u8 = 1;
 
-/// The version of a list with addresses.
+/// The format version of a member list with addresses.
 const WITH_ADDRESSES: u8 = 2;
 
 const WHAT: &str = "member list";
@@ -17,26 +17,26 @@ const WHAT: &str = "member list";
 /// The membership of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// The log entry that set it; `None` in the log itself and before the first.
+    /// The log entry that set this membership. `None` inside a log record, and before the first membership entry.
     pub set_at: Option<Position>,
     /// The voters; two sets while they change (joint consensus).
     pub configs: Vec<BTreeSet<u64>>,
-    /// Voters and learners, each with the address at which the others reach it: empty where there are no others.
+    /// All voters and learners with their network addresses. The address of a standalone replica is empty.
     pub nodes: BTreeMap<u64, String>,
 }
 
 impl Members {
-    /// One voter and no others.
+    /// A membership that consists of a single voter.
     pub(crate) fn only(id: u64, address: String, set_at: Option<Position>) -> Members {
         Members { set_at, configs: vec![BTreeSet::from([id])], nodes: BTreeMap::from([(id, address)]) }
     }
 
-    /// Whether this one votes, in any set.
+    /// Whether replica `id` is in any of the voter sets.
     pub fn votes(&self, id: u64) -> bool {
         self.configs.iter().any(|voters| voters.contains(&id))
     }
 
-    /// Without any address these are the bytes of releases that knew none.
+    /// Encodes the list. A list without addresses uses the old format, which earlier releases can read.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let has_addresses = !self.nodes.values().all(String::is_empty);
         let version = if has_addresses { WITH_ADDRESSES } else { VERSION };

@@ -1,4 +1,4 @@
-//! The messages between the replicas of a group, and their bytes (docs/FORMATS/replica-protocol.md).
+//! The messages between the replicas of a group, and their encoding (docs/FORMATS/replica-protocol.md).
 
 use crate::members::Members;
 use crate::partition::Space;
@@ -10,11 +10,11 @@ const VERSION: u8 = 1;
 
 const WHAT: &str = "replica message";
 
-/// The sender and the receiver.
+/// The header of a message: its group, receiver and sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Head {
     pub(crate) group: u32,
-    /// 0 while only the address is known.
+    /// The receiver's replica ID, or 0 if the sender knows only its address.
     pub(crate) to: u64,
     pub(crate) from: u64,
 }
@@ -22,31 +22,31 @@ pub(crate) struct Head {
 /// A request to another replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
-    /// AppendEntries: a leader's entries; without any it is a heartbeat.
+    /// Raft's AppendEntries request. Without entries it is a heartbeat.
     Append {
         ballot: Ballot,
-        /// The entry before them.
+        /// The log entry that precedes `entries`.
         before: Option<Position>,
         committed: Option<Position>,
         entries: Vec<(Position, Payload)>,
     },
-    /// RequestVote.
+    /// Raft's RequestVote request.
     Vote(Candidate),
-    /// Pre-vote: whether the candidate would get the vote.
+    /// Asks whether the candidate would get the vote, without starting an election.
     PreVote(Candidate),
-    /// Leadership transfer: `to` starts an election at once, and the others vote in spite of the leader's lease.
+    /// Transfers leadership: replica `to` starts an election at once, and the others vote despite the leader's lease.
     Transfer { ballot: Ballot, to: u64, last: Option<Position> },
-    /// InstallSnapshot: a part of all rows.
+    /// Raft's InstallSnapshot request, with one part of the snapshot.
     Rows(Part),
-    /// Discovery: the id of the replica, and the leader of its group.
+    /// Asks for the replica's ID and the address of its leader.
     Identity,
-    /// A replica without a group asks to be added to this one.
+    /// Asks the leader to add a replica to the group, or to update its address.
     Join { id: u64, address: String },
-    /// Removes members.
+    /// Asks the leader to remove these members.
     Leave { ids: Vec<u64> },
-    /// The highest feature level that the replica supports. Release 0.1 refuses this request.
+    /// Asks for the highest feature level that the replica supports. Release 0.1 refuses this request.
     Level,
-    /// The free space of the replica. Release 0.1 refuses this request.
+    /// Asks for the replica's free space. Release 0.1 refuses this request.
     Space,
 }
 
@@ -55,7 +55,7 @@ pub(crate) enum Request {
 pub(crate) struct Candidate {
     pub(crate) ballot: Ballot,
     pub(crate) last: Option<Position>,
-    /// The leader has transferred leadership to it.
+    /// Whether the leader has transferred leadership to this candidate.
     pub(crate) is_transfer: bool,
 }
 
@@ -63,16 +63,16 @@ pub(crate) struct Candidate {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Part {
     pub(crate) ballot: Ballot,
-    /// A random number of this transfer.
+    /// A random ID that all parts of one transfer share.
     pub(crate) snapshot: u64,
-    /// 0 is the first.
+    /// The sequence number of this part, from 0.
     pub(crate) number: u64,
-    /// The last entry that all rows together hold.
+    /// The last log entry that the snapshot covers.
     pub(crate) position: Position,
-    /// The feature level of the rows. Above 0 the part has a kind that release 0.1 refuses.
+    /// The feature level of the rows. Above level 0, the part is sent as a message kind that release 0.1 refuses.
     pub(crate) level: u32,
     pub(crate) rows: Vec<Row>,
-    /// With the last one.
+    /// Set only in the last part.
     pub(crate) end: Option<End>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Part {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct End {
     pub(crate) members: Members,
-    /// How many rows there were.
+    /// The total number of rows in the snapshot.
     pub(crate) rows: u64,
 }
 
@@ -89,21 +89,21 @@ pub(crate) struct End {
 pub(crate) enum Response {
     /// The entries are durable.
     Appended,
-    /// The entry before them is another one here, or missing.
+    /// The follower's log lacks the entry that precedes the new entries, or has a different entry there.
     Conflict,
-    /// A replica with a higher ballot leads, or is a candidate.
+    /// The receiver has a higher vote than the sender, for another leader or candidate.
     Higher(Ballot),
     Vote {
         ballot: Ballot,
         last: Option<Position>,
         is_granted: bool,
     },
-    /// It was received; of a snapshot, the part is stored.
+    /// The request was accepted. For a snapshot part, the part is stored.
     Taken,
     /// The snapshot is installed, or was not needed.
     Installed(Ballot),
     Identity(Identity),
-    /// Not done, and why not.
+    /// The request was refused, for the given reason.
     Refused(String),
     /// The highest feature level that the replica supports.
     Level(u32),
@@ -111,13 +111,13 @@ pub(crate) enum Response {
     Space(Space),
 }
 
-/// What a replica says about itself.
+/// A replica's reply to a discovery request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Identity {
     pub(crate) id: u64,
-    /// It belongs to a group.
+    /// Whether the replica belongs to a group.
     pub(crate) is_member: bool,
-    /// Where the leader is; empty if that is not known.
+    /// The leader's address, or empty if it is unknown.
     pub(crate) leader: String,
 }
 
@@ -314,7 +314,7 @@ impl Part {
         let mut rows: Vec<Row> = Vec::new();
         for _ in 0..rest.number(4)? {
             let row = (take_bytes(rest)?.to_vec(), take_bytes(rest)?.to_vec());
-            // Table 0 is each replica's own.
+            // Keys must ascend. Table 0 holds each replica's local state, and must not appear in a snapshot.
             let is_behind = rows.last().map_or(row.0.first() > Some(&0), |last| last.0 < row.0);
             if !is_behind {
                 return Err(FormatError::Unfit { what: WHAT });

@@ -25,43 +25,43 @@ use crate::rows::RowStore;
 use crate::runtime::Rt;
 use crate::snapshot::Sending;
 
-/// The timeout of a follower that makes entries durable; then they are sent again. A disk that is busy with others
-/// can need seconds, and what was sent twice is written once.
+/// How long a follower may take to make entries durable before they are sent again. A busy disk can need seconds.
+/// Entries that arrive twice are written only once.
 const APPEND_WITHIN: Duration = Duration::from_secs(5);
 
-/// The timeout of a part of a snapshot; the last one is answered when all rows are durable.
+/// The timeout for one snapshot part. It is long because the last part is answered only when all rows are durable.
 const PART_WITHIN: Duration = Duration::from_secs(300);
 
-/// How often a part is sent before the snapshot is given up.
+/// The number of attempts to send a snapshot part before the transfer is abandoned.
 const PART_TRIES: u32 = 5;
 
 const PART_PAUSE: Duration = Duration::from_millis(200);
 
-/// A request that had no answer. It may have been done.
+/// A request got no response. The receiver may still have executed it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("cannot reach a replica: {0}")]
 pub struct Unreachable(pub String);
 
-/// An answer that will come, or not.
+/// The pending response to a request to another replica.
 pub type PeerFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, Unreachable>> + Send>>;
 
-/// Carries requests to other replicas, whose [`Partition::answer`](crate::Partition::answer) they are for. They may be lost, come
-/// late, or twice.
+/// The transport between replicas. It delivers each request to the receiver's
+/// [`Partition::answer`](crate::Partition::answer). Requests may be lost, delayed or duplicated.
 pub trait Peers: Send + Sync + 'static {
-    /// Asks the replica at an address. Called on the executor's thread; it does not block. It ends soon after the replica has fallen
-    /// silent, but not because an answer takes long.
+    /// Sends a request to the replica at `address`. Runs on the executor's thread and must not block. The future must
+    /// fail soon after the replica becomes unreachable, but not merely because the response is slow.
     fn call(&self, address: &str, request: Vec<u8>) -> PeerFuture;
 }
 
-/// The addresses of a replica.
+/// The former and current addresses of a replica that has moved.
 #[derive(Default)]
 struct Addresses {
     earlier: BTreeSet<String>,
     present: String,
 }
 
-/// Replicas that were found elsewhere than the group's log says, by their ids. Without it a group whose members all have new addresses
-/// could elect no leader, who alone can change the log.
+/// The replicas, by ID, whose address differs from the one in the group's log. Only a leader can update the log, so
+/// without this table a group whose members all changed their addresses could never elect one.
 #[derive(Clone, Default)]
 pub(crate) struct Moved(Arc<Mutex<BTreeMap<u64, Addresses>>>);
 
@@ -74,7 +74,7 @@ impl Moved {
         present.clone_into(&mut replica.present);
     }
 
-    /// The address of a replica that the log lists at `listed`.
+    /// Returns the current address of replica `id`, which the log lists at address `listed`.
     fn present(&self, id: u64, listed: &str) -> String {
         let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let replica = moved.get(&id).filter(|replica| replica.earlier.contains(listed));
@@ -82,7 +82,7 @@ impl Moved {
     }
 }
 
-/// Sends requests of this replica to the others of its group.
+/// Sends requests from this replica to the other replicas of its group.
 #[derive(Clone)]
 pub(crate) struct PeerClient {
     pub(crate) peers: Option<Arc<dyn Peers>>,
@@ -92,7 +92,7 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    /// Sends a request to the replica `to` (0: whichever it is) at `address`.
+    /// Sends a request to replica `to` at `address`. If `to` is 0, any replica at that address may answer.
     pub(crate) async fn ask(
         &self,
         to: u64,
@@ -116,7 +116,7 @@ impl PeerClient {
     }
 }
 
-/// openraft's client of one replica.
+/// The client through which openraft talks to one other replica.
 pub(crate) struct Network<R> {
     client: PeerClient,
     log: Arc<LogShared>,
@@ -125,7 +125,7 @@ pub(crate) struct Network<R> {
     _of: PhantomData<fn() -> R>,
 }
 
-/// Makes a client for each replica.
+/// Creates openraft's client for each other replica.
 pub(crate) struct ClientFactory<R> {
     pub(crate) client: PeerClient,
     pub(crate) log: Arc<LogShared>,
@@ -145,7 +145,7 @@ fn unreachable(why: &Unreachable) -> openraft::errors::Unreachable<Types> {
     openraft::errors::Unreachable::new(why)
 }
 
-/// A response of another kind than the request has: the next one may be right.
+/// Turns a refusal or a response of the wrong kind into a network error, so that openraft retries.
 fn refused(response: Response) -> NetworkError<Types> {
     let why = match response {
         Response::Refused(why) => why,
@@ -164,7 +164,7 @@ impl<R: RowStore> Network<R> {
         }
     }
 
-    /// Sends a part of a snapshot, again if there is no answer: else the whole snapshot would have to be sent again.
+    /// Sends one snapshot part and retries if there is no response. Giving up would restart the whole transfer.
     async fn send_part(&self, part: &Request) -> Result<Response, Unreachable> {
         let mut tries = 0;
         loop {
@@ -221,7 +221,7 @@ impl<R: RowStore> RaftNetworkV2<Types> for Network<R> {
             }
         };
         let answered = match Rt::select2(given_up, self.ask(&request, APPEND_WITHIN)).await {
-            // openraft sends a snapshot then, since it is to purge these entries.
+            // These entries are about to be purged, so openraft will send a snapshot instead.
             Select2::First(()) => {
                 Err(NetworkError::new(&Unreachable("it lags too far behind to catch up from the log".into()))
                     .into())

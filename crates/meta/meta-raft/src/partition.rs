@@ -1,4 +1,5 @@
-//! One partition, a replica of its Raft group: commands, linearizable reads, snapshots, leadership and shutdown.
+//! The handle of a running partition (one replica of a Raft group): commands, linearizable reads, leadership and
+//! shutdown.
 //!
 //! | module | has |
 //! |---|---|
@@ -44,27 +45,27 @@ use crate::rows::RowStore;
 use crate::runtime::now;
 use crate::stop::{Stop, Stopped};
 
-/// Commands that may wait for a log entry; beyond, callers wait (backpressure).
+/// The capacity of the command queue. When it is full, callers wait (backpressure).
 const CALLS: usize = 4096;
 
 /// The sender of a command's reply.
 type ReplySender = oneshot::Sender<Result<Reply, Deposed>>;
 
-/// One command on its way into the log.
+/// A command that is queued for the log.
 struct Call {
-    /// The only term in which it may be logged; any, where there are no other replicas.
+    /// The only term in which the command may be logged. `None` allows any term, and is for standalone replicas.
     term: Option<u64>,
     envelope: Envelope,
     bytes: usize,
     reply: ReplySender,
 }
 
-/// The replica does not lead any more. Whether the command was applied is unknown; the next leader knows.
+/// The replica has lost its leadership. Only the next leader can tell whether the command was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("this replica is no longer the leader")]
 pub struct Deposed;
 
-/// Why there is no reply. Whether the command was applied is unknown.
+/// The reason why a command got no reply. The command may or may not have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unanswered {
     /// The partition has stopped.
@@ -75,9 +76,9 @@ pub enum Unanswered {
     Deposed(#[from] Deposed),
 }
 
-/// A reply that will come.
+/// The pending reply to a command.
 struct Answer {
-    /// The call, if the queue was full.
+    /// The command and its queue, if the queue was full and the command still has to be sent.
     unsent: Option<(mpsc::Sender<Call>, Call)>,
     answer: oneshot::Receiver<Result<Reply, Deposed>>,
     stop: Stop,
@@ -94,43 +95,43 @@ impl Answer {
     }
 }
 
-/// Orders to a partition, besides commands.
+/// A control request to the checkpoint task.
 enum Order {
     /// Make the rows durable now.
     Sync(oneshot::Sender<()>),
-    /// Finish what was called, make the rows durable, stop.
+    /// Finish the commands in flight, make the rows durable, and stop.
     Close,
 }
 
-/// Counts of a partition; all since it was opened.
+/// Counters since the partition was opened.
 #[derive(Default)]
 struct Counts {
     entries: AtomicU64,
     syncs: AtomicU64,
 }
 
-/// Figures of a partition at one moment.
+/// The statistics of a partition at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
-    /// Entries that were proposed since it was opened.
+    /// The number of log entries proposed since the partition was opened.
     pub entries: u64,
-    /// Commands that were applied since it was opened, replayed ones included.
+    /// The number of commands applied since the partition was opened, including replayed ones.
     pub commands: u64,
-    /// Syncs of the rows since it was opened.
+    /// The number of row store syncs since the partition was opened.
     pub syncs: u64,
     /// The last applied entry.
     pub applied: Option<Position>,
-    /// The last entry that is in durable rows.
+    /// The last entry whose changes are durable in the row store.
     pub synced: Option<Position>,
-    /// The first entry that the log holds, or would hold.
+    /// The index of the first unpurged entry, whether or not that entry exists yet.
     pub log_first: u64,
-    /// How often the log was purged since it was opened.
+    /// The number of log purges since the partition was opened.
     pub purges: u64,
     /// Bytes of the log in use.
     pub log_used: u64,
-    /// Bytes that the log has.
+    /// The size of the log in bytes.
     pub log_capacity: u64,
-    /// Bytes of row changes that are not durable yet, about.
+    /// The approximate size of the row changes that are not durable yet.
     pub unsynced_bytes: u64,
     /// The feature level of the rows; 0 if they cannot be read.
     pub feature_level: u32,
@@ -139,22 +140,22 @@ pub struct Figures {
 /// A replica of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its number.
+    /// The replica's ID.
     pub id: u64,
-    /// The address at which others reach it.
+    /// The replica's network address.
     pub address: String,
-    /// It is a voter; else a learner, which gets the log and has no vote.
+    /// Whether the replica is a voter. Otherwise it is a learner, which receives the log but does not vote.
     pub votes: bool,
-    /// It leads.
+    /// Whether the replica is the leader.
     pub leads: bool,
-    /// The last entry that its log has. Only the leader knows that of others.
+    /// The index of the last entry in the replica's log. Only the leader knows this for other replicas.
     pub has: Option<u64>,
-    /// Time since the leader last heard of it, if this one leads.
+    /// The time since the replica last responded to the leader. Known only on the leader.
     pub silent: Option<Duration>,
 }
 
-/// A running partition. Clones are the same one. It stops for good at the first failure of its log, its rows or Raft,
-/// when its executor is dropped, or when it is closed.
+/// A handle to a running partition. Clones refer to the same partition. It stops permanently when it is closed, when
+/// its executor is dropped, or at the first failure of its log, its row store or Raft.
 pub struct Partition<R> {
     rows: Arc<R>,
     log: Arc<LogShared>,
@@ -193,8 +194,8 @@ impl<R> Clone for Partition<R> {
 }
 
 impl<R: RowStore> Partition<R> {
-    /// Logs and applies a command; `bytes` is its size, encoded. Durable when the reply arrives. A command that is too
-    /// large for any entry is refused with `E2BIG` and leaves no trace, in its slot neither.
+    /// Logs and applies a command whose encoded size is `bytes`. The command is durable when the reply arrives. A
+    /// command that is too large for a log entry fails with `E2BIG` and changes nothing, not even its command slot.
     ///
     /// The command is queued by the call unless the queue is full, so dropping the future does not undo it. After
     /// `Err` it is unknown whether the command was applied.
@@ -206,8 +207,8 @@ impl<R: RowStore> Partition<R> {
         self.call_in(None, envelope, bytes)
     }
 
-    /// As [`Partition::call`], but only as long as this replica leads in `term`; where there are others, that has to be
-    /// named.
+    /// Like [`Partition::call`], but logs the command only while this replica is the leader of `term`. The term is
+    /// required unless the replica is standalone.
     pub fn call_in(
         &self,
         term: Option<u64>,
@@ -216,7 +217,7 @@ impl<R: RowStore> Partition<R> {
     ) -> impl Future<Output = Result<Reply, Unanswered>> + Send + use<R> {
         let (reply, answer) = oneshot::channel();
         if bytes > self.command_max {
-            // Both ends are here, so it cannot fail.
+            // Cannot fail: the receiver is still in scope.
             let _ = reply.send(Ok(Reply::Failed(Errno::E2BIG)));
             return Answer { unsent: None, answer, stop: self.stop.clone() }.wait();
         }
@@ -229,30 +230,31 @@ impl<R: RowStore> Partition<R> {
         Answer { unsent, answer, stop: self.stop.clone() }.wait()
     }
 
-    /// The rows with every command that was answered before. Where there are others, this holds only if this replica still leads
-    /// afterwards: see [`Partition::is_certain`].
+    /// Returns a read view that includes every command acknowledged so far. In a replicated group this is true only
+    /// if the replica is still the leader after the read; see [`Partition::is_certain`].
     pub fn view(&self) -> R::View {
         self.rows.view()
     }
 
-    /// The number of this replica in its group.
+    /// The ID of this replica.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// The leader, now and whenever that changes. Where there are no others this one always does, in any term.
+    /// Subscribes to changes of the leader. A standalone replica always reports itself as the leader, whatever the
+    /// term.
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.leads.standing()
     }
 
-    /// Whether this replica leads in `term` and its lease holds: then a read from a view before this call is
-    /// linearizable, since it has all that any leader had answered by then. If not, [`Partition::confirm`] asks the
-    /// others.
+    /// Whether this replica is the leader of `term` and its lease is valid. If so, reads from a view taken before
+    /// this call are linearizable, because the view contains every command that any leader had acknowledged by then.
+    /// Otherwise use [`Partition::confirm`], which asks a quorum.
     pub fn is_certain(&self, term: u64) -> bool {
         self.leads.is_certain(term)
     }
 
-    /// As [`Partition::is_certain`], and asks a quorum if the lease is over.
+    /// Like [`Partition::is_certain`], but asks a quorum if the lease has expired.
     pub async fn confirm(&self, term: u64) -> bool {
         if self.leads.is_certain(term) || planted_bugs::is(planted_bugs::Bug::ReadUnconfirmed) {
             return true;
@@ -262,7 +264,8 @@ impl<R: RowStore> Partition<R> {
         asked.is_ok() && confirmed.await.unwrap_or(false)
     }
 
-    /// Answers a request of another replica, in [`Peers`](crate::Peers)' bytes.
+    /// Handles an encoded request that another replica sent through [`Peers`](crate::Peers), and returns the encoded
+    /// response.
     pub async fn answer(&self, request: Vec<u8>) -> Result<Vec<u8>, Stopped> {
         let (answer, answered) = oneshot::channel();
         let asked = self.asks.send(answers::Ask::Message(request, answer)).await;
@@ -270,8 +273,8 @@ impl<R: RowStore> Partition<R> {
         answered.await.map_err(|_| self.stop.reason())
     }
 
-    /// Transfers leadership to another replica, if this one leads and there is one that can. Returns when that is
-    /// done, or after some time.
+    /// Transfers leadership to another voter, if this replica is the leader and a successor exists. Returns when the
+    /// transfer is complete or has timed out.
     pub async fn hand_over(&self) {
         self.hand_over_except(Vec::new()).await;
     }
@@ -285,11 +288,12 @@ impl<R: RowStore> Partition<R> {
     async fn hand_over_except(&self, ids: Vec<u64>) {
         let (done, is_done) = oneshot::channel();
         if self.asks.send(answers::Ask::HandOver(ids, done)).await.is_ok() {
-            let _ = is_done.await; // stopped
+            let _ = is_done.await; // Fails only if the partition has stopped.
         }
     }
 
-    /// Sets the free space that this replica reports to others. A full one refuses snapshots, and in time entries too.
+    /// Sets the free space that this replica reports to others. A full replica refuses snapshots, and eventually log
+    /// entries too.
     pub fn set_space(&self, space: Space) {
         self.space.set(space);
     }
@@ -311,7 +315,7 @@ impl<R: RowStore> Partition<R> {
         answered.await.ok()?
     }
 
-    /// Removes replicas from the group, wherever its leader is.
+    /// Removes replicas from the group. A follower forwards the request to the leader.
     pub async fn leave(&self, ids: Vec<u64>) -> Result<(), LeaveError> {
         let (done, is_done) = oneshot::channel();
         let stopped = |_| LeaveError(self.stop.reason().to_string());
@@ -319,12 +323,12 @@ impl<R: RowStore> Partition<R> {
         is_done.await.map_err(|_| stopped(()))?
     }
 
-    /// The replicas of the group, and how far each is as far as this one knows.
+    /// Returns the membership, and each replica's progress as far as this replica knows it.
     pub fn replicas(&self) -> (Members, Vec<Member>) {
         let told = self.raft.borrow_watched();
         let mut members = lead::members(&told);
         if members.configs.is_empty() {
-            // openraft has told nothing since the start yet, or the replica is blank.
+            // openraft has not published metrics since the start, or the replica belongs to no group yet.
             members = self.rows.applied().members;
         }
         let of = |(id, address): (&u64, &String)| Member {
@@ -346,12 +350,13 @@ impl<R: RowStore> Partition<R> {
         (members, replicas)
     }
 
-    /// Why it stopped, if it has. An answer that was read from a view counts only if this is `None` afterwards.
+    /// The reason why the partition stopped, if it has. The result of reading a view is valid only if this returns
+    /// `None` afterwards.
     pub fn stopped(&self) -> Option<Stopped> {
         self.stop.stopped()
     }
 
-    /// Stops at once, because `reason`.
+    /// Stops the partition immediately with the given failure reason.
     pub fn fail(&self, reason: &str) {
         self.stop.fail(reason);
     }
@@ -369,8 +374,8 @@ impl<R: RowStore> Partition<R> {
         synced.await.map_err(|_| self.stop.reason())
     }
 
-    /// Transfers leadership if there is another replica, answers what was called, makes the rows durable, and stops.
-    /// Resolves when it has stopped.
+    /// Shuts down cleanly: transfers leadership if possible, finishes the commands in flight, and makes the rows
+    /// durable. Resolves when the partition has stopped.
     pub async fn close(&self) -> Stopped {
         self.hand_over().await;
         // Without a receiver the partition has stopped already.
@@ -378,7 +383,7 @@ impl<R: RowStore> Partition<R> {
         self.stop.wait().await
     }
 
-    /// Figures of this moment.
+    /// Returns the current statistics.
     pub fn figures(&self) -> Figures {
         let (log_used, log_capacity) = *self.log.space.borrow();
         Figures {

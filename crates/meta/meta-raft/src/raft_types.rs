@@ -1,4 +1,5 @@
-//! openraft's type configuration, and the conversion to our types. No other module's *formats* know openraft.
+//! openraft's type configuration, and conversions to and from this crate's types. No stored or network format depends
+//! on openraft's types.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use crate::members::Members;
 use crate::record::{Ballot, Payload, Position};
 use crate::runtime::Rt;
 
-/// One entry's commands, encoded: what is logged is what is applied.
+/// The encoded commands of one log entry. The same bytes are logged and applied.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal(pub Arc<[u8]>);
 
@@ -27,7 +28,7 @@ impl fmt::Display for Proposal {
 }
 
 openraft::declare_raft_types!(
-    /// openraft's choices: terms alone order leaders, so that a log id is (term, index).
+    /// The type configuration for openraft. A term has at most one leader, so a log ID is just (term, index).
     pub Types:
         D = Proposal,
         R = Vec<Reply>,
@@ -72,7 +73,7 @@ impl From<Ballot> for VoteT {
     }
 }
 
-/// What an entry carries, in our terms.
+/// Converts the payload of an openraft entry to this crate's type.
 pub fn payload_of(entry: &EntryT) -> Payload {
     match &entry.payload {
         EntryPayload::Blank => Payload::Blank,
@@ -81,7 +82,7 @@ pub fn payload_of(entry: &EntryT) -> Payload {
     }
 }
 
-/// The entry that a log record stands for.
+/// Builds an openraft entry from a position and a payload.
 pub fn entry_of(position: Position, payload: Payload) -> EntryT {
     let payload = match payload {
         Payload::Blank => EntryPayload::Blank,
@@ -104,12 +105,12 @@ fn membership_of(members: &Members) -> Membership<u64, String> {
     membership.expect("each set has voters, and each of them is a member")
 }
 
-/// The members, with the log entry that set them.
+/// Converts a membership, and the position of the entry that set it, to openraft's type.
 pub fn stored_membership(members: &Members) -> StoredMembershipT {
     StoredMembership::new(members.set_at.map(Into::into), membership_of(members))
 }
 
-/// The members that an entry at `position` sets, if it is such an entry.
+/// Returns the membership that `entry` sets, or `None` if it is not a membership entry.
 pub fn members_set_by(entry: &EntryT) -> Option<Members> {
     match &entry.payload {
         EntryPayload::Membership(membership) => Some(members_of(membership, Some(entry.log_id.into()))),

@@ -3,14 +3,14 @@
 use crate::record::Position;
 use crate::rows::FormatError;
 
-/// What is left of some bytes.
+/// A cursor over the bytes that remain to be decoded.
 pub(crate) struct Reader<'a> {
     what: &'static str,
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// Begins with all of them; `what` they are, for errors.
+    /// Starts decoding `rest`. `what` names the format in error messages.
     pub(crate) fn new(what: &'static str, rest: &'a [u8]) -> Reader<'a> {
         Reader { what, rest }
     }
@@ -21,14 +21,14 @@ impl<'a> Reader<'a> {
         Ok(head)
     }
 
-    /// A number of `len` bytes, at most 8.
+    /// Reads a little-endian integer of `len` bytes, at most 8.
     pub(crate) fn number(&mut self, len: usize) -> Result<u64, FormatError> {
         let mut number = [0; 8];
         number[..len].copy_from_slice(self.take(len)?);
         Ok(u64::from_le_bytes(number))
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a boolean byte, which must be 0 or 1.
     pub(crate) fn flag(&mut self) -> Result<bool, FormatError> {
         match self.number(1)? {
             0 => Ok(false),
@@ -37,7 +37,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes that are zero.
+    /// Skips `len` reserved bytes, which must be zero.
     pub(crate) fn zeros(&mut self, len: usize) -> Result<(), FormatError> {
         match self.take(len)?.iter().all(|byte| *byte == 0) {
             true => Ok(()),
@@ -45,7 +45,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A text behind its length of two bytes.
+    /// Reads a UTF-8 string with a two-byte length prefix.
     pub(crate) fn text(&mut self) -> Result<String, FormatError> {
         let len = self.number(2)? as usize;
         std::str::from_utf8(self.take(len)?).map(str::to_owned).map_err(|_| self.reserved())
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
         Ok(Position { term: self.number(8)?, index: self.number(8)? })
     }
 
-    /// A position behind a flag; without one its bytes are zero.
+    /// Reads a presence flag and a log position. The bytes of an absent position must be zero.
     pub(crate) fn maybe_position(&mut self) -> Result<Option<Position>, FormatError> {
         match self.flag()? {
             true => self.position().map(Some),
@@ -67,7 +67,7 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// Nothing may be left.
+    /// Fails if any bytes remain.
     pub(crate) fn end(self) -> Result<(), FormatError> {
         match self.rest.is_empty() {
             true => Ok(()),
@@ -80,21 +80,21 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Adds a text behind its length, as [`Reader::text`] reads it.
+/// Appends a length-prefixed string, for [`Reader::text`].
 pub(crate) fn put_text(bytes: &mut Vec<u8>, text: &str) {
-    // Addresses and reasons are short; a longer one would lose its end.
+    // Strings over 65,535 bytes are truncated. Addresses and error messages are much shorter.
     let text = &text[..text.floor_char_boundary(usize::from(u16::MAX))];
     bytes.extend_from_slice(&(text.len() as u16).to_le_bytes());
     bytes.extend_from_slice(text.as_bytes());
 }
 
-/// Adds a position, as [`Reader::position`] reads it.
+/// Appends a log position, for [`Reader::position`].
 pub(crate) fn put_position(bytes: &mut Vec<u8>, position: Position) {
     bytes.extend_from_slice(&position.term.to_le_bytes());
     bytes.extend_from_slice(&position.index.to_le_bytes());
 }
 
-/// Adds a position or none, as [`Reader::maybe_position`] reads it.
+/// Appends an optional log position, for [`Reader::maybe_position`].
 pub(crate) fn put_maybe_position(bytes: &mut Vec<u8>, position: Option<Position>) {
     bytes.push(u8::from(position.is_some()));
     put_position(bytes, position.unwrap_or(Position { term: 0, index: 0 }));

@@ -1,76 +1,76 @@
-//! The records of the Raft log, and their bytes (docs/FORMATS/raft-log.md).
+//! The records of the Raft log and their encoding (docs/FORMATS/raft-log.md).
 
 use std::sync::Arc;
 
 use crate::members::Members;
 use crate::rows::FormatError;
 
-/// A place in the log of a group (a log id). Orders by term first, as Raft compares logs.
+/// The position of a log entry (Raft's log ID). Positions are ordered by term first, as Raft compares logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position {
-    /// The term of the leader that wrote it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// Its number; consecutive, the first is 0.
+    /// The index of the entry. Indexes are consecutive from 0.
     pub index: u64,
 }
 
 /// A vote: the candidate that a replica has chosen in a term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ballot {
-    /// The term.
+    /// The term of the election.
     pub term: u64,
     /// The node that the vote is for.
     pub node: u64,
-    /// The node leads: a quorum has voted for it.
+    /// Whether a quorum has voted for the node, which makes it the leader.
     pub committed: bool,
 }
 
-/// What an entry of the log carries.
+/// The content of a log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Payload {
-    /// Nothing: a leader's first entry.
+    /// An empty entry, which a new leader writes at the start of its term.
     Blank,
     /// Commands, as `namespace` encodes them.
     Commands(Arc<[u8]>),
-    /// The members from here on.
+    /// A new group membership.
     Members(Members),
 }
 
-/// One record.
+/// A record of the Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// An entry. At an index that exists already it takes that one's place.
+    /// A log entry. It replaces any earlier entry with the same index.
     Entry {
-        /// Where it belongs.
+        /// The term and index of the entry.
         position: Position,
-        /// What it carries.
+        /// The content of the entry.
         payload: Payload,
     },
     /// The replica's latest vote.
     Vote(Ballot),
-    /// Log truncation: entries behind this position, or all if there is none, are void.
+    /// A truncation: removes the entries after this position, or all entries for `None`.
     Truncate(Option<Position>),
-    /// Log purge: entries are gone because the synced rows hold them.
+    /// A purge mark: removes old entries whose changes are durable in the rows.
     Purge {
-        /// Up to this one.
+        /// The last purged entry.
         upto: Position,
-        /// The index of the last entry that was written before this record: without it, entries between that were
-        /// lost with all before them would pass for purged ones.
+        /// The index of the last entry written before this record. Without it, recovery could not notice that
+        /// unpurged entries were lost together with the purged ones.
         last: u64,
     },
 }
 
-/// The type of entries.
+/// The record type of a log entry.
 pub(crate) const ENTRY: u16 = 1;
 const VOTE: u16 = 2;
 const TRUNCATE: u16 = 3;
 const PURGE: u16 = 4;
 
-/// Bytes of a record's body before an entry's payload.
+/// The size of the fixed header at the start of a record's body.
 pub(crate) const HEAD: usize = 24;
 
 impl Record {
-    /// Bytes of the record's body.
+    /// The size of the record's encoded body.
     pub fn bytes(&self) -> u64 {
         let payload = match self {
             Record::Entry { payload: Payload::Commands(bytes), .. } => bytes.len(),
@@ -81,7 +81,7 @@ impl Record {
         (HEAD + payload) as u64
     }
 
-    /// The record's type and body, for `group`.
+    /// Encodes the record for Raft group `group`, and returns its type and body.
     pub fn encode(&self, group: u32) -> (u16, Vec<u8>) {
         let (kind, tag, first, second, tail): (u16, u8, u64, u64, &[u8]) = match self {
             Record::Entry { position, payload: Payload::Blank } => {
@@ -107,7 +107,7 @@ impl Record {
         (kind, body)
     }
 
-    /// The group and the record that `kind` and `body` stand for.
+    /// Decodes a record from its type and body. Also returns its group number.
     pub fn decode(kind: u16, body: &[u8]) -> Result<(u32, Record), FormatError> {
         let (head, tail) = body.split_at_checked(HEAD).ok_or(FormatError::Short { what: "log record" })?;
         let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| head[at + i]));

@@ -1,5 +1,5 @@
-//! The interface of the row store: consistent views, atomic batches, snapshots, and a sync that is apart from
-//! commits.
+//! The interface of the row store: consistent read views, atomic batches and snapshots. Commits become durable only
+//! through a separate sync.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,66 +10,67 @@ use crate::members::Members;
 use crate::reader::{Reader, put_position};
 use crate::record::Position;
 
-/// Key of the row that says how far the log is applied (docs/FORMATS/raft-log.md, "Rows of table 0").
+/// The key of the row that stores the last applied log entry (docs/FORMATS/raft-log.md, "Rows of table 0").
 pub(crate) const APPLIED_KEY: [u8; 6] = *b"\0\0\0\0\0A";
 
-/// Key of the row that has the members.
+/// The key of the row that stores the group's membership.
 pub(crate) const MEMBERS_KEY: [u8; 6] = *b"\0\0\0\0\0M";
 
-/// Key of the row that names the last entry of a snapshot from which the rows were made.
+/// The key of the row that stores the last log entry of the snapshot from which the store was created.
 pub(crate) const INSTALLED_KEY: [u8; 6] = *b"\0\0\0\0\0S";
 
-/// Key of the row that says which log the rows belong to.
+/// The key of the row that stores the ID of the log to which the store belongs.
 pub(crate) const LOG_KEY: [u8; 6] = *b"\0\0\0\0\0L";
 
-/// The version that rows of table 0 begin with.
+/// The format version, which is the first byte of a log position row.
 const VERSION: u8 = 1;
 
 /// A row: key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// Bytes that are not what this program writes.
+/// An error in decoding a record, message or row.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FormatError {
-    /// It ends too early.
+    /// The input is truncated.
     #[error("a {what} is truncated")]
     Short {
-        /// What.
+        /// The name of the format.
         what: &'static str,
     },
     /// A reserved field is not zero.
     #[error("a reserved field of a {what} is not zero")]
     Reserved {
-        /// Of what.
+        /// The name of the format.
         what: &'static str,
     },
-    /// Its parts contradict each other.
+    /// The fields contradict each other.
     #[error("a {what} is inconsistent")]
     Unfit {
-        /// What.
+        /// The name of the format.
         what: &'static str,
     },
     /// A kind or version that this program does not know.
     #[error("a {what} has unsupported kind or version {kind:#x}")]
     Unknown {
-        /// What.
+        /// The name of the format.
         what: &'static str,
-        /// Its kind.
+        /// The unsupported kind or version.
         kind: u32,
     },
 }
 
-/// How far rows are: everything up to a place in the log is in them, and nothing behind it.
+/// The log position of a set of rows. They reflect all entries up to this position and none after it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Applied {
     /// The last applied entry; `None` before the first.
     pub position: Option<Position>,
-    /// The members, by these rows.
+    /// The group's membership at that position.
     pub members: Members,
 }
 
 impl Applied {
-    /// Adds to `batch` the rows of table 0 that make it a batch up to `self`; `before` is what the rows say now.
+    /// Adds the rows that store this position and membership (in table 0) to `batch`. `before` is the currently
+    /// stored state.
     pub(crate) fn add_to(&self, batch: &mut Batch, before: &Applied) {
         let mut rows = Vec::with_capacity(2);
         if let Some(position) = self.position {
@@ -82,7 +83,7 @@ impl Applied {
         batch.splice(0..0, rows);
     }
 
-    /// What `rows` say.
+    /// Reads the applied position and the membership from `rows`.
     pub(crate) fn read(rows: &dyn Rows) -> Result<Applied, RowsError> {
         let position = read_position(rows, &APPLIED_KEY)?;
         let members = match rows.get(&MEMBERS_KEY)? {
@@ -93,14 +94,14 @@ impl Applied {
     }
 }
 
-/// The value of a row that names an entry.
+/// Encodes a log position as a row value.
 pub(crate) fn position_row(position: Position) -> Vec<u8> {
     let mut value = vec![VERSION, 0, 0, 0, 0, 0, 0, 0];
     put_position(&mut value, position);
     value
 }
 
-/// The entry that a row of table 0 names, if there is the row.
+/// Reads the log position that is stored under `key`, or `None` if there is no such row.
 pub(crate) fn read_position(rows: &dyn Rows, key: &[u8]) -> Result<Option<Position>, RowsError> {
     const WHAT: &str = "log position row";
     let read = |value: &[u8]| {
@@ -120,23 +121,23 @@ fn damaged(error: FormatError) -> RowsError {
     RowsError(format!("table 0: {error}"))
 }
 
-/// Why rows could not be made durable. What of them is on the disk is unknown: the store must not be used any more.
+/// An error in making rows durable. The state on disk is then unknown, so the store must not be used any more.
 #[derive(Debug, thiserror::Error)]
 pub enum SyncError {
     /// The filesystem failed.
     #[error("cannot write the metadata store in {path}: {source}")]
     Io {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
-        /// How.
+        /// The I/O error.
         source: io::Error,
     },
-    /// Rows that were read for it are damaged.
+    /// The sync read corrupt data.
     #[error("the metadata store in {path} is damaged: {detail}")]
     Damaged {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         detail: String,
     },
     /// The feature level of a snapshot is not supported, or cannot be recorded.
@@ -150,39 +151,41 @@ pub enum SyncError {
     Off,
 }
 
-/// Rows as they were after one batch.
+/// A consistent read view of the rows as of one batch.
 pub trait RowView: Rows + Send + Sync + 'static {
-    /// It has expired, because it lived through too many syncs: what it refused since can be asked of a new one.
+    /// Whether the view has expired because it stayed open for too many syncs. If so, retry failed reads with a new
+    /// view.
     fn is_ended(&self) -> bool;
 }
 
 /// A snapshot that is being received, to replace all rows of a store. Dropping it deletes what was received.
 pub trait Stage: Send + 'static {
-    /// Adds rows; they come in key order. Blocks on the disk.
+    /// Adds rows, which must arrive in key order. Blocks on disk I/O.
     fn put(&mut self, rows: Vec<Row>) -> Result<(), SyncError>;
 
-    /// Makes all of them durable, so that [`RowStore::install`] has little left to do. Blocks on the disk.
+    /// Makes the received rows durable, so that [`RowStore::install`] is quick. Blocks on disk I/O.
     fn sync(&mut self) -> Result<(), SyncError>;
 }
 
-/// Ordered rows that change by whole batches.
+/// An ordered key-value store that is changed by atomic batches.
 ///
-/// A batch is memory until a sync; a crash loses the batches since the last one, whole and from the end. Raft's log
-/// holds them, so nothing else needs to.
+/// A committed batch stays in memory until the next sync. A crash loses only whole batches, and only the most recent
+/// ones. The Raft log can replay them, so the store needs no log of its own.
 pub trait RowStore: Send + Sync + 'static {
-    /// Rows as they were after one batch, for as long as it lives.
+    /// A read view that keeps showing the rows as of one batch.
     type View: RowView;
 
-    /// All rows but those of table 0 as they were after one batch, once through, in key order.
+    /// A single-pass iterator, in key order, over the rows as of one batch. It omits the replica's local rows (table
+    /// 0).
     type Frozen: Iterator<Item = Result<Row, RowsError>> + Send + 'static;
 
     /// See [`RowStore::stage`].
     type Staged: Stage;
 
-    /// The rows after the last batch.
+    /// Opens a read view of the rows as of the last batch.
     fn view(&self) -> Self::View;
 
-    /// How far the rows are: by the last [`RowStore::commit`], or by what was on the disk.
+    /// The log position of the rows: that of the last [`RowStore::commit`], or the one recovered from disk.
     fn applied(&self) -> Applied;
 
     /// The feature level of the rows after the last batch.
@@ -196,28 +199,29 @@ pub trait RowStore: Send + Sync + 'static {
         }
     }
 
-    /// Changes rows, all at once for every view taken later. `applied` becomes theirs in the same batch.
-    /// Not durable on return.
+    /// Applies a batch atomically, and stores `applied` as the new log position in the same batch. Views opened later
+    /// see the changes. Not durable on return.
     fn commit(&self, batch: Batch, applied: Applied) -> Result<(), RowsError>;
 
-    /// Makes every batch that was committed before the call durable, and answers how far that is. Blocks on the disk;
-    /// commits and views go on meanwhile. After an error the store must be given up. A store without room for the batches
-    /// writes nothing and answers how far the last sync got.
+    /// Makes all previously committed batches durable, and returns the durable position. Blocks on disk I/O, while
+    /// commits and reads continue. After an error the store must not be used. If the batches do not fit on the disk,
+    /// this writes nothing and returns the position of the previous sync.
     fn sync(&self) -> Result<Applied, SyncError>;
 
-    /// A snapshot: the rows after the last batch, and how far they are. It does not expire as a view does.
+    /// Takes a snapshot of the rows as of the last batch, and returns it with its log position. Unlike a view, it
+    /// never expires.
     fn freeze(&self) -> Result<(Applied, Self::Frozen), RowsError>;
 
-    /// Begins a snapshot that another replica sends. Blocks on the disk.
+    /// Starts to receive a snapshot from another replica. Blocks on disk I/O.
     fn stage(&self) -> Result<Self::Staged, SyncError>;
 
-    /// Replaces all rows by a received snapshot. Durable on return; a crash before leaves the old rows or the new
-    /// ones. Blocks on the disk. Views of the old rows go on.
+    /// Replaces all rows with a received snapshot. Durable on return; an earlier crash leaves either the old or the
+    /// new rows. Blocks on disk I/O. Open views keep showing the old rows.
     fn install(&self, staged: Self::Staged, applied: Applied) -> Result<(), SyncError>;
 
-    /// The last entry of the snapshot that was installed last: the log need not reach that far.
+    /// The last log entry that the most recently installed snapshot covers. The local log may end before it.
     fn installed(&self) -> Option<Position>;
 
-    /// Bytes of changes that no sync has covered yet, about.
+    /// The approximate size of the changes that are not synced yet.
     fn unsynced_bytes(&self) -> u64;
 }

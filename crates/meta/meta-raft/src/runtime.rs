@@ -1,11 +1,12 @@
-//! The async runtime that Raft runs on: an executor of one thread, deterministic in simulations.
+//! The async runtime for Raft: a single-threaded executor that is deterministic in simulations.
 //!
-//! On the machine the tasks take turns and time is the machine's. In a simulation the next task is drawn by a seed and
-//! time moves only when nothing can run, so one seed gives one trace, whatever the machine does. Both share every
-//! line but the choice and the clock.
+//! In production, ready tasks are polled round-robin and time is real. In a simulation, a seeded random generator
+//! picks the next task, and time is virtual: it advances by a fixed step per poll, and jumps to the next timer when
+//! no task is ready. So a seed always gives the same run. Both modes share all code except the choice of task and the
+//! clock.
 //!
-//! Determinism rests on the set of ready tasks being *ordered*: the draw is from that set, never from the order of
-//! wake-ups, because the channels wake their waiters in an order of their own.
+//! Determinism requires the set of ready tasks to be *ordered*. The next task is picked from that set and never by
+//! wake-up order, because channels wake their waiters in an order that the seed does not control.
 
 mod adapter;
 mod executor;
@@ -19,23 +20,23 @@ pub(crate) use adapter::Rt;
 pub use executor::Executor;
 pub use host::Host;
 
-/// Runs a future as a task of the executor that calls this, until it is done or the executor is dropped.
+/// Spawns a task on the current executor. It runs until it completes or the executor is dropped.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     drop(<Rt as AsyncRuntime>::spawn(task));
 }
 
-/// A random number of the executor that calls this.
+/// Returns a random number from the current executor's generator.
 pub fn draw() -> u64 {
     executor::random()
 }
 
-/// The time of the executor that calls this; on other threads the machine's, which is that of executors outside
-/// simulations.
+/// Returns the current executor's time. On a thread without an executor it returns the real monotonic time, which
+/// executors also use outside simulations.
 pub(crate) fn now() -> Duration {
     executor::now()
 }
 
-/// Resolves after `span` in the time of the executor that calls this.
+/// Sleeps for `span` on the current executor's clock.
 pub fn sleep(span: Duration) -> impl Future<Output = ()> + Send {
     <Rt as AsyncRuntime>::sleep(span)
 }

@@ -1,34 +1,37 @@
-//! Logs that begin behind a snapshot: of a new replica, of one that goes on without its quorum, and of a restored
-//! backup.
+//! Writes the initial log records for a new replica, for a restored backup, and for a replica that must continue
+//! after losing its quorum.
 
 use crate::log::{Contents, JournalLog, LogBackend, LogError, Recovered};
 use crate::members::Members;
 use crate::record::{Ballot, Payload, Position, Record};
 use crate::rows::Applied;
 
-/// What rows say that hold all up to `position`, in a group whose only voter is replica `id`.
+/// Returns the applied state for rows that reflect the log up to `position`, with replica `id` as the only voter.
 pub fn seeded(position: Position, id: u64) -> Applied {
     Applied { position: Some(position), members: Members::only(id, String::new(), Some(position)) }
 }
 
-/// Writes into the log of replica `id`, which has no entries, that everything up to `position` is in the rows and gone. Durable on return.
+/// Initializes the empty log of replica `id` for restored rows, by marking all entries up to `position` as purged.
+/// Durable on return.
 ///
-/// What the group decided behind `position` before is forgotten, so it goes on in a later term than that one.
+/// Any entries that the old group committed after `position` are lost, so the replica continues in a later term.
 pub async fn seed_log(log: &mut JournalLog, group: u32, position: Position, id: u64) -> Result<(), LogError> {
     let vote = Record::Vote(Ballot { term: position.term + 1, node: id, committed: false });
     let purge = Record::Purge { upto: position, last: position.index };
     log.append(vec![vote.encode(group), purge.encode(group)]).await.map(|_| ())
 }
 
-/// Writes into the empty log of a new replica that it has not voted. Durable on return.
+/// Initializes the empty log of a new replica with a vote for term 0, which means that it has not voted. Durable on
+/// return.
 pub async fn begin_log(log: &mut JournalLog, group: u32, id: u64) -> Result<(), LogError> {
     let vote = Record::Vote(Ballot { term: 0, node: id, committed: false });
     log.append(vec![vote.encode(group)]).await.map(|_| ())
 }
 
-/// Forces a new membership: adds to a log with these records that replica `id` is the only one from now on, and then an
-/// entry with `commands`. `installed` is [`RowStore::installed`](crate::RowStore::installed). Durable on return; answers the
-/// last entry before, `None` if there is none.
+/// Forces replica `id` to become the only member, by appending a membership entry and then an entry with `commands`.
+/// `records` is the current content of the log, and `installed` is
+/// [`RowStore::installed`](crate::RowStore::installed). Durable on return. Returns the previous last entry; if there
+/// is none, nothing is written.
 pub async fn make_only(
     log: &mut JournalLog,
     group: u32,
@@ -46,7 +49,7 @@ pub async fn make_only(
         let position = Position { term, index: last.index + after };
         Record::Entry { position, payload }
     };
-    // The log of a replica that has just got a snapshot may end before it.
+    // If the replica has just installed a snapshot, its log may end before the snapshot's position.
     let is_behind = contents.last().is_none_or(|end| end.index < last.index);
     let purge = is_behind.then_some(Record::Purge { upto: last, last: last.index });
     let members = entry(1, Payload::Members(Members::only(id, String::new(), None)));

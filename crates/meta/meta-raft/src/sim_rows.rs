@@ -10,11 +10,12 @@ use crate::rows::{Applied, Row, RowStore, RowView, Stage, SyncError};
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A simulated disk with rows. Clones are the same disk.
+/// A row store on a simulated disk. Clones share the same disk.
 #[derive(Clone, Default)]
 pub struct SimRows {
     shared: Arc<Mutex<Shared>>,
-    /// Which start of the machine this handle is from; a handle from before a crash is dead.
+    /// The boot of the simulated machine that this handle belongs to. Handles from before a crash can no longer
+    /// write.
     start: u64,
 }
 
@@ -23,19 +24,19 @@ struct Shared {
     rows: Arc<Map>,
     applied: Applied,
     unsynced: u64,
-    /// What the disk has of each row that has changed since the last sync; `None` if it does not have the row.
+    /// The on-disk value of each row that has changed since the last sync, or `None` if the row is not on disk.
     durable: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     synced: Applied,
     start: u64,
-    /// The last entry of the snapshot that was installed last.
+    /// The last log entry that the most recently installed snapshot covers.
     installed: Option<Position>,
     history: Option<History>,
-    /// Syncs until one is cut off by a crash before it took effect.
+    /// The number of syncs that succeed before one fails without effect, as in a power cut.
     fail_after: Option<u64>,
     syncs: u64,
 }
 
-/// What a disk held at each moment.
+/// The recorded contents of the store after each sync and after each batch.
 struct History {
     now: Box<dyn Fn() -> u64 + Send>,
     synced: Vec<(u64, Arc<Map>, Applied)>,
@@ -48,8 +49,8 @@ impl SimRows {
         SimRows::default()
     }
 
-    /// A power cut: batches since the last sync are gone. Answers a handle for the next start, and how many rows
-    /// changed by it.
+    /// Simulates a power cut, which loses all batches since the last sync. Returns a handle for the next boot, and
+    /// the number of rows whose value was lost.
     pub fn crash(&self) -> (SimRows, usize) {
         let mut shared = self.lock();
         let Shared { rows, durable, .. } = &mut *shared;
@@ -69,7 +70,8 @@ impl SimRows {
         (SimRows { shared: self.shared.clone(), start: shared.start }, lost)
     }
 
-    /// From now on remembers what every batch and every sync made; `now` names the moment of a sync, never falling.
+    /// Starts recording the rows after every batch and every sync. `now` timestamps each sync and must never
+    /// decrease.
     pub fn record_history(&self, now: impl Fn() -> u64 + Send + 'static) {
         let mut shared = self.lock();
         assert!(shared.durable.is_empty(), "a history begins with synced rows");
@@ -77,8 +79,8 @@ impl SimRows {
         shared.history = Some(History { now: Box::new(now), synced, committed: Vec::new() });
     }
 
-    /// A disk as a power cut would have left it just before `moment`: with the last sync that was done at an earlier one.
-    /// `None` if that was not recorded.
+    /// Returns the store as a power cut just before `moment` would have left it, that is, as of the last earlier
+    /// sync. Returns `None` if no history was recorded.
     pub fn cut_before(&self, moment: u64) -> Option<SimRows> {
         let shared = self.lock();
         let synced = &shared.history.as_ref()?.synced;
@@ -88,7 +90,7 @@ impl SimRows {
         Some(SimRows { shared: Arc::new(Mutex::new(cut)), start: 0 })
     }
 
-    /// The rows after each batch that was recorded, by the index of its entry.
+    /// Returns the rows after each recorded batch, with the index of the batch's log entry.
     pub fn states(&self) -> Vec<(u64, SimView)> {
         let shared = self.lock();
         let committed = shared.history.iter().flat_map(|history| &history.committed);
@@ -136,7 +138,7 @@ impl RowView for SimView {
     }
 }
 
-/// All rows of one moment.
+/// An iterator over a snapshot of simulated rows.
 pub struct SimFrozen(std::collections::btree_map::IntoIter<Vec<u8>, Vec<u8>>);
 
 impl Iterator for SimFrozen {
@@ -147,7 +149,7 @@ impl Iterator for SimFrozen {
     }
 }
 
-/// Rows that another replica sends.
+/// A simulated snapshot that is being received from another replica.
 #[derive(Default)]
 pub struct SimStaged(Map);
 

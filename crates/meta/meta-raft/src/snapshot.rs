@@ -1,4 +1,17 @@
-//! Snapshot transfer: all rows are sent from one replica to another, part by part.
+//! Snapshot transfer: sends all rows to a replica that can no longer catch up from the leader's log.
+//!
+//! The sender iterates over a frozen copy of the rows in key order, and sends one part at a time. Every part carries
+//! a random transfer ID and a sequence number. The last part adds the membership and the total number of rows.
+//!
+//! The receiver writes the parts to a staging area next to its current rows, which stay in use meanwhile. It receives
+//! one transfer at a time:
+//!
+//! - A repeated part is acknowledged and ignored, so the sender can retry after a lost response.
+//! - Part 0 of another transfer discards the unfinished transfer.
+//! - Any other unexpected part is refused, and the sender starts again.
+//!
+//! After the last part, the receiver syncs the staged rows and checks their count. Only then does Raft install them,
+//! which replaces all rows atomically. A crash before that leaves the old rows.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,7 +28,7 @@ use crate::record::{Ballot, Position};
 use crate::rows::{Applied, Row, RowStore, Stage, SyncError};
 use crate::runtime::{Rt, draw};
 
-/// Bytes of rows with which a part is sent. One more row always fits a message.
+/// A snapshot part is sent once its rows reach this size. The row that crosses the limit still fits in a message.
 const PART_BYTES: usize = 256 << 10;
 
 /// A snapshot that is being sent.
@@ -27,11 +40,11 @@ pub(crate) struct Sending<R: RowStore> {
     level: u32,
     members: Members,
     count: u64,
-    /// What was not read yet; `None` behind the last part.
+    /// The rows that remain to be sent, or `None` after the last part.
     rows: Option<R::Frozen>,
 }
 
-/// The members that a snapshot names.
+/// Extracts the membership from a snapshot's metadata.
 pub(crate) fn members_in(meta: &SnapshotMetaOf<Types>) -> Members {
     let stored = &meta.last_membership;
     members_of(stored.membership(), stored.log_id().map(Into::into))
@@ -49,10 +62,10 @@ impl<R: RowStore> Sending<R> {
         Sending { ballot, snapshot: draw(), number: 0, position, level, members, count: 0, rows: Some(rows) }
     }
 
-    /// The next part, `None` behind the last one.
+    /// Returns the next part, or `None` after the last part.
     pub(crate) async fn next(&mut self) -> Result<Option<Part>, Unreachable> {
         let Some(rows) = self.rows.take() else { return Ok(None) };
-        // It reads from the disk.
+        // Reading the rows blocks on disk I/O.
         let read = Rt::spawn_blocking(move || read_part::<R>(rows)).await;
         let unreadable =
             |error: &dyn std::error::Error| Unreachable(format!("cannot read the local snapshot: {error}"));
@@ -70,7 +83,7 @@ impl<R: RowStore> Sending<R> {
     }
 }
 
-/// Whether a row is that of a command slot (docs/FORMATS/rows.md).
+/// Whether a row stores a command slot (docs/FORMATS/rows.md).
 fn is_slot((key, _): &Row) -> bool {
     key.get(5) == Some(&b'T')
 }
@@ -90,10 +103,10 @@ fn read_part<R: RowStore>(mut rows: R::Frozen) -> Result<Read<R>, RowsError> {
     Ok((part, Some(rows)))
 }
 
-/// Receives a snapshot part by part. One at a time.
+/// Receives snapshots part by part, one transfer at a time.
 pub(crate) struct Receiving<R: RowStore> {
     rows: Arc<R>,
-    /// Away while a part is being written.
+    /// The transfer in progress. It is taken out while a part is being written.
     now: Mutex<Option<Incoming<R>>>,
 }
 
@@ -104,11 +117,11 @@ struct Incoming<R: RowStore> {
     staged: R::Staged,
 }
 
-/// What becomes of a part.
+/// The result of receiving a snapshot part.
 pub(crate) enum Received<R: RowStore> {
-    /// It is kept; others follow.
+    /// The part is stored, and more parts follow.
     More,
-    /// All rows are here.
+    /// The snapshot is complete and ready to be installed.
     All(R::Staged, Applied),
 }
 
@@ -125,18 +138,18 @@ impl<R: RowStore> Receiving<R> {
         *self.now.lock().unwrap_or_else(PoisonError::into_inner) = Some(incoming);
     }
 
-    /// Adds a part. An error says why it does not fit; then all have to be sent again.
+    /// Stores a snapshot part. After an error, the sender must restart the transfer.
     pub(crate) async fn add(&self, part: Part) -> Result<Received<R>, String> {
         let before = self.take();
         let mut incoming = match before {
             Some(before) if before.snapshot == part.snapshot && part.number < before.next => {
-                // A copy of one that is here.
+                // This is a retry of a part that is already stored.
                 self.keep(before);
                 return Ok(Received::More);
             }
             Some(before) if before.snapshot == part.snapshot && part.number == before.next => before,
             other if part.number == 0 => {
-                // First: both would take their space.
+                // Delete the abandoned transfer first, so that the two do not use disk space at the same time.
                 drop(other);
                 let rows = Arc::clone(&self.rows);
                 let staged = Rt::spawn_blocking(move || rows.stage()).await;
@@ -150,13 +163,15 @@ impl<R: RowStore> Receiving<R> {
                 return Err("received a snapshot part out of order".into());
             }
         };
+        debug_assert_eq!(incoming.next, part.number, "snapshot parts are stored in order, each once");
         incoming.next += 1;
         incoming.count += part.rows.len() as u64;
         let (position, end) = (part.position, part.end);
         let is_last = end.is_some();
         let written = Rt::spawn_blocking(move || {
             incoming.staged.put(part.rows)?;
-            // Before Raft is asked to install them: it neither votes nor answers until that is done.
+            // Sync before Raft installs the snapshot, because Raft neither votes nor responds during the
+            // installation.
             if is_last {
                 incoming.staged.sync()?;
             }

@@ -1,4 +1,4 @@
-//! The end of a partition: one reason, which every waiting call gets.
+//! The shutdown of a partition. The first reason is recorded, and every waiting caller receives it.
 
 use std::sync::Arc;
 
@@ -8,18 +8,18 @@ use tokio::sync::watch;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct Stopped {
-    /// One sentence.
+    /// A one-sentence description of the cause.
     pub reason: Arc<str>,
-    /// It was asked to stop, and everything that it had answered is in its log.
+    /// Whether this was a requested, clean shutdown, with every acknowledged command in the log.
     pub closed: bool,
 }
 
-/// Called when the log cannot be written, before any waiting call gets an error: it may end the process, so that no
-/// caller sees that error, and another process opens the log anew. Not called for rows that cannot be read: another
-/// process would read the same.
+/// A callback for when the log cannot be written. It runs before any waiting caller gets an error. It may exit the
+/// process, so that callers never see the error and a new process reopens the log. It is not called for unreadable
+/// rows, which a new process could not read either.
 pub type OnFailure = Arc<dyn Fn(&Stopped) + Send + Sync>;
 
-/// Ends a partition, once.
+/// A shared handle that stops a partition. Only the first stop takes effect.
 #[derive(Clone)]
 pub(crate) struct Stop {
     state: Arc<watch::Sender<Option<Stopped>>>,
@@ -31,7 +31,7 @@ impl Stop {
         Stop { state: Arc::new(watch::Sender::new(None)), on_failure }
     }
 
-    /// Stops because the log cannot be written.
+    /// Calls the failure callback and stops the partition, because the log cannot be written.
     pub(crate) fn cannot_write(&self, reason: impl Into<Arc<str>>) {
         let reason = reason.into();
         if self.stopped().is_none() {
@@ -40,7 +40,7 @@ impl Stop {
         self.fail(reason);
     }
 
-    /// Stops for a failure; the first reason stays.
+    /// Stops the partition because of a failure. An earlier reason is not overwritten.
     pub(crate) fn fail(&self, reason: impl Into<Arc<str>>) {
         let stopped = Stopped { reason: reason.into(), closed: false };
         if self.set(stopped.clone()) {
@@ -48,7 +48,7 @@ impl Stop {
         }
     }
 
-    /// Stops because it was asked to.
+    /// Marks the partition as cleanly shut down.
     pub(crate) fn close(&self) {
         self.set(Stopped { reason: "it was shut down".into(), closed: true });
     }
@@ -61,17 +61,18 @@ impl Stop {
         })
     }
 
-    /// Why it stopped, if it did.
+    /// The reason why the partition stopped, or `None` if it is running.
     pub(crate) fn stopped(&self) -> Option<Stopped> {
         self.state.borrow().clone()
     }
 
-    /// Why it stopped; for callers that saw it end without a reason.
+    /// The reason why the partition stopped, for callers that found its channels closed. If none was recorded, it
+    /// says that the thread exited.
     pub(crate) fn reason(&self) -> Stopped {
         self.stopped().unwrap_or_else(|| Stopped { reason: "its thread exited".into(), closed: false })
     }
 
-    /// Resolves when it stops.
+    /// Waits until the partition stops.
     pub(crate) async fn wait(&self) -> Stopped {
         let mut receiver = self.state.subscribe();
         match receiver.wait_for(Option::is_some).await {

@@ -1,53 +1,53 @@
-//! Storage for the records of the Raft log: the interface, its errors, and one in memory.
+//! The storage backend of the Raft log: its interface, its errors, and an in-memory implementation.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::rows::FormatError;
 
-/// Why the log cannot be read or written. It must not be used any more.
+/// An error in reading or writing the log. The log must not be used afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// A record is not what this program writes.
+    /// A record cannot be decoded.
     #[error("invalid log record at {lsn:#x}: {source}")]
     Format {
-        /// Where its batch begins.
+        /// The log sequence number (LSN) of the record's batch.
         lsn: u64,
-        /// What is wrong.
+        /// The decoding error.
         source: FormatError,
     },
-    /// Entries do not follow one another.
+    /// The entry indexes are not consecutive.
     #[error("found log entry {found} at {lsn:#x}, expected entry {expected}")]
     Gap {
-        /// Where the batch begins.
+        /// The log sequence number (LSN) of the entry's batch.
         lsn: u64,
-        /// Which index belongs there.
+        /// The index that should come next.
         expected: u64,
-        /// Which is there.
+        /// The index that was found instead.
         found: u64,
     },
-    /// A record names an entry before it that is not there.
+    /// A purge mark refers to an earlier entry that is missing from the log.
     #[error("log entries are missing before {lsn:#x}: the last is {found}, expected {expected}")]
     Lost {
-        /// Where the record's batch begins.
+        /// The log sequence number (LSN) of the mark's batch.
         lsn: u64,
-        /// The entry that it names.
+        /// The index of the entry that the mark refers to.
         expected: u64,
-        /// The last that was found before it.
+        /// The index of the last entry that was found before the mark.
         found: u64,
     },
     /// A record belongs to a group that this process does not run.
     #[error("the log record at {lsn:#x} belongs to unknown Raft group {group}")]
     Group {
-        /// Where the batch begins.
+        /// The log sequence number (LSN) of the record's batch.
         lsn: u64,
-        /// Which group.
+        /// The group number in the record.
         group: u32,
     },
-    /// An entry is larger than a batch of the log can be.
+    /// An entry does not fit in one log batch.
     #[error("an entry of {bytes} bytes is too large for a log batch")]
     TooLarge {
-        /// Its size.
+        /// The size of the entry.
         bytes: usize,
     },
     /// The log cannot be opened, or is damaged.
@@ -56,47 +56,47 @@ pub enum LogError {
     /// The log is full, or does not accept the batch.
     #[error(transparent)]
     Append(#[from] journal::AppendError),
-    /// Its disk failed.
+    /// The log's disk failed.
     #[error("I/O error on the log: {0}")]
     Disk(#[from] device::IoError),
 }
 
-/// One record as it was found.
+/// A record that recovery has read from the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// Where its batch begins.
+    /// The log sequence number (LSN) of the record's batch.
     pub lsn: u64,
-    /// Its type.
+    /// The record type.
     pub kind: u16,
-    /// Its body.
+    /// The encoded record.
     pub body: Vec<u8>,
 }
 
 /// Append-only storage of records. Only one call is in flight at a time.
 pub trait LogBackend: Send + 'static {
-    /// Writes records behind all earlier ones and answers where the first of their batches begins. They are durable
-    /// on return.
+    /// Appends records and returns the log sequence number (LSN) of the first batch. The records are durable on
+    /// return.
     fn append(&mut self, records: Vec<(u16, Vec<u8>)>) -> impl Future<Output = Result<u64, LogError>> + Send;
 
-    /// Frees the log before `lsn`: nothing there is needed any more, and its space may be reused. Not durable by
-    /// itself.
+    /// Allows the space before `lsn` to be reused. This call alone is not durable: recovery may find those records
+    /// again.
     fn free_before(&mut self, lsn: u64) -> impl Future<Output = Result<(), LogError>> + Send;
 
-    /// Writes a mark that everything appended is durable, while there is nothing else to write: so that damage to the
-    /// last records cannot pass for a torn tail.
+    /// Writes a marker that says that all earlier records are durable. Called when the log is idle, so that recovery
+    /// cannot mistake damage to the last records for a torn write.
     fn stamp(&mut self) -> impl Future<Output = Result<(), LogError>> + Send;
 
-    /// Bytes that are in use.
+    /// The number of log bytes in use.
     fn used(&self) -> u64;
 
-    /// Bytes that can be in use.
+    /// The size of the log in bytes.
     fn capacity(&self) -> u64;
 
-    /// The longest body of a record.
+    /// The maximum size of a record body in bytes.
     fn record_max(&self) -> usize;
 }
 
-/// Records in memory, for tests of what is above. Clones are the same log.
+/// An in-memory log, for tests of the higher layers. Clones share the same log.
 #[derive(Clone)]
 pub struct MemoryLog {
     records: Arc<Mutex<Vec<Recovered>>>,
@@ -110,12 +110,12 @@ impl Default for MemoryLog {
 }
 
 impl MemoryLog {
-    /// An empty one for so many bytes.
+    /// Creates an empty log of `capacity` bytes.
     pub fn with_capacity(capacity: u64) -> MemoryLog {
         MemoryLog { records: Arc::default(), capacity }
     }
 
-    /// What is in it.
+    /// Returns a copy of all records in the log.
     pub fn records(&self) -> Vec<Recovered> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -1,4 +1,4 @@
-//! The Raft log on a disk, in the journal's batches: a torn tail is dropped at the start.
+//! The Raft log on disk, stored as journal batches. Opening the log discards a torn tail.
 
 use std::sync::Arc;
 
@@ -8,34 +8,34 @@ use journal::{AppendError, Batch, Log, Lsn, Recovery, Room, Shape, Start};
 use super::{LogBackend, LogError, Recovered};
 use crate::rows::FormatError;
 
-/// Bytes of a batch that its header and one record's header take, at most.
+/// The maximum size of a batch header plus one record header.
 const OVERHEAD: usize = 128;
 
-/// Raft's records in a journal of their own.
+/// A Raft log that is stored in a dedicated journal.
 pub struct JournalLog {
     log: Log,
 }
 
 impl JournalLog {
-    /// Opens the log and gives all that it holds. A torn tail, which was never acknowledged, is dropped for good;
-    /// anything else that is missing or damaged is an error.
+    /// Opens the log and returns all its records. A torn tail was never acknowledged, and is discarded permanently.
+    /// Any other missing or damaged data is an error.
     pub async fn open(
         dev: Arc<dyn BlockDev>,
         shape: Shape,
     ) -> Result<(JournalLog, Vec<Recovered>), LogError> {
         let (log, recovery) = Log::open(dev, shape, Start::Oldest).await?;
         let records = read_all(recovery).await?;
-        // What was found is durable now: opening flushed it.
+        // Opening the journal flushed it, so all recovered records are durable.
         log.flushed(log.end());
         Ok((JournalLog { log }, records))
     }
 
-    /// All that a log holds, without opening it: nothing is written.
+    /// Reads all records of a log without writing to it.
     pub async fn read(dev: Arc<dyn BlockDev>, shape: Shape) -> Result<Vec<Recovered>, LogError> {
         read_all(Recovery::read(dev, shape, Start::Oldest).await?).await
     }
 
-    /// Writes batches one behind the other and waits until all are durable.
+    /// Writes the batches in order, waits until all are durable, and returns the LSN of the first.
     async fn write(&self, batches: Vec<Batch>, room: Room) -> Result<Lsn, LogError> {
         let mut first = None;
         let mut appends = Vec::with_capacity(batches.len());
@@ -73,7 +73,7 @@ async fn read_all(mut recovery: Recovery) -> Result<Vec<Recovered>, LogError> {
 impl LogBackend for JournalLog {
     async fn append(&mut self, records: Vec<(u16, Vec<u8>)>) -> Result<u64, LogError> {
         let (mut batches, mut batch) = (Vec::new(), self.log.batch());
-        // Records that free space may use the reserve.
+        // A write without entries may use the journal's reserve, because purge marks are needed to free space.
         let mut room = Room::Reserve;
         for (kind, body) in records {
             if kind == crate::record::ENTRY {
@@ -96,7 +96,8 @@ impl LogBackend for JournalLog {
 
     async fn stamp(&mut self) -> Result<(), LogError> {
         match self.write(vec![self.log.batch()], Room::Ordinary).await {
-            // A full log needs no stamp: the record that makes room also says that what came before it is durable.
+            // A full log needs no marker: the purge mark that frees space also proves that earlier records are
+            // durable.
             Ok(_) | Err(LogError::Append(AppendError::LogFull { .. })) => Ok(()),
             Err(error) => Err(error),
         }

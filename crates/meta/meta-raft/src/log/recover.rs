@@ -1,4 +1,4 @@
-//! Recovery of the Raft log: a group's entries, vote and purge mark, from its records in order.
+//! Recovery of the Raft log: rebuilds a group's entries, vote and purge mark by replaying its records.
 
 use std::collections::VecDeque;
 
@@ -10,25 +10,26 @@ use crate::record::{Ballot, Position, Record};
 #[derive(Clone)]
 pub(crate) struct Logged {
     pub(crate) entry: EntryT,
-    /// Where its batch begins; `u64::MAX` until it is durable.
+    /// The LSN of the entry's batch, or `u64::MAX` until the entry is durable.
     pub(crate) lsn: u64,
-    /// Bytes of its record.
+    /// The size of the entry's record.
     pub(crate) bytes: u64,
 }
 
-/// What the log holds of one group.
+/// The in-memory state of one group's log.
 #[derive(Clone, Default)]
 pub(crate) struct Contents {
-    /// The last entry that is gone because the synced rows hold it.
+    /// The last purged entry. The synced rows contain its effect.
     pub(crate) purged: Option<Position>,
-    /// All entries behind `purged`, in order without a gap.
+    /// All entries after `purged`, in order and without a gap.
     pub(crate) entries: VecDeque<Logged>,
     pub(crate) vote: Option<Ballot>,
-    /// Where the last durable vote was written.
+    /// The LSN of the last durable vote.
     pub(crate) vote_lsn: Option<u64>,
-    /// Where the mark of `purged` was written; `None` if there is none, or it is on its way.
+    /// The LSN of the purge mark for `purged`. `None` if there is no mark, or if it is not durable yet.
     pub(crate) purge_lsn: Option<u64>,
-    /// Truncations that are not durable yet: until then a restart needs what they void.
+    /// The number of truncations that are not durable yet. Until they are, recovery needs the entries that they
+    /// remove.
     pub(crate) truncations: u32,
 }
 
@@ -38,7 +39,7 @@ impl Contents {
         self.first() + self.entries.len() as u64
     }
 
-    /// The index of the first entry that is or would be there.
+    /// The index of the first unpurged entry, whether or not that entry exists yet.
     pub(crate) fn first(&self) -> u64 {
         self.purged.map_or(0, |purged| purged.index + 1)
     }
@@ -48,14 +49,14 @@ impl Contents {
         self.entries.back().map(|logged| logged.entry.log_id.into()).or(self.purged)
     }
 
-    /// Drops what is behind `keep`.
+    /// Removes the entries after `keep`, or all entries if `keep` is `None`.
     pub(crate) fn truncate(&mut self, keep: Option<Position>) {
         let first = self.first();
         let keep = keep.map_or(0, |keep| keep.index + 1);
         self.entries.truncate(keep.saturating_sub(first) as usize);
     }
 
-    /// Drops what is up to `upto`.
+    /// Removes the entries up to and including `upto`.
     pub(crate) fn purge(&mut self, upto: Position) {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return;
@@ -63,24 +64,29 @@ impl Contents {
         let gone = (upto.index + 1 - self.first()).min(self.entries.len() as u64);
         self.entries.drain(..gone as usize);
         self.purged = Some(upto);
+        debug_assert!(
+            self.entries.front().is_none_or(|logged| logged.entry.log_id.index == self.first()),
+            "the entries start right after the last purged entry"
+        );
     }
 
-    /// The first place in the log that this group still needs.
+    /// The lowest LSN that recovery of this group still needs.
     pub(crate) fn needed_from(&self) -> u64 {
         let entries = self.entries.front().map_or(u64::MAX, |logged| logged.lsn);
         entries.min(self.vote_lsn.unwrap_or(u64::MAX)).min(self.purge_lsn.unwrap_or(u64::MAX))
     }
 
-    /// Takes the records of the log, in order. `group` is the only one that may occur.
+    /// Rebuilds the state by replaying `records` in order. A record of a group other than `group` is an error.
     pub(crate) fn read(
         group: u32,
         records: impl IntoIterator<Item = Recovered>,
     ) -> Result<Contents, LogError> {
         let mut contents = Contents::default();
-        // Where the group's oldest records were reused, entries begin anywhere: the purge mark that licensed it
-        // stands further on. Entries below a mark are gone whatever is left of them.
+        // If the oldest records were overwritten, the entries can start at any index, and the purge mark that allowed
+        // this comes later in the log. So gaps at the start are checked only at the end. A mark discards any entries
+        // that remain below it.
         let mut early: VecDeque<Logged> = VecDeque::new();
-        // Entries that a mark names and that are not there; a later mark may say that they were purged.
+        // Set if a purge mark refers to missing entries. That is no error if a later mark purges them.
         let mut lost = None;
         for Recovered { lsn, kind, body } in records {
             let (of, record) =
@@ -102,7 +108,7 @@ impl Contents {
                     while early.back().is_some_and(|logged| logged.entry.log_id.index >= keep) {
                         early.pop_back();
                     }
-                    // What is void need not be there.
+                    // Missing entries do not matter if this truncation removes them.
                     lost = lost.filter(|(_, _, found): &(u64, u64, u64)| found + 1 < keep);
                 }
                 Record::Purge { upto, last } => {
@@ -135,7 +141,7 @@ impl Contents {
     }
 }
 
-/// Puts an entry behind the others, or in the place of the one with its index.
+/// Appends an entry, or replaces the entry that has the same index.
 fn put(entries: &mut VecDeque<Logged>, logged: Logged, lsn: u64) -> Result<(), LogError> {
     let index = logged.entry.log_id.index;
     let Some(first) = entries.front().map(|first| first.entry.log_id.index) else {

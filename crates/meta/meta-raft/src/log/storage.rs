@@ -1,4 +1,4 @@
-//! The log of one group behind openraft's storage interface: append, truncate, purge, vote.
+//! Implements openraft's log storage interface for one group: append, truncate, purge and vote.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,10 +16,10 @@ use super::writer::{Done, Job, LogShared};
 use crate::raft_types::{EntryT, LogIdT, Types, VoteT, payload_of};
 use crate::record::{Position, Record};
 
-/// The most entries that one read for replication answers.
+/// The maximum number of entries that one read for replication returns.
 const READ_ENTRIES: usize = 64;
 
-/// The most bytes that one read for replication answers, but for a single entry.
+/// The maximum number of bytes that one read for replication returns, unless a single entry is larger.
 const READ_BYTES: u64 = 1 << 20;
 
 /// The log of one group.
@@ -42,13 +42,15 @@ impl GroupLog {
         durable.await.map_err(|_| io::Error::other("the log has stopped"))?
     }
 
-    /// Writes the marks anew and frees all before them that is not needed. Not durable on return.
+    /// Rewrites the purge mark and the vote at the end of the log, so that the space before the oldest entry can be
+    /// freed. Not durable on return.
     pub(crate) async fn tidy(&self) -> io::Result<()> {
         let records = {
             let contents = self.shared.contents();
             let first = contents.entries.front().map_or(u64::MAX, |logged| logged.lsn);
             if contents.needed_from() == first {
-                // The marks hold nothing back. Written again and again, while Raft cannot purge yet, they would fill the log.
+                // Rewriting the marks would free no space. Doing it repeatedly while Raft cannot purge would fill the
+                // log.
                 return Ok(());
             }
             marks(&contents)
@@ -56,15 +58,18 @@ impl GroupLog {
         self.send(records, Done::Free).await
     }
 
-    /// A leader may send what follows a snapshot before its installation has let the log be purged. Then that comes first:
-    /// without it the entries would lie behind a gap.
+    /// Returns the records that must precede an append that starts at index `first`.
+    ///
+    /// A leader may send the entries that follow a snapshot before the log has been purged up to that snapshot, which
+    /// would leave a gap. In that case, this waits until the snapshot is installed, purges the log, and returns the
+    /// marks.
     async fn after_snapshot(&self, first: u64) -> Vec<Record> {
         if first <= self.shared.contents().next() {
             return Vec::new();
         }
         let mut installed = self.shared.installed.subscribe();
         let is_before = |installed: &Option<Position>| installed.is_some_and(|at| at.index + 1 >= first);
-        // The sender lives as long as this does.
+        // Cannot fail: `self` keeps the channel's sender alive.
         let upto = installed.wait_for(is_before).await.ok().and_then(|upto| *upto);
         let mut contents = self.shared.contents();
         if let Some(upto) = upto {
@@ -102,7 +107,7 @@ impl GroupLog {
     }
 }
 
-/// What is still to be known when everything before these records is freed: the purge, and the vote.
+/// The records that must survive when earlier log space is freed: the purge mark and the vote.
 fn marks(contents: &Contents) -> Vec<Record> {
     let last = contents.last().map_or(0, |last| last.index);
     let purge = contents.purged.map(|upto| Record::Purge { upto, last });
@@ -191,12 +196,12 @@ impl RaftLogStorage<Types> for GroupLog {
             record = keep.map(|keep| Position { index: keep.index.saturating_sub(1), ..keep });
         }
         self.write(vec![Record::Truncate(record)]).await?;
-        // All before it was written before.
+        // Records are written in order, so all entries that the truncation keeps are durable too.
         self.shared.durable.send_replace(keep);
         Ok(())
     }
 
-    /// Not durable on return: until the mark is, the entries are still there.
+    /// Not durable on return. The entries stay on disk until the purge mark is durable.
     async fn purge(&mut self, log_id: LogIdT) -> Result<(), io::Error> {
         let upto = Position::from(log_id);
         self.shared.purges.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Group commit of the Raft log: the one task that writes it, and the queue before it.
+//! Group commit for the Raft log: the single writer task and its queue.
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -16,16 +16,16 @@ use crate::record::{Position, Record};
 use crate::runtime::Rt;
 use crate::stop::Stop;
 
-/// The most bytes of records that are written at once.
+/// The writer stops adding jobs to a write once it has collected this many bytes.
 const ROUND: usize = 512 * 1024;
 
-/// After so long without records a stamp says that the last ones are durable.
+/// After this idle time, the writer appends a marker that says that the last records are durable.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// Jobs that may wait for the writer.
+/// The capacity of the writer's job queue.
 pub(crate) const QUEUE: usize = 1024;
 
-/// What happens when a job is durable.
+/// The action to take once a job's records are durable.
 pub(crate) enum Done {
     /// openraft's callback is called.
     Flushed(IOFlushed<Types>),
@@ -33,29 +33,29 @@ pub(crate) enum Done {
     Waiter(oneshot::Sender<io::Result<()>>),
     /// The log before the oldest record that is still needed is freed.
     Free,
-    /// Nothing.
+    /// No action.
     Nothing,
 }
 
-/// Records to be written in one go.
+/// Records that are written together.
 pub(crate) struct Job {
     pub(crate) records: Vec<Record>,
     pub(crate) done: Done,
 }
 
-/// What openraft's side and the writer share about one group.
+/// The state of one group's log that openraft's storage calls share with the writer task.
 pub(crate) struct LogShared {
     pub(crate) group: u32,
     contents: Mutex<Contents>,
     /// The last entry that is durable.
     pub(crate) durable: watch::Sender<Option<Position>>,
-    /// Bytes of the log's space that are in use, and how many there are.
+    /// The log's used bytes and its capacity.
     pub(crate) space: watch::Sender<(u64, u64)>,
-    /// How often entries were purged.
+    /// The number of purges since the log was opened.
     pub(crate) purges: AtomicU64,
-    /// The last entry of the snapshot that was installed last.
+    /// The last entry that the most recently installed snapshot covers.
     pub(crate) installed: watch::Sender<Option<Position>>,
-    /// A replica that lacks an entry before this index gets a snapshot.
+    /// The first index that is still replicated from the log. A replica that needs an earlier entry gets a snapshot.
     pub(crate) sent_from: watch::Sender<u64>,
 }
 
@@ -74,8 +74,8 @@ impl LogShared {
         })
     }
 
-    /// Gives up sending entries of the older half of the log, of those up to `synced`: as long as a slow replica is sent them
-    /// they are not purged.
+    /// Stops replicating the older half of the log, but no entry after `synced`. Entries cannot be purged while they
+    /// are being sent to a slow replica.
     pub(crate) fn give_up_old(&self, synced: u64) {
         let half = {
             let contents = self.contents();
@@ -87,16 +87,17 @@ impl LogShared {
         });
     }
 
-    /// Returns once there is room for entries of a leader, whose own log may be purged sooner.
+    /// Waits until at most 7/8 of the log is in use. A follower needs this because the leader may purge its own log
+    /// sooner and keep sending entries.
     pub(crate) async fn has_room(&self) {
         let has_room = |(used, capacity): &(u64, u64)| *used <= capacity / 8 * 7;
-        // The sender lives as long as this does.
+        // Cannot fail: `self` keeps the channel's sender alive.
         let _ = self.space.subscribe().wait_for(has_room).await;
     }
 
-    /// Resolves when an entry is not sent any more.
+    /// Waits until entry `index` is no longer replicated from the log.
     pub(crate) async fn is_given_up(&self, index: u64) {
-        // The sender lives as long as this does.
+        // Cannot fail: `self` keeps the channel's sender alive.
         let _ = self.sent_from.subscribe().wait_for(|from| index < *from).await;
     }
 
@@ -104,10 +105,10 @@ impl LogShared {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns once an entry is durable, or was purged.
+    /// Waits until the entry at `position` is durable or purged.
     pub(crate) async fn is_durable(&self, position: Position) {
         if *self.durable.borrow() < Some(position) {
-            // The sender lives as long as this does.
+            // Cannot fail: `self` keeps the channel's sender alive.
             let _ = self.durable.subscribe().wait_for(|durable| *durable >= Some(position)).await;
         }
     }
@@ -139,7 +140,7 @@ impl LogShared {
         }
         drop(contents);
         if last.is_some() {
-            // Entries of an older term go before they are written anew, see `truncate_after`.
+            // The durable position only rises here. `truncate_after` lowers it before entries are replaced.
             self.durable.send_if_modified(|durable| {
                 let is_later = *durable < last;
                 *durable = last.max(*durable);
@@ -222,8 +223,9 @@ async fn write_round<B: LogBackend>(
         shared.written(&job.records, lsn);
     }
     if jobs.iter().any(|job| matches!(job.done, Done::Free)) {
-        // The marks that were rewritten are durable, so what they stand for may go. If a later purge is on its way
-        // already, its entries are gone from memory but not by any durable mark: that purge's round frees then.
+        // This write made the purge mark and the vote durable, so older records can be freed. But a later purge or
+        // truncation may be queued, which has removed entries from memory without a durable record. Then nothing is
+        // freed now, and a later write frees the space.
         let needed = {
             let contents = shared.contents();
             let marked = contents.purge_lsn.is_some() || contents.purged.is_none();

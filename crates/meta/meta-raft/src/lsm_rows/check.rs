@@ -5,38 +5,38 @@ use std::path::{Path, PathBuf};
 
 use crate::rows::SyncError;
 
-/// The file that names the manifest that counts.
+/// The name of the file that points to the current manifest.
 const CURRENT: &str = "current";
 
-/// Why rows cannot be made or opened.
+/// An error in creating or opening the row store.
 #[derive(Debug, thiserror::Error)]
 pub enum RowsOpenError {
     /// The filesystem failed.
     #[error("{path}: {source}")]
     Io {
-        /// Which file or folder.
+        /// The affected file or directory.
         path: PathBuf,
-        /// How.
+        /// The I/O error.
         source: io::Error,
     },
-    /// What is there is not what was written.
+    /// The stored data is corrupt.
     #[error("the metadata store in {path} is damaged: {detail}")]
     Damaged {
-        /// Which file or folder.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         detail: String,
     },
     /// The rows belong to another log.
     #[error("the metadata store in {path} belongs to a different log")]
     Foreign {
-        /// The folder.
+        /// The store's directory.
         path: PathBuf,
     },
     /// The first sync failed.
     #[error("cannot sync the new metadata store: {source}")]
     FirstSync {
-        /// How.
+        /// The sync error.
         source: SyncError,
     },
 }
@@ -53,8 +53,8 @@ impl RowsOpenError {
 
 /// Compares the manifest with its checksum: `current` is `u64 number | u128 xxh3-128 of file v<number> | u8 0`.
 ///
-/// Without `current` the tree would be taken for a new one. As a folder of rows gets its name only when they are
-/// whole, a missing file is damage.
+/// lsm-tree would treat a directory without `current` as a new, empty tree. A store's directory is put to use only
+/// when it is complete, so a missing file means damage.
 pub(super) fn manifest(path: &Path) -> Result<(), RowsOpenError> {
     let read = |name: &str| {
         let file = path.join(name);

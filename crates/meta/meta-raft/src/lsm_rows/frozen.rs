@@ -1,4 +1,4 @@
-//! A long-lived snapshot of the rows, for one reader: what another replica or a backup gets.
+//! A long-lived snapshot of the rows for a single reader, such as a transfer to another replica or a backup.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::rows::{Applied, Row, RowView};
 
 type Tables = Box<dyn DoubleEndedIterator<Item = IterGuardImpl> + Send>;
 
-/// Rows as they were after one batch, once through, in key order.
+/// A single-pass iterator, in key order, over the rows as of one batch.
 ///
-/// Unlike a view it never expires: it pins the tables of its moment, and one memtable. The tables stay on the disk
-/// until it is dropped, so it is for one reader at a time, which has to finish.
+/// Unlike a read view, it never expires. It pins one memtable and the table files that existed when it was created.
+/// Those files use disk space until it is dropped, so use one at a time and finish promptly.
 pub struct FrozenRows {
     rows: Tables,
-    /// Keeps their folder.
+    /// Keeps the generation's directory from being deleted.
     _of: Arc<Generation>,
 }
 
@@ -29,7 +29,7 @@ impl Iterator for FrozenRows {
     }
 }
 
-/// The rows of `from..to` after the last batch, and how far they are.
+/// Returns the applied log position and an iterator over the keys `from..to`, both as of the last batch.
 pub(super) fn freeze(
     of: &Arc<Generation>,
     from: &[u8],
@@ -38,7 +38,7 @@ pub(super) fn freeze(
     loop {
         let view = Generation::view(of);
         let applied = Applied::read(&view);
-        // It takes what it needs of the tree here; the view is needed only until then.
+        // The iterator pins its tables when it is created. The view protects them only until then.
         let rows = of.tree.range(from..to, view.key.0, None);
         if !view.is_ended() {
             return Ok((applied?, FrozenRows { rows, _of: Arc::clone(of) }));

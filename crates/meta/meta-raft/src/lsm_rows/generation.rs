@@ -1,4 +1,4 @@
-//! One generation of the rows, an LSM tree: from a start or an installed snapshot to the next snapshot.
+//! One generation of the row store: an LSM tree that is in use until the next snapshot is installed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,38 +13,42 @@ use super::{Room, RowsOpenError, check, room};
 use crate::record::Position;
 use crate::rows::{Applied, INSTALLED_KEY, LOG_KEY, RowView, SyncError, read_position};
 
-/// Bytes of decoded blocks that are kept in memory, with the default memory budget and at most.
+/// The size of the block cache in bytes: with the default memory budget, and the upper limit.
 const CACHE: u64 = 32 << 20;
 const CACHE_MAX: u64 = 4 << 30;
 
-/// Syncs that a view may outlive. Each pins a memtable and superseded tables, so one that lives on is ended.
+/// The number of syncs after which a read view expires. For each sync, an open view pins a memtable and superseded
+/// tables.
 const VIEW_SYNCS: u64 = 3;
 
-/// Rows below one folder.
+/// An LSM tree of rows in one directory.
 pub(super) struct Generation {
     pub(super) number: u64,
     pub(super) tree: AnyTree,
     path: PathBuf,
     seqno: SequenceNumberCounter,
-    /// One batch at a time, and no rotation within one: else a sync would make half a batch durable.
+    /// The position of the last batch. The lock serializes commits and keeps the memtable from being rotated during
+    /// one; otherwise a sync could make half a batch durable.
     batch: Mutex<Applied>,
-    /// Views read below this. The tree's own mark passes a half-inserted batch with every flush and compaction.
+    /// Views read the versions below this sequence number. The tree's own visibility counter cannot be used, because
+    /// any flush or compaction advances it past a half-inserted batch.
     committed: AtomicU64,
     views: Views,
-    /// One sync at a time; `true` once one has failed.
+    /// Serializes syncs. The value is `true` once a sync has failed.
     sync: Mutex<bool>,
-    /// How far the durable rows are.
+    /// The log position up to which the rows are durable.
     synced: Mutex<Applied>,
-    /// The last sync found no room.
+    /// Whether the last sync was skipped for lack of disk space.
     deferred: AtomicBool,
-    /// The last entry of the snapshot that the rows were made from.
+    /// The last log entry of the snapshot from which this generation was created.
     pub(super) installed: Option<Position>,
-    /// A newer generation is in use: the folder is deleted with the last reader.
+    /// Whether a newer generation is in use. If so, the directory is deleted when the last reader is done.
     replaced: AtomicBool,
 }
 
 impl Generation {
-    /// Makes empty rows in a new folder, for the log with this id. Durable on return but for the folder's own name.
+    /// Creates an empty tree in a new directory, tied to the log with ID `log`. Durable on return, except that the
+    /// caller must sync the parent directory.
     pub(super) fn create(path: &Path, log: [u8; 16]) -> Result<(), RowsOpenError> {
         std::fs::create_dir(path).map_err(|source| RowsOpenError::Io { path: path.to_path_buf(), source })?;
         let rows = Generation::open_tree(path, 0)?;
@@ -53,7 +57,7 @@ impl Generation {
         rows.sync(|| Room::Plenty).map_err(|source| RowsOpenError::FirstSync { source }).map(drop)
     }
 
-    /// Opens the rows of the log with this id, as they were at the last sync.
+    /// Opens the tree as of its last sync, and checks that it belongs to the log with ID `log`.
     pub(super) fn open(path: &Path, number: u64, log: [u8; 16]) -> Result<Generation, RowsOpenError> {
         check::manifest(path)?;
         let rows = Arc::new(Generation::open_tree(path, number)?);
@@ -102,7 +106,7 @@ impl Generation {
         RowsOpenError::Damaged { path: self.path.clone(), detail: error.0 }
     }
 
-    /// The folder is deleted as soon as these rows have no reader any more.
+    /// Marks this generation as obsolete, so that its directory is deleted when the last reader is done.
     pub(super) fn is_replaced(&self) {
         self.replaced.store(true, Ordering::Release);
     }
@@ -116,7 +120,8 @@ impl Generation {
         self.batch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Versions of rows below this are not read any more.
+    /// The lowest sequence number at which any view reads. Compaction may discard versions that were superseded
+    /// before it.
     fn watermark(&self) -> u64 {
         let oldest = self.views.lock().keys().next().map(|(seqno, _)| *seqno);
         let committed = self.committed.load(Ordering::Acquire);
@@ -131,12 +136,13 @@ impl Generation {
         }
     }
 
-    /// The rows after the last batch.
+    /// Opens a read view of the rows as of the last batch.
     pub(super) fn view(this: &Arc<Generation>) -> LsmView {
         let number = this.views.next.fetch_add(1, Ordering::Relaxed);
         let ended = Arc::new(AtomicBool::new(false));
         let mut open = this.views.lock();
-        // Under the lock: a watermark taken before this view is registered is not above what it reads at.
+        // Read `committed` under the lock, so that a watermark computed before this view is registered cannot exceed
+        // the view's sequence number.
         let key = (this.committed.load(Ordering::Acquire), number);
         let since = this.views.syncs.load(Ordering::Relaxed);
         open.insert(key, OpenView { since, ended: ended.clone() });
@@ -153,6 +159,10 @@ impl Generation {
         applied.add_to(&mut batch, &last);
         assert!(batch.is_sorted_by(|a, b| a.0 < b.0), "a batch has each key once, in order");
         let seqno = self.seqno.next();
+        debug_assert!(
+            seqno >= self.committed.load(Ordering::Acquire),
+            "a batch is invisible to views until all its rows are inserted"
+        );
         for (key, write) in batch {
             match write {
                 Write::Put(value) => self.tree.insert(key, value, seqno),
@@ -164,13 +174,14 @@ impl Generation {
         Ok(())
     }
 
-    /// `make_room` is called first, and says how much there is.
+    /// Makes the committed batches durable and returns the synced position. Calls `make_room` first to learn the free
+    /// space.
     pub(super) fn sync(&self, make_room: impl FnOnce() -> Room) -> Result<Applied, SyncError> {
         let mut failed = self.sync.lock().unwrap_or_else(PoisonError::into_inner);
         if *failed {
             return Err(SyncError::Poisoned);
         }
-        // Until it is done it counts as failed, a panic included.
+        // Mark the sync as failed until it completes, so that a panic also poisons the store.
         *failed = true;
         self.views.end_old();
         let flushed = self.write_tables(make_room()).map_err(|error| self.failed(error))?;
@@ -183,7 +194,8 @@ impl Generation {
         Ok(synced.clone())
     }
 
-    /// Flushes and compacts as far as `room` allows. Returns how far the tables are; `None` if the flush does not fit.
+    /// Flushes and compacts as far as `room` allows. Returns the log position that is now durable, or `None` if the
+    /// flush does not fit.
     fn write_tables(&self, room: Room) -> lsm_tree::Result<Option<Applied>> {
         let Room::Measured { free, keep, shrink } = room else {
             let (applied, _) = self.flush()?;
@@ -214,8 +226,8 @@ impl Generation {
         Ok(Some(applied))
     }
 
-    /// Writes the memtable. Returns how far the tables are, and the sequence number at which they can be read until the
-    /// next compaction.
+    /// Flushes the memtable. Returns the log position that is now durable, and the sequence number at which exactly
+    /// the flushed rows can be read until the next compaction.
     fn flush(&self) -> lsm_tree::Result<(Applied, u64)> {
         let (applied, flushed) = {
             let applied = self.lock();
@@ -250,13 +262,13 @@ impl Generation {
 impl Drop for Generation {
     fn drop(&mut self) {
         if *self.replaced.get_mut() {
-            // What stays is removed by the next start.
+            // If this fails, the next start removes the directory.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }
 }
 
-/// Views that live, by what they read at and a number of their own.
+/// The open read views, keyed by their sequence number and a unique ID.
 #[derive(Default)]
 struct Views {
     open: Mutex<BTreeMap<(u64, u64), OpenView>>,
@@ -274,7 +286,7 @@ impl Views {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the views that have seen too many syncs.
+    /// Counts one sync, and expires the views that have been open for more than `VIEW_SYNCS` syncs.
     fn end_old(&self) {
         let now = self.syncs.fetch_add(1, Ordering::Relaxed) + 1;
         self.lock().retain(|_, view| {
@@ -287,7 +299,7 @@ impl Views {
     }
 }
 
-/// The rows after one batch.
+/// A consistent read view of the rows as of one batch.
 pub struct LsmView {
     pub(super) rows: Arc<Generation>,
     pub(super) key: (u64, u64),
@@ -318,7 +330,7 @@ pub(super) fn unreadable(error: lsm_tree::Error) -> RowsError {
 impl Rows for LsmView {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
         let value = self.rows.tree.get(key, self.key.0).map_err(unreadable)?;
-        // After the read: a view that was ended before it may have met rows of a later batch.
+        // Check for expiry after the read, because a view that expired meanwhile may have read rows of a later batch.
         self.check()?;
         Ok(value.map(|value| value.to_vec()))
     }

@@ -2,7 +2,8 @@
 
 use namespace::{Batch, Rows, RowsError, Write};
 
-/// Called with a feature level before the rows have it. It may block. After an error the rows stay unchanged.
+/// A callback that receives a feature level before the level is stored in the rows. It may block. If it fails, the
+/// rows stay unchanged.
 pub type LevelGuard = Box<dyn Fn(u32) -> Result<(), RowsError> + Send + Sync>;
 
 /// The rows that a batch writes, for looking up single keys.

@@ -1,5 +1,5 @@
-//! The pointer to the current generation of the rows: a snapshot is stored beside the rows that it replaces, and
-//! switched to atomically (docs/FORMATS/raft-log.md).
+//! The pointer file that selects the current generation of the row store. A received snapshot is stored next to the
+//! rows that it replaces, and the pointer is then switched atomically (docs/FORMATS/raft-log.md).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,10 +13,10 @@ const MAGIC: &[u8; 4] = b"HFRG";
 
 const BYTES: usize = 16;
 
-/// The rows of one name below a folder, of which one generation counts.
+/// The directories of all generations of one row store. Exactly one generation is current.
 #[derive(Clone, Debug)]
 pub(super) struct Generations {
-    /// The first generation's folder. Others have its name with their number behind it.
+    /// The directory of generation 0. Later generations append `.N` to this name.
     base: PathBuf,
 }
 
@@ -35,7 +35,7 @@ impl Generations {
         self.named(".current")
     }
 
-    /// Where a generation lies.
+    /// The directory of a generation.
     pub(super) fn folder(&self, generation: u64) -> PathBuf {
         match generation {
             0 => self.base.clone(),
@@ -43,7 +43,7 @@ impl Generations {
         }
     }
 
-    /// The generation that counts: without a pointer the first.
+    /// Reads the number of the current generation, which is 0 if there is no pointer file.
     pub(super) fn current(&self) -> Result<u64, RowsOpenError> {
         let path = self.pointer();
         let bytes = match fs::read(&path) {
@@ -61,7 +61,8 @@ impl Generations {
         number().ok_or_else(|| RowsOpenError::Damaged { path, detail: detail() })
     }
 
-    /// Makes a generation the one that counts. Durable on return; after a crash it is this one or the one before.
+    /// Makes `generation` current. Durable on return. A crash during the call leaves either this or the previous
+    /// generation current.
     pub(super) fn switch(&self, generation: u64) -> io::Result<()> {
         let number = generation.to_le_bytes();
         let bytes = [&MAGIC[..], &crc32c(&number).to_le_bytes(), &number].concat();
@@ -73,7 +74,7 @@ impl Generations {
         self.sync_names()
     }
 
-    /// Makes the names of all folders durable.
+    /// Syncs the parent directory, which makes the names of all generations durable.
     pub(super) fn sync_names(&self) -> io::Result<()> {
         match self.base.parent() {
             Some(parent) => File::open(parent)?.sync_all(),
@@ -81,7 +82,7 @@ impl Generations {
         }
     }
 
-    /// Removes what is left of generations that do not count.
+    /// Deletes the directories of all generations except `current`.
     pub(super) fn tidy(&self, current: u64) -> io::Result<()> {
         let (Some(parent), Some(name)) = (self.base.parent(), self.base.file_name()) else { return Ok(()) };
         let name = name.to_string_lossy();
@@ -102,7 +103,7 @@ impl Generations {
     }
 }
 
-/// The folder in which the rows of this name lie now.
+/// Returns the directory of the current generation of the row store at `base`.
 pub fn rows_folder(base: &Path) -> Result<PathBuf, RowsOpenError> {
     let place = Generations::new(base);
     place.current().map(|generation| place.folder(generation))

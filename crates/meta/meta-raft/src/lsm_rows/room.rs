@@ -18,15 +18,15 @@ const MANIFEST_BYTES: u64 = 256 << 10;
 /// The size of the tables that a compaction writes, as in [`Leveled`].
 const TABLE_BYTES: u64 = 64 << 20;
 
-/// An upper bound for what a table needs for each row besides its key and value.
+/// An upper bound on the table space that a row needs in addition to its key and value.
 const ROW_BYTES: u64 = 16;
 
 /// The free space that a sync finds on its filesystem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Room {
-    /// Enough for everything.
+    /// There is enough space to flush and compact.
     Plenty,
-    /// Enough for what must be written; compaction waits.
+    /// There is enough space to flush. Compaction is postponed.
     Short,
     /// A measured amount. If the changes do not fit, the sync is deferred: they stay in memory and in the log.
     Measured {
@@ -39,7 +39,7 @@ pub enum Room {
     },
 }
 
-/// The bytes that a flush needs now.
+/// Estimates the disk space that flushing the memtable needs.
 pub(super) fn flush_bytes(tree: &AnyTree) -> u64 {
     let rows = tree.active_memtable().size();
     rows + rows / 8 + MANIFEST_BYTES

@@ -1,4 +1,4 @@
-//! A snapshot that is being received: its rows lie in a folder of their own until all of them are here.
+//! A snapshot that is being received. Its rows are stored in a separate directory until the transfer is complete.
 
 use std::fs;
 use std::io;
@@ -11,10 +11,10 @@ use super::place::Generations;
 use super::{Room, RowsOpenError};
 use crate::rows::{Applied, INSTALLED_KEY, Row, Stage, SyncError, position_row};
 
-/// Bytes of rows that are in memory before they are written.
+/// Received rows are flushed to disk when this many bytes are in memory.
 const UNSYNCED: u64 = 16 << 20;
 
-/// A generation that does not count yet.
+/// A generation of the row store that is being filled from a snapshot and is not current yet.
 pub struct StagedRows {
     /// `None` once it is installed.
     rows: Option<Generation>,
@@ -38,14 +38,15 @@ impl StagedRows {
         Ok(StagedRows { rows: Some(rows), path, log })
     }
 
-    /// Makes all of them durable, up to `applied`, and opens them as a start would.
+    /// Records `applied` as the position of the rows, makes them durable, and reopens the tree as a restart would.
     pub(super) fn finish(mut self, applied: Applied) -> Result<Generation, SyncError> {
         let Some(rows) = self.rows.take() else { return Err(SyncError::Poisoned) };
         let number = rows.number;
         let installed = applied.position.map(|at| (INSTALLED_KEY.to_vec(), Write::Put(position_row(at))));
         let committed = rows.commit(Batch::from_iter(installed), applied);
         committed.map_err(|error| damaged(&self.path, error))?;
-        // What was compacted before is enough: Raft does nothing else until the rows are installed.
+        // Skip compaction, because Raft is blocked until the snapshot is installed. Earlier syncs have compacted the
+        // rows.
         rows.sync(|| Room::Short)?;
         drop(rows);
         Generation::open(&self.path, number, self.log).map_err(|error| unopened(&self.path, &error))
@@ -80,7 +81,7 @@ impl Stage for StagedRows {
 impl Drop for StagedRows {
     fn drop(&mut self) {
         if let Some(rows) = self.rows.take() {
-            // With the generation its folder goes.
+            // Dropping the generation now deletes its directory.
             rows.is_replaced();
         }
     }

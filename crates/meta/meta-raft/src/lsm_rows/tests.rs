@@ -9,7 +9,8 @@ use crate::rows::{Applied, RowStore, Stage};
 
 const LOG: [u8; 16] = [7; 16];
 
-/// Every row of the batch holds the batch's number, so a view that is torn shows two.
+/// Builds a batch in which every row contains the batch's number, so that a view of a partial batch shows two
+/// numbers.
 fn batch(number: u64) -> (Batch, Applied) {
     let rows = (0..50u32).map(|n| {
         let key = [&[1][..], &n.to_be_bytes()].concat();
@@ -23,7 +24,7 @@ fn batch(number: u64) -> (Batch, Applied) {
     (rows.collect(), Applied { position: Some(Position { term: 1, index: number }), ..Applied::default() })
 }
 
-/// The number that every row of `rows` has, and how many rows there are.
+/// Checks that all rows come from the same batch. Returns that batch's number and the number of rows.
 fn number(rows: &dyn Rows, backward: bool) -> (u64, usize) {
     let mut found = Vec::new();
     rows.scan(&[1], &[2], backward, &mut |_, value| {
@@ -104,7 +105,7 @@ fn views_and_syncs_beside_batches_never_see_half_a_batch() {
                         found.push(u64::from_le_bytes(value[..8].try_into().unwrap()));
                         true
                     });
-                // A view that outlived its syncs may refuse, but never lies.
+                // An expired view may return an error, but never wrong data.
                 if scanned.is_ok() {
                     assert!(found.iter().all(|n| *n == found[0]), "a torn view: {found:?}");
                     seen.fetch_add(1, Ordering::Relaxed);
@@ -112,7 +113,8 @@ fn views_and_syncs_beside_batches_never_see_half_a_batch() {
             }
         }
     });
-    // On a busy machine the others need longer to get their turns. A thread that failed gets none.
+    // On a busy machine, keep committing until the other threads have run often enough, unless one of them has
+    // failed.
     let few = || syncs.load(Ordering::Relaxed) < 2 || seen.load(Ordering::Relaxed) < 10;
     let failed = || syncer.is_finished() || reader.is_finished();
     let mut n = 1;
@@ -125,7 +127,7 @@ fn views_and_syncs_beside_batches_never_see_half_a_batch() {
     syncer.join().unwrap();
     reader.join().unwrap();
     check(&rows, n);
-    // What the last sync left is a whole batch too.
+    // The rows on disk must also consist of whole batches.
     let synced = rows.applied();
     drop(rows);
     let rows = LsmRows::open(&path, LOG).unwrap();
@@ -166,7 +168,7 @@ fn frozen_rows_stand_still_however_many_syncs_that_takes() {
     let (applied, mut frozen) = rows.freeze().unwrap();
     assert_eq!(applied.position, Some(Position { term: 1, index: 4 }));
     let mut found = Vec::new();
-    // More batches, syncs and compactions than any view lives through, one between every two rows.
+    // Commit and sync between every two rows. That is far more syncs than a read view survives.
     for n in 5.. {
         let Some(row) = frozen.next() else { break };
         found.push(u64::from_le_bytes(row.unwrap().1[..8].try_into().unwrap()));

@@ -100,7 +100,7 @@ fn messages_have_their_documented_bytes() {
     assert_eq!(hex(&append.to_bytes(HEAD)), bytes.replace(' ', ""));
 }
 
-/// Release 0.1 knows the kinds 1 to 8.
+/// Release 0.1 supports only the message kinds 1 to 8.
 #[test]
 fn only_a_snapshot_at_level_0_has_the_kind_that_release_0_1_accepts() {
     let (plain, raised) = (requests()[5].to_bytes(HEAD), requests()[6].to_bytes(HEAD));
@@ -108,7 +108,7 @@ fn only_a_snapshot_at_level_0_has_the_kind_that_release_0_1_accepts() {
     assert_eq!(raised[24..], [&[1, 0, 0, 0], &plain[24..]].concat());
 }
 
-/// Noise is refused or is a message, whose bytes are then those.
+/// A randomly mutated message either fails to decode, or encodes back to exactly the same bytes.
 #[test]
 fn noise_is_no_message_or_the_one_that_it_is() {
     let mut random = 1_u64;

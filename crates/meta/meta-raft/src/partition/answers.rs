@@ -1,5 +1,5 @@
-//! Requests of other replicas (entries, votes, snapshots, membership), confirmation of reads by a quorum, and
-//! leadership transfer: all on the executor's thread, where Raft runs.
+//! Handles requests from other replicas (entries, votes, snapshots, membership), confirms reads with a quorum, and
+//! transfers leadership. All of this runs on the executor's thread, like Raft itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,39 +27,39 @@ use crate::rows::RowStore;
 use crate::runtime::{Rt, now};
 use crate::snapshot::{Received, Receiving};
 
-/// Requests that may wait to be taken.
+/// The capacity of the request queue.
 pub(super) const ASKS: usize = 1024;
 
-/// The timeout of a leadership transfer: then a planned stop goes on without a new leader.
+/// The timeout of a leadership transfer. After it, a planned shutdown continues without a new leader.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often to look whether there is a new leader.
+/// The interval of polling for a new leader.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// The interval at which a request that waits for room in the log looks whether any can come.
+/// How often a request that waits for log space checks whether a purge is still possible.
 const ROOM_LOOK: Duration = Duration::from_millis(100);
 
 /// How long a membership change is tried before its caller gets an error.
 const CHANGED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Why replicas are still in the group.
+/// The reason why replicas could not be removed from the group.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct LeaveError(pub String);
 
 /// A request that Raft's thread has to answer.
 pub(super) enum Ask {
-    /// A message of another replica.
+    /// Handle an encoded request from another replica.
     Message(Vec<u8>, oneshot::Sender<Vec<u8>>),
-    /// Whether this replica still leads in a term.
+    /// Confirm with a quorum that this replica is still the leader of the given term.
     Confirm(u64, oneshot::Sender<bool>),
-    /// The feature level that the replica with this number and address supports.
+    /// Ask the replica with this ID and address which feature level it supports.
     Level(u64, String, oneshot::Sender<Option<u32>>),
-    /// Leadership transfer, to a replica other than these.
+    /// Transfer leadership to a replica that is not in the list.
     HandOver(Vec<u64>, oneshot::Sender<()>),
-    /// The free space of the replica with this number and address.
+    /// Ask the replica with this ID and address for its free space.
     Space(u64, String, oneshot::Sender<Option<Space>>),
-    /// Removal of members.
+    /// Remove the listed members.
     Leave(Vec<u64>, oneshot::Sender<Result<(), LeaveError>>),
 }
 
@@ -72,16 +72,17 @@ pub(super) struct Answers<R: RowStore, M: StateMachine> {
     pub(super) space: OwnSpace,
     pub(super) rows: Arc<R>,
     pub(super) receiving: Receiving<R>,
-    /// Shared by appends of entries; exclusive from the last check of a snapshot until it is installed.
+    /// Keeps appends and snapshot installation apart. Appends hold it shared. A snapshot holds it exclusively from
+    /// its last check until it is installed.
     pub(super) appending: RwLock<()>,
-    /// It grants no vote before this time: it may have acknowledged a leader just before it was started, whose lease
-    /// relies on that.
+    /// The replica grants no vote before this time. Just before its restart it may have acknowledged a leader, whose
+    /// lease relies on that promise.
     pub(super) votes_from: Duration,
-    /// It belonged to a group when it was started, which openraft tells only some time later.
+    /// Whether the replica belonged to a group at startup. openraft's metrics show this only after a delay.
     pub(super) was_member: bool,
 }
 
-/// When a replica that starts now may vote.
+/// The earliest time at which a replica that starts now may vote.
 pub(super) fn votes_from(log: &LogShared) -> Duration {
     match log.contents().vote {
         Some(vote) if vote.term > 0 => now() + LEASE,
@@ -100,7 +101,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         }
     }
 
-    /// The receiver of the answer may be gone.
+    /// Handles one request. Send errors are ignored, because the caller may have stopped waiting.
     async fn answer(self: Arc<Self>, ask: Ask) {
         match ask {
             Ask::Message(request, answer) => {
@@ -164,7 +165,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                         return Ok(Response::Refused(space::FULL.into()));
                     }
                     false => {
-                        // Heartbeats go on meanwhile, and this replica's beat makes room.
+                        // Heartbeats are still answered during this wait, and the checkpoint task frees log space.
                         self.wait_for_room().await;
                         Some(self.appending.read().await)
                     }
@@ -212,7 +213,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                 Response::Identity(Identity { id, is_member, leader: leader.unwrap_or_default() })
             }
             Request::Join { id, address } => {
-                // Replication goes on with the address that it began with.
+                // openraft keeps replicating to the address that it started with, so redirect that address.
                 let listed = members(&self.raft.metrics().borrow_watched()).nodes.remove(&id);
                 if let Some(listed) = listed.filter(|listed| *listed != address) {
                     self.client.moved.note(id, &listed, &address);
@@ -258,7 +259,8 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             Ok(Received::All(staged, applied)) => (staged, applied),
             Err(why) => return Ok(Response::Refused(why)),
         };
-        // Entries that were sent before the snapshot may have come meanwhile, and none may come from here on.
+        // Entries sent before the snapshot may have arrived during the transfer. Block further appends and check
+        // again.
         let _installing = self.appending.write().await;
         if let Some(response) = self.not_needed(ballot, position).await? {
             return Ok(response);
@@ -277,8 +279,8 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         Ok(Response::Installed((&installed.vote).into()))
     }
 
-    /// Waits for room in the log while the beat can make some: only entries that are applied can be purged. After a restart it takes
-    /// the next entries of a new leader to learn which ones are committed.
+    /// Waits for log space, but only while a checkpoint can free some. Only applied entries can be purged, and a
+    /// restarted replica must accept the new leader's next entries to learn which entries are committed.
     async fn wait_for_room(&self) {
         let can_purge = || {
             let applied = self.raft.metrics().borrow_watched().last_applied;
@@ -287,11 +289,13 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         while can_purge() && Rt::timeout(ROOM_LOOK, self.log.has_room()).await.is_err() {}
     }
 
-    /// The response to a snapshot that is not to be installed: its sender does not lead, or its last entry is here, and is committed
-    /// now (Raft paper, section 7). openraft would install that too, and move its progress in the log backwards.
+    /// Returns a response if the snapshot should not be installed. That is so if its sender is no longer the leader,
+    /// or if the local log already has its last entry, which is then marked as committed (Raft paper, section 7). In
+    /// the second case openraft would install the snapshot anyway and move its log progress backwards.
     ///
-    /// The sender takes `Installed` for a sign that it still leads, and its lease relies on it: so this has to be checked, and
-    /// promised, as for a heartbeat.
+    /// The sender treats `Installed` as an acknowledgement of its leadership, and its lease relies on that. So the
+    /// check is made as a real heartbeat, which verifies the sender's term and promises not to vote for another
+    /// replica.
     async fn not_needed(&self, ballot: Ballot, last: Position) -> Result<Option<Response>, Stopped> {
         let heartbeat = AppendEntriesRequest::<Types> {
             vote: ballot.into(),
@@ -306,7 +310,8 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         })
     }
 
-    /// Transfers leadership to the voter whose log has most and that is none of `but`, and waits until that leads.
+    /// Transfers leadership to the most up-to-date voter that is not in `but`, and waits for a new leader or the
+    /// timeout.
     async fn hand_over(&self, but: &[u64]) {
         let mut told = self.raft.metrics();
         let (term, next) = {
@@ -318,7 +323,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         };
         let Some(next) = next else { return };
         tracing::info!(term, next = format!("{next:016x}"), "transferring leadership");
-        // Before the request: the other replica may lead as soon as it gets it.
+        // Give up the lease first: the successor may become the leader as soon as it gets the request.
         self.leads.give_up(term);
         if self.raft.trigger().transfer_leader(next).await.is_err() {
             return;
@@ -336,7 +341,8 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         }
     }
 
-    /// Removes members, as the leader. Without a quorum the change stays under way, and its caller is told.
+    /// Removes members on the leader. Without a quorum, the caller gets an error after a timeout while the change
+    /// stays pending.
     async fn leave_here(&self, ids: Vec<u64>) -> Result<(), membership::Refusal> {
         let (raft, leads, id) = (self.raft.clone(), Arc::clone(&self.leads), self.id);
         let asked = ids.clone();
@@ -347,13 +353,14 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
             ));
         };
         if matches!(&left, Err(membership::Refusal::Later(why)) if why == membership::LEADS) {
-            // The next leader removes this one.
+            // A leader cannot remove itself, so it hands over to a successor that will.
             self.hand_over(&ids).await;
         }
         left
     }
 
-    /// Removes members: here, or at the leader.
+    /// Removes members directly if this replica is the leader, and otherwise through the leader. Retries until a
+    /// timeout.
     async fn leave(&self, ids: Vec<u64>) -> Result<(), LeaveError> {
         let until = now() + CHANGED_WITHIN;
         loop {

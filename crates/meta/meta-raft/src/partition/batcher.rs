@@ -1,4 +1,4 @@
-//! Group commit: commands that came while the last append was under way go into one log entry.
+//! Group commit for commands: those that arrive while earlier entries are in flight are combined into one log entry.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,22 +19,22 @@ use crate::rows::RowStore;
 use crate::runtime::Rt;
 use crate::stop::Stop;
 
-/// Entries that are proposed and not yet answered, at most.
+/// The maximum number of log entries that are proposed but not yet applied.
 pub(super) const IN_FLIGHT: usize = 2;
 
-/// Commands of an entry, at most.
+/// The maximum number of commands in one log entry.
 const COMMANDS: usize = 512;
 
-/// Bytes of an entry beyond which no command is added.
+/// No more commands are added to a log entry once it has reached this size.
 const BYTES: usize = 256 * 1024;
 
-/// Makes log entries of queued commands.
+/// The task that combines queued commands into log entries and proposes them.
 pub(super) struct Batcher<R: RowStore, M: StateMachine> {
     pub(super) raft: Raft<Types, Machine<R, M>>,
     pub(super) machine: Arc<M>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) calls: mpsc::Receiver<Call>,
-    /// Bytes of an entry, at most.
+    /// The maximum size of a log entry in bytes.
     pub(super) entry_max: usize,
     pub(super) space: watch::Receiver<(u64, u64)>,
     pub(super) pressed: Arc<Notify>,
@@ -46,7 +46,7 @@ pub(super) struct Batcher<R: RowStore, M: StateMachine> {
 impl<R: RowStore, M: StateMachine> Batcher<R, M> {
     /// Runs until all senders of commands are gone.
     pub(super) async fn run(mut self) {
-        // A call that found no room in the entry before.
+        // A command that could not join the previous entry, because of its size or its term.
         let mut held: Option<Call> = None;
         loop {
             let first = match held.take() {
@@ -56,7 +56,8 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
                     None => return,
                 },
             };
-            // The other calls after the slot: so whatever arrives while both are under way goes together.
+            // Collect the other commands only after getting a slot, so that all commands that arrive during the wait
+            // share one entry.
             let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
             self.wait_for_space().await;
             let (mut bytes, term) = (first.bytes, first.term);
@@ -72,12 +73,14 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
                 commands.push(call.envelope);
                 replies.push(call.reply);
             }
+            debug_assert!(bytes <= self.entry_max, "the commands of an entry fit in one log record");
             let entry = Entry { time: self.clock.now(), commands };
             let proposal = Proposal(self.machine.encode(&entry).into());
             let (responder, answered) = ProgressResponder::complete_only();
             let mut write = self.raft.write(proposal).responder(responder);
             if let Some(term) = term {
-                // Another term is another leader, even if it is this one again: its clients have got [`Deposed`].
+                // Refuse the entry in any other term, even if this replica is the leader again. The clients of the
+                // old term have been told that it lost its leadership.
                 let of_term = LogIdT::from(Position { term, index: 0 });
                 write = write.with_leader(*of_term.committed_leader_id());
             }
@@ -101,7 +104,7 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
                             let _ = caller.send(Err(Deposed));
                         }
                     }
-                    // The only voter leads as long as it runs, so a refusal is as bad as an end.
+                    // A standalone replica is always the leader, so a refused entry is fatal.
                     Ok(Err(error)) => stop.fail(format!("Raft refused an entry: {error}")),
                     Err(_) => stop.fail("Raft stopped and dropped an entry"),
                 }
@@ -109,7 +112,8 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
         }
     }
 
-    /// Backpressure: waits while three quarters of the log are in use; the next sync of the rows makes room.
+    /// Applies backpressure: waits while more than three quarters of the log are in use, and requests a checkpoint to
+    /// free space.
     async fn wait_for_space(&mut self) {
         loop {
             let (used, capacity) = *self.space.borrow_and_update();
@@ -124,7 +128,7 @@ impl<R: RowStore, M: StateMachine> Batcher<R, M> {
     }
 }
 
-/// Hands each caller its reply.
+/// Sends each caller the reply to its command.
 fn answer(callers: Vec<ReplySender>, replies: Vec<namespace::Reply>) {
     assert!(callers.len() == replies.len(), "the state machine answers each command of an entry");
     for (caller, reply) in callers.into_iter().zip(replies) {

@@ -1,5 +1,27 @@
-//! The beat, a checkpoint of the rows: they become durable at intervals of their own, and then the log is purged up
-//! to there.
+//! Periodic checkpoints ("beats"): the rows are synced to disk, and the log is then purged up to the synced entry.
+//!
+//! Applying an entry changes the rows only in memory, so the log is the only durable copy until the next checkpoint.
+//! Checkpoints therefore bound both the size of the log and the replay time after a crash. The log is never purged
+//! past the synced rows.
+//!
+//! # When a checkpoint runs
+//!
+//! - Enough bytes, commands or time have accumulated since the last checkpoint.
+//! - More than a quarter of the log is in use and some applied entries are not synced.
+//! - Commands are waiting for log space, or a caller asks for a sync or a shutdown.
+//!
+//! # How far the log is purged
+//!
+//! openraft purges only what a snapshot covers, so each checkpoint is reported to it as a snapshot without rows. A
+//! standalone replica purges everything up to the checkpoint. A replicated group keeps some older entries, so that a
+//! replica that was briefly away can catch up without a snapshot.
+//!
+//! A slow replica must not fill the leader's log, so the limits tighten as the log grows:
+//!
+//! 1. Above a quarter of the capacity, the older entries are no longer kept.
+//! 2. Above half, the leader stops sending the older half of its entries, because openraft does not purge entries
+//!    that it is sending. A replica that needs them gets a snapshot.
+//! 3. Above three quarters, new commands wait (`batcher.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,15 +40,15 @@ use crate::rows::{RowStore, SyncError};
 use crate::runtime::Rt;
 use crate::stop::Stop;
 
-/// When the rows are made durable: at whichever comes first. A restart replays no more than that, and applications wait for
-/// it when an engine has died.
+/// The limits that trigger a checkpoint of the rows; the first one reached applies. They bound the log replay at a
+/// restart, which applications must wait for after an engine crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Beat {
-    /// So many bytes of changes.
+    /// The size of the unsynced row changes.
     pub bytes: u64,
-    /// So many commands.
+    /// The number of commands since the last checkpoint.
     pub commands: u64,
-    /// So long after the last, if anything changed.
+    /// The time since the last checkpoint, if anything has changed.
     pub span: Duration,
 }
 
@@ -36,10 +58,11 @@ impl Default for Beat {
     }
 }
 
-/// How often the beat looks whether it is time.
+/// How often the task checks whether a checkpoint is due.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How long a stop waits for commands in flight while there are other replicas: without a majority they never commit.
+/// How long the shutdown of a replicated partition waits for commands in flight. Without a majority they would never
+/// commit.
 const DRAINED_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Beater<R: RowStore, M: StateMachine> {
@@ -52,8 +75,8 @@ pub(super) struct Beater<R: RowStore, M: StateMachine> {
     pub(super) pressed: Arc<Notify>,
     pub(super) slots: Arc<Semaphore>,
     pub(super) beat: Beat,
-    /// So many entries stay in the log for replicas that were away, which need no snapshot then; 0 if there are none,
-    /// and Raft purges by itself.
+    /// The number of synced entries to keep in the log, so that a replica that was away can catch up without a
+    /// snapshot. It is 0 for a standalone replica, where openraft purges automatically.
     pub(super) kept: u64,
     pub(super) stop: Stop,
 }
@@ -61,7 +84,7 @@ pub(super) struct Beater<R: RowStore, M: StateMachine> {
 impl<R: RowStore, M: StateMachine> Beater<R, M> {
     /// Runs until the partition stops.
     pub(super) async fn run(mut self) {
-        // What was replayed is due at once: a next start, however soon, is not to replay it again.
+        // Checkpoint the replayed entries right away, so that another restart does not replay them again.
         let mut elapsed = self.beat.span;
         let mut commands = 0;
         loop {
@@ -102,14 +125,15 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
         self.progress.synced().and_then(|applied| applied.position)
     }
 
-    /// Small commands take a block of the log each, so it can fill before the rows are worth a beat.
+    /// Whether the log needs a checkpoint to free space. Even a small command takes a whole log block, so the log can
+    /// fill before any other limit is reached.
     fn log_is_filling(&self) -> bool {
         self.is_filling() && *self.progress.applied.borrow() != self.synced()
     }
 
-    /// The log fills with entries that the synced rows have, or has some that are not sent any more: Raft had not heard of
-    /// these rows when it was last asked to purge, or sends the entries to a slow replica. No other task asks again while
-    /// writers wait for the space.
+    /// Whether a purge must be retried: the log is filling with entries that are already synced, or still has entries
+    /// that are no longer replicated. An earlier purge can have no effect because Raft did not know of the checkpoint
+    /// yet, or was sending the entries to a slow replica. No other task retries it while writers wait for space.
     fn is_held(&self) -> bool {
         let (synced, first) = (self.synced(), self.storage.shared.contents().first());
         let is_synced = synced.is_some_and(|synced| first <= synced.index);
@@ -121,8 +145,8 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
         used > capacity / 4
     }
 
-    /// Makes the rows durable and lets the log be purged that far. A failure stops the partition. The log has all that is in
-    /// the rows: nothing else is applied.
+    /// Syncs the rows and purges the log up to the synced position. A failure stops the partition. The rows cannot
+    /// get ahead of the log, because only durable entries are applied.
     async fn beat(&mut self) {
         let rows = self.rows.clone();
         let synced = match Rt::spawn_blocking(move || rows.sync()).await {
@@ -141,14 +165,15 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
         }
     }
 
-    /// Lets Raft purge the log up to what is synced. While the log fills, what an earlier run had purged and could not
-    /// free goes too: Raft itself purges only when the report changes.
+    /// Reports the checkpoint to Raft and asks it to purge. If the log is filling, this also frees space that an
+    /// earlier run purged but could not free, because Raft itself purges only when the checkpoint advances.
     async fn report(&self) -> Result<(), String> {
         self.raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
         let is_filling = self.is_filling();
         let kept = if is_filling { 0 } else { self.kept };
         let upto = self.synced().map_or(0, |synced| synced.index.saturating_sub(kept));
-        // What is not sent any more has to go: openraft sends rows only in the place of purged entries.
+        // Entries that are no longer replicated must be purged, because openraft sends a snapshot only in place of
+        // purged entries.
         let upto = upto.max(self.storage.shared.sent_from.borrow().saturating_sub(1));
         if (is_filling || self.kept > 0) && upto > 0 {
             let purged = self.raft.trigger().purge_log(upto).await;
@@ -170,9 +195,10 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
         self.stop.fail(error.to_string());
     }
 
-    /// Answers what was called if it can commit, makes the rows durable, stops.
+    /// Waits for the commands in flight if they can commit, syncs the rows, and stops the partition.
     async fn close(mut self) {
-        // With every slot nothing is in flight. A call that is queued behind this is refused by the end.
+        // Holding all slots means that no entry is in flight. Commands that are still queued fail when the partition
+        // stops.
         let all = self.slots.clone().acquire_many_owned(super::batcher::IN_FLIGHT as u32);
         let (stop, has_others) = (self.stop.clone(), self.kept > 0);
         let given_up = async {
@@ -185,7 +211,7 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
             return;
         }
         self.beat().await;
-        // The executor is dropped now, and Raft with it.
+        // The owner then drops the executor, which stops Raft.
         self.stop.close();
     }
 }

@@ -1,4 +1,17 @@
-//! Bootstrap of a group: a replica joins the one that exists, or all blank replicas begin one together.
+//! Bootstrap of a Raft group: a new replica joins the existing group, or all new replicas create one together.
+//!
+//! A blank replica, which has no membership yet, must never create a second group next to an existing one. So it asks
+//! all configured addresses for their identity, and acts on the replies:
+//!
+//! - If a member names a leader, the replica asks that leader to add it as a learner.
+//! - If every address replies and no replica is a member, the replica creates the group with all of them as voters,
+//!   provided that it is allowed to. Several replicas may do this at once: they find the same members, and so write
+//!   the same first entry.
+//! - Otherwise it waits and asks again. An address that does not reply could belong to an existing group.
+//!
+//! The task keeps running after the replica has joined. If the committed membership lacks the replica or lists an old
+//! address, the replica asks to join again. This covers a changed address, and a join entry that was lost with the
+//! leader that wrote it. A replica that was deliberately removed does not rejoin.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +33,7 @@ use crate::record::Payload;
 use crate::rows::RowStore;
 use crate::runtime::Rt;
 
-/// The interval of the search for others while there is no group yet.
+/// The interval between attempts to find or create the group.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// The interval at which a member checks that the group has its present address.
@@ -31,8 +44,8 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// The timeout of a request to join.
 const TAKEN_IN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether the members of a past time had a replica, as far as its log tells. If its whole log never had it, the entry that added it
-/// was lost with the leader that wrote it.
+/// Whether the log suggests that replica `me` was ever a member. A purged log is assumed to. If an unpurged log never
+/// lists the replica, the entry that added it was lost with the leader that wrote it.
 fn was_added(log: &LogShared, me: u64) -> bool {
     let contents = log.contents();
     let mut payloads = contents.entries.iter().map(|logged| payload_of(&logged.entry));
@@ -55,10 +68,11 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
             (members(&told), told.current_leader)
         };
         let is_blank = members.configs.is_empty();
-        // The committed members: the entry that added this replica may be lost with the leader that wrote it.
+        // Use the committed membership, because an uncommitted entry that added this replica may be lost with its
+        // leader.
         let agreed = rows.applied().members;
         let is_known = agreed.nodes.get(&me) == Some(&group.address);
-        // A replica that was removed stays out. Rows of a snapshot may be from before this one was added.
+        // A removed replica must not rejoin. But a membership that came with a snapshot may just predate its joining.
         let is_named = members.nodes.contains_key(&me) || agreed.nodes.contains_key(&me);
         let is_out = !is_blank && !is_named && agreed.set_at > rows.installed() && was_added(&log, me);
         if is_known || is_out || (!is_blank && group.address.is_empty()) {
@@ -66,7 +80,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
             continue;
         }
         if leader == Some(me) {
-            let _ = membership::join(&raft, me, group.address.clone()).await; // it is tried again
+            let _ = membership::join(&raft, me, group.address.clone()).await; // The loop retries.
             Rt::sleep(LOOK).await;
             continue;
         }
@@ -95,7 +109,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
                 tracing::info!(leader, why, "the Raft group has not accepted this replica yet");
             }
         } else if is_blank && all_answer && group.may_begin && found.iter().all(|(_, who)| !who.is_member) {
-            // Each of them finds the same replicas, and begins the same group.
+            // Every blank replica finds the same set of replicas, so they all create the same group.
             let mut all: BTreeMap<u64, String> = found.into_iter().map(|(at, who)| (who.id, at)).collect();
             all.insert(me, group.address.clone());
             tracing::info!(replicas = all.len(), "bootstrapping a Raft group");

@@ -1,7 +1,24 @@
-//! Leadership and the leader's lease, within which its reads are linearizable without asking a quorum.
+//! The leader lease, which lets a leader serve linearizable reads without contacting a quorum.
 //!
-//! A leader that is cut off does not know that another one has taken its place. So what it reads counts only within
-//! its lease: for that long after a quorum has last heard of it, no replica of that quorum votes for another one.
+//! A leader that is cut off from its group does not know that it has been replaced, and could serve stale reads. To
+//! prevent this, a voter that hears from its leader promises not to vote for another replica for `LEASE`. No new
+//! leader can be elected while a quorum keeps that promise.
+//!
+//! The leader counts its lease from the last heartbeat that a quorum acknowledged. It relies only on the shorter
+//! `RELIED_ON`, to allow for clock drift. Once that has passed, each read must be confirmed by a quorum.
+//!
+//! # Cases that need care
+//!
+//! - A new leader serves only after it has applied an entry of its own term. Only then do its rows contain all
+//!   commands that earlier leaders acknowledged.
+//! - A restarted replica has forgotten its promise. It neither votes nor campaigns for `LEASE` after its start
+//!   (`answers.rs`, `open.rs`).
+//! - A leadership transfer lets voters ignore the promise. So the leader gives up its lease for the rest of the term
+//!   before it sends the request.
+//! - The only voter of a group needs no acknowledgements, and its lease does not expire. This exception is suspended
+//!   during a membership change, which may add voters.
+//! - A leader without a quorum for `ALONE_MAX` stops reporting itself as the leader, so that clients try other
+//!   replicas.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,13 +32,15 @@ use crate::raft_types::{Types, members_of};
 use crate::runtime::{Rt, now};
 use crate::stop::Stop;
 
-/// The lease that a voter grants: for so long after it has heard of its leader it votes for no other replica.
+/// After hearing from its leader, a voter does not vote for another replica for this long.
 pub(crate) const LEASE: Duration = Duration::from_millis(800);
 
-/// The part of the lease that a leader relies on: clocks of machines run differently fast.
+/// The part of the lease that a leader relies on. The rest allows for clock drift between machines.
 const RELIED_ON: Duration = Duration::from_millis(600);
 
-/// A leader that no quorum has heard for so long steps down, so that clients look for another one.
+const _: () = assert!(RELIED_ON.as_millis() < LEASE.as_millis(), "the leader's lease must end first");
+
+/// A leader that has not reached a quorum for this long stops serving, so that clients look for another leader.
 const ALONE_MAX: Duration = Duration::from_millis(1500);
 
 /// How often the lease is checked.
@@ -30,13 +49,13 @@ const LOOK: Duration = Duration::from_millis(50);
 /// The metrics of openraft: term, leader, membership and replication.
 pub(crate) type MetricsReceiver = openraft::alias::WatchReceiverOf<Types, RaftMetrics<Types>>;
 
-/// The leader of a group, as one of its replicas knows it.
+/// What one replica knows about the leader of its group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Standing {
-    /// The term in which this replica leads: all that was answered before is in its rows.
+    /// The current term, if this replica is the leader and its rows contain all previously acknowledged commands.
     pub leads: Option<u64>,
-    /// Where the leader is reached, if it is another one and its lease holds: clients that a silent one was named to would wait
-    /// for it.
+    /// The address of the leader, if another replica leads and was heard within the lease time. A silent leader is
+    /// not named, because clients would wait for it.
     pub leader: Option<String>,
 }
 
@@ -48,11 +67,11 @@ struct Lease {
     given_up: Option<u64>,
     /// Membership changes that are under way.
     changes: u32,
-    /// When another leader was heard last.
+    /// When this replica last heard from another replica as its leader.
     heard: Option<Duration>,
 }
 
-/// What a replica knows of its leadership.
+/// The lease and leadership state of one replica.
 pub(crate) struct Leadership {
     id: u64,
     lease: Mutex<Lease>,
@@ -64,7 +83,7 @@ impl Leadership {
         Arc::new(Leadership { id, lease: Mutex::default(), standing: watch::Sender::default() })
     }
 
-    /// For a replica that never has others: its lease does not end.
+    /// Creates the state of a standalone replica, whose lease never expires.
     pub(crate) fn alone(id: u64) -> Arc<Leadership> {
         let leads = Leadership::new(id);
         leads.lock().until = Duration::MAX;
@@ -80,19 +99,19 @@ impl Leadership {
         self.standing.subscribe()
     }
 
-    /// Whether the lease of `term` holds: no other replica can have led since this one began to. If not, a quorum has
-    /// to be asked.
+    /// Whether the lease of `term` is valid, which proves that no other replica has become the leader since. If not,
+    /// a read must be confirmed by a quorum.
     pub(crate) fn is_certain(&self, term: u64) -> bool {
         let lease = self.lock();
         lease.term == term && now() < lease.until
     }
 
-    /// Notes that the leader that this replica follows was heard just now.
+    /// Records that a message from the current leader has just arrived.
     pub(crate) fn heard(&self) {
         self.lock().heard = Some(now());
     }
 
-    /// Gives the lease up: from now on others may lead.
+    /// Gives up the lease for the rest of `term`, so that another replica may become the leader.
     pub(crate) fn give_up(&self, term: u64) {
         let mut lease = self.lock();
         (lease.given_up, lease.until) = (Some(term), Duration::ZERO);
@@ -100,7 +119,8 @@ impl Leadership {
         self.standing.send_modify(|standing| standing.leads = None);
     }
 
-    /// Begins a membership change, and ends the lease: the only voter may soon be one of several.
+    /// Marks the start of a membership change and ends the current lease, because a sole voter may soon be one of
+    /// several.
     pub(crate) fn begin_change(self: &Arc<Self>) -> Changing {
         let mut lease = self.lock();
         lease.changes += 1;
@@ -124,7 +144,7 @@ impl Leadership {
         let is_given_up = lease.given_up == Some(told.current_term);
         let is_heard = match heard {
             Some(heard) => now() < heard.saturating_add(ALONE_MAX),
-            // While others join.
+            // A sole voter keeps serving while others join, even before any acknowledgement.
             None => votes_alone,
         };
         let leads = is_leader && has_caught_up && !is_given_up && is_heard;
@@ -149,7 +169,7 @@ impl Leadership {
     }
 }
 
-/// While it lives the voters may change at any moment.
+/// A guard that marks a membership change as in progress. While it exists, the voters may change at any moment.
 pub(crate) struct Changing(Arc<Leadership>);
 
 impl Drop for Changing {
@@ -158,7 +178,7 @@ impl Drop for Changing {
     }
 }
 
-/// Updates the lease by openraft's metrics until openraft stops.
+/// Keeps the lease up to date from openraft's metrics, until openraft or the partition stops.
 pub(super) async fn follow(mut told: MetricsReceiver, leads: Arc<Leadership>, stop: Stop) {
     while stop.stopped().is_none() {
         leads.update(&told.borrow_watched());
@@ -169,7 +189,7 @@ pub(super) async fn follow(mut told: MetricsReceiver, leads: Arc<Leadership>, st
     leads.give_up(u64::MAX);
 }
 
-/// The members of a group, by openraft's metrics.
+/// Extracts the group's membership from openraft's metrics.
 pub(super) fn members(told: &RaftMetrics<Types>) -> Members {
     let stored = &told.membership_config;
     members_of(stored.membership(), stored.log_id().map(Into::into))

@@ -20,7 +20,8 @@ pub(super) async fn supported_by(client: &PeerClient, id: u64, address: &str) ->
 
 /// Checks that a replica supports the level of `rows`. The error is a message for that replica's log.
 ///
-/// One that joins while the level is being raised does no harm: it stops at the entry that raises it, and refuses a snapshot.
+/// It is harmless if an old replica joins while the level is being raised. It stops at the log entry that raises the
+/// level, and refuses snapshots.
 pub(super) async fn admit<R: RowStore>(
     client: &PeerClient,
     rows: &R,
@@ -40,7 +41,7 @@ pub(super) async fn admit<R: RowStore>(
     }
 }
 
-/// Why a replica cannot take part.
+/// The message for a replica whose release does not support the cluster's feature level.
 pub(super) fn too_old(level: u32, supported: u32) -> String {
     format!(
         "the cluster is at feature level {level}, but this replica supports only level {supported}; upgrade it"

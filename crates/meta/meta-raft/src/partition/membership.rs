@@ -1,5 +1,23 @@
-//! Membership changes by the leader: it adds replicas as learners, makes them voters when they have caught up, and
-//! removes members.
+//! Membership changes, which the leader makes: adding learners, promoting them to voters, and removing members.
+//!
+//! A new replica joins as a learner, so that it does not count toward the quorum while it copies the data. The leader
+//! periodically computes the desired voters, and openraft switches to them by joint consensus.
+//!
+//! # Promotion
+//!
+//! - A learner is promoted only if it responds and has nearly caught up.
+//! - Voters are added only so that their number becomes odd, up to `VOTERS_MAX`. An even number tolerates no more
+//!   failures than one voter less.
+//! - A learner at the address of a voter replaces that voter. This happens when a replica loses its disk and returns
+//!   with a new ID.
+//! - If a leader dies during a joint configuration, the next leader completes the change.
+//!
+//! # Removal
+//!
+//! - A learner that stays silent while another member responds at its address is removed automatically.
+//! - A request to remove voters is refused unless an odd number remains and a majority of those respond. Without that
+//!   majority, neither the change nor any later entry could commit.
+//! - A leader does not remove itself. It transfers leadership, and its successor removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,46 +34,48 @@ use crate::raft_types::Types;
 use crate::rows::RowStore;
 use crate::runtime::{Rt, now};
 
-/// How often the leader looks whether a learner has caught up.
+/// How often the leader checks whether a learner has caught up.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// A learner that lacks no more than so many entries has caught up.
+/// A learner counts as caught up if it lags by at most this many entries.
 const LAG_MAX: u64 = 1_000;
 
-/// A replica that has answered within this is alive.
+/// A replica counts as alive if it has responded within this time.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
-/// A learner is removed after so many looks at which another one was heard at its address. Just after an election
-/// none is heard yet.
+/// A silent learner is removed after this many consecutive checks in which another member responded at its address.
+/// One check is not enough, because just after an election the leader may not have heard from it yet.
 const SILENT_LOOKS: u32 = 40;
 
-/// The most voters. More make every write slower, and none of it safer.
+/// The maximum number of voters. More would slow every write for no practical gain in safety.
 const VOTERS_MAX: usize = 5;
 
 /// The refusal of a leader to remove itself. The caller then asks its successor.
 pub(super) const LEADS: &str = "the replica is the leader and must transfer leadership first";
 
-/// The refusal to leave a group without a quorum. A leader that was just elected may not have heard everyone yet.
+/// The error for a removal that would leave the group without a quorum. It is retried, because a new leader may not
+/// have heard from all replicas yet.
 pub(super) const NO_MAJORITY: &str =
     "the remaining replicas would have no quorum; start or replace those that do not respond";
 
-/// Why members are not changed.
+/// The reason why a membership change was refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Refusal {
-    /// It may work soon, here or at another leader.
+    /// A retry may succeed, on this or another leader.
     Later(String),
-    /// It will not work later either.
+    /// A retry will not succeed.
     Never(String),
 }
 
-/// The voters that there should be, if those are others than now. `has`: the last entry of each that is there.
+/// Returns the desired set of voters, or `None` if no change is needed. `has` maps each responding replica to its
+/// last log index, and `last` is the leader's last index.
 ///
-/// An even number of voters is no safer than one less, so others wait until there are two. One that has the address of a voter
-/// takes its place: what was there is gone, with its votes.
+/// An even number of voters is no safer than one less, so learners are promoted in pairs. A learner at the address of
+/// a voter replaces that voter, whose data and votes are lost.
 fn voters(members: &Members, has: &BTreeMap<u64, u64>, last: u64) -> Option<BTreeSet<u64>> {
     let now = members.configs.last()?;
     if members.configs.len() > 1 {
-        // A leader has died in the middle of a change.
+        // A leader died during a joint configuration, so complete that change.
         return Some(now.clone());
     }
     let address = |id: &u64| members.nodes.get(id).filter(|address| !address.is_empty());
@@ -76,10 +96,14 @@ fn voters(members: &Members, has: &BTreeMap<u64, u64>, last: u64) -> Option<BTre
     let odd = others.len().min(room) + voters.len();
     let take = if odd % 2 == 1 { odd - voters.len() } else { (odd - voters.len()).saturating_sub(1) };
     voters.extend(others.into_iter().take(take));
+    debug_assert!(
+        (now.len()..=VOTERS_MAX.max(now.len())).contains(&voters.len()),
+        "promotion neither shrinks the set of voters nor grows it beyond the maximum"
+    );
     (voters != *now).then_some(voters)
 }
 
-/// Learners that are silent while another member is heard at their address.
+/// Returns the learners that do not respond while another member responds at the same address.
 fn silent(members: &Members, heard: &BTreeSet<u64>) -> BTreeSet<u64> {
     let is_replaced = |(id, at): &(&u64, &String)| {
         let mut others = members.nodes.iter().filter(|(other, there)| other != id && there == at);
@@ -91,7 +115,7 @@ fn silent(members: &Members, heard: &BTreeSet<u64>) -> BTreeSet<u64> {
     members.nodes.iter().filter(is_replaced).map(|(id, _)| *id).collect()
 }
 
-/// Members that have answered a heartbeat a moment ago.
+/// Returns the members that have recently responded to a heartbeat.
 fn heard(told: &RaftMetrics<Types>) -> BTreeSet<u64> {
     let all = told.heartbeat.iter().flatten();
     let is_new = |heard: Duration| now().saturating_sub(heard) < HEARD_WITHIN;
@@ -114,7 +138,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
     let told = raft.metrics();
     let mut absent: BTreeMap<u64, u32> = BTreeMap::new();
     loop {
-        // Dropped with the partition.
+        // The wait fails only when the partition is dropped.
         let leading = standing.wait_for(|standing: &Standing| standing.leads.is_some()).await;
         if leading.map(drop).is_err() {
             return;
@@ -123,7 +147,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
         let (wanted, silent) = {
             let told = told.borrow_watched();
             let (members, heard, mut has) = (members(&told), heard(&told), known(&told));
-            // A learner that is gone again would raise the quorum and never vote.
+            // Do not promote a learner that has stopped responding: it would enlarge the quorum and never vote.
             has.retain(|id, _| heard.contains(id));
             let wanted = voters(&members, &has, told.last_log_index.unwrap_or(0));
             (wanted, silent(&members, &heard))
@@ -133,7 +157,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
         let gone: BTreeSet<u64> =
             absent.iter().filter(|(_, looks)| **looks >= SILENT_LOOKS).map(|(id, _)| *id).collect();
         if wanted.is_none() && !gone.is_empty() {
-            let _ = change(&raft, &leads, ChangeMembers::RemoveNodes(gone)).await; // it is tried again
+            let _ = change(&raft, &leads, ChangeMembers::RemoveNodes(gone)).await; // The loop retries.
         }
         if let Some(voters) = wanted {
             tracing::info!(voters = format!("{voters:016x?}"), "changing the voters");
@@ -151,7 +175,7 @@ async fn change<R: RowStore, M: StateMachine>(
     change: ChangeMembers<u64, String>,
 ) -> Result<(), Refusal> {
     let _changing = leads.begin_change();
-    // A voter that loses its vote leaves.
+    // `false`: a replaced voter leaves the group instead of becoming a learner.
     raft.change_membership(change, false).await.map(drop).map_err(refusal)
 }
 
@@ -176,7 +200,7 @@ pub(super) async fn join<R: RowStore, M: StateMachine>(
     raft.change_membership(change, true).await.map(drop).map_err(refusal)
 }
 
-/// Removes members. An odd number of voters has to be left.
+/// Removes members. An odd number of voters must remain.
 pub(super) async fn leave<R: RowStore, M: StateMachine>(
     raft: &Raft<Types, Machine<R, M>>,
     leads: &Arc<Leadership>,
@@ -198,7 +222,7 @@ pub(super) async fn leave<R: RowStore, M: StateMachine>(
         );
         return Err(Refusal::Never(why));
     }
-    // Such a change would never commit, and neither would anything after it.
+    // Without a responding majority of the remaining voters, neither this change nor any later entry could commit.
     let heard = heard(&raft.metrics().borrow_watched());
     let alive = voters.iter().filter(|id| **id == me || heard.contains(id)).count();
     if voters.len() != before && alive <= voters.len() / 2 {
@@ -211,7 +235,7 @@ pub(super) async fn leave<R: RowStore, M: StateMachine>(
     if voters.len() != before {
         change(raft, leads, ChangeMembers::ReplaceAllVoters(voters)).await?;
     }
-    // Learners stay until they are named; a former voter is gone already.
+    // Removed voters have already left the group. Learners must be removed explicitly.
     change(raft, leads, gone).await
 }
 

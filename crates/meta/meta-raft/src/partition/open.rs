@@ -1,4 +1,5 @@
-//! Recovery of a partition: checks that the log and the rows fit each other, then Raft replays the log.
+//! Opens a partition: checks that the log and the rows are consistent, starts Raft to replay the log, and spawns the
+//! background tasks.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -27,52 +28,52 @@ use crate::runtime::{Rt, now};
 use crate::snapshot::Receiving;
 use crate::stop::{OnFailure, Stop, Stopped};
 
-/// The id of a replica that never had others.
+/// The replica ID of a standalone partition.
 pub const ONLY: u64 = 1;
 
 /// The group that a replica belongs to, or is to join.
 #[derive(Clone)]
 pub struct Group {
-    /// The network to the others.
+    /// The transport to the other replicas.
     pub peers: Arc<dyn Peers>,
-    /// The address at which they reach this one; empty if it does not know that.
+    /// This replica's network address, or empty if it is unknown.
     pub address: String,
-    /// The addresses of the others, as far as they are known at the start. Without any a blank replica begins a group
-    /// alone.
+    /// The addresses of the other replicas that are known at startup. If there are none, a new replica creates a
+    /// group alone.
     pub others: Vec<String>,
-    /// It may begin a group, if there is none.
+    /// Whether this replica may create the group if none exists.
     pub may_begin: bool,
 }
 
-/// What a partition is made of.
+/// The components and settings needed to open a partition.
 pub struct Setup<R, M, B> {
-    /// Its number; stands in every record of its log.
+    /// The number of the Raft group, which is stored in every log record.
     pub group: u32,
-    /// The id of this replica, which no other one ever had: one that has lost its log needs a new id, since it has
-    /// forgotten its votes.
+    /// The ID of this replica, which must never be reused. A replica that has lost its log needs a new ID, because it
+    /// has forgotten its votes.
     pub id: u64,
-    /// The group that it shares with others; `None` if there never are any.
+    /// The group to join, or `None` for a standalone replica.
     pub others: Option<Group>,
-    /// Its rows, as they are on the disk.
+    /// The row store, as recovered from disk.
     pub rows: Arc<R>,
-    /// What its entries mean.
+    /// The state machine that applies the log entries.
     pub machine: Arc<M>,
-    /// Where its log goes on.
+    /// The log to append to.
     pub log: B,
-    /// What its log holds, in order.
+    /// The records recovered from the log, in order.
     pub records: Vec<Recovered>,
-    /// Where entries get their time from.
+    /// The clock that timestamps new log entries.
     pub clock: Arc<dyn Clock>,
-    /// When rows become durable.
+    /// The limits that trigger a checkpoint of the rows.
     pub beat: Beat,
-    /// Called when its log cannot be written, before any waiting call gets an error.
+    /// Called if the log cannot be written, before any waiting caller gets an error.
     pub on_failure: OnFailure,
 }
 
 /// Why a partition cannot be opened. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log cannot be understood.
+    /// The log is unreadable or corrupt.
     #[error(transparent)]
     Log(#[from] LogError),
     /// Entries between the rows and the log are missing.
@@ -80,32 +81,33 @@ pub enum OpenError {
         "log entries are missing: the metadata store ends at entry {rows}, but the log starts at entry {log}"
     )]
     Gap {
-        /// The last entry that is in the rows, -1 if there is none.
+        /// The index of the last entry applied to the rows, or -1 if there is none.
         rows: i128,
-        /// The first that is in the log.
+        /// The index of the first entry in the log.
         log: u64,
     },
-    /// The rows have entries that the log does not, though they were durable in it first.
+    /// The rows are ahead of the log. The log must have lost its tail, because entries are applied only after they
+    /// are durable.
     #[error("the log is truncated: it ends at entry {log}, but the metadata store contains entry {rows}")]
     RowsAhead {
-        /// The last entry that is in the rows.
+        /// The index of the last entry applied to the rows.
         rows: u64,
-        /// The last that is in the log, -1 if there is none.
+        /// The index of the last entry in the log, or -1 if there is none.
         log: i128,
     },
-    /// It belongs to a group with others.
+    /// The replica was opened as standalone, but its group has other voters.
     #[error("this is one of {voters} replicas and cannot run standalone")]
     NotAlone {
-        /// How many have a vote.
+        /// The number of voters.
         voters: usize,
     },
-    /// Its group does not know it by its id.
+    /// The replica's ID is not in its group's member list.
     #[error("replica {id:016x} is not in the member list of its own log")]
     Stranger {
-        /// Its number.
+        /// The replica's ID.
         id: u64,
     },
-    /// It stopped while it replayed its log.
+    /// The partition stopped while replaying its log.
     #[error("cannot replay the log: {0}")]
     Replay(Stopped),
     /// Raft refused its configuration or its state.
@@ -117,8 +119,8 @@ fn index(position: Option<Position>) -> i128 {
     position.map_or(-1, |position| i128::from(position.index))
 }
 
-/// Whether rows and log fit each other. `installed`: the last entry that the rows got with a snapshot, up to which the log may
-/// lack its end.
+/// Checks that the log continues where the rows end, and that the rows are not ahead of the log. The rows may be
+/// ahead only if they are exactly at `installed`, the last entry of the snapshot that they came from.
 pub(crate) fn check_fit(
     rows: Option<Position>,
     installed: Option<Position>,
@@ -136,7 +138,8 @@ pub(crate) fn check_fit(
     Ok(())
 }
 
-/// Entries that stay in the log for replicas that were away, in beats; the log is purged all the same when it fills.
+/// How many checkpoints' worth of entries stay in the log for replicas that were away. They are purged anyway if the
+/// log fills.
 const KEPT_BEATS: u64 = 5;
 
 fn config(has_others: bool) -> Config {
@@ -146,15 +149,16 @@ fn config(has_others: bool) -> Config {
         heartbeat_interval: lease / 8,
         election_timeout_min: lease / 2,
         election_timeout_max: lease,
-        // Restored as leader in its old term, it would write other entries at indexes that others have already, if
-        // they were not durable here yet.
+        // A restarted leader must not resume its old term. It may have lost entries that followers already have, and
+        // would write different entries at the same indexes.
         enable_leader_restore: Some(!has_others),
         // A leader transfers leadership before it is removed, see `answers.rs`.
         removed_leader_step_down: StepDownPolicy::Never,
-        // See `stand_later`.
+        // Elections are enabled later, by `stand_later`.
         enable_elect: !has_others,
         enable_pre_vote: Some(true),
-        // Our beat says when; the log then is purged exactly to what is synced, or by the beat itself.
+        // The checkpoint task triggers snapshots. A standalone log is then purged up to the synced entry
+        // automatically. In a replicated group the checkpoint task requests each purge.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: if has_others { u64::MAX } else { 0 },
         purge_batch_size: 1,
@@ -164,8 +168,8 @@ fn config(has_others: bool) -> Config {
     }
 }
 
-/// Opens a partition on the executor that calls this, and replays its log: every command that was answered before is
-/// in its rows on return.
+/// Opens a partition on the current executor and starts to replay its log. For a standalone replica, the rows contain
+/// every acknowledged command on return. A replica in a group applies entries once it learns that they are committed.
 pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
     setup: Setup<R, M, B>,
 ) -> Result<Partition<R>, OpenError> {
@@ -178,16 +182,16 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
     let members = members_now(&applied.members, &contents);
     check_members(id, others.is_some(), &members)?;
 
-    // What was freed before is not marked on the disk: it is still there, and found again.
+    // Freeing log space is not recorded on disk, so recovery finds freed records again. Free them once more.
     log.free_before(contents.needed_from().min(end)).await?;
     let stop = Stop::new(on_failure);
-    // An entry has a time and a count before its commands.
+    // Leave room for the timestamp and the command count that precede an entry's commands.
     let entry_max = log.record_max() - HEAD - 64;
     let log_shared = LogShared::new(group, contents, log.used(), log.capacity());
     let (jobs, job_queue) = mpsc::channel(QUEUE);
     Rt::spawn(write_log(log, log_shared.clone(), job_queue, stop.clone()));
 
-    // What is on the disk is synced: its report licenses the purge of the log up to it.
+    // The recovered rows are durable, so the log may be purged up to their position.
     let progress = Arc::new(Progress {
         applied: watch::Sender::new(applied.position),
         synced: Mutex::new(Some(applied)),
@@ -289,20 +293,21 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         stop,
     };
     if fresh && is_alone {
-        // From now on the rows know that there was a log: one that has lost all it held never passes for a new one.
+        // Record in the rows that the log has entries, so that a log that loses all its content is never mistaken for
+        // a new one.
         partition.sync().await.map_err(OpenError::Replay)?;
     }
     Ok(partition)
 }
 
-/// Lets this replica stand for election as soon as it may vote: a candidate votes for itself, and the lease of a
-/// leader that it acknowledged just before it was started relies on its vote.
+/// Enables elections once this replica may vote. A candidate votes for itself, which could break the lease of a
+/// leader that the replica acknowledged just before its restart.
 async fn stand_later<R: RowStore, M: StateMachine>(raft: Raft<Types, Machine<R, M>>, votes_from: Duration) {
     Rt::sleep(votes_from.saturating_sub(now())).await;
     raft.runtime_config().elect(true);
 }
 
-/// Returns once the only voter leads and has replayed its log.
+/// Waits until a standalone replica has become the leader and replayed its log.
 async fn lead_alone<R: RowStore, M: StateMachine>(
     raft: &Raft<Types, Machine<R, M>>,
     id: u64,
@@ -327,7 +332,8 @@ async fn lead_alone<R: RowStore, M: StateMachine>(
     }
 }
 
-/// The members by the newest log entry that sets them, committed or not.
+/// Returns the membership of the newest log entry that sets one, committed or not. Falls back to the membership in
+/// the rows.
 fn members_now(applied: &Members, contents: &Contents) -> Members {
     let logged = contents.entries.iter().rev().find_map(|logged| members_set_by(&logged.entry));
     logged.unwrap_or_else(|| applied.clone())
@@ -338,7 +344,8 @@ fn check_members(id: u64, has_others: bool, members: &Members) -> Result<(), Ope
     if !has_others && voters > 1 {
         return Err(OpenError::NotAlone { voters });
     }
-    // A replica that was just added may not have the entry yet that says so.
+    // Only a standalone replica must be listed. A replica that has just joined a group may not have the entry that
+    // added it yet.
     if !has_others && voters == 1 && !members.votes(id) {
         return Err(OpenError::Stranger { id });
     }
@@ -360,11 +367,11 @@ async fn watch_raft<R: RowStore, M: StateMachine>(raft: Raft<Types, Machine<R, M
     }
 }
 
-/// The entries that a log holds beyond rows that were applied up to `applied`, in order: what opening would replay.
-/// Where there are other replicas, the last ones may not be committed. `installed` is [`RowStore::installed`].
+/// Returns the log entries after position `applied`, in order. These are the entries that opening the partition would
+/// replay. In a replicated group the last ones may be uncommitted. `installed` is [`RowStore::installed`].
 ///
 /// # Errors
-/// As [`open`]: the log cannot be understood, or it and the rows do not fit each other.
+/// Like [`open`], fails if the log is corrupt or inconsistent with the rows.
 pub fn entries(
     applied: Option<Position>,
     installed: Option<Position>,

@@ -1,4 +1,5 @@
-//! The free space of replicas, which they tell each other so that one with room can lead.
+//! The free disk space of replicas. They report it to each other, so that leadership can move to a replica that has
+//! space.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -27,7 +28,7 @@ pub enum Space {
     Enough = 2,
 }
 
-/// This replica's own space, as its owner last measured it.
+/// This replica's free space, as last set through `Partition::set_space`.
 #[derive(Clone, Default)]
 pub(super) struct OwnSpace(Arc<Mutex<Space>>);
 
@@ -40,8 +41,9 @@ impl OwnSpace {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = space;
     }
 
-    /// Whether a follower accepts entries. The log is preallocated, so a full one does until its deferred syncs have
-    /// piled up. Then it falls behind, and the others go on without it.
+    /// Whether this follower accepts more entries. The log is preallocated, so a replica with a full filesystem
+    /// accepts them until its log is half full or too many rows are unsynced. It then falls behind, and the group
+    /// continues without it.
     pub(super) fn takes_entries(&self, log: &LogShared, unsynced: impl FnOnce() -> u64) -> bool {
         let (used, capacity) = *log.space.borrow();
         self.get() != Space::Full || used <= capacity / 2 && unsynced() <= UNSYNCED_MAX

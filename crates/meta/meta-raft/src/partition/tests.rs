@@ -13,7 +13,8 @@ use crate::machine::StateMachine;
 use crate::runtime::{Executor, Rt};
 use crate::sim_rows::SimRows;
 
-/// Puts, by `SetLimit`: the volume's row gets the limit and how often it was put. Limit 0 is a damaged row.
+/// A toy state machine. `SetLimit` stores the limit and an update count in the volume's row. A limit of 0 simulates a
+/// damaged row.
 struct Toy;
 
 fn row(volume: u32) -> Vec<u8> {
@@ -218,7 +219,8 @@ fn rows_and_log_that_do_not_fit_are_refused() {
     });
 }
 
-/// What a run with many callers over the real adapter leaves behind.
+/// Runs concurrent callers against a partition, and returns the log records, the replies and the simulated time
+/// taken.
 fn trace(seed: u64) -> (Vec<crate::log::Recovered>, Vec<Reply>, Duration) {
     let (log, rows, clock) = (MemoryLog::default(), SimRows::new(), SimClock::new(Nanos(0)));
     let mut executor = Executor::simulated(seed, clock.clone());

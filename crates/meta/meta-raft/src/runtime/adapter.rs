@@ -1,4 +1,4 @@
-//! The executor behind openraft's interface of an async runtime.
+//! Implements openraft's async runtime interface on top of the executor.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::executor::{self, Executor, Shared};
 
-/// The runtime of the thread that calls it.
+/// openraft's runtime. Its functions act on the executor of the calling thread.
 pub struct Rt {
     executor: Executor,
 }
@@ -27,12 +27,12 @@ impl fmt::Debug for Rt {
     }
 }
 
-/// A moment, as the time since a fixed one.
+/// A point in time, stored as the duration since the executor clock's origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Stamp(Duration);
 
 impl Stamp {
-    /// The time since the fixed one.
+    /// The duration since the executor clock's origin.
     pub(crate) fn since_start(self) -> Duration {
         self.0
     }
@@ -77,12 +77,12 @@ impl Instant for Stamp {
     }
 }
 
-/// A task was dropped before it was done: its executor ended.
+/// The error for a task that was dropped unfinished because its executor stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the task was dropped because its executor stopped")]
 pub struct TaskLost;
 
-/// The result of a task, later. Dropping it leaves the task alone.
+/// The join handle of a task. Dropping it does not cancel the task.
 pub struct Joined<T>(oneshot::Receiver<T>);
 
 impl<T> Future for Joined<T> {
@@ -92,7 +92,7 @@ impl<T> Future for Joined<T> {
     }
 }
 
-/// Resolves at its deadline.
+/// A future that resolves at a deadline.
 pub struct Sleep {
     deadline: Duration,
     timer: Option<(Arc<Shared>, u64)>,
@@ -125,7 +125,7 @@ impl Drop for Sleep {
     }
 }
 
-/// The deadline came first.
+/// The error for a future that did not complete before its deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("timed out")]
 pub struct TimeOver;
@@ -146,7 +146,7 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// Random numbers of the executor.
+/// A random number generator that draws from the current executor.
 pub struct Draws;
 
 impl rand_core::TryRng for Draws {
@@ -230,7 +230,7 @@ impl AsyncRuntime for Rt {
         self.executor.run(future)
     }
 
-    /// On a thread of its own; in a simulation at once, on this one.
+    /// Runs `work` on a new thread. A simulation runs it immediately on the calling thread instead.
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, io::Error>> + Send
     where
         F: FnOnce() -> T + Send + 'static,

@@ -1,5 +1,5 @@
-//! The executor: the tasks of one thread, and the loop that polls them. A thread that waits for them may poll them
-//! itself (helping).
+//! A single-threaded executor and its polling loop. A thread that waits for a result may poll the tasks itself
+//! instead of waking the executor's thread; this is called helping.
 
 mod shared;
 
@@ -15,27 +15,28 @@ use clock::SimClock;
 use shared::{Entered, MAIN, State, machine_time, poll};
 pub(super) use shared::{Shared, current, is_simulated, now, random};
 
-/// A simulated run that takes longer than this, in its own time, is stuck: Raft's timers alone keep it going for ever.
+/// A simulation counts as stuck after this much simulated time. Raft's timers would otherwise keep it running
+/// forever.
 const STUCK: Duration = Duration::from_secs(2 * 3600);
 
 /// How much simulated time one poll takes.
 const POLL: Duration = Duration::from_micros(1);
 
-/// The tasks of one thread.
+/// An executor that polls one task at a time.
 ///
-/// Dropping it drops every task at once, wherever each of them waits: in a simulation that is a crash. A task that
-/// panics ends [`Executor::run`] with that panic.
+/// Dropping it drops all tasks at their current await points, which simulations use as a crash. A panic in a task
+/// propagates out of [`Executor::run`].
 pub struct Executor {
     shared: Arc<Shared>,
 }
 
 impl Executor {
-    /// An executor in the machine's time, whose tasks take turns. `seed` is for what Raft randomizes.
+    /// Creates an executor that uses real time and polls tasks round-robin. `seed` seeds Raft's random choices.
     pub fn new(seed: u64) -> Executor {
         Executor::with(seed, None)
     }
 
-    /// An executor whose choices follow from `seed` alone, in the time of `clock`, which it moves.
+    /// Creates a deterministic executor. `seed` alone decides the task order, and the executor advances `clock`.
     pub fn simulated(seed: u64, clock: SimClock) -> Executor {
         Executor::with(seed, Some(clock))
     }
@@ -57,10 +58,10 @@ impl Executor {
         Executor { shared: Arc::new(Shared { state: Mutex::new(state), tasks: Mutex::default(), simulated }) }
     }
 
-    /// Polls `main` and all tasks until `main` is done. Tasks that are left go on in the next call.
+    /// Polls `main` and all tasks until `main` completes. Unfinished tasks continue in the next call.
     ///
     /// # Panics
-    /// If a task panics; in a simulation also if it gets nowhere for two hours of its time.
+    /// If a task panics, or if a simulation is still running after two hours of simulated time.
     pub fn run<T>(&mut self, main: impl Future<Output = T>) -> T {
         let _entered = Entered::new(&self.shared);
         let began = self.shared.now();
@@ -69,7 +70,8 @@ impl Executor {
         self.shared.wake(MAIN);
         let mut turn = None;
         loop {
-            // A helping thread lets go when nothing is ready any more.
+            // If a helping thread holds the task lock, it releases it once no task is ready or its poll limit is
+            // reached.
             let tasks = turn.get_or_insert_with(|| {
                 self.shared.tasks.lock().expect("a task panicked on a helping thread")
             });
@@ -105,7 +107,7 @@ impl Executor {
         }
     }
 
-    /// Waits until a task is ready or the next timer's time has come.
+    /// Waits until a task is ready or the next timer is due.
     fn wait(&self, next_timer: Option<Duration>) {
         if let Some(clock) = &self.shared.simulated {
             let deadline = next_timer.expect("a simulation in which nothing will ever happen hangs");
@@ -117,7 +119,7 @@ impl Executor {
             if !state.ready.is_empty() {
                 return;
             }
-            // Looked up now: a helping thread may have set one that comes sooner.
+            // Read the next timer again, because a helping thread may have set an earlier one.
             let next_timer = state.next_timer();
             state.asleep = Some((std::thread::current(), next_timer));
             next_timer
@@ -133,7 +135,7 @@ impl Executor {
 impl Drop for Executor {
     fn drop(&mut self) {
         let _entered = Entered::new(&self.shared);
-        // Before: what a task is dropped with may wake others, or spawn.
+        // Close first, because dropping a task may wake or spawn other tasks.
         self.shared.lock().closed = true;
         let tasks = std::mem::take(&mut *self.shared.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         drop(tasks);

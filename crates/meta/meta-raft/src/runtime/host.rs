@@ -1,39 +1,39 @@
-//! Machines of a simulation: several share one executor, and each can end alone.
+//! Simulated machines. Several share one executor, and each can crash independently.
 
 use super::executor::{self, Shared};
 use std::sync::Arc;
 
-/// Tasks that end together, as those of a machine do. What a task of a host spawns runs there too.
+/// A simulated machine: a set of tasks that crash together. Tasks that they spawn belong to the same host.
 pub struct Host {
     shared: Arc<Shared>,
     number: u64,
 }
 
 impl Host {
-    /// A new one on the executor that calls this.
+    /// Creates a host on the current executor.
     pub fn start() -> Host {
         let shared = executor::current();
         Host { number: shared.new_host(), shared }
     }
 
-    /// Runs a task there.
+    /// Spawns a task on this host.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.shared.spawn_on(self.number, Box::pin(task));
     }
 
-    /// Stops its tasks where they are until [`Host::thaw`], as a machine that is busy with something else does. What others read of its
-    /// memory is there all the same.
+    /// Pauses the host's tasks until [`Host::thaw`], to simulate a stalled machine. Other hosts can still read its
+    /// memory.
     pub fn freeze(&self) {
         self.shared.freeze(self.number);
     }
 
-    /// Lets them go on.
+    /// Resumes the host's tasks.
     pub fn thaw(&self) {
         self.shared.thaw(self.number);
     }
 }
 
-/// Ends all of its tasks, wherever each of them waits: as a crash does. They are gone when another task runs.
+/// Simulates a crash. The host's tasks are dropped at their current await points before any other task runs.
 impl Drop for Host {
     fn drop(&mut self) {
         self.shared.end_host(self.number);

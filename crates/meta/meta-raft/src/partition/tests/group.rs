@@ -1,4 +1,4 @@
-//! Three replicas and more on one executor, over a network that loses nothing.
+//! Tests of replicated groups, which run on one executor over a network that loses no messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,11 +17,11 @@ use crate::rows::{RowStore, Stage};
 use crate::runtime::{Host, Rt};
 use crate::sim_rows::SimRows;
 
-/// The replicas that run, by address.
+/// The simulated network: maps each address to its running replica.
 #[derive(Clone, Default)]
 struct Wire(Arc<Mutex<BTreeMap<String, Partition<SimRows>>>>, Slow);
 
-/// Where each request takes a second, if anywhere.
+/// The address, if any, at which each request is delayed by one second.
 type Slow = Arc<Mutex<Option<&'static str>>>;
 
 impl Peers for Wire {
@@ -92,7 +92,7 @@ impl Machine {
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 
-/// Three machines whose replicas begin a group together: 11, 12 and 13.
+/// Starts replicas 11, 12 and 13 on three machines. They bootstrap a group together.
 async fn three(wire: &Wire) -> ([Machine; 3], Vec<Partition<SimRows>>) {
     let mut machines = [Machine::new(11, "a"), Machine::new(12, "b"), Machine::new(13, "c")];
     let mut parts = Vec::new();
@@ -102,7 +102,7 @@ async fn three(wire: &Wire) -> ([Machine; 3], Vec<Partition<SimRows>>) {
     (machines, parts)
 }
 
-/// The one that leads, with its term.
+/// Waits for a leader, and returns its index in `of` and its term.
 async fn leader(of: &[&Partition<SimRows>]) -> (usize, u64) {
     loop {
         for (at, partition) in of.iter().enumerate() {
@@ -115,7 +115,7 @@ async fn leader(of: &[&Partition<SimRows>]) -> (usize, u64) {
     }
 }
 
-/// Has the leader run a command.
+/// Runs a command on the leader, retrying until it succeeds.
 async fn write(of: &[&Partition<SimRows>], volume: u32, limit: u64) -> Reply {
     loop {
         let (at, term) = leader(of).await;
@@ -176,7 +176,7 @@ fn replicas_that_all_have_new_addresses_find_each_other() {
             parts.push(machine.start(&wire, &moved, lazy()).await);
         }
         assert_eq!(write(&parts.iter().collect::<Vec<_>>(), 7, 2).await, Reply::Left(2));
-        // This one is found by a leader that has looked for it at its old address.
+        // The leader has already tried this replica's old address, and must still find it at the new one.
         machines[2].address = moved[2].to_owned();
         let last = machines[2].start(&wire, &moved, lazy()).await;
         until("has all rows", || count(&last.view(), 7) == Ok((2, 2))).await;
@@ -216,7 +216,7 @@ fn a_leader_without_a_majority_stops_although_a_command_is_in_flight() {
         Rt::sleep(Duration::from_millis(10)).await;
         let stopped = Rt::timeout(Duration::from_secs(10), parts[first].close()).await;
         assert!(stopped.expect("it stops").closed);
-        // Its executor ends with the stop.
+        // In production the executor is dropped when the partition stops.
         machines[first].crash(&wire);
         assert!(call.await.unwrap().is_err(), "the command has no majority");
     });
@@ -224,7 +224,7 @@ fn a_leader_without_a_majority_stops_although_a_command_is_in_flight() {
 
 #[test]
 fn one_grows_to_three_and_a_replica_that_was_away_for_long_gets_all_rows() {
-    // A directory that never had others, as `up` makes it.
+    // A standalone replica, as `holdfast up` creates it.
     let mut old = Machine::new(ONLY, "a");
     simulate(3, async {
         let alone = super::start(&old.log, &old.rows, lazy()).await.unwrap();
@@ -246,7 +246,7 @@ fn one_grows_to_three_and_a_replica_that_was_away_for_long_gets_all_rows() {
         let third = others[1].start(&wire, &ADDRESSES, beat).await;
         let three = BTreeSet::from([ONLY, 12, 13]);
         until("three", || third.replicas().0.configs == [three.clone()]).await;
-        // An emptied one is another one, and takes the place.
+        // A replica that lost its disk returns with a new ID, and replaces the voter at its address.
         others[0].crash(&wire);
         write(&[&first, &third], 2, 33).await;
         others[0] = Machine::new(22, "b");
@@ -255,7 +255,7 @@ fn one_grows_to_three_and_a_replica_that_was_away_for_long_gets_all_rows() {
         until("replaced", || again.replicas().0.configs == [three.clone()]).await;
         until("all rows", || count(&again.view(), 2) == count(&first.view(), 2)).await;
         assert_eq!(again.replicas().0.nodes.len(), 3);
-        // Two of three leave, and one goes on.
+        // Remove two of the three replicas. The third keeps serving.
         assert!(first.leave(vec![13]).await.is_err(), "two voters would be left");
         let (leads, _) = leader(&[&first, &third, &again]).await;
         let ids = [ONLY, 13, 22];
@@ -291,14 +291,14 @@ fn a_replica_that_was_let_in_by_a_lost_entry_joins_again() {
         let (machines, parts) = three(&wire).await;
         let all: Vec<_> = parts.iter().collect();
         assert_eq!(write(&all, 7, 1).await, Reply::Left(1));
-        // It has the group's rows, and no member knows of it.
+        // The fourth replica has the group's rows, but is missing from the membership.
         let (first, _) = leader(&all).await;
         let (applied, rows) = machines[first].rows.freeze().unwrap();
         let mut fourth = Machine::new(14, "d");
         let mut staged = fourth.rows.stage().unwrap();
         staged.put(rows.map(Result::unwrap).collect()).unwrap();
         fourth.rows.install(staged, applied).unwrap();
-        // Nothing lets it in at once: it has seen what its rows say.
+        // Disconnect the others at first, so that the replica sees the membership in its rows before it can join.
         let there = std::mem::take(&mut *wire.0.lock().unwrap());
         let late = fourth.start(&wire, &ADDRESSES, lazy()).await;
         Rt::sleep(Duration::from_secs(1)).await;

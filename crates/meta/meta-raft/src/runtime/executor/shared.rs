@@ -15,22 +15,22 @@ use inline_poll::Help;
 /// A future that the executor owns.
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The id of the future that [`Executor::run`] was called with.
+/// The task ID of the main future, which was passed to `Executor::run`.
 pub(super) const MAIN: u64 = 0;
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Shared>>> = const { RefCell::new(None) };
-    /// The host of the task that this thread polls.
+    /// The simulated host of the task that this thread is polling.
     static HOST: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The machine's time since the first call.
+/// The real monotonic time since the first call.
 pub(super) fn machine_time() -> Duration {
     static EPOCH: OnceLock<Instant> = OnceLock::new();
     EPOCH.get_or_init(Instant::now).elapsed()
 }
 
-/// Time since a fixed point: of the executor that runs on this thread, or the machine's.
+/// The time of this thread's executor, or the real monotonic time if the thread has no executor.
 pub(in crate::runtime) fn now() -> Duration {
     CURRENT.with_borrow(|current| current.as_ref().map_or_else(machine_time, |shared| shared.now()))
 }
@@ -45,12 +45,13 @@ pub(in crate::runtime) fn is_simulated() -> bool {
     current().simulated.is_some()
 }
 
-/// What the executor of this thread shares with its tasks' wakers.
+/// Returns the shared state of this thread's executor.
 pub(in crate::runtime) fn current() -> Arc<Shared> {
     CURRENT.with_borrow(|current| current.clone()).expect("only tasks of the executor call its runtime")
 }
 
-/// Polls of one help: a commit takes a few dozen. What is ready then is left to the loop.
+/// The maximum number of polls that a helping thread makes at a time. A commit takes a few dozen. The executor's own
+/// thread polls whatever is still ready.
 const HELP_MAX: usize = 256;
 
 /// A task, its waker, and the host that it runs on.
@@ -63,7 +64,7 @@ pub(super) struct Running {
 /// Tasks by id.
 pub(super) type Tasks = BTreeMap<u64, Running>;
 
-/// What wakers, timers and helpers reach from any thread.
+/// The executor state that wakers, timers and helping threads access from any thread.
 pub(in crate::runtime) struct Shared {
     pub(super) state: Mutex<State>,
     /// Held by the thread that polls. Taken before `state`.
@@ -72,29 +73,30 @@ pub(in crate::runtime) struct Shared {
 }
 
 pub(super) struct State {
-    /// Tasks that asked to be polled, by id: ordered, see the module's page.
+    /// The IDs of the tasks that are ready to be polled. The set must be ordered for determinism; see the `runtime`
+    /// module.
     pub(super) ready: BTreeSet<u64>,
-    /// Tasks that were spawned since the loop last looked.
+    /// Newly spawned tasks that are not in the task table yet, as (ID, host, task).
     pub(super) fresh: Vec<(u64, u64, Task)>,
-    /// Hosts that have ended, by their numbers: nothing runs there any more.
+    /// The simulated hosts that have crashed. Their tasks no longer run.
     pub(super) ended: BTreeSet<u64>,
-    /// Hosts that stand still, each with those of its tasks that asked to be polled since.
+    /// The paused hosts, each with those of its tasks that were woken during the pause.
     pub(super) frozen: BTreeMap<u64, BTreeSet<u64>>,
-    /// Some of those that have ended may still have tasks.
+    /// Whether a crashed host may still have tasks that need to be dropped.
     pub(super) has_dead: bool,
     pub(super) timers: BTreeMap<(Duration, u64), Waker>,
-    /// Source of ids of tasks and timers.
+    /// The counter from which task, timer and host IDs are allocated.
     pub(super) next: u64,
     /// The task that was polled last.
     pub(super) last: u64,
     pub(super) random: u64,
-    /// The loop's thread, while it sleeps, and until when if no waker wakes it.
+    /// Set while the executor's thread is parked: the thread, and the deadline at which it wakes by itself.
     pub(super) asleep: Option<(Thread, Option<Duration>)>,
     pub(super) closed: bool,
 }
 
 impl State {
-    /// splitmix64.
+    /// Returns the next random number (splitmix64).
     fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
@@ -107,7 +109,7 @@ impl State {
         self.timers.first_key_value().map(|((deadline, _), _)| *deadline)
     }
 
-    /// Takes the task to poll next out of the ready ones.
+    /// Removes the next task to poll from the ready set: at random in a simulation, otherwise round-robin.
     pub(super) fn choose(&mut self, simulated: bool) -> Option<u64> {
         if !simulated || self.ready.is_empty() {
             return self.take_turn(MAIN);
@@ -117,7 +119,7 @@ impl State {
         Some(self.take(id))
     }
 
-    /// Takes the ready one whose turn it is of the tasks from this one on.
+    /// Removes the next ready task in round-robin order, considering only IDs of at least `first`.
     fn take_turn(&mut self, first: u64) -> Option<u64> {
         let next = self.ready.range(first.max(self.last + 1)..).next();
         let id = *next.or_else(|| self.ready.range(first..).next())?;
@@ -137,7 +139,7 @@ impl Shared {
     }
 
     pub(super) fn now(&self) -> Duration {
-        // An hour's start, so that subtracting a timeout from "now" stays in range.
+        // Simulated time starts at one hour, so that subtracting a timeout from it cannot underflow.
         self.simulated.as_ref().map_or_else(machine_time, |clock| clock.elapsed() + Duration::from_secs(3600))
     }
 
@@ -151,7 +153,7 @@ impl Shared {
         }
     }
 
-    /// The tasks, for the thread that polls them; `None` if another one does.
+    /// Tries to lock the task table for polling. Returns `None` if another thread is polling.
     ///
     /// # Panics
     /// If a task panicked on the thread that polled.
@@ -163,7 +165,7 @@ impl Shared {
         }
     }
 
-    /// Takes in what was spawned, and drops the tasks of hosts that have ended.
+    /// Adds newly spawned tasks to the table, and drops the tasks of crashed hosts.
     pub(super) fn take_fresh(self: &Arc<Self>, tasks: &mut Tasks) {
         let mut state = self.lock();
         let fresh = std::mem::take(&mut state.fresh);
@@ -174,7 +176,7 @@ impl Shared {
         if has_dead {
             let ended = self.lock().ended.clone();
             let dead: Vec<_> = tasks.extract_if(.., |_, running| ended.contains(&running.host)).collect();
-            // What they are dropped with may wake others; what it spawns is of their host.
+            // A task's destructors may wake or spawn tasks. Spawned tasks must belong to the same crashed host.
             for (_, running) in dead {
                 let before = HOST.replace(running.host);
                 drop(running);
@@ -183,7 +185,7 @@ impl Shared {
         }
     }
 
-    /// Ends a host: its tasks are not polled any more.
+    /// Crashes a simulated host: its tasks are never polled again.
     pub(in crate::runtime) fn end_host(&self, host: u64) {
         let mut state = self.lock();
         state.ended.insert(host);
@@ -191,26 +193,27 @@ impl Shared {
         state.has_dead = true;
     }
 
-    /// Holds a host's tasks back.
+    /// Pauses the tasks of a simulated host.
     pub(in crate::runtime) fn freeze(&self, host: u64) {
         self.lock().frozen.entry(host).or_default();
     }
 
-    /// Lets them go on.
+    /// Resumes the tasks of a paused host.
     pub(in crate::runtime) fn thaw(&self, host: u64) {
         let mut state = self.lock();
         let held = state.frozen.remove(&host).unwrap_or_default();
         state.ready.extend(held);
     }
 
-    /// Whether a task has to wait until its host is thawed.
+    /// Whether task `id` belongs to a paused host. If so, the task is remembered and becomes ready when the host
+    /// resumes.
     pub(super) fn holds(&self, tasks: &Tasks, id: u64) -> bool {
         let Some(running) = tasks.get(&id) else { return false };
         let mut state = self.lock();
         state.frozen.get_mut(&running.host).map(|held| held.insert(id)).is_some()
     }
 
-    /// A number for a new host.
+    /// Allocates the ID of a new simulated host.
     pub(in crate::runtime) fn new_host(&self) -> u64 {
         let mut state = self.lock();
         state.next += 1;
@@ -221,7 +224,7 @@ impl Shared {
         Waker::from(Arc::new(TaskWaker { shared: Arc::clone(self), id }))
     }
 
-    /// Runs a task on the host of the one that calls this.
+    /// Spawns a task on the same simulated host as the calling task.
     pub(in crate::runtime) fn spawn(&self, task: Task) {
         self.spawn_on(HOST.get(), task);
     }
@@ -238,7 +241,8 @@ impl Shared {
         state.ready.insert(id);
     }
 
-    /// Calls `waker` at `deadline`; `id` is a timer's from an earlier call, or 0.
+    /// Wakes `waker` at `deadline`, and returns the timer's ID. Pass an earlier ID to update that timer, or 0 to
+    /// create one.
     pub(in crate::runtime) fn set_timer(&self, deadline: Duration, id: u64, waker: &Waker) -> u64 {
         let mut state = self.lock();
         let id = if id == 0 {
@@ -258,7 +262,7 @@ impl Shared {
         drop(waker);
     }
 
-    /// Wakes the timers whose time has come, and answers when the next one's comes.
+    /// Fires the timers that are due, and returns the deadline of the next timer.
     pub(super) fn fire(&self) -> Option<Duration> {
         let now = self.now();
         loop {
@@ -275,7 +279,7 @@ impl Shared {
     }
 }
 
-/// Polls a task, if it is not done: a late wake-up of one that is has no effect.
+/// Polls a task. A late wake-up of a completed task is ignored.
 pub(super) fn poll(tasks: &mut Tasks, id: u64) {
     let Some(Running { task, waker, host }) = tasks.get_mut(&id) else { return };
     let before = HOST.replace(*host);
@@ -293,7 +297,7 @@ impl Help for Shared {
         let _entered = Entered::new(&self);
         for _ in 0..HELP_MAX {
             self.fire();
-            // Without the main future, which lives on the loop's own stack.
+            // Skip the main future, which lives on the stack of the executor's own thread.
             let chosen = self.lock().take_turn(MAIN + 1);
             self.take_fresh(&mut tasks);
             let Some(id) = chosen else { return };
@@ -312,7 +316,8 @@ impl Help for Shared {
     }
 }
 
-/// Wakes the loop when help ends with something left to do: after a panic too, with which the loop has to end.
+/// A guard that wakes the executor's thread if a helping thread leaves work behind. It also does so after a panic,
+/// which the executor's thread must propagate.
 struct WakeOwner<'a>(&'a Shared);
 
 impl Drop for WakeOwner<'_> {
@@ -348,7 +353,7 @@ impl Wake for TaskWaker {
     }
 }
 
-/// Marks this thread as the executor's while it lives.
+/// A guard that makes an executor the current one on this thread until it is dropped.
 pub(super) struct Entered(Option<Arc<Shared>>);
 
 impl Entered {

@@ -31,7 +31,8 @@ fn another_thread_wakes_a_sleeping_executor() {
     assert_eq!(thread.join().unwrap(), 7);
 }
 
-/// Three tasks that race over one channel and over timers; the order in which they got through.
+/// Runs three tasks that race over a channel and timers. Returns the order of their messages and the simulated time
+/// taken.
 fn trace(seed: u64) -> (Vec<u64>, Duration) {
     let clock = SimClock::new(Nanos(0));
     let order = Arc::new(Mutex::new(Vec::new()));
@@ -109,7 +110,8 @@ fn a_panicking_task_ends_the_run() {
     });
 }
 
-/// Tasks that answer, one at once and one after a time, run on a thread of their own.
+/// Starts an executor thread whose task answers each call with the ID of the polling thread, either at once or after
+/// a delay.
 fn answering() -> (std::thread::JoinHandle<()>, mpsc::UnboundedSender<(bool, oneshot::Sender<ThreadId>)>) {
     let (send, mut calls) = mpsc::unbounded_channel::<(bool, oneshot::Sender<ThreadId>)>();
     let thread = std::thread::spawn(move || {
@@ -130,7 +132,7 @@ fn answering() -> (std::thread::JoinHandle<()>, mpsc::UnboundedSender<(bool, one
     (thread, send)
 }
 
-/// Calls, and helps as long as that is of use. Answers on which thread it was answered.
+/// Makes a call and helps to poll the executor's tasks while that makes progress. Returns the thread that answered.
 fn call(send: &mpsc::UnboundedSender<(bool, oneshot::Sender<ThreadId>)>, slow: bool) -> ThreadId {
     let (told, mut heard) = oneshot::channel();
     let scope = inline_poll::Scope::enter();

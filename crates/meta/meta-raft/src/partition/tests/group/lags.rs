@@ -14,7 +14,7 @@ use crate::record::{Ballot, Payload, Position};
 use crate::runtime::{Rt, now};
 use crate::sim_rows::SimRows;
 
-/// What a replica responds to another one.
+/// Sends a request to a replica in the name of replica `from`, and returns the response.
 async fn ask(to: &Partition<SimRows>, from: u64, request: Request) -> Response {
     let head = Head { group: 0, to: to.id(), from };
     let response = to.answer(request.to_bytes(head)).await.unwrap();
@@ -49,7 +49,7 @@ fn a_snapshot_that_is_not_needed_confirms_no_deposed_leader() {
         };
         let refused = ask(third, all[first].id(), part(old, all[first].id())).await;
         assert!(matches!(refused, Response::Higher(ballot) if ballot.term == new), "{refused:?}");
-        // The present leader relies on the answer: for as long as its lease no other one gets a vote.
+        // The current leader relies on this response, so no other candidate may get a vote during its lease.
         Rt::sleep(Duration::from_secs(1)).await;
         let leads = all[second].id();
         assert!(matches!(ask(third, leads, part(new, leads)).await, Response::Installed(_)));
@@ -60,7 +60,7 @@ fn a_snapshot_that_is_not_needed_confirms_no_deposed_leader() {
     });
 }
 
-/// A follower that has applied one command, and whose group has crashed: a test speaks for its leader.
+/// A follower that has applied one command, and whose peers have crashed. The test acts as its leader.
 struct LoneFollower {
     follower: Partition<SimRows>,
     ballot: Ballot,
@@ -87,7 +87,7 @@ impl LoneFollower {
         Position { term: self.ballot.term, index: self.applied.index + more }
     }
 
-    /// Two entries that are not committed.
+    /// Appends two uncommitted entries.
     async fn append(&self) {
         let (ballot, before) = (self.ballot, Some(self.applied));
         let entries = [1, 2].map(|more| (self.after(more), Payload::Blank)).into();
@@ -96,7 +96,8 @@ impl LoneFollower {
         assert!(matches!(appended, Response::Appended), "{appended:?}");
     }
 
-    /// The first part of a snapshot without rows, up to the first of these entries; with `end` it is the only one.
+    /// Sends the first part of an empty snapshot that ends at the first of the appended entries. With `end`, it is
+    /// also the last part.
     async fn snapshot(&self, end: Option<End>) {
         let ballot = self.ballot;
         let part =
@@ -124,7 +125,7 @@ fn a_snapshot_whose_entries_are_in_the_log_commits_them_and_is_not_installed() {
 #[test]
 fn a_snapshot_is_not_installed_over_entries_that_arrive_while_it_is_checked() {
     for seed in 0..100 {
-        // From before the first check of the snapshot until after its install.
+        // Vary when the entries arrive, from before the snapshot's first check until after its installation.
         let turns = 2 + seed % 10;
         simulate(seed, async {
             let lone = LoneFollower::new().await;
@@ -208,7 +209,8 @@ fn a_member_says_that_it_is_one_from_its_start_on() {
             let (mut machines, parts) = three(&wire).await;
             write(&parts.iter().collect::<Vec<_>>(), 7, 1).await;
             until("the same", || parts.iter().all(|one| count(&one.view(), 7) == Ok((1, 1)))).await;
-            // A blank replica that finds no members begins a group.
+            // The restarted replica must report its membership at once, or a blank replica could create a second
+            // group.
             machines[1].crash(&wire);
             let again = machines[1].start(&wire, &ADDRESSES, lazy()).await;
             let Response::Identity(who) = ask(&again, 0, Request::Identity).await else {
