@@ -8,13 +8,12 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use device::Bytes;
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use types::ExtentId;
-
-use crate::locked;
 
 /// Each entry counts as at least so many bytes, which bounds the index.
 const ENTRY_MIN: u64 = 16 << 10;
@@ -41,7 +40,7 @@ impl Cache {
 
     /// The bytes that were stored for an extent, unless they are being overwritten.
     pub(crate) async fn get(&self, id: ExtentId, len: usize) -> Option<Vec<u8>> {
-        let (at, file) = (*locked(&self.index).positions.get(&id)? % self.size, Arc::clone(&self.file));
+        let (at, file) = (*self.index.lock().positions.get(&id)? % self.size, Arc::clone(&self.file));
         let read = move || {
             let mut bytes = vec![0; len];
             file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
@@ -56,7 +55,7 @@ impl Cache {
             return;
         }
         let position = {
-            let index = &mut *locked(&self.index);
+            let index = &mut *self.index.lock();
             let position = if index.end % self.size + len > self.size {
                 index.end.next_multiple_of(self.size)
             } else {

@@ -141,12 +141,11 @@ mod tests {
     use std::collections::BTreeMap;
     use std::future::ready;
     use std::ops::Range;
-    use std::sync::Mutex;
 
     use object::{Behavior, Lifecycle, ObjectError, ObjectFuture, ObjectStore};
+    use parking_lot::Mutex;
 
     use super::{Finding, check, judge};
-    use crate::locked;
 
     /// A store with one flaw.
     struct Store(&'static str, Mutex<BTreeMap<String, Vec<u8>>>);
@@ -158,7 +157,7 @@ mod tests {
 
         fn get(&self, name: &str, range: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
             let shift = usize::from(self.0 == "shifts ranges");
-            Box::pin(ready(match (locked(&self.1).get(name), range) {
+            Box::pin(ready(match (self.1.lock().get(name), range) {
                 (None, _) if self.0 == "denies missing" && name != "owner" => {
                     Err(ObjectError::Unavailable("403".into()))
                 }
@@ -172,7 +171,7 @@ mod tests {
         }
 
         fn put(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
-            let mut objects = locked(&self.1);
+            let mut objects = self.1.lock();
             if self.0 != "is stale" || !objects.contains_key(name) {
                 objects.insert(name.into(), bytes);
             }
@@ -180,7 +179,7 @@ mod tests {
         }
 
         fn delete(&self, name: &str) -> ObjectFuture<()> {
-            locked(&self.1).retain(|other, _| other != name || self.0 == "keeps deleted");
+            self.1.lock().retain(|other, _| other != name || self.0 == "keeps deleted");
             Box::pin(ready(Ok(())))
         }
     }
@@ -197,7 +196,7 @@ mod tests {
             let store = Store(flaw, Mutex::default());
             let said = check(&store).await.map_or_else(|error| error.to_string(), |_| "works".into());
             assert!(said.contains(says), "{flaw}: {said}");
-            assert_eq!(locked(&store.1).is_empty(), flaw != "keeps deleted");
+            assert_eq!(store.1.lock().is_empty(), flaw != "keeps deleted");
         }
     }
 

@@ -34,7 +34,7 @@ mod writer;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
@@ -78,10 +78,6 @@ impl Options {
         let bucket = Bucket { store: Arc::clone(&self.store), cluster };
         Arc::new(LocalMover::new(bucket, Some((data, self.cache_bytes)), clock))
     }
-}
-
-fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Seconds since 1970.

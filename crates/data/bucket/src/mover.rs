@@ -7,7 +7,7 @@ mod tests;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clock::Clock;
@@ -15,6 +15,7 @@ use device::Bytes;
 use futures_util::{StreamExt, stream};
 use heat::{Heat, Temperature};
 use object::ObjectError;
+use parking_lot::Mutex;
 use store::{
     BucketError, BucketMover, Checksummed, FetchError, MoverReport, Origin, ReadError, Reader, StoreFuture,
 };
@@ -24,7 +25,7 @@ use types::{BlobRef, ExtentId, ObjectId};
 use self::runs::{Run, Runs};
 use crate::cache::Cache;
 use crate::objects::Bucket;
-use crate::{blob, locked, seconds};
+use crate::{blob, seconds};
 
 /// The most GETs at a time.
 fn gets_max() -> usize {
@@ -136,7 +137,7 @@ impl Inner {
     async fn request(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, ObjectError> {
         let _turn = self.gets.acquire().await;
         let got = self.bucket.store.get(&self.bucket.name(object), Some(range)).await;
-        locked(&self.seen).error = match &got {
+        self.seen.lock().error = match &got {
             Err(ObjectError::Unavailable(why)) => Some((self.clock.elapsed(), why.clone())),
             _ => None,
         };
@@ -152,7 +153,7 @@ impl Inner {
     }
 
     fn damaged(&self, object: ObjectId, why: &str) -> BucketError {
-        let (name, mut seen) = (self.bucket.name(object), locked(&self.seen));
+        let (name, mut seen) = (self.bucket.name(object), self.seen.lock());
         if seen.damaged.len() < REPORTED_MAX && seen.damaged.insert(object) {
             tracing::error!(object = name, why, "a blob in the bucket is missing or damaged");
         }
@@ -198,14 +199,14 @@ impl Inner {
             && let Some(entry) =
                 cache.get(extent.id, len).await.filter(|entry| blob::verified(extent, entry).is_some())
         {
-            locked(&self.seen).cached += 1;
+            self.seen.lock().cached += 1;
             return Ok(entry.into());
         }
         let entry = match run {
             Some(run) => self.fetch_in(run, extent, at).await?,
             None => self.fetch(extent, at).await?,
         };
-        locked(&self.seen).fetched += 1;
+        self.seen.lock().fetched += 1;
         if is_worth_caching && let Some(cache) = &self.cache {
             cache.put(extent.id, entry.clone()).await;
         }
@@ -213,7 +214,7 @@ impl Inner {
     }
 
     fn flight(&self, extent: &Checksummed, at: BlobRef) -> Arc<Flight> {
-        let (key, mut flights) = ((extent.id, at, extent.content_crc), locked(&self.flights));
+        let (key, mut flights) = ((extent.id, at, extent.content_crc), self.flights.lock());
         flights.retain(|_, flight| flight.strong_count() > 0);
         let flight = flights.get(&key).and_then(Weak::upgrade).unwrap_or_default();
         flights.insert(key, Arc::downgrade(&flight));
@@ -231,7 +232,7 @@ impl Inner {
             Reader::Cluster => self.fetch(&extent, at).await,
             Reader::Application | Reader::InRun { .. } => {
                 let run = self.runs.join(at.object, &blob::entry(&extent, at.offset), reader);
-                let is_repeated = locked(&self.seen).note_read(extent.id, seconds(self.clock.now()));
+                let is_repeated = self.seen.lock().note_read(extent.id, seconds(self.clock.now()));
                 let is_worth_caching = is_repeated || range.len() < STREAMED_MIN;
                 let fetch = || self.cached_or_fetched(&extent, at, run.as_ref(), is_worth_caching);
                 self.flight(&extent, at).get_or_init(fetch).await.clone()
@@ -351,7 +352,7 @@ impl BucketMover for LocalMover {
     }
 
     fn report(&self) -> StoreFuture<Result<MoverReport, BucketError>> {
-        let (now, seen) = (self.0.clock.elapsed(), &mut *locked(&self.0.seen));
+        let (now, seen) = (self.0.clock.elapsed(), &mut *self.0.seen.lock());
         Box::pin(std::future::ready(Ok(MoverReport {
             hot: std::mem::take(&mut seen.hot).into_iter().collect(),
             damaged: std::mem::take(&mut seen.damaged).into_iter().collect(),

@@ -1,16 +1,16 @@
 //! Reads a recovery point from the bucket alone.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use codec::RecoveryKey;
 use futures_util::future::join_all;
 use namespace::{RowsError, RowsMut};
 use object::{ObjectError, ObjectStore};
+use parking_lot::Mutex;
 use types::ObjectId;
 
 use crate::changes::{self, Located};
-use crate::locked;
 use crate::objects::{self, Bucket, FORMAT, ROOTS, RecoveryPoint, Slot};
 
 /// Why a recovery point cannot be read.
@@ -111,7 +111,7 @@ impl Recovery {
 
     /// The names of the objects that could not be read so far. The recovery point is complete without them.
     pub fn fallbacks(&self) -> Vec<String> {
-        locked(&self.fallbacks).iter().cloned().collect()
+        self.fallbacks.lock().iter().cloned().collect()
     }
 
     /// Its root.
@@ -128,7 +128,7 @@ impl Recovery {
         let Some(copy) = self.root.copy_of(object) else { return Err(error) };
         match self.read_one(copy).await {
             Ok(content) => {
-                locked(&self.fallbacks).insert(self.bucket.name(ObjectId(object)));
+                self.fallbacks.lock().insert(self.bucket.name(ObjectId(object)));
                 Ok(content)
             }
             Err(RecoveryError::Damaged(_)) => Err(error),

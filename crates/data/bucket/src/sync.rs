@@ -24,7 +24,7 @@ mod verify;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
@@ -32,6 +32,7 @@ use codec::RecoveryKey;
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, Batch, BucketChange, Command, Envelope, Lookup, ObjectRow, PlacementChange, Reply};
 use object::ObjectError;
+use parking_lot::{Mutex, MutexGuard};
 use placement::{Driver, Ownership};
 use status::bucket::BucketReport;
 use store::BucketMover;
@@ -41,7 +42,6 @@ use types::{ObjectId, VolumeId};
 
 pub use self::ownership::OrderError;
 use crate::feed::Feed;
-use crate::locked;
 use crate::objects::Bucket;
 
 /// The pause of a task that has nothing to do, and after a failure.
@@ -188,14 +188,14 @@ impl BucketSync {
         let feed = Arc::new(Mutex::new(Feed::default()));
         let (observed, asked) = (Arc::downgrade(&feed), Arc::downgrade(&feed));
         parts.source.observe(Box::new(move |batch| {
-            observed.upgrade().into_iter().for_each(|feed| locked(&feed).observe(batch))
+            observed.upgrade().into_iter().for_each(|feed| feed.lock().observe(batch))
         }));
         {
             let mut offload = parts.driver.offload();
             (offload.is_configured, offload.mover) = (true, parts.mover.clone());
             offload.is_needed = Some(Arc::new(move |id| {
                 !planted_bugs::is(planted_bugs::Bug::CutSparesNothing)
-                    && asked.upgrade().is_some_and(|feed| locked(&feed).needs(id))
+                    && asked.upgrade().is_some_and(|feed| feed.lock().needs(id))
             }));
         }
         let figures = Mutex::new(report::Figures::new(parts.clock.elapsed()));
@@ -275,7 +275,7 @@ impl Shared {
             };
             if let Some(why) = refusal {
                 self.parts.driver.offload().ownership = Ownership::Refused;
-                (*self.feed(), *locked(&self.covered)) = (Feed::default(), None);
+                (*self.feed(), *self.covered.lock()) = (Feed::default(), None);
                 if self.figures().refusal.replace(why.clone()).as_ref() != Some(&why) {
                     tracing::error!(why, "the bucket is not used");
                 }
@@ -305,11 +305,11 @@ impl Shared {
     }
 
     fn feed(&self) -> MutexGuard<'_, Feed> {
-        locked(&self.feed)
+        self.feed.lock()
     }
 
     fn figures(&self) -> MutexGuard<'_, report::Figures> {
-        locked(&self.figures)
+        self.figures.lock()
     }
 
     fn elapsed(&self) -> Duration {

@@ -6,17 +6,16 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clock::Clock;
 use device::Bytes;
 use object::ObjectError;
+use parking_lot::Mutex;
 use store::{Reader, STORED_MAX};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
 use types::ObjectId;
-
-use crate::locked;
 
 /// How long a run is kept for reads that have not arrived. Their client may have died.
 const LINGER: Duration = Duration::from_secs(2);
@@ -59,7 +58,7 @@ impl Runs {
         if range.start > entry.start || range.end < entry.end || range.end - range.start > RUN_MAX {
             return None;
         }
-        let mut runs = locked(&self.runs);
+        let mut runs = self.runs.lock();
         let run = runs.get(&(object, range.clone())).and_then(Weak::upgrade).unwrap_or_else(|| {
             let run = Arc::new(Run {
                 range: range.clone(),

@@ -1,7 +1,7 @@
 //! Reads through movers, with a store that counts its GETs. Time is paused.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use checksum::{block_crcs, content_crc};
@@ -10,12 +10,13 @@ use extents::{Access, BadCopy, Extents, Group, Placement, ReadExtentError, bucke
 use futures_util::future::join_all;
 use namespace::ExtentRow;
 use object::{ObjectError, ObjectFuture, ObjectStore};
+use parking_lot::Mutex;
 use store::{BucketError, BucketMover, DiskId, Reader, StoreFuture};
 use types::{BlobRef, Codec, ExtentId, GroupId, LayoutId, ObjectId, SessionId, VolumeId};
 
 use super::LocalMover;
+use crate::blob;
 use crate::objects::Bucket;
-use crate::{blob, locked};
 
 const MIB: usize = 1 << 20;
 
@@ -34,8 +35,8 @@ impl ObjectStore for Store {
 
     fn get(&self, _: &str, range: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
         let range = range.expect("a mover reads ranges");
-        locked(&self.gets).push(range.end - range.start);
-        let bytes = locked(&self.blob).get(range.start as usize..range.end as usize).map(<[u8]>::to_vec);
+        self.gets.lock().push(range.end - range.start);
+        let bytes = self.blob.lock().get(range.start as usize..range.end as usize).map(<[u8]>::to_vec);
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(20)).await;
             bytes.ok_or(ObjectError::Unreadable("too short".into()))
@@ -125,7 +126,7 @@ impl Cluster {
     }
 
     fn take_gets(&self) -> Vec<u64> {
-        std::mem::take(&mut locked(&self.store.gets))
+        std::mem::take(&mut self.store.gets.lock())
     }
 }
 
@@ -147,7 +148,7 @@ async fn a_stream_takes_one_get_for_each_span_and_fetches_no_byte_twice() {
 #[tokio::test(start_paused = true)]
 async fn each_extent_of_a_run_is_verified_alone() {
     let cluster = Cluster::new(4, 5_000);
-    locked(&cluster.store.blob)[6_000] ^= 1;
+    cluster.store.blob.lock()[6_000] ^= 1;
     let mut extents = cluster.extents.clone();
     // A client names the place and the checksum of another volume's extent.
     extents[2].0.id.volume = VolumeId(2);

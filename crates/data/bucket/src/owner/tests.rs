@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
 use codec::RecoveryKey;
 use object::{ObjectError, ObjectFuture, ObjectStore};
+use parking_lot::Mutex;
 use random::Random;
 use tokio::time::{Instant, sleep};
 use types::Nanos;
@@ -16,7 +17,7 @@ use uuid::Uuid;
 
 use super::probe::{self, Liveness, probe_owner};
 use super::{CLAIM, OWNER, Owner, Registers, Stamp, hand_over, latest_generation, write};
-use crate::{Bucket, RecoveryPoint, locked};
+use crate::{Bucket, RecoveryPoint};
 
 pub(crate) const CLUSTER: Uuid = Uuid::from_u128(1);
 
@@ -61,7 +62,7 @@ fn with_broken_object(seed: u64, fault_percent: u64, broken: Option<&'static str
 impl Store {
     /// The time until a request takes effect, and whether it fails.
     fn fate(&self) -> (Duration, bool) {
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         let fails = state.random.percent(state.fault_percent);
         let longest = if fails { 600 } else { state.random.pick(&[4, 4, 40]) };
         (Duration::from_millis(state.random.below(longest)), fails)
@@ -75,13 +76,13 @@ impl ObjectStore for Store {
 
     fn get(&self, name: &str, _: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
         let (store, name, (delay, fails)) = (self.clone(), name.to_owned(), self.fate());
-        let is_broken = locked(&self.0).broken == Some(name.as_str());
+        let is_broken = self.0.lock().broken == Some(name.as_str());
         Box::pin(async move {
             if fails || is_broken {
                 return Err(ObjectError::Unavailable("a fault".into()));
             }
             sleep(delay).await;
-            locked(&store.0).objects.get(&name).cloned().ok_or(ObjectError::NotFound)
+            store.0.lock().objects.get(&name).cloned().ok_or(ObjectError::NotFound)
         })
     }
 
@@ -89,7 +90,7 @@ impl ObjectStore for Store {
         let (store, name, (delay, fails)) = (self.clone(), name.to_owned(), self.fate());
         let effect = tokio::spawn(async move {
             sleep(delay).await;
-            locked(&store.0).objects.insert(name, bytes);
+            store.0.lock().objects.insert(name, bytes);
         });
         Box::pin(async move {
             if fails {
@@ -100,7 +101,7 @@ impl ObjectStore for Store {
     }
 
     fn delete(&self, name: &str) -> ObjectFuture<()> {
-        locked(&self.0).objects.remove(name);
+        self.0.lock().objects.remove(name);
         Box::pin(std::future::ready(Ok(())))
     }
 }

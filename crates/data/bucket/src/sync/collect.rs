@@ -11,7 +11,7 @@ use types::{ExtentId, ObjectId, VolumeId};
 
 use super::{RETRY, Shared, Task, Trouble};
 use crate::presence::Presence;
-use crate::{blob, locked, seconds};
+use crate::{blob, seconds};
 
 /// A blob of less than this part of a full one is small. Those of a volume are merged once there are so many.
 const SMALL: u64 = 32;
@@ -48,7 +48,7 @@ impl Shared {
                 let is_older = |time: Duration| seconds(object.since) + time.as_secs() < now;
                 let is_old = is_older(settings.grace);
                 match object.state {
-                    ObjectState::Open => open.extend((!locked(&self.held).contains(&id)).then_some(id)),
+                    ObjectState::Open => open.extend((!self.held.lock().contains(&id)).then_some(id)),
                     ObjectState::Dead(cut) => {
                         let is_kept = object.volume != VolumeId(0) && !is_older(settings.keep_deleted);
                         dead.extend((is_old && !is_kept).then_some((id, cut, object)));

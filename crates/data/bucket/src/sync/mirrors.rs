@@ -12,7 +12,6 @@ use types::VolumeId;
 
 use super::{IDLE, RETRY, Shared, Task, Trouble, unexpected};
 use crate::feed::{Search, Sources};
-use crate::locked;
 
 /// Rows per step of a search.
 const LOOK: u32 = 4_096;
@@ -48,7 +47,7 @@ impl Shared {
     fn is_all_covered(&self) -> bool {
         let mirrored = self.parts.driver.mirrored();
         let sources = sources(&self.parts.driver.ancestors_of(&mirrored));
-        let (covered, feed) = (locked(&self.covered), self.feed());
+        let (covered, feed) = (self.covered.lock(), self.feed());
         covered.as_ref() == Some(&mirrored)
             && feed.sources == sources
             && feed.mirrored.keys().eq(&mirrored)
@@ -67,7 +66,7 @@ impl Shared {
             covered.remove(volume);
         }
         let searches: Vec<_> = {
-            let (mut known, mut feed) = (locked(&self.covered), self.feed());
+            let (mut known, mut feed) = (self.covered.lock(), self.feed());
             let gone: Vec<VolumeId> =
                 feed.mirrored.keys().filter(|volume| !mirrored.contains(volume)).copied().collect();
             gone.into_iter().for_each(|volume| feed.forget(volume));

@@ -21,12 +21,13 @@ mod turns;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use namespace::{Answer, BucketChange, ObjectState, PlacementAnswer, PlacementQuery, Query};
 use object::ObjectError;
+use parking_lot::Mutex;
 use planted_bugs::Bug;
 use types::ObjectId;
 
@@ -41,7 +42,7 @@ use super::{Shared, Task, Trouble, unexpected};
 use crate::objects::{self, ROOTS};
 use crate::owner::probe::{self, Liveness};
 use crate::owner::{CLAIM, Generations, OWNER, Registers};
-use crate::{locked, seconds};
+use crate::seconds;
 
 /// The state of this module.
 #[derive(Default)]
@@ -88,7 +89,7 @@ impl Shared {
     /// Makes sure that the prefix is this installation's, and that the rows know every object in it.
     pub(super) async fn claim(&self) -> Result<(), Trouble> {
         self.parts.driver.offload().orders = Some(orders::handler(&self.ownership.orders));
-        locked(&self.ownership.waiting).clear();
+        self.ownership.waiting.lock().clear();
         let outcome = self.try_claim().await;
         self.conclude(outcome).await
     }
@@ -116,7 +117,7 @@ impl Shared {
         let roots = objects::roots(bucket.store.as_ref(), key).await?;
         let counters = self.look_up(namespace::bucket_counters()).await?;
         let (is_ordered, may_change_key) = {
-            let orders = self.orders();
+            let orders = self.ownership.orders.lock();
             (orders.take_over, orders.change_key)
         };
         let facts = Facts {
@@ -150,7 +151,7 @@ impl Shared {
             outcome => outcome?,
         }
         self.ownership.is_contested.store(false, Ordering::Relaxed);
-        *self.orders() = Orders::default();
+        *self.ownership.orders.lock() = Orders::default();
         self.figures().refusal = None;
         if is_takeover {
             tracing::info!(generation, is_ordered, "took over the prefix in the bucket");
@@ -204,7 +205,7 @@ impl Shared {
         let grace = self.parts.settings.grace;
         let latest = seconds(self.parts.clock.now()) + grace.as_secs();
         if must_keep {
-            *locked(&self.ownership.keep_until) = self.elapsed() + grace;
+            *self.ownership.keep_until.lock() = self.elapsed() + grace;
         }
         // The clock may have been ahead when the time was stored.
         record.keep_until = if must_keep { latest } else { record.keep_until.min(latest) };
@@ -237,7 +238,7 @@ impl Shared {
     /// full for a turn permits deletions as long as it shows no other writer.
     pub(super) async fn may_delete(&self) -> Result<bool, Trouble> {
         let mut turns = self.ownership.turns.lock().await;
-        let kept_until = *locked(&self.ownership.keep_until);
+        let kept_until = *self.ownership.keep_until.lock();
         if seconds(self.parts.clock.now()) < turns.record.keep_until || self.elapsed() < kept_until {
             return Ok(false);
         }
@@ -279,7 +280,7 @@ impl Shared {
         };
         // A deposed leader does not know the stamps of its successor, and fails here.
         self.barrier().await?;
-        let mut orders = self.orders();
+        let mut orders = self.ownership.orders.lock();
         orders.refusal = Some(refusal);
         orders.take_over &= refusal.remedy().is_some();
         Err(Trouble::Refused(refusal.to_string()))
@@ -293,10 +294,6 @@ impl Shared {
             poll: probe::poll_interval(self.parts.settings.rpo),
             ledger: self,
         }
-    }
-
-    fn orders(&self) -> MutexGuard<'_, Orders> {
-        locked(&self.ownership.orders)
     }
 }
 

@@ -18,10 +18,11 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::BucketChange;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use types::VolumeId;
 
@@ -30,7 +31,7 @@ use self::sealed::{Piece, copies};
 use super::{IDLE, RETRY, Shared, Task, Trouble};
 use crate::changes;
 use crate::objects::{self, FORMAT, RecoveryPoint, Slot};
-use crate::{locked, seconds};
+use crate::seconds;
 
 /// A cut is given up when no upload has succeeded for so long, or for the recovery point objective.
 const STALLED: Duration = Duration::from_secs(120);
@@ -71,7 +72,7 @@ fn too_fast() -> Trouble {
 
 impl Shared {
     fn chain(&self) -> MutexGuard<'_, Chain> {
-        locked(&self.points.chain)
+        self.points.chain.lock()
     }
 
     /// Whether the last root has every change.
@@ -178,7 +179,7 @@ impl Shared {
         self.figures().has_last_cut = false;
         let rows = {
             // A volume may have stopped being covered meanwhile.
-            let known = locked(&self.covered);
+            let known = self.covered.lock();
             covered.retain(|volume| known.iter().any(|known| known.contains(volume)));
             let mut feed = self.feed();
             feed.has_changes.notify_one();
@@ -256,7 +257,7 @@ impl Shared {
     /// Waits until the feed knows the extents of all covered volumes, and returns those.
     async fn await_searches(&self) -> BTreeSet<VolumeId> {
         loop {
-            let covered = locked(&self.covered).clone();
+            let covered = self.covered.lock().clone();
             match covered.filter(|covered| self.feed().has_searched(covered)) {
                 Some(covered) => return covered,
                 None => self.sleep(IDLE).await,

@@ -1,12 +1,12 @@
 //! The names of new objects.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use namespace::BucketChange;
+use parking_lot::Mutex;
 use types::{ObjectId, VolumeId};
 
-use crate::locked;
 use crate::sync::{Shared, Trouble};
 
 /// An open object that is in use, until this is dropped.
@@ -17,14 +17,14 @@ pub(in crate::sync) struct Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        locked(&self.all).remove(&self.id);
+        self.all.lock().remove(&self.id);
     }
 }
 
 impl Shared {
     /// Keeps garbage collection from abandoning an open object.
     pub(in crate::sync) fn hold(&self, id: ObjectId) -> Held {
-        locked(&self.held).insert(id);
+        self.held.lock().insert(id);
         Held { id, all: Arc::clone(&self.held) }
     }
 
@@ -49,14 +49,14 @@ impl Shared {
     /// call. All names that wait share the next turn.
     pub(in crate::sync) async fn win_name(&self, held: &Held) -> Result<(), Trouble> {
         let waiting = &self.ownership.waiting;
-        locked(waiting).insert(held.id);
+        waiting.lock().insert(held.id);
         let mut turns = self.ownership.turns.lock().await;
-        let names: Vec<ObjectId> = locked(waiting).iter().copied().collect();
+        let names: Vec<ObjectId> = waiting.lock().iter().copied().collect();
         if !names.contains(&held.id) {
             return Ok(());
         }
         let outcome = turns.take(&self.context(), &names).await;
-        locked(waiting).retain(|id| *id != held.id && (outcome.is_err() || !names.contains(id)));
+        waiting.lock().retain(|id| *id != held.id && (outcome.is_err() || !names.contains(id)));
         self.conclude(outcome).await
     }
 }

@@ -1,12 +1,12 @@
 //! The administrator's ways out of a refusal. An order is in memory only, and the next claim carries it out.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use placement::OrderHandler;
 use status::admin::{AdminAnswer, BucketOrder};
 
 use super::refusal::Refusal;
-use crate::locked;
 use crate::sync::BucketSync;
 
 /// Why an order was not accepted.
@@ -53,7 +53,7 @@ impl Orders {
 /// Takes the orders that arrive as administrative requests.
 pub(super) fn handler(orders: &Arc<Mutex<Orders>>) -> OrderHandler {
     let orders = Arc::downgrade(orders);
-    Arc::new(move |order| match orders.upgrade().map(|orders| locked(&orders).give(order)) {
+    Arc::new(move |order| match orders.upgrade().map(|orders| orders.lock().give(order)) {
         Some(Ok(())) => AdminAnswer::Done,
         Some(Err(error)) => AdminAnswer::refused(error.to_string()),
         None => AdminAnswer::later("the leader is changing; try again"),
@@ -63,11 +63,11 @@ pub(super) fn handler(orders: &Arc<Mutex<Orders>>) -> OrderHandler {
 impl BucketSync {
     /// Has a refused bucket sync take the prefix from another installation of the cluster, within a few seconds.
     pub fn take_over(&self) -> Result<(), OrderError> {
-        self.shared.orders().give(BucketOrder::TakeOver)
+        self.shared.ownership.orders.lock().give(BucketOrder::TakeOver)
     }
 
     /// Has a bucket sync that was refused for its recovery key use that key from now on.
     pub fn change_key(&self) -> Result<(), OrderError> {
-        self.shared.orders().give(BucketOrder::ChangeKey)
+        self.shared.ownership.orders.lock().give(BucketOrder::ChangeKey)
     }
 }

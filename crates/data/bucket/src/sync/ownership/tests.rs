@@ -1,9 +1,9 @@
 //! Races of identical writers, and the decisions of a starting leader.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use namespace::{BucketCounters, ObjectRow, ObjectState};
+use parking_lot::Mutex;
 use random::Random;
 use status::admin::BucketOrder;
 use tokio::time::{Instant, sleep, timeout};
@@ -18,14 +18,14 @@ use crate::objects::Slot;
 use crate::owner::tests::{CLUSTER, Paused, bucket, owner_of};
 use crate::owner::{Owner, Registers, Stamp, hand_over};
 use crate::sync::Trouble;
-use crate::{Bucket, RecoveryPoint, Writer, locked};
+use crate::{Bucket, RecoveryPoint, Writer};
 
 #[derive(Default)]
 struct Rows(Mutex<Record>);
 
 impl Ledger for Rows {
     async fn save(&self, record: &Record) -> Result<(), Trouble> {
-        locked(&self.0).clone_from(record);
+        self.0.lock().clone_from(record);
         Ok(())
     }
 
@@ -51,12 +51,12 @@ impl Machine {
 
     /// A clone with the same rows, memory and place.
     fn twin(&self) -> Machine {
-        let rows = Rows(Mutex::new(locked(&self.rows.0).clone()));
+        let rows = Rows(Mutex::new(self.rows.0.lock().clone()));
         Machine { bucket: self.bucket.clone(), writer: Writer::seeded(1, 1), rows, turns: self.turns.clone() }
     }
 
     fn restart(&mut self) {
-        self.turns = Turns { record: locked(&self.rows.0).clone(), ..Turns::default() };
+        self.turns = Turns { record: self.rows.0.lock().clone(), ..Turns::default() };
     }
 
     async fn take(&mut self, number: u32) -> Result<(), Failure> {

@@ -11,7 +11,6 @@ use types::VolumeId;
 
 use super::sealed::AT_ONCE;
 use crate::feed::{self, Rows, SPILL};
-use crate::locked;
 use crate::sync::{IDLE, Shared, Task};
 
 impl Shared {
@@ -91,7 +90,7 @@ impl Shared {
             return;
         }
         // The feed notes new extents only once it knows which volumes are mirrored.
-        while locked(&self.covered).is_none() {
+        while self.covered.lock().is_none() {
             self.sleep(IDLE / 10).await;
         }
         let mut feed = self.feed();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
@@ -12,15 +12,14 @@ use codec::RecoveryKey;
 use meta_client::{MetaFuture, MetaService};
 use namespace::{Answer, Batch, Command, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, Write};
 use object::{ObjectError, ObjectFuture, ObjectStore};
+use parking_lot::{Mutex, MutexGuard};
 use placement::{AbsenceTimeouts, Driver};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use types::Nanos;
 use uuid::Uuid;
 
-use crate::{
-    Bucket, BucketSync, MetadataSource, Observer, Parts, Recovery, RecoveryError, Settings, Writer, locked,
-};
+use crate::{Bucket, BucketSync, MetadataSource, Observer, Parts, Recovery, RecoveryError, Settings, Writer};
 
 pub(super) const RPO: Duration = Duration::from_secs(4);
 
@@ -84,7 +83,7 @@ impl Rig {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        locked(&self.0)
+        self.0.lock()
     }
 
     pub(super) fn run(&self, command: Command) -> Reply {
