@@ -1,7 +1,9 @@
 //! Queues the requests of a disk, and hands the admitted ones to its ring or its threads. No caller waits for the disk here.
 
-use std::sync::{MutexGuard, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Instant;
+
+use parking_lot::MutexGuard;
 
 use crate::IoError;
 use crate::admission::{Admission, Ticket};
@@ -20,21 +22,21 @@ pub(crate) struct Backends {
 impl Shared {
     /// Starts these reads and writes, now or when it is their turn.
     pub(crate) fn enqueue(&self, requests: impl IntoIterator<Item = Request>) {
-        let mut admission = self.admission();
+        let mut admission = self.admission.lock();
         requests.into_iter().for_each(|request| admission.push(request.class, request.len, request));
         self.start_admitted(admission, Instant::now());
     }
 
     /// Gives the place of a request that has ended to the next ones.
     pub(crate) fn release(&self, ticket: Ticket) {
-        let (mut admission, now) = (self.admission(), Instant::now());
+        let (mut admission, now) = (self.admission.lock(), Instant::now());
         admission.end(ticket, now);
         self.start_admitted(admission, now);
     }
 
     /// Removes the requests that have not started.
     pub(crate) fn take_waiting(&self) -> Vec<Request> {
-        self.admission().drain()
+        self.admission.lock().drain()
     }
 
     fn start_admitted(&self, mut admission: MutexGuard<'_, Admission<Request>>, now: Instant) {
@@ -73,9 +75,5 @@ impl Shared {
         {
             requests.into_iter().for_each(|request| threads.submit(request));
         }
-    }
-
-    fn admission(&self) -> MutexGuard<'_, Admission<Request>> {
-        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

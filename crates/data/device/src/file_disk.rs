@@ -10,10 +10,11 @@ use crate::ring::Ring;
 use crate::threads::Threads;
 use crate::{BlockDev, Durability, Geometry, IoBuf, IoClass, IoError, IoFuture, IoVec};
 use crate::{merge, room};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use types::{BLOCK, ByteOffset, Errno};
 
@@ -144,7 +145,7 @@ impl Shared {
     }
 
     fn next_flush(&self) -> Option<Request> {
-        let mut flushes = self.flushes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut flushes = self.flushes.lock();
         let waiting = std::mem::take(&mut flushes.waiting);
         flushes.running = !waiting.is_empty();
         flushes.running.then(|| Request::flush(waiting))
@@ -296,7 +297,7 @@ impl BlockDev for FileDisk {
         }
         let (promise, answer) = promise();
         {
-            let mut flushes = self.shared.flushes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut flushes = self.shared.flushes.lock();
             if flushes.running {
                 flushes.waiting.push(promise);
                 return answer;
@@ -371,7 +372,7 @@ mod tests {
             let read = || disk.read(ByteOffset(0), IoBuf::zeroed(4096), IoClass::Read);
             // Takes the whole window, as operations on a slow disk do.
             let occupy = || {
-                let mut admission = disk.shared.admission.lock().expect("whole");
+                let mut admission = disk.shared.admission.lock();
                 admission.push(IoClass::Write, 32 << 20, Request::flush(Vec::new()));
                 admission.pop(Instant::now()).expect("an idle disk").0
             };
@@ -400,7 +401,7 @@ mod tests {
         let disk = FileDisk::start(file, claim, 8192, false, Backend::Threads).expect("a disk");
         let mut cx = Context::from_waker(Waker::noop());
         // The one that runs is in our hands, so that nothing ends it too early.
-        disk.shared.flushes.lock().expect("whole").running = true;
+        disk.shared.flushes.lock().running = true;
         let (promise, mut first) = oneshot::promise();
         let running = Request::flush(vec![promise]);
         // What was written since it began is not in it.

@@ -3,8 +3,10 @@
 use crate::{IoError, IoFuture};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
 
 enum Slot<T> {
     Empty,
@@ -17,8 +19,7 @@ struct Shared<T>(Mutex<Slot<T>>);
 
 impl<T> Shared<T> {
     fn slot(&self) -> MutexGuard<'_, Slot<T>> {
-        // Nothing under this lock panics, so a poisoned one still holds a whole slot.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

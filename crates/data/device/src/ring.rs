@@ -8,8 +8,10 @@ use crate::hang::InKernel;
 use crate::request::{Request, Step, Waiter};
 use io_uring::{IoUring, opcode, squeue, types};
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Marks the entry that ends the reaper.
 const CLOSE: u64 = u64::MAX;
@@ -117,7 +119,7 @@ impl InFlight {
 
 impl Core {
     fn in_flight(&self) -> MutexGuard<'_, InFlight> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_flight.lock()
     }
 
     fn fd(&self) -> types::Fd {

@@ -172,10 +172,10 @@ fn a_dropped_disk_has_done_what_it_was_asked_for_and_is_free_at_once() {
 
 #[test]
 fn the_last_owner_may_go_on_the_disks_own_thread() {
-    struct LastOwner(std::sync::Mutex<Option<FileDisk>>, std::sync::mpsc::Sender<()>);
+    struct LastOwner(parking_lot::Mutex<Option<FileDisk>>, std::sync::mpsc::Sender<()>);
     impl std::task::Wake for LastOwner {
         fn wake(self: Arc<Self>) {
-            drop(self.0.lock().expect("no panic before").take());
+            drop(self.0.lock().take());
             self.1.send(()).expect("the test waits");
         }
     }
@@ -184,7 +184,7 @@ fn the_last_owner_may_go_on_the_disks_own_thread() {
         let disk = open_disk(&path, options(backend)).expect("open");
         let (gone, is_gone) = std::sync::mpsc::channel();
         let mut flush = disk.flush();
-        let waker = Arc::new(LastOwner(std::sync::Mutex::new(Some(disk)), gone));
+        let waker = Arc::new(LastOwner(parking_lot::Mutex::new(Some(disk)), gone));
         let task = std::task::Waker::from(Arc::clone(&waker));
         if flush.as_mut().poll(&mut std::task::Context::from_waker(&task)).is_ready() {
             continue;

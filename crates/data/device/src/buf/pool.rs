@@ -4,8 +4,10 @@
 //! A thread runs while the pool holds anything. It returns the buffers that were not needed for a whole period to the kernel,
 //! because the allocator keeps freed pages for as long as the process is idle.
 
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Block;
 
@@ -83,7 +85,7 @@ impl Pool {
 }
 
 fn pool() -> MutexGuard<'static, Pool> {
-    POOL.lock().unwrap_or_else(PoisonError::into_inner)
+    POOL.lock()
 }
 
 /// A vector with capacity for `blocks`. It contains whatever its last user left in it.

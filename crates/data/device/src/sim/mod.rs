@@ -17,9 +17,10 @@ use crate::oneshot::ready;
 use crate::{BlockDev, Durability, Geometry, IoBuf, IoClass, IoError, IoFuture, IoVec};
 use cache::Cache;
 use fault::Faults;
+use parking_lot::{Mutex, MutexGuard};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use types::{BLOCK, ByteOffset, Errno};
 
@@ -91,7 +92,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Lets `fault` happen, now or when its operation comes. Operations count from 1.
