@@ -1,4 +1,4 @@
-//! The start of a holder: its socket, and the descriptors that it has at first.
+//! Holder startup: its options, its listening socket and its initial mounts.
 
 use std::ffi::OsString;
 use std::io;
@@ -16,83 +16,86 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 use crate::fd_store::{FdStore, Item, Name, StoredMount};
 
-/// Connections at a time.
+/// The maximum number of simultaneous connections.
 pub(crate) const PEERS_MAX: usize = 16;
 
-/// How long a lock may be held by a holder that is dead: the kernel closes a dead process's sockets and files in no
-/// order, so the hang-up may be seen before the lock is free.
+/// How long to wait for the lock of a holder that has just died. The kernel closes a dead process's descriptors in no
+/// particular order, so its socket may hang up before its lock is released.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 const LOCK_RETRY: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
 
-/// A mount that is to be made.
+/// A mount that the holder creates at startup.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The mount point: a directory with nothing mounted on it, or a mount of ours whose process is gone.
+    /// The mount point: a directory that has no mount, or only a stale Holdfast mount.
     pub dir: PathBuf,
-    /// The volume to be served there; the mount table shows `holdfast:` and it.
+    /// The name of the volume. The mount table shows the source as `holdfast:VOLUME`.
     pub volume: String,
-    /// What is negotiated with the kernel.
+    /// The features to negotiate with the kernel.
     pub features: fuse_mount::Features,
 }
 
-/// How a holder begins.
+/// Where a holder gets its initial mounts and descriptors.
 #[derive(Debug)]
 pub enum Start {
-    /// With mounts that it makes. They are numbered from 1 on.
+    /// Create these mounts, numbered from 1.
     Mount(Vec<Plan>),
-    /// With what an engine gives it whose holder is dead, and which has this long to come.
+    /// Wait this long for a running engine whose holder has died, and take over the descriptors that it sends.
     Adopt(Duration),
-    /// With what was taken from a holder that is dead, or was [succeeded](crate::HolderClient::succeed). An engine that still
-    /// serves it is waited for, and comes to the socket; once it is dead another one is started.
+    /// Continue with the descriptors of a holder that has died or was [succeeded](crate::HolderClient::succeed). If
+    /// their engine is still running, it reconnects to the socket, and a new engine is started only after it dies.
     Resume(FdStore),
 }
 
-/// What a holder does.
+/// The configuration of a holder.
 #[derive(Debug)]
 pub struct Options {
-    /// The engine's program. It finds the holder at its descriptor 0: [`HolderClient::inherited`](crate::HolderClient::inherited).
+    /// The engine's executable. The engine inherits its connection to the holder as descriptor 0; see
+    /// [`HolderClient::inherited`](crate::HolderClient::inherited).
     pub program: PathBuf,
-    /// Its arguments.
+    /// The engine's command-line arguments.
     pub arguments: Vec<OsString>,
-    /// Where standbys and engines without a holder connect. Beside it lies a file that ends in `.lock`, by which
-    /// there is one holder at a time.
+    /// The path of the socket for standbys and for engines that have lost their holder. A `.lock` file next to it
+    /// ensures that only one holder runs at a time.
     pub socket: PathBuf,
-    /// What it begins with.
+    /// The source of the initial mounts and descriptors.
     pub start: Start,
-    /// Descriptors to keep that belong to no mount, the lock of a directory for example.
+    /// Descriptors to keep open that belong to no mount, such as a directory lock.
     pub items: Vec<(Name, OwnedFd)>,
-    /// Called when an engine without a holder was adopted.
+    /// Called after the holder has adopted an engine that had lost its holder.
     pub adopted: fn(),
-    /// Whether its mounts belong to another process (a driver): told to stop while there are any, it
-    /// [hands](crate::Ended::HandedOver) them over.
+    /// Whether the mounts belong to another process, such as the CSI driver. If so, a holder that is asked to stop
+    /// [hands](crate::Ended::HandedOver) its mounts to a standby.
     pub hands_over: bool,
-    /// Whether it [ends](crate::Ended::Renews) once a newer engine serves, so that its caller becomes that program too.
+    /// Whether the holder [returns](crate::Ended::Renews) after an engine upgrade, so that the caller can exec the
+    /// new binary too.
     pub renews: bool,
-    /// Set before a byte comes by `stop`: that one asks for an engine of the program that lies where the first one's did.
+    /// If this flag is set, the next byte on the `stop` descriptor requests an engine upgrade instead of a shutdown.
+    /// The new engine runs the binary that is now at the engine's path.
     pub upgrade: Arc<AtomicBool>,
 }
 
-/// Why nothing is held.
+/// The reason why a holder could not start or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum HoldError {
-    /// A volume could not be mounted. Those before it are unmounted.
+    /// A volume could not be mounted. The volumes mounted before it have been unmounted.
     #[error(transparent)]
     Mount(#[from] MountError),
-    /// Another holder is at the same socket. Nothing was done: what is kept, it keeps, and a standby may connect to it.
+    /// Another holder owns the socket. Nothing was changed, and the caller may connect to that holder as a standby.
     #[error("another holder is already listening on the socket")]
     AnotherHolds,
-    /// No engine came to a holder that wanted to adopt one.
+    /// The holder waited to adopt an engine, but none connected in time.
     #[error("no running engine connected to be adopted")]
     NoPeer,
-    /// What it is to begin with contradicts itself.
+    /// The initial mounts and descriptors are inconsistent.
     #[error("the holder's initial state is inconsistent: {0}")]
     Start(String),
     /// A system call failed.
     #[error("{call} failed in the holder")]
     System {
-        /// What failed.
+        /// The name of the system call.
         call: &'static str,
-        /// How.
+        /// The error that it returned.
         #[source]
         source: io::Error,
     },
@@ -102,7 +105,8 @@ pub(crate) fn system<E: Into<io::Error>>(call: &'static str) -> impl Fn(E) -> Ho
     move |error| HoldError::System { call, source: error.into() }
 }
 
-/// A socket, and the right to be its holder, which ends with the second one. Two at a time would start two engines.
+/// Takes the holder lock and listens on `path`. Returns the listener and the lock file, whose closing releases the
+/// lock. The lock prevents two holders, which would start two engines.
 pub(crate) fn listen(path: &Path) -> Result<(OwnedFd, OwnedFd), HoldError> {
     let right = lock(path)?;
     match std::fs::remove_file(path) {
@@ -115,13 +119,15 @@ pub(crate) fn listen(path: &Path) -> Result<(OwnedFd, OwnedFd), HoldError> {
     let listener = rustix::net::socket_with(AddressFamily::UNIX, kind, flags, None);
     let listener = listener.map_err(system("socket(2)"))?;
     rustix::net::bind(&listener, &address).map_err(system("bind(2)"))?;
-    // Before a peer can connect, which takes the right to write to it: only this user and root have it.
+    // Restrict the socket before listening. Connecting needs write permission, so only this user and root can
+    // connect.
     std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).map_err(system("chmod(2)"))?;
     rustix::net::listen(&listener, PEERS_MAX as i32).map_err(system("listen(2)"))?;
     Ok((listener, right))
 }
 
-/// The file stays: taken away it could be locked by one and made anew by another.
+/// Locks the `.lock` file next to `socket`. The file is never deleted, because one process could then lock the
+/// deleted file while another locks a new one.
 fn lock(socket: &Path) -> Result<OwnedFd, HoldError> {
     use rustix::fs::{FlockOperation, Mode, OFlags, flock, open};
     let mut path = socket.as_os_str().to_os_string();
@@ -143,7 +149,7 @@ fn lock(socket: &Path) -> Result<OwnedFd, HoldError> {
     }
 }
 
-/// Mounts all, or nothing.
+/// Creates all mounts. If one fails, the others are unmounted again.
 pub(crate) fn mount(plans: &[Plan], kept: &mut FdStore) -> Result<(), HoldError> {
     let done = plans.iter().zip(1..).try_for_each(|(plan, number)| mount_one(plan, number, kept));
     if done.is_err() {

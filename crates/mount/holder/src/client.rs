@@ -1,4 +1,4 @@
-//! The client of the holder's socket: for an engine, or a standby holder.
+//! The client side of the holder protocol, for engines and standbys.
 
 use std::os::fd::{AsFd, BorrowedFd, IntoRawFd, OwnedFd};
 use std::path::Path;
@@ -11,30 +11,30 @@ use crate::fd_store::{FdStore, Name, StoredMount};
 use crate::socket::{self, ReceiveError, Wait};
 use crate::wire::{BadMessage, Message, Role};
 
-/// Why a holder did not do what it was asked.
+/// The reason why a request to the holder failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HolderClientError {
-    /// It has closed the socket, most likely because it is dead. What was asked may have been done.
+    /// The holder closed the connection, most likely because it died. The request may have been executed.
     #[error("the holder closed the connection")]
     Gone,
-    /// Another one has taken its place: connect anew.
+    /// Another holder has taken over. Reconnect to the socket.
     #[error("the holder was replaced by another holder")]
     Succeeded,
-    /// It says no.
+    /// The holder refused the request, for the given reason.
     #[error("the holder refused the request: {0}")]
     Refused(String),
-    /// What it says cannot be understood.
+    /// The holder's message cannot be decoded.
     #[error("cannot decode the holder's response")]
     Bad(#[from] BadMessage),
-    /// It says what does not answer the question.
+    /// The holder's message is not a valid response to the request.
     #[error("unexpected response from the holder")]
     Unexpected,
     /// A system call failed.
     #[error("{call} failed on the connection to the holder")]
     System {
-        /// What failed.
+        /// The name of the system call.
         call: &'static str,
-        /// How.
+        /// The error that it returned.
         #[source]
         source: std::io::Error,
     },
@@ -53,8 +53,8 @@ fn copy(descriptor: impl AsFd) -> Result<OwnedFd, HolderClientError> {
 
 /// A connection to a holder.
 ///
-/// Every call blocks until the holder has answered. One that fails leaves the connection in an unknown state: it is
-/// then good for nothing but to be dropped.
+/// Every call blocks until the holder has responded. After an error the connection is in an unknown state, and must
+/// be dropped.
 #[derive(Debug)]
 pub struct HolderClient {
     socket: OwnedFd,
@@ -62,13 +62,13 @@ pub struct HolderClient {
 }
 
 impl HolderClient {
-    /// For an engine that a holder has started: by descriptor 0, which this takes a copy of.
+    /// Connects through a duplicate of descriptor 0. For an engine that a holder has started.
     pub fn inherited() -> Result<HolderClient, HolderClientError> {
         HolderClient::greet(copy(std::io::stdin())?, Role::Engine)
     }
 
-    /// By the holder's socket. [`Role::Engine`]: for an engine whose holder is dead, to the next one, which wants to
-    /// be [given](HolderClient::give) everything. Other users than the holder's own and root may not connect.
+    /// Connects to the holder's socket, which only the holder's user and root may do. Use [`Role::Engine`] for an
+    /// engine whose holder has died; it must then [give](HolderClient::give) its descriptors to the new holder.
     pub fn connect(path: &Path, role: Role) -> Result<HolderClient, HolderClientError> {
         let address = SocketAddrUnix::new(path).map_err(failed("bind(2)"))?;
         let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None);
@@ -83,7 +83,8 @@ impl HolderClient {
         let (Message::Welcome { start, .. }, life) = client.receive()? else {
             return Err(HolderClientError::Unexpected);
         };
-        // It is never closed: that tells the holder that this process is dead.
+        // Leak the descriptor on purpose. It closes only when this process dies, which is how the holder detects the
+        // death.
         let _ = life.map(IntoRawFd::into_raw_fd);
         Ok(HolderClient { start, ..client })
     }
@@ -93,13 +94,14 @@ impl HolderClient {
         self.start
     }
 
-    /// Fetches all that is kept; to be called once. A standby is told of each later change: see [`HolderClient::follow`].
+    /// Fetches the whole descriptor store. Call this once. A standby then receives all later changes through
+    /// [`HolderClient::follow`].
     pub fn take(&mut self) -> Result<FdStore, HolderClientError> {
         self.send(&Message::Take, None)?;
         self.receive_all()
     }
 
-    /// What the program before this one of the same process has [left](FdStore::leave).
+    /// Reads the descriptor store that this process [left](FdStore::leave) on descriptor 0 before it called exec.
     pub fn left() -> Result<FdStore, HolderClientError> {
         HolderClient { socket: copy(std::io::stdin())?, start: 0 }.receive_all()
     }
@@ -110,7 +112,7 @@ impl HolderClient {
         Ok(kept)
     }
 
-    /// Does in `fd_store` what the next message says, or answers with it if it says something else.
+    /// Receives one message. A change is applied to `kept`; an `End` or `Done` message is returned instead.
     fn learn(&self, kept: &mut FdStore) -> Result<Option<Message>, HolderClientError> {
         match self.receive()? {
             (message @ (Message::End { .. } | Message::Done), _) => Ok(Some(message)),
@@ -121,16 +123,17 @@ impl HolderClient {
         }
     }
 
-    /// Has a mount held that another process has made; its device is [put](HolderClient::put) next. Only for the engine.
+    /// Registers a mount that another process has created. Its FUSE device must be [put](HolderClient::put) next.
+    /// Only the engine may call this.
     pub fn add_mount(&mut self, mount: &StoredMount) -> Result<(), HolderClientError> {
         self.order(&Message::Mount { mount: mount.clone() }, None)
     }
 
-    /// Has a descriptor kept, in the place of one of the same name. Only for the engine. `mount` is 0 for what belongs to
-    /// none.
+    /// Stores a descriptor in the holder, replacing any descriptor of the same name. `mount` is 0 for a descriptor
+    /// that belongs to no mount. Only the engine may call this.
     ///
-    /// When it returns the descriptor outlives this process. A clone of a device is put *before* anything is read from it:
-    /// the kernel ends the requests of a clone whose last copy closes.
+    /// On return, the descriptor outlives this process. Store a clone of the FUSE device *before* reading from it,
+    /// because the kernel aborts a clone's requests when its last descriptor is closed.
     pub fn put(
         &mut self,
         mount: u32,
@@ -140,45 +143,48 @@ impl HolderClient {
         self.order(&Message::Put { mount, name: name.clone() }, Some(descriptor))
     }
 
-    /// Has a mount let go, with all that belongs to it. Only for the engine, when the mount is gone and nothing that was
-    /// accepted waits in its arena.
+    /// Removes a mount and its descriptors from the holder. Only the engine may call this, once the mount is gone and
+    /// its arena has no buffered writes.
     pub fn drop_mount(&mut self, number: u32) -> Result<(), HolderClientError> {
         self.order(&Message::Drop { mount: number }, None)
     }
 
-    /// Gives a new holder all that the old one kept. Only for an engine whose holder is dead. The new one watches this
-    /// process from then on.
+    /// Sends the whole descriptor store to a new holder, which then monitors this process. Only for an engine whose
+    /// holder has died.
     pub fn give(&mut self, all: &FdStore) -> Result<(), HolderClientError> {
         all.messages().try_for_each(|(message, descriptor)| {
             self.order(&message, descriptor.as_ref().map(|descriptor| descriptor.as_fd()))
         })
     }
 
-    /// Tells that the engine serves all mounts: if it dies from now on the next one is started at once.
+    /// Reports that the engine is serving all mounts. If it is killed from now on, the holder restarts it without a
+    /// delay.
     pub fn ready(&mut self) -> Result<(), HolderClientError> {
         self.order(&Message::Ready, None)
     }
 
-    /// Tells that the engine ends for good: no other one is started once it is dead, and the holder ends too. `failed`
-    /// says why, if something failed; what is kept then is lost.
+    /// Reports that the engine is shutting down permanently. Once it has exited, the holder exits too instead of
+    /// restarting it. `failed` gives the reason if this is a failure, in which case the stored state is lost.
     pub fn bye(mut self, failed: Option<String>) -> Result<(), HolderClientError> {
         self.order(&Message::Bye { failed }, None)
     }
 
-    /// Waits for the next change of what is kept, and does it in `fd_store`. Only after [`HolderClient::take`] as a standby.
+    /// Waits for the next change of the holder's descriptor store, and applies it to `kept`. Only for a standby that
+    /// has called [`HolderClient::take`].
     ///
-    /// [`HolderClientError::Gone`]: it is for this one to [hold](crate::hold) what is kept, if no other standby is quicker.
+    /// After [`HolderClientError::Gone`], the caller should [become the holder](crate::hold), unless another standby
+    /// does so first.
     pub fn follow(&mut self, kept: &mut FdStore) -> Result<(), HolderClientError> {
         self.learn(kept)?.map_or(Ok(()), |_| Err(HolderClientError::Unexpected))
     }
 
-    /// Takes the holder's place: `fd_store` and all changes since are answered, and the holder has let go. The caller
-    /// [holds](crate::hold) them at once, on the same socket: the engine that serves comes there. Only after
-    /// [`HolderClient::take`] as a standby.
+    /// Takes over from the holder. Returns `kept` with all outstanding changes applied, after the holder has released
+    /// its socket. The caller must at once [become the holder](crate::hold) on the same socket, to which the running
+    /// engine reconnects. Only for a standby that has called [`HolderClient::take`].
     pub fn succeed(self, mut kept: FdStore) -> Result<FdStore, HolderClientError> {
         self.send(&Message::Succeed, None)?;
         while self.learn(&mut kept)?.is_none() {}
-        // Its socket is gone from the file system before it hangs up.
+        // Wait for the hang-up, which means that the old holder has removed its socket file.
         match self.receive() {
             Err(HolderClientError::Gone) => Ok(kept),
             Err(error) => Err(error),
@@ -186,15 +192,17 @@ impl HolderClient {
         }
     }
 
-    /// Has an engine of another program, with the same arguments, take the place of the one that serves; later ones are of
-    /// that program too. `program` is a path from the root on. Only for a standby that has not taken anything.
+    /// Upgrades the engine to the executable at the absolute path `program`, with the same arguments. Later restarts
+    /// use it too. Only for a standby that has not called [`HolderClient::take`].
     ///
-    /// When it returns the new one serves. Refused: the old program serves on, or does again soon.
+    /// On success, the new engine is serving. After a refusal, the old executable is still serving or is being
+    /// restarted.
     pub fn replace(&mut self, program: &Path) -> Result<(), HolderClientError> {
         self.order(&Message::Replace { program: program.to_path_buf() }, None)
     }
 
-    /// A copy of the connection, only to wait on: it hangs up, `POLLHUP` of poll(2), when the holder is dead.
+    /// Returns a duplicate of the connection, to be used only with poll(2). It reports `POLLHUP` when the holder
+    /// dies.
     pub fn life(&self) -> Result<OwnedFd, HolderClientError> {
         copy(&self.socket)
     }

@@ -1,4 +1,4 @@
-//! The engine's process: started, watched, and started again after a pause.
+//! The engine process: starting it, monitoring it, and the backoff between restarts.
 
 use std::ffi::OsString;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -16,40 +16,41 @@ use rustix::process::{
 
 use crate::{oom, socket};
 
-/// The pause before an engine is started again that died before it served, doubled with each such death.
+/// The delay before restarting an engine that crashed or never served. It doubles with each consecutive failure.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// What is started.
+/// The engine's executable and arguments.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     pub(crate) path: PathBuf,
     pub(crate) arguments: Vec<OsString>,
 }
 
-/// A process that runs.
+/// A running engine process.
 pub(crate) struct Engine {
-    /// If it can be seen from here.
+    /// The process ID, if it is visible in this PID namespace.
     pub(crate) pid: Option<u32>,
     pub(crate) process: Arc<OwnedFd>,
-    /// Says when it is dead: all its threads are gone but those that [stand apart](fuse_mount::apart), so nothing of it is half
-    /// done in the kernel that another engine could mind.
+    /// Becomes ready when the engine is dead. By then only its [detached threads](fuse_mount::apart) can remain, so
+    /// it has no system call in progress that could disturb the next engine.
     pub(crate) life: Arc<OwnedFd>,
-    /// Whether another holder has started it.
+    /// Whether another holder started this engine.
     pub(crate) is_anothers: bool,
     pub(crate) started: Instant,
     pub(crate) serves: bool,
 }
 
 impl Engine {
-    /// Starts one, in a process group of its own: signals of a terminal are for the holder, which passes them on. Its
-    /// descriptor 0 is its end of the socket whose other end is answered.
+    /// Starts an engine, and returns it with the holder's end of a socket whose other end is the engine's descriptor
+    /// 0. The engine gets its own process group, so that terminal signals go to the holder, which forwards them.
     pub(crate) fn start(program: &Program) -> io::Result<(Engine, OwnedFd)> {
         let (ours, theirs) = socket::pair()?;
         let mut command = Command::new(&program.path);
         command.args(&program.arguments).stdin(Stdio::from(theirs)).process_group(0);
         let mut child = command.spawn()?;
-        // If it cannot be watched it must not run: it is a child that was not waited for, so the id is its own.
+        // An engine that cannot be monitored must not run. Killing by PID is safe, because the child has not been
+        // reaped.
         let process = Arc::new(open(child.id()).inspect_err(|_| {
             let _ = child.kill().and_then(|()| child.wait());
         })?);
@@ -65,34 +66,35 @@ impl Engine {
         Ok((engine, ours))
     }
 
-    /// Watches one that another holder has started, or this process as another program.
+    /// Monitors an engine that was started by another holder, or by this process before an exec.
     pub(crate) fn watch(process: Arc<OwnedFd>, life: Arc<OwnedFd>) -> Engine {
         let pid = pid_of(&process);
         Engine { pid, process, life, is_anothers: true, started: Instant::now(), serves: true }
     }
 
-    /// How it ended, once its death was seen or it was killed. `None`: its last thread is not gone within `patience`.
+    /// Reaps an engine that has died or was killed. Returns `None` if one of its threads is still running after
+    /// `patience`.
     pub(crate) fn end(&self, patience: Duration) -> Option<End> {
         let patience = Timespec { tv_sec: 0, tv_nsec: patience.subsec_nanos().into() };
-        let _ = poll(&mut [PollFd::new(&self.process, PollFlags::IN)], Some(&patience)); // seen below
+        let _ = poll(&mut [PollFd::new(&self.process, PollFlags::IN)], Some(&patience)); // `waitid` checks.
         match waitid(WaitId::PidFd(self.process.as_fd()), WaitIdOptions::EXITED | WaitIdOptions::NOHANG) {
             Ok(status) => status.map(|status| match (status.exit_status(), status.terminating_signal()) {
                 (Some(code), _) => End::GaveUp(code),
                 (_, signal) => End::Killed(signal.unwrap_or_default()),
             }),
-            // It was another's child.
+            // The engine is not a child of this process.
             Err(_) => Some(End::Unknown),
         }
     }
 
-    /// Ends it. What it was doing is for the next one, as after any death.
+    /// Sends SIGKILL. The next engine finishes the interrupted work, as after any crash.
     pub(crate) fn kill(&self) {
         if let Err(error) = pidfd_send_signal(self.process.as_ref(), Signal::KILL) {
             tracing::debug!(pid = self.pid, %error, "cannot send SIGKILL to the engine");
         }
     }
 
-    /// Asks it to end. One that is dead already needs no asking.
+    /// Sends SIGTERM. It is no error if the engine is already dead.
     pub(crate) fn ask_to_end(&self) {
         if let Err(error) = pidfd_send_signal(self.process.as_ref(), Signal::TERM) {
             tracing::debug!(pid = self.pid, %error, "cannot send SIGTERM to the engine");
@@ -106,7 +108,8 @@ fn open(pid: u32) -> io::Result<OwnedFd> {
     Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
-/// Of a pidfd: -1 if it is dead, 0 if it cannot be seen from here.
+/// Returns the process ID of a pidfd. The kernel reports -1 for a dead process and 0 for an invisible one; both give
+/// `None`.
 fn pid_of(process: &OwnedFd) -> Option<u32> {
     let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", process.as_raw_fd())).ok()?;
     let pid = info.lines().find_map(|line| line.strip_prefix("Pid:"))?.trim().parse().ok()?;
@@ -116,16 +119,17 @@ fn pid_of(process: &OwnedFd) -> Option<u32> {
 /// How an engine ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum End {
-    /// By itself, with this status.
+    /// The engine exited with this status.
     GaveUp(i32),
-    /// By this signal.
+    /// The engine was killed by this signal.
     Killed(i32),
-    /// Another process reaps it, or a thread of it still waits in the kernel for its successor.
+    /// The status is unknown: another process reaps the engine, or one of its threads is blocked in the kernel until
+    /// the next engine serves.
     Unknown,
 }
 
 impl End {
-    /// Whether the next engine may meet the same: it gave up, or crashed.
+    /// Whether the engine exited or crashed by itself, so that the next engine may fail in the same way.
     pub(crate) fn is_its_own(self) -> bool {
         let crashes = [Signal::ABORT, Signal::SEGV, Signal::BUS, Signal::ILL, Signal::FPE];
         match self {
@@ -146,15 +150,16 @@ impl fmt::Display for End {
     }
 }
 
-/// How long to wait before the next start.
+/// The exponential backoff between engine restarts.
 #[derive(Default)]
 pub(crate) struct Pause {
     failures: u32,
 }
 
 impl Pause {
-    /// After an engine that `lived` so long. One that `served` and was killed is followed at once; what one gave up at, the next one
-    /// may meet too.
+    /// Returns the delay before the next start, after an engine that ran for `lived`. An engine that served and was
+    /// then killed is restarted at once. One that failed by itself (`gave_up`) is delayed, because the failure may
+    /// recur.
     pub(crate) fn next(&mut self, served: bool, gave_up: bool, lived: Duration) -> Duration {
         if served && (!gave_up || lived > PAUSE_MAX) {
             self.failures = 0;

@@ -10,46 +10,49 @@ use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_s
 use crate::socket;
 use crate::wire::Message;
 
-/// Descriptors that one holder keeps at most; a mount has a device, a few clones and an arena.
+/// The maximum number of stored descriptors. A mount needs one for its device, a few for clones, and one for its
+/// arena.
 pub(crate) const ITEMS_MAX: usize = 4096;
 
-/// Mounts that one holder keeps at most.
+/// The maximum number of mounts in one holder.
 pub(crate) const MOUNTS_MAX: usize = 512;
 
-/// Memory of a socket that holds all of it: the kernel counts about a kilobyte for each message.
+/// A socket buffer size that fits the whole store. The kernel accounts about a kilobyte for each message.
 const LEFT_MAX: usize = 8 << 20;
 
 /// The name of a descriptor, chosen by the engine: 1 to 64 of `a` to `z`, `0` to `9` and `-`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Name(String);
 
-/// Not a name.
+/// The error for an invalid descriptor name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a descriptor name must be 1 to 64 characters from a-z, 0-9 and '-'")]
 pub struct NameError;
 
 impl Name {
-    /// The /dev/fuse that the holder mounted with: each mount has it.
+    /// The name of the /dev/fuse descriptor with which a mount was created. Every mount has one.
     pub fn device() -> Name {
         Name("device".to_string())
     }
 
-    /// The engine's process, as pidfd_open(2) gives it. It belongs to no mount, and only the holder puts it.
+    /// The name of the engine's pidfd. It belongs to no mount, and only the holder may store it.
     pub fn engine() -> Name {
         Name("engine".to_string())
     }
 
-    /// Hangs up or is readable when the engine is dead. The same holds as for [`Name::engine`].
+    /// The name of the descriptor that hangs up or becomes readable when the engine dies. It belongs to no mount, and
+    /// only the holder may store it.
     pub fn life() -> Name {
         Name("life".to_string())
     }
 
-    /// Where an engine reads a mount's requests to, if the kernel does not give them again. The holder asks for none then.
+    /// The name of the shared memory into which the engine reads a mount's requests, on kernels where resending is
+    /// not used. The holder asks for no resend on a mount that has this descriptor.
     pub fn requests() -> Name {
         Name("requests".to_string())
     }
 
-    /// Checks a name.
+    /// Validates `name`.
     pub fn new(name: &str) -> Result<Name, NameError> {
         let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         if (1..=64).contains(&name.len()) && name.bytes().all(fits) {
@@ -59,57 +62,57 @@ impl Name {
         }
     }
 
-    /// As text.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// A mount whose device is kept.
+/// A mount in the descriptor store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredMount {
-    /// Its number with the holder, from 1 on; 0 stands for what belongs to no mount.
+    /// The mount's number in this holder, from 1. Number 0 is reserved for descriptors that belong to no mount.
     pub number: u32,
-    /// The volume that is to be served there.
+    /// The name of the mounted volume.
     pub volume: String,
-    /// Where it is.
+    /// The mount point.
     pub place: MountPoint,
-    /// What its kernel was answered.
+    /// The parameters that were negotiated with the kernel in FUSE_INIT.
     pub agreed: Agreed,
 }
 
-/// A descriptor that is kept. A clone is the same descriptor.
+/// A named descriptor in the store. Clones share the same descriptor.
 #[derive(Clone, Debug)]
 pub struct Item {
-    /// The number of its mount, or 0.
+    /// The number of the mount that the descriptor belongs to, or 0 for none.
     pub mount: u32,
-    /// What it is.
+    /// The descriptor's name.
     pub name: Name,
-    /// It.
+    /// The open descriptor.
     pub descriptor: Arc<OwnedFd>,
 }
 
-/// Why something is not kept.
+/// The reason why a change of the descriptor store was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeepError {
-    /// It belongs to a mount that is not kept.
+    /// The store has no mount with this number.
     #[error("mount {0} does not exist")]
     NoMount(u32),
-    /// Requests in flight belong to it.
+    /// A mount's FUSE device cannot be replaced, because requests in flight belong to it.
     #[error("a mount's device cannot be replaced")]
     DeviceStays,
-    /// By another mount.
+    /// The mount number is 0 or is used by another mount.
     #[error("mount {0} already exists")]
     Taken(u32),
-    /// 512 mounts and 4,096 descriptors are.
+    /// The store has reached its limit of 512 mounts or 4,096 descriptors.
     #[error("the descriptor store is full")]
     Full,
-    /// A message about something else.
+    /// The message is not a change of the store.
     #[error("the message does not change the descriptor store")]
     Other,
 }
 
-/// All that a holder keeps, and what others know of it.
+/// The mounts and descriptors that a holder keeps open. Engines and standbys have copies of the store.
 #[derive(Clone, Debug, Default)]
 pub struct FdStore {
     mounts: BTreeMap<u32, StoredMount>,
@@ -117,7 +120,7 @@ pub struct FdStore {
 }
 
 impl FdStore {
-    /// The same once more changes nothing.
+    /// Adds a mount. Adding an identical mount again has no effect.
     pub fn add_mount(&mut self, mount: StoredMount) -> Result<(), KeepError> {
         if self.mounts.get(&mount.number) == Some(&mount) {
             return Ok(());
@@ -132,7 +135,7 @@ impl FdStore {
         Ok(())
     }
 
-    /// One of the same name is let go, except a device.
+    /// Stores a descriptor, replacing any descriptor of the same name. A mount's device cannot be replaced.
     pub fn put(&mut self, item: Item) -> Result<(), KeepError> {
         if item.mount != 0 && !self.mounts.contains_key(&item.mount) {
             return Err(KeepError::NoMount(item.mount));
@@ -149,14 +152,14 @@ impl FdStore {
         Ok(())
     }
 
-    /// Lets a mount go, with all that belongs to it.
+    /// Removes a mount and all its descriptors.
     pub fn drop_mount(&mut self, number: u32) -> Result<(), KeepError> {
         self.mounts.remove(&number).ok_or(KeepError::NoMount(number))?;
         self.items.retain(|(mount, _), _| *mount != number);
         Ok(())
     }
 
-    /// Does what a message says.
+    /// Applies a `Mount`, `Put` or `Drop` message.
     pub(crate) fn change(
         &mut self,
         message: Message,
@@ -170,22 +173,22 @@ impl FdStore {
         }
     }
 
-    /// The mounts, by number.
+    /// Iterates over the mounts in order of their numbers.
     pub fn mounts(&self) -> impl Iterator<Item = &StoredMount> {
         self.mounts.values()
     }
 
-    /// A descriptor by its name.
+    /// Looks up a descriptor by mount number and name.
     pub fn find(&self, mount: u32, name: Name) -> Option<&Arc<OwnedFd>> {
         self.items.get(&(mount, name))
     }
 
-    /// What there is to find, by mount and name.
+    /// Iterates over the mount number and name of every stored descriptor.
     pub fn names(&self) -> impl Iterator<Item = (u32, &str)> {
         self.items.keys().map(|(mount, name)| (*mount, name.as_str()))
     }
 
-    /// Those whose requests come again if they are asked for.
+    /// Iterates over the mounts that rely on FUSE_NOTIFY_RESEND for failover, with their devices.
     pub(crate) fn devices(&self) -> impl Iterator<Item = (&StoredMount, &Arc<OwnedFd>)> {
         let resent = |mount: &&StoredMount| self.find(mount.number, Name::requests()).is_none();
         self.mounts()
@@ -193,7 +196,7 @@ impl FdStore {
             .filter_map(|mount| Some((mount, self.find(mount.number, Name::device())?)))
     }
 
-    /// What makes an empty one the same.
+    /// The messages that turn an empty store into a copy of this store.
     pub(crate) fn changes(&self) -> impl Iterator<Item = (Message, Option<Arc<OwnedFd>>)> {
         let mounts = self.mounts().map(|mount| (Message::Mount { mount: mount.clone() }, None));
         let items = self.items.iter().map(|((mount, name), descriptor)| {
@@ -202,24 +205,24 @@ impl FdStore {
         mounts.chain(items)
     }
 
-    /// What is said to give all of it.
+    /// The messages that transfer the whole store: its changes, followed by an `End` message.
     pub(crate) fn messages(&self) -> impl Iterator<Item = (Message, Option<Arc<OwnedFd>>)> {
         self.changes().chain([(self.end(), None)])
     }
 
-    /// Says how much it is.
+    /// The `End` message, which carries the number of mounts and descriptors.
     pub(crate) fn end(&self) -> Message {
         Message::End { mounts: self.mounts.len() as u32, items: self.items.len() as u32 }
     }
 
-    /// Leaves all of it, descriptors included, in a socket that outlives this program, to be [found](crate::HolderClient::left) by the
-    /// next one of this process at its descriptor 0.
+    /// Queues the whole store, including its descriptors, in a socket, so that it survives an exec. The new program
+    /// must get the returned socket as descriptor 0, and [reads the store](crate::HolderClient::left) from there.
     ///
     /// # Errors
-    /// `EAGAIN` if it is more than a socket takes.
+    /// `EAGAIN` if the store does not fit in the socket's buffer.
     pub fn leave(&self) -> std::io::Result<OwnedFd> {
         let (found, left) = socket::pair()?;
-        // Of many mounts only root's socket takes everything.
+        // With many mounts, the store fits only in a buffer above the system limit, which only root can set.
         let _ = set_socket_send_buffer_size_force(&left, LEFT_MAX)
             .or_else(|_| set_socket_send_buffer_size(&left, LEFT_MAX));
         for (message, descriptor) in self.messages() {

@@ -1,7 +1,28 @@
-//! The holder's event loop: connections, deaths of engines, messages.
+//! The holder's event loop: accepts connections, handles messages, and restarts the engine when it dies.
 //!
-//! One thread, and nothing in it waits but poll(2): a peer that does not listen is let go, an engine that does not end
-//! is waited for beside everything else.
+//! The holder has one thread, which waits in poll(2) and never blocks on a peer. Outgoing messages are queued, and a
+//! peer that falls too far behind is disconnected.
+//!
+//! # Invariants
+//!
+//! - Only one holder uses a socket at a time, which a file lock ensures.
+//! - Only one engine serves at a time. The next engine gets the descriptors only after the previous one is dead.
+//! - All messages of a dead engine are processed before its death is. So a descriptor that it stored last, or its
+//!   announcement of a shutdown, is never lost.
+//!
+//! # Detecting the engine's death
+//!
+//! A killed engine may have a thread that is blocked in the kernel until a request on its own mount is answered.
+//! Waiting for the process to exit would deadlock, because only the next engine can answer. So the engine holds one
+//! end of a socket, and the holder waits for that to close. The blocked threads have their own descriptor tables, and
+//! do not keep it open. The process is reaped later.
+//!
+//! # Shutdown
+//!
+//! Buffered writes exist only in the arenas, so the holder stays until an engine has flushed them. If it is asked to
+//! stop while no engine serves, it first waits for an engine to start. A second request gives up and loses the
+//! writes. A holder whose mounts belong to another process instead stays until a standby has a copy of all
+//! descriptors.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -22,39 +43,40 @@ use crate::peer::Peer;
 use crate::replace::{Next, Trial};
 use crate::socket::ReceiveError;
 
-/// Messages of one peer before the others have their turn.
+/// The maximum number of messages read from one peer before the other peers are served.
 const TURN: usize = 64;
 
-/// How long an engine's last thread usually needs at most after its files are closed.
+/// How long to wait for an engine's last thread to exit after its descriptors are closed. That is usually enough.
 const LAST_THREAD: Duration = Duration::from_millis(20);
 
-/// No peer has this number.
+/// A peer ID that is never assigned.
 const NO_PEER: u64 = 0;
 
-/// How it ended.
+/// The reason why the holder stopped.
 #[derive(Clone, Debug)]
 pub enum Ended {
-    /// The engine had served to the end: all is unmounted and stored.
+    /// The engine shut down cleanly: all volumes are unmounted and all data is stored.
     Done,
-    /// The engine gave up, and why. What is still mounted answers errors.
+    /// The engine failed permanently, for the given reason. Any remaining mounts return errors.
     Failed(String),
-    /// Another holder has taken its place.
+    /// Another holder has taken over.
     Succeeded,
-    /// It was told twice to stop while no engine served. What is still mounted answers errors.
+    /// The holder was asked twice to stop while no engine was serving. Any remaining mounts return errors.
     GivenUp,
-    /// It was told to stop, its engine has ended after it stored everything, and another standby has all that was kept.
+    /// The holder was asked to stop, its engine has flushed its data and exited, and a standby has all descriptors.
     HandedOver,
-    /// A newer engine serves, of this program, and the descriptors are here: the caller [holds](hold) them at once,
-    /// as that program. The engine comes to the same socket.
+    /// The engine was upgraded to the executable at this path. The caller must at once exec that executable and
+    /// [hold] the returned descriptors. The engine reconnects to the same socket.
     Renews(PathBuf, FdStore),
 }
 
-/// Mounts, keeps, and has it served until the engine says that it is done.
+/// Runs a holder: creates the mounts, keeps their descriptors open, and keeps an engine running until it shuts down.
 ///
-/// Each byte that can be read from `stop` asks the engine to end, with SIGTERM; one that does not serve is asked as
-/// soon as it does; twice while none serves ends the holder. To be called in a process with one thread and few pages,
-/// that has no file of the mounts open: it runs for as long as the mounts do, and starts processes while no engine
-/// serves.
+/// Each byte read from `stop` sends SIGTERM to the engine. If the engine is not serving yet, the signal is delayed
+/// until it is. Two such bytes while no engine serves stop the holder.
+///
+/// Call this in a small, single-threaded process that has no file open on the mounts. The process lives as long as
+/// the mounts do, and must spawn engines while the mounts are not being served.
 pub fn hold(options: Options, stop: BorrowedFd<'_>) -> Result<Ended, HoldError> {
     let adj = oom::spare_this_process();
     tracing::debug!(oom_score_adj = adj, "the holder is starting");
@@ -79,7 +101,7 @@ pub(crate) fn run(
         Ok(holder) => holder.run(&listener, stop),
         Err(_) => Ok(Ended::Done),
     };
-    // Before the connected peers see the end: a successor listens there then.
+    // Remove the socket file before the peers see the hang-up, because a successor then binds the same path.
     if let Err(error) = std::fs::remove_file(&socket) {
         tracing::debug!(socket = %socket.display(), %error, "cannot remove the socket file");
     }
@@ -93,44 +115,45 @@ pub(crate) struct Holder {
     pub(crate) peers: BTreeMap<u64, Peer>,
     next_peer: u64,
     pub(crate) engine: Option<Engine>,
-    /// Which peer the engine is.
+    /// The peer ID of the engine's connection.
     pub(crate) voice: Option<u64>,
-    /// Dead but for a thread.
+    /// Dead engines that cannot be reaped yet, because one of their threads is blocked in the kernel.
     ending: Vec<Engine>,
     pub(crate) starts: u64,
-    /// When the next engine is due, while there is none.
+    /// When to start the next engine. Set only while no engine runs.
     due: Option<Instant>,
     pub(crate) pause: Pause,
-    /// A newer engine, before it has the place of the one that serves.
+    /// During an upgrade: the new engine, while the old engine is still alive.
     pub(crate) next: Option<Next>,
-    /// The same, from then on until it serves.
+    /// During an upgrade: the rollback state, from the old engine's death until the new engine serves.
     pub(crate) trial: Option<Trial>,
-    /// Nothing is kept yet: until then an engine may come that gives all.
+    /// While the holder waits to adopt an engine: the deadline for that engine to connect.
     pub(crate) empty_until: Option<Instant>,
-    /// An engine that another holder has started, and what it gave so far.
+    /// An engine that is being adopted: its peer ID, and the descriptors that it has sent so far.
     pub(crate) giver: Option<(u64, FdStore)>,
-    /// The engine's last word.
+    /// Set once the engine has announced its shutdown. The inner value is the reason, if it failed.
     pub(crate) bye: Option<Option<String>>,
     pub(crate) stopping: bool,
-    /// Told to stop while none served.
+    /// Whether a stop was requested while no engine was serving.
     pub(crate) stopping_idle: bool,
     pub(crate) succeeded: bool,
-    /// Without it a successor is waited for, which starts them.
+    /// Whether this holder starts engines. A standby does not, and leaves that to its successor.
     pub(crate) starts_engines: bool,
     hands_over: bool,
-    /// The last engine has ended, and another standby is to have everything.
+    /// Whether the last engine has exited and the holder only waits for a standby to receive all descriptors.
     leaving: bool,
-    /// Whether a newer engine is this one's end, and whether it serves.
+    /// Whether the holder returns after an engine upgrade (`renews`), and whether the upgraded engine now serves
+    /// (`renewing`).
     pub(crate) renews: bool,
     pub(crate) renewing: bool,
     upgrade: Arc<AtomicBool>,
     pub(crate) adopted: fn(),
-    /// The other end of `stop` is still open.
+    /// Whether the other end of the `stop` descriptor is still open.
     told: bool,
 }
 
 impl Holder {
-    /// One that keeps, and leaves it to a successor to have it served.
+    /// Creates a holder that keeps descriptors open but starts no engine.
     pub(crate) fn passive(options: Options) -> Result<Holder, HoldError> {
         Ok(Holder { starts_engines: false, due: None, ..Holder::new(options)? })
     }
@@ -183,13 +206,13 @@ impl Holder {
             if self.due.is_some_and(|due| due <= Instant::now()) {
                 self.start_engine();
             }
-            // Before the wait: a standby that has everything already says nothing more.
+            // Check this before waiting, because a standby that is up to date causes no further event.
             if self.leaving && self.is_followed() {
                 tracing::info!("handed the mounts over to another standby");
                 return Ok(Ended::HandedOver);
             }
             let happened = self.wait(listener, stop)?;
-            // What an engine has said is heard before its death: a descriptor that it put, its last word.
+            // Process the engine's messages before its death. They may store a descriptor or announce a shutdown.
             for id in happened.peers {
                 self.hear(id, TURN);
             }
@@ -225,7 +248,7 @@ impl Holder {
     }
 
     fn wait(&self, listener: &OwnedFd, stop: BorrowedFd<'_>) -> Result<Happened, HoldError> {
-        // One that hung up would say so again and again.
+        // Do not poll `stop` after it has hung up, because it would always be ready.
         let stop = if self.told { stop } else { listener.as_fd() };
         let mut watched = vec![PollFd::new(listener, PollFlags::IN), PollFd::new(&stop, PollFlags::IN)];
         for peer in self.peers.values() {
@@ -244,7 +267,7 @@ impl Holder {
         let next_until = self.next.as_ref().map(|next| next.until);
         let until = [empty_until, self.due, next_until].into_iter().flatten().min();
         let timeout = until.map(|until| {
-            // A little later rather than a little too early, which would be in a circle.
+            // Round up, because waking too early would make the loop spin.
             let rest = until.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
             Timespec { tv_sec: rest.as_secs() as i64, tv_nsec: rest.subsec_nanos().into() }
         });
@@ -266,7 +289,7 @@ impl Holder {
         match Engine::start(&self.program) {
             Ok((engine, socket)) => {
                 let program = self.program.path.display();
-                // The first one serves, or says itself why not.
+                // The first start is not logged: that engine either serves or reports its own error.
                 if start > 1 {
                     tracing::info!(start, %program, pid = engine.pid, "started an engine");
                 }
@@ -282,7 +305,7 @@ impl Holder {
         }
     }
 
-    /// This engine, whose connection is `voice`, is the one now.
+    /// Makes `engine` the current engine, with `voice` as the peer ID of its connection.
     pub(crate) fn seat(&mut self, engine: Engine, voice: u64) {
         self.keep(Name::life(), Arc::clone(&engine.life));
         self.keep(Name::engine(), Arc::clone(&engine.process));
@@ -296,10 +319,10 @@ impl Holder {
         id
     }
 
-    /// The engine is dead, with all its threads.
+    /// Handles the engine's death. Returns the holder's result if it should stop too.
     fn bury(&mut self) -> Option<Ended> {
         if let Some(voice) = self.voice {
-            // To its end: nothing is added to it any more.
+            // Read all remaining messages. This ends, because a dead engine sends no more.
             self.hear(voice, usize::MAX);
             self.peers.remove(&voice);
             self.voice = None;
@@ -327,7 +350,8 @@ impl Holder {
             false => self.pause.next(served, end.is_its_own(), lived),
         };
         tracing::warn!(pid, %end, served, ?lived, ?pause, "the engine died; restarting it");
-        // So that callers of its requests can be killed while no engine serves. The next engine asks once more.
+        // Requeue the pending requests, so that their callers can be killed while no engine serves. The next engine
+        // asks for a resend again.
         for (mount, device) in self.kept.devices() {
             if let Err(error) = fuse_mount::ask_for_resend(device.as_fd()) {
                 tracing::debug!(dir = %mount.place.dir.display(), %error, "cannot ask the kernel to resend pending requests");
@@ -337,7 +361,7 @@ impl Holder {
         None
     }
 
-    /// No engine is started any more; what is kept waits for another standby.
+    /// Stops starting engines, and waits for a standby to take over the descriptors.
     fn leave(&mut self) {
         (self.leaving, self.due) = (true, None);
         if !self.is_followed() {
@@ -347,12 +371,13 @@ impl Holder {
         }
     }
 
-    /// Whether another standby has been told everything.
+    /// Whether a standby has been sent the whole descriptor store and all changes.
     fn is_followed(&self) -> bool {
         self.peers.values().any(|peer| peer.follows && !peer.has_more_to_hear())
     }
 
-    /// How an engine ended that is dead or killed. One that waits in the kernel has the parent that it needs until later.
+    /// Reaps an engine that has died or was killed. If one of its threads is still blocked in the kernel, a later
+    /// call reaps it.
     pub(crate) fn end(&mut self, engine: Engine) -> End {
         self.ending.retain(|engine| engine.end(Duration::ZERO).is_none());
         engine.end(LAST_THREAD).unwrap_or_else(|| {
@@ -361,7 +386,8 @@ impl Holder {
         })
     }
 
-    /// Whether an engine has left something with what is kept: from then on applications may have used the mounts.
+    /// Whether an engine has stored a descriptor for a mount. From then on, applications may have written to the
+    /// mounts.
     fn has_accepted(&self) -> bool {
         let device = Name::device();
         self.kept.names().any(|(mount, name)| mount != 0 && name != device.as_str())
@@ -387,7 +413,7 @@ impl Holder {
                 Some(engine) if engine.serves => engine.ask_to_end(),
                 None if self.hands_over => self.leave(),
                 Some(_) if self.hands_over => {}
-                // It may wait for something that never comes, and has nothing to lose.
+                // The engine has accepted no writes yet and its startup may never finish, so stop it now.
                 Some(engine) if !self.has_accepted() => engine.ask_to_end(),
                 _ if !std::mem::replace(&mut self.stopping_idle, true) => {
                     tracing::info!(
@@ -414,7 +440,7 @@ impl Holder {
         let mut peer = Peer::new(socket);
         if self.peers.len() >= PEERS_MAX {
             peer.refuse("too many connections");
-            let _ = peer.flush(); // it is let go in any case
+            let _ = peer.flush(); // The connection is closed in any case.
             return;
         }
         self.add(peer);
@@ -451,12 +477,12 @@ impl Holder {
     }
 }
 
-/// The engine that serves what is kept.
+/// Returns the engine whose process descriptors are in `kept`, if there is one.
 pub(crate) fn watch(kept: &FdStore) -> Option<Engine> {
     Some(Engine::watch(Arc::clone(kept.find(0, Name::engine())?), Arc::clone(kept.find(0, Name::life())?)))
 }
 
-/// What poll(2) saw.
+/// The events that one call of poll(2) reported.
 struct Happened {
     comer: bool,
     stop: bool,

@@ -1,27 +1,29 @@
-//! OOM scores: when memory is short the kernel ends the engine, which comes back, and not the holder.
+//! OOM scores that make the kernel kill the engine, which can be restarted, instead of the holder.
 
 use std::fs;
 use std::io;
 
-/// For the engine: before most others, see proc_pid_oom_score_adj(5).
+/// The engine's `oom_score_adj`, which makes it a preferred victim; see proc_pid_oom_score_adj(5).
 const ENGINE: i32 = 500;
 
-/// For the holder: to lower one's own takes a right that few have, so what is allowed is tried for.
+/// The `oom_score_adj` values that the holder tries, lowest first. Lowering the score needs a privilege that it may
+/// lack.
 const HOLDER: [i32; 4] = [-1000, -900, -500, 0];
 
-/// Makes this process one that is ended as late as it is allowed to be. Answers its value.
+/// Lowers the OOM score of this process as far as permitted, and returns the resulting value.
 pub(crate) fn spare_this_process() -> Option<i32> {
     let now: i32 = fs::read_to_string("/proc/self/oom_score_adj").ok()?.trim().parse().ok()?;
     let lower = HOLDER.into_iter().filter(|value| *value < now);
     lower.map(|value| write("self", value).map(|()| value)).find_map(Result::ok).or(Some(now))
 }
 
-/// Makes an engine one that is ended early.
+/// Raises an engine's OOM score, so that the OOM killer picks it early.
 pub(crate) fn offer_engine(pid: u32) -> io::Result<()> {
     write(&pid.to_string(), ENGINE)
 }
 
-/// Whether the kernel ends this process together with any other of its control group, as it does in containers of kubelet.
+/// Whether an OOM kill in this cgroup kills all its processes (`memory.oom.group`), as in containers that kubelet
+/// starts.
 pub(crate) fn is_ended_with_others() -> bool {
     let of = |groups: String| {
         let path = groups.lines().find_map(|line| line.strip_prefix("0::"))?.to_string();

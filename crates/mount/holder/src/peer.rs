@@ -10,16 +10,17 @@ use crate::fd_store::{ITEMS_MAX, MOUNTS_MAX};
 use crate::socket::{self, ReceiveError, Received, Wait};
 use crate::wire::{Message, Role};
 
-/// More than all that is kept, said once, and as many changes. One that lags further behind is let go.
+/// The maximum number of queued messages: a full transfer of the store, plus as many changes. A peer that lags
+/// further is disconnected.
 const QUEUE_MAX: usize = 2 * (ITEMS_MAX + MOUNTS_MAX);
 
 pub(crate) struct Peer {
     socket: OwnedFd,
-    /// What it said that it is.
+    /// The role that the peer declared in its `Hello` message.
     pub(crate) role: Option<Role>,
-    /// It took all, and is told of each change.
+    /// Whether the peer is a standby that has fetched the store and receives every change.
     pub(crate) follows: bool,
-    /// It is let go as soon as it was told why.
+    /// Whether to close the connection once the queued refusal has been sent.
     pub(crate) ends: bool,
     queue: VecDeque<(Message, Option<Arc<OwnedFd>>)>,
 }
@@ -53,7 +54,8 @@ impl Peer {
         self.say(Message::Refused { why: why.to_string() });
     }
 
-    /// Says what there is to say as far as the socket takes it. An error: it is gone, or too far behind.
+    /// Sends as many queued messages as the socket accepts. An error means that the peer must be disconnected: it is
+    /// gone, lags too far, or was marked for closing.
     pub(crate) fn flush(&mut self) -> Result<(), Errno> {
         while let Some((message, descriptor)) = self.queue.front() {
             let beside = descriptor.as_ref().map(|descriptor| descriptor.as_fd());

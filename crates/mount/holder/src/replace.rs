@@ -1,9 +1,17 @@
-//! A newer engine in the place of one that serves.
+//! Live upgrade: replaces the serving engine with an engine of another executable.
 //!
-//! It is started beside the old one, and greets: so its program is there, runs, and speaks the protocol. Only then is
-//! the old one killed, and only when that is dead is the new one welcomed. To the kernel and to what is kept it is a
-//! death as any other, which is why nothing has to be flushed before. A new one that dies before it serves was no good:
-//! the old program is started again.
+//! To the kernel and to the stored state, an upgrade is an ordinary engine failover. So nothing has to be flushed
+//! first. The steps are ordered so that a bad executable cannot take the mounts down:
+//!
+//! 1. The new engine is started while the old one serves. Its `Hello` proves that it runs and speaks the protocol. If
+//!    it dies or times out before that, the upgrade is aborted and the old engine keeps serving.
+//! 2. The old engine is killed.
+//! 3. Once the old engine is dead, the new engine gets its `Welcome` and fetches the descriptors. So the two never
+//!    serve at the same time.
+//! 4. The upgrade succeeds when the new engine reports that it serves. If it dies before that, the old executable is
+//!    restarted without a delay.
+//!
+//! Only one upgrade runs at a time, and none starts during a shutdown.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -15,28 +23,28 @@ use crate::holder::Holder;
 use crate::peer::Peer;
 use crate::wire::Message;
 
-/// How long a new engine may take to greet.
+/// How long a new engine may take to send its `Hello`.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Started, and not welcomed yet.
+/// A new engine that has been started but has not received its `Welcome` yet.
 pub(crate) struct Next {
     pub(crate) engine: Engine,
     pub(crate) voice: u64,
     pub(crate) until: Instant,
-    /// It waits for the old one's death.
+    /// Whether the new engine has sent its `Hello`, and now waits for the old engine to die.
     greeted: bool,
     program: PathBuf,
     asker: u64,
 }
 
-/// Welcomed, and does not serve yet.
+/// The state needed to roll back an upgrade whose new engine has taken over but does not serve yet.
 pub(crate) struct Trial {
     old: PathBuf,
     asker: u64,
 }
 
 impl Holder {
-    /// Begins. `asker` is told later how it went.
+    /// Starts an upgrade to the executable at `path`. Peer `asker` is sent the result later.
     pub(crate) fn replace(&mut self, asker: u64, path: PathBuf) -> Result<(), String> {
         if self.next.is_some() || self.trial.is_some() || self.stopping {
             return Err("an upgrade or shutdown is already in progress".to_string());
@@ -55,7 +63,7 @@ impl Holder {
         Ok(())
     }
 
-    /// Whether it is the new engine that greets. The old one has to go then.
+    /// Handles a `Hello` from peer `id`. If that is the new engine, kills the old engine and returns `true`.
     pub(crate) fn next_greets(&mut self, id: u64) -> bool {
         let Some(next) = self.next.as_mut().filter(|next| next.voice == id) else { return false };
         next.greeted = true;
@@ -65,7 +73,7 @@ impl Holder {
         true
     }
 
-    /// The new one is given up; the old one, if it lives, serves on.
+    /// Aborts the upgrade and kills the new engine. The old engine keeps serving if it is alive.
     pub(crate) fn give_next_up(&mut self, why: &str) {
         let Some(next) = self.next.take() else { return };
         next.engine.kill();
@@ -76,9 +84,12 @@ impl Holder {
         self.tell(next.asker, Message::Refused { why }, None);
     }
 
-    /// The old one is dead: the new one takes its place, if it greeted.
+    /// Called when the old engine has died. Makes the new engine current if it has sent its `Hello`, and returns
+    /// whether it has.
     pub(crate) fn promote_next(&mut self) -> bool {
         let Some(next) = self.next.take_if(|next| next.greeted) else { return false };
+        debug_assert!(self.engine.is_none(), "the old engine is dead before the new engine takes over");
+        debug_assert!(self.trial.is_none(), "only one upgrade runs at a time");
         self.starts += 1;
         tracing::info!(start = self.starts, program = %next.program.display(), "the new engine is taking over");
         let old = std::mem::replace(&mut self.program.path, next.program);
@@ -88,7 +99,7 @@ impl Holder {
         true
     }
 
-    /// The engine serves, or is dead without having served.
+    /// Completes the upgrade if the new engine `serves`, and otherwise rolls back to the old executable.
     pub(crate) fn end_trial(&mut self, serves: bool) {
         let Some(trial) = self.trial.take() else { return };
         if serves {
@@ -97,7 +108,7 @@ impl Holder {
         }
         tracing::error!(program = %trial.old.display(), "the new engine failed to start serving; rolling back to the previous binary");
         self.program.path = trial.old;
-        // It served before, so it needs no pause.
+        // The old executable has served before, so restart it without backoff.
         self.pause = Pause::default();
         let why = "the new engine died before it started serving; restarting the previous binary".to_string();
         self.tell(trial.asker, Message::Refused { why }, None);

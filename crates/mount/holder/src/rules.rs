@@ -1,4 +1,4 @@
-//! What a message does, and which peers may send it.
+//! Message handling: the effect of each message, and which peers may send it.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::socket;
 use crate::wire::{Message, Role};
 
 impl Holder {
-    /// Does what a peer says, and has it told.
+    /// Handles a message from peer `id`, and queues the response.
     pub(crate) fn answer(&mut self, id: u64, message: Message, descriptor: Option<Arc<OwnedFd>>) {
         let answer = self.judge(id, message, descriptor);
         let Some(peer) = self.peers.get_mut(&id) else { return };
@@ -95,12 +95,12 @@ impl Holder {
             self.welcome_engine(id);
             return Ok(None);
         }
-        // A newer engine is welcomed when the old one is dead.
+        // During an upgrade, the new engine gets its `Welcome` only after the old engine has died.
         Ok((!waits).then_some(Message::Welcome { start, life: false }))
     }
 
-    /// Has the engine begin that this holder has started. It gets what closes with its files; without that, its process
-    /// alone tells of its death.
+    /// Sends the `Welcome` that lets an engine of this holder proceed. It carries a socket whose closing signals the
+    /// engine's death. If that socket cannot be created, the holder relies on the pidfd alone.
     pub(crate) fn welcome_engine(&mut self, id: u64) {
         let mut theirs = None;
         if let (Ok((life, end)), Some(engine)) = (socket::pair(), &mut self.engine) {
@@ -120,14 +120,14 @@ impl Holder {
         peer.follows = peer.role == Some(Role::Standby);
     }
 
-    /// Keeps what tells of the engine.
+    /// Stores one of the descriptors through which the engine is monitored.
     pub(crate) fn keep(&mut self, name: Name, descriptor: Arc<OwnedFd>) {
         if let Err(error) = self.change(Message::Put { mount: 0, name }, Some(descriptor)) {
             tracing::warn!(%error, "cannot send the engine's process descriptor to the standbys");
         }
     }
 
-    /// Changes the descriptor store, and tells the peers that follow it.
+    /// Changes the descriptor store, and forwards the change to the standbys.
     fn change(&mut self, message: Message, descriptor: Option<Arc<OwnedFd>>) -> Result<(), KeepError> {
         self.kept.change(message.clone(), descriptor.clone())?;
         for peer in self.peers.values_mut().filter(|peer| peer.follows) {
@@ -141,7 +141,7 @@ impl Holder {
         self.giver.as_ref().is_some_and(|(giver, _)| *giver == id)
     }
 
-    /// Takes what was given, if that is all.
+    /// Completes the adoption of an engine, if the descriptors that it sent match the counts in `end`.
     fn adopt(&mut self, id: u64, end: &Message) -> Result<(), String> {
         let given = self.giver.as_ref().map(|(_, given)| given.clone()).unwrap_or_default();
         if given.end() != *end {
@@ -154,7 +154,7 @@ impl Holder {
         }
         for (message, descriptor) in given.changes() {
             match self.change(message, descriptor) {
-                // This holder has it from elsewhere.
+                // This holder may already have the device, from the previous holder.
                 Ok(()) | Err(KeepError::DeviceStays) => {}
                 Err(error) => return Err(error.to_string()),
             }
@@ -180,7 +180,7 @@ impl Holder {
         self.end_trial(true);
     }
 
-    /// One that does not listen is let go.
+    /// Sends the queued messages to the standbys, and disconnects those that are gone or lag too far.
     fn flush_followers(&mut self) {
         self.peers.retain(|_, peer| !peer.follows || peer.flush().is_ok());
     }

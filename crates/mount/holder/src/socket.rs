@@ -1,4 +1,4 @@
-//! Messages over a SOCK_SEQPACKET socket of unix(7), with at most one descriptor beside each.
+//! Sends and receives messages over a Unix SOCK_SEQPACKET socket. Each message carries at most one descriptor.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -21,15 +21,15 @@ pub(crate) enum ReceiveError {
     /// The other side is gone.
     #[error("the peer closed the socket")]
     Closed,
-    /// What came is no message; what came beside it is closed.
+    /// The message is invalid. Any descriptors that came with it are closed.
     #[error(transparent)]
     Bad(#[from] BadMessage),
-    /// recvmsg(2) failed: `EAGAIN` if nothing is there and it was not to block.
+    /// recvmsg(2) failed. A non-blocking call fails with `EAGAIN` if no message is available.
     #[error("cannot receive a message")]
     System(#[from] Errno),
 }
 
-/// Whether a call waits.
+/// Whether a call may block.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wait {
     Yes,
@@ -75,9 +75,9 @@ pub(crate) fn receive(socket: BorrowedFd<'_>, wait: Wait) -> Result<Received, Re
         return Err(BadMessage::Length.into());
     }
     if received.bytes == 0 && beside.is_empty() {
-        return Err(ReceiveError::Closed); // no message is empty
+        return Err(ReceiveError::Closed); // Messages are never empty, so this is the end of the stream.
     }
-    // Those that found no room are closed already.
+    // The kernel has closed any descriptors that did not fit. Count them as one, so that the message is rejected.
     let got = beside.len() + usize::from(received.flags.contains(ReturnFlags::CTRUNC));
     let message = Message::decode(&bytes[..received.bytes], got)?;
     Ok((message, beside.pop()))

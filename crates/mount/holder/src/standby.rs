@@ -1,4 +1,4 @@
-//! A standby holder in another container: it has copies of all descriptors, should the holder end, and starts no
+//! A standby in another container. It keeps copies of all descriptors in case the holder exits, and never starts an
 //! engine.
 
 use std::os::fd::AsFd;
@@ -14,23 +14,23 @@ use crate::fd_store::FdStore;
 use crate::holder::{Ended, Holder, run};
 use crate::wire::Role;
 
-/// How often a holder is looked for where none is.
+/// The interval between attempts to connect while no holder is running.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What a standby has.
+/// What a standby currently holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stored {
-    /// Nothing: there is no holder, or it keeps no mount.
+    /// Nothing, because there is no holder or the holder has no mounts.
     Nothing,
-    /// A copy of what a holder keeps.
+    /// A copy of the running holder's descriptors.
     Copy,
-    /// The only copy: the end of this process loses the mounts.
+    /// The only copy of the descriptors. If this process exits, the mounts are lost.
     All,
 }
 
-/// Keeps what the holders at `socket` keep, one after the other, for as long as the process lives. While there is none it listens
-/// there in its place, never starts an engine, and gives everything to the next one that [succeeds](HolderClient::succeed) it.
-/// `tell` hears of each change.
+/// Runs a standby for the life of the process. It mirrors the descriptors of whichever holder listens on `socket`. If
+/// the holder dies, the standby listens there itself, without starting an engine, until a new holder
+/// [succeeds](HolderClient::succeed) it. `tell` is called on each change.
 pub fn run_standby(socket: &Path, tell: impl Fn(Stored)) {
     tell(Stored::Nothing);
     loop {
@@ -55,7 +55,8 @@ pub fn run_standby(socket: &Path, tell: impl Fn(Stored)) {
     }
 }
 
-/// Has what the holder keeps until that is gone. `None`: there is none, or another one came.
+/// Mirrors the holder's descriptors, and returns them when the holder dies. Returns `None` if there is no holder, or
+/// if another holder took over.
 fn follow(socket: &Path, tell: &impl Fn(Stored)) -> Option<FdStore> {
     let mut client = HolderClient::connect(socket, Role::Standby).ok()?;
     let mut kept = client.take().ok()?;
@@ -73,9 +74,9 @@ fn follow(socket: &Path, tell: &impl Fn(Stored)) -> Option<FdStore> {
     }
 }
 
-/// Listens in the holder's place until another one succeeds.
+/// Acts as a passive holder on `socket` until a new holder takes over.
 fn stand_in(socket: PathBuf, kept: FdStore) -> Result<Ended, HoldError> {
-    // Nothing is ever said by it: only a successor ends this.
+    // Nothing is ever written to this socket, so only a successor stops the passive holder.
     let (stop, _silent) = UnixStream::pair().map_err(crate::begin::system("socketpair(2)"))?;
     let options = Options {
         program: PathBuf::new(),

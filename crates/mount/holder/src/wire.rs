@@ -1,4 +1,4 @@
-//! Messages as bytes: docs/FORMATS/holder-protocol.md draws them.
+//! The messages of the holder protocol and their encoding (docs/FORMATS/holder-protocol.md).
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -8,30 +8,30 @@ use fuse_mount::{Agreed, MountPoint, Way};
 
 use crate::fd_store::{Name, StoredMount};
 
-/// The only version so far.
+/// The protocol version. There has been only one so far.
 pub(crate) const VERSION: u16 = 1;
 
-/// The longest message.
+/// The maximum size of an encoded message in bytes.
 pub(crate) const MESSAGE_MAX: usize = 16 << 10;
 
 const MAGIC: [u8; 4] = *b"HFKP";
 
-/// Longer texts are cut before they are sent.
+/// Strings are truncated to this many bytes when they are encoded.
 const TEXT_MAX: usize = 4096;
 
-/// What a peer of the holder is.
+/// The role of a process that connects to the holder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Serves the mounts: one at a time.
+    /// The process that serves the mounts. There is one at a time.
     Engine,
-    /// Keeps what the holder keeps, in case that the holder dies.
+    /// A process that keeps copies of the holder's descriptors in case the holder dies.
     Standby,
 }
 
-/// From one list: the kinds of messages, how each is written, and how it is read.
+/// Generates the `Message` enum, its encoder and its decoder from one list of message kinds.
 macro_rules! messages {
     ($($(#[$doc:meta])* $kind:literal $name:ident $({ $($field:ident: $type:ty),* })?;)*) => {
-        /// What is said.
+        /// A message of the holder protocol.
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub(crate) enum Message {
             $($(#[$doc])* $name $({ $($field: $type),* })?),*
@@ -63,63 +63,63 @@ macro_rules! messages {
 messages! {
     /// The first message of a peer.
     1 Hello { role: Role };
-    /// The answer: how many engines were started, this one included. An engine that the holder has started gets its `life`
-    /// beside the message: a socket that it keeps open.
+    /// The response to `Hello`. `start` counts the engines started so far, including this one. If `life` is set, the
+    /// message carries a socket that the engine must keep open until it dies.
     2 Welcome { start: u64, life: bool };
-    /// The answer to what is not done.
+    /// The response to a request that was refused.
     3 Refused { why: String };
-    /// Asks for all that is kept.
+    /// Asks for the whole descriptor store.
     4 Take;
-    /// A mount that is to be kept.
+    /// Adds a mount to the store.
     5 Mount { mount: StoredMount };
-    /// A descriptor that is to be kept; it travels beside the message.
+    /// Stores the descriptor that is attached to this message.
     6 Put { mount: u32, name: Name };
-    /// That was all: so many mounts and descriptors.
+    /// Ends a transfer of the store, and gives the number of mounts and descriptors in it.
     7 End { mounts: u32, items: u32 };
-    /// A mount is let go.
+    /// Removes a mount and its descriptors from the store.
     8 Drop { mount: u32 };
     /// The engine serves all mounts.
     9 Ready;
-    /// The engine ends for good, and why if it failed.
+    /// The engine is shutting down permanently. `failed` gives the reason for a failure.
     10 Bye { failed: Option<String> };
-    /// The answer to what was done.
+    /// The response to a request that succeeded.
     11 Done;
-    /// A standby that has all takes the holder's place.
+    /// From a standby: asks to take over as the holder. To other standbys: announces that takeover.
     12 Succeed;
-    /// Asks for an engine of another program in the place of the one that serves.
+    /// Asks the holder to upgrade the engine to another executable.
     13 Replace { program: PathBuf };
 }
 
-/// Why bytes are no message.
+/// An error in decoding a message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadMessage {
-    /// They do not begin like one.
+    /// The message does not start with the magic number.
     #[error("not a holder protocol message")]
     Magic,
-    /// Another version of the protocol.
+    /// The message uses another protocol version.
     #[error("unsupported holder protocol version {0} (this release uses version {VERSION})")]
     Version(u16),
-    /// No such kind.
+    /// The message kind is unknown.
     #[error("unknown message kind {0}")]
     Kind(u16),
     /// The length is not what the header or the kind says.
     #[error("the message length does not match its fields")]
     Length,
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("message field {0} is out of range")]
     Field(&'static str),
     /// Descriptors are missing, or there are too many.
     #[error("received {got} descriptors with a message that needs {wanted}")]
     Descriptors {
-        /// How many came.
+        /// The number of descriptors received.
         got: usize,
-        /// How many belong to it.
+        /// The number of descriptors that this message must carry.
         wanted: usize,
     },
 }
 
 impl Message {
-    /// How many descriptors travel beside it.
+    /// The number of descriptors that this message carries.
     pub(crate) fn descriptors(&self) -> usize {
         usize::from(matches!(self, Message::Put { .. } | Message::Welcome { life: true, .. }))
     }
@@ -133,7 +133,7 @@ impl Message {
         out
     }
 
-    /// `got` descriptors came beside the bytes.
+    /// Decodes a message that arrived with `got` descriptors.
     pub(crate) fn decode(bytes: &[u8], got: usize) -> Result<Message, BadMessage> {
         let mut rest = bytes.strip_prefix(&MAGIC).ok_or(BadMessage::Magic)?;
         let (version, kind) = Field::get(&mut rest)?;
@@ -153,11 +153,11 @@ impl Message {
     }
 }
 
-/// What a message is made of: as bytes, and back.
+/// A message field that can be encoded and decoded.
 trait Field: Sized {
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Takes it from the front of what is left.
+    /// Decodes the field from the start of `body`, and advances `body` past it.
     fn get(body: &mut &[u8]) -> Result<Self, BadMessage>;
 }
 
@@ -179,7 +179,7 @@ macro_rules! numbers {
 
 numbers!(u8 u16 u32 u64);
 
-/// One of a few, each as its byte.
+/// Implements `Field` for an enum that is encoded as one byte.
 macro_rules! choices {
     ($type:ident { $($byte:literal $value:ident),* }) => {
         impl Field for $type {
@@ -200,7 +200,7 @@ macro_rules! choices {
 choices!(Role { 1 Engine, 2 Standby });
 choices!(Way { 1 Privileged, 2 Fusermount });
 
-/// One field after the other.
+/// Implements `Field` for a struct by encoding the listed fields in order.
 macro_rules! fields {
     ($type:ident { $($field:ident),* }) => {
         impl Field for $type {
@@ -267,7 +267,7 @@ impl Field for Vec<u8> {
 }
 
 impl Field for String {
-    /// Cut at a letter's border if it is too long.
+    /// Truncates a long string at a character boundary.
     fn put(&self, out: &mut Vec<u8>) {
         self.as_bytes()[..self.floor_char_boundary(TEXT_MAX)].to_vec().put(out);
     }
@@ -287,7 +287,7 @@ impl Field for Name {
     }
 }
 
-/// From the root on.
+/// Decoding accepts only absolute paths.
 impl Field for PathBuf {
     fn put(&self, out: &mut Vec<u8>) {
         self.as_os_str().as_bytes().to_vec().put(out);

@@ -50,7 +50,7 @@ fn every_message_comes_back() {
     }
 }
 
-/// The bytes that docs/FORMATS draws.
+/// The encoding must match the examples in docs/FORMATS.
 #[test]
 fn a_put_has_these_bytes() {
     let put = Message::Put { mount: 3, name: Name::new("arena").expect("a name") };
@@ -83,7 +83,7 @@ fn what_is_cut_or_longer_or_strange_is_refused() {
         let mut longer = bytes.clone();
         longer.push(0);
         assert_eq!(Message::decode(&longer, message.descriptors()), Err(BadMessage::Length));
-        // Longer by the header too.
+        // An extra byte is also refused if the header's length includes it.
         let body = (longer.len() - HEADER) as u32;
         longer[8..12].copy_from_slice(&body.to_le_bytes());
         assert!(Message::decode(&longer, message.descriptors()).is_err());

@@ -1,4 +1,5 @@
-//! A standby that only keeps, as in another container: what the first one ran may end all at once.
+//! Tests with a passive standby, as in another container. It keeps the mounts even if the holder and the engine die
+//! together.
 
 use std::fs;
 
@@ -14,7 +15,7 @@ fn keeps(scene: &Scene, what: &str) {
     scene.wait(&format!("the standby has {what}"), || noted() == what);
 }
 
-/// The lines that engines found in the arena.
+/// Returns the number of lines that each engine found in the arena.
 fn found(scene: &Scene) -> Vec<String> {
     let starts = fs::read_to_string(scene.folder.join("starts")).expect("what the engines found");
     starts.lines().filter_map(|line| line.split(' ').nth(1)).map(String::from).collect()

@@ -1,4 +1,4 @@
-//! Engines and holders come and go in any order, and a standby is always there.
+//! Kills and replaces engines and holders in random order, while a standby is always running.
 
 use std::fs;
 
@@ -7,12 +7,12 @@ use rustix::process::Signal;
 
 use crate::{Scene, scene, signal};
 
-/// Where its choices start from.
+/// The environment variable that sets the random seed.
 const SEED: &str = "HOLDER_TEST_SEED";
 
 const STEPS: usize = 30;
 
-/// The roles of the scene's processes.
+/// Tracks which processes are the holder and the standby, and how many engines have run.
 struct Cast {
     holder: usize,
     second: usize,
@@ -20,7 +20,7 @@ struct Cast {
 }
 
 impl Cast {
-    /// A standby that has all.
+    /// Starts a standby and waits until it has all descriptors.
     fn attend(&mut self, scene: &mut Scene) {
         let pid = scene.holder("second").id();
         scene.wait("the standby has all", || scene.taken(pid) == 1);
@@ -68,7 +68,7 @@ fn whatever_is_killed_or_exchanged_the_mount_answers_and_nothing_kept_is_lost() 
     for step in 0..STEPS {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let what = seed >> 33;
-        // All five come at least once.
+        // The first five steps run each action once.
         match if step < 5 { step as u64 } else { what % 5 } {
             0 => cast.kill_engine(&scene),
             1 => {
@@ -99,7 +99,7 @@ fn whatever_is_killed_or_exchanged_the_mount_answers_and_nothing_kept_is_lost() 
         .lines()
         .map(|line| line.split(' ').nth(1).expect("two words").parse().expect("a number"))
         .collect();
-    // A lost arena would begin anew.
+    // If the arena had been lost, its line count would have started again at 1.
     assert!(found.is_sorted_by(|a, b| a < b), "{found:?}");
     assert_eq!(found.len(), cast.engines);
 }

@@ -1,7 +1,7 @@
-//! Real mounts, a real holder and engines that are killed.
+//! Integration tests with real mounts, a real holder, and engines that are killed.
 //!
-//! As root with /dev/fuse; elsewhere each test says that it was skipped. This program runs itself as holder and as
-//! engine: see `parts`.
+//! They need root and /dev/fuse, and are skipped otherwise. The test binary runs itself as the holder and as the
+//! engine; see `parts`.
 
 mod beside;
 mod chaos;
@@ -24,14 +24,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const KILLS: usize = 30;
 
-/// A folder with a mount point, and the processes of a test, which end with it.
+/// A temporary directory with a mount point, and the test's processes. Dropping it kills the holders.
 struct Scene {
     folder: PathBuf,
     holders: Vec<Child>,
     _folder: tempfile::TempDir,
 }
 
-/// `None` where this machine cannot mount.
+/// Sets up a test, or returns `None` if this machine cannot mount.
 fn scene() -> Option<Scene> {
     if !Path::new("/dev/fuse").exists() || !rustix::process::geteuid().is_root() {
         eprintln!("skipped: needs root and /dev/fuse");
@@ -67,7 +67,7 @@ impl Scene {
         fs::read_to_string(self.folder.join("log")).unwrap_or_default()
     }
 
-    /// The engines that came to serve, each by its process.
+    /// The process IDs of all engines that have started serving, in order.
     fn engines(&self) -> Vec<i32> {
         let text = fs::read_to_string(self.folder.join("engines")).unwrap_or_default();
         text.lines().map(|pid| pid.parse().expect("a process")).collect()
@@ -90,7 +90,7 @@ impl Scene {
         }
     }
 
-    /// What the mount answers to a stat.
+    /// Checks that the mount answers stat(2) correctly.
     fn look(&self) {
         let found = fs::metadata(self.mount()).expect("the mount's root");
         assert_eq!(found.nlink_of_root(), serving::ROOT_LINKS);
@@ -98,7 +98,7 @@ impl Scene {
         assert_eq!(missing.kind(), std::io::ErrorKind::NotFound);
     }
 
-    /// How often a standby has taken everything.
+    /// How many times the standby with process ID `client` has fetched the descriptor store.
     fn taken(&self, client: u32) -> u32 {
         let noted = fs::read_to_string(self.folder.join(format!("taken-{client}"))).unwrap_or_default();
         noted.parse().unwrap_or(0)
@@ -123,12 +123,12 @@ impl Links for fs::Metadata {
 
 impl Drop for Scene {
     fn drop(&mut self) {
-        // Holders first, or they start another engine. The engines end when the mount does.
+        // Kill the holders first, or they would start another engine. Engines exit when the mount is gone.
         for holder in &mut self.holders {
-            let _ = holder.kill(); // it may be gone
+            let _ = holder.kill(); // The holder may have exited already.
             let _ = holder.wait();
         }
-        // By force, for callers that still wait for an answer.
+        // Force the unmount, to release callers that still wait for a reply.
         let flags = UnmountFlags::DETACH | UnmountFlags::FORCE;
         while self.is_mounted() && rustix::mount::unmount(self.mount(), flags).is_ok() {}
         if std::thread::panicking() {
@@ -168,7 +168,7 @@ fn a_killed_engine_is_followed_by_the_next_and_no_application_sees_it() {
     eprintln!("{KILLS} kills; pauses: median {median:?}, worst {worst:?}; the holder's peak is {peak} KiB");
     assert!(peak <= 8 << 10, "the holder is too large: {peak} KiB");
     let kept = fs::read_to_string(scene.folder.join("starts")).expect("what the engines found");
-    // Each found what the first had put, and one more line in it.
+    // Every engine found the first engine's arena, with one more line than its predecessor.
     let lines: Vec<&str> = kept.lines().collect();
     assert_eq!(lines.len(), KILLS + 1, "{kept}");
     assert!((1..).zip(&lines).all(|(start, line)| **line == format!("{start} {start}")), "{kept}");
@@ -187,20 +187,21 @@ fn an_engine_is_followed_by_the_next_though_a_thread_of_it_waits_for_that() {
     let next = scene.wait_for_engines(2);
     let refused = maker.join().expect("it was answered");
     assert_eq!(refused.raw_os_error(), Some(rustix::io::Errno::NOSYS.raw_os_error()));
-    // The holder looks only at the next death, and the thread ends a moment after its answer.
+    // The blocked thread exits shortly after its reply. Wait for that, because the holder reaps only at the next
+    // engine death.
     scene.wait("its last thread ends", || threads(engine) <= 1);
-    // Nothing of the first one is left once there is a reason to look.
+    // The next engine's death makes the holder reap the first engine.
     signal(next, Signal::KILL);
     scene.wait_for_engines(3);
     scene.wait("the first one is gone", || !Path::new(&format!("/proc/{engine}")).exists());
 }
 
-/// How many threads a process has; one that has ended and is not awaited yet has its first.
+/// The number of threads of a process. A zombie still has its main thread.
 fn threads(pid: i32) -> usize {
     fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count)
 }
 
-/// Whether a thread of a process sleeps so that no signal wakes it: state D of proc_pid_stat(5).
+/// Whether a thread of the process is in uninterruptible sleep (state D in proc_pid_stat(5)).
 fn is_in_kernel(pid: i32) -> bool {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
     let stats = threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
@@ -219,7 +220,7 @@ fn an_engine_that_dies_at_its_start_is_tried_again_ever_later() {
         assert!(log.contains(pause), "{pause}:\n{log}");
     }
     assert_eq!(log.matches("the engine died").count(), 4, "{log}");
-    // After one that served there is no pause.
+    // An engine that has served is restarted without a delay.
     signal(scene.engines()[0], Signal::KILL);
     scene.wait_for_engines(2);
     assert!(scene.log().contains("pause=0ns"), "{}", scene.log());
@@ -272,7 +273,7 @@ fn what_a_standby_has_outlives_holder_and_engine() {
     assert_eq!(status.signal(), Some(9));
     scene.wait_for_engines(2);
     scene.look();
-    // It goes on as a holder does.
+    // The former standby now restarts engines like any holder.
     signal(scene.engines()[1], Signal::KILL);
     scene.wait_for_engines(3);
     scene.look();
@@ -302,7 +303,7 @@ fn a_standby_goes_on_with_the_engine_that_lives() {
     scene.wait_for_engines(1);
     let second = scene.holder("second").id();
     scene.wait("the standby has all", || scene.taken(second) == 1);
-    // It hears of the engine that comes later too.
+    // The standby must also learn about an engine that starts later.
     signal(scene.engines()[0], Signal::KILL);
     let engine = scene.wait_for_engines(2);
     signal(first, Signal::KILL);
@@ -385,7 +386,7 @@ fn a_standby_is_told_of_changes_and_changes_nothing_itself() {
         let is_new = |(name, before): &(&str, _)| !same(before, &taken.find(0, named(name)).cloned());
         told.extend(watched.into_iter().zip(before).filter(is_new).map(|(name, _)| name));
     }
-    // Before its Welcome its process alone tells of its death.
+    // The holder first stores the pidfd as "life", and replaces it with a socket when it sends the `Welcome`.
     assert_eq!(told, ["life", "engine", "life"]);
     let refused = client.put(0, &named("mine"), std::io::stdin().as_fd());
     assert!(matches!(refused, Err(HolderClientError::Refused(_))), "{refused:?}");
@@ -394,7 +395,7 @@ fn a_standby_is_told_of_changes_and_changes_nothing_itself() {
     scene.look();
 }
 
-/// The same descriptor, not only the same file.
+/// Whether both are the same descriptor, and not merely the same file.
 fn same(one: &Option<Arc<OwnedFd>>, other: &Option<Arc<OwnedFd>>) -> bool {
     one.as_ref().map(Arc::as_ptr) == other.as_ref().map(Arc::as_ptr)
 }
@@ -422,7 +423,7 @@ fn noise_is_refused_and_does_no_harm() {
         let (length, _) = rustix::net::recv(&socket, &mut answer, RecvFlags::empty()).expect("an answer");
         assert_eq!(&answer[..8], b"HFKP\x01\0\x03\0", "refused: {:?}", &answer[..length]);
     }
-    // More than there is room for are turned away, and room comes again.
+    // Connections beyond the limit are refused, and new ones are accepted again after those close.
     let many: Vec<_> = (0..40).map(|_| connect()).collect();
     drop(many);
     scene.wait("there is room again", || HolderClient::connect(&scene.socket(), Role::Standby).is_ok());

@@ -1,4 +1,4 @@
-//! What the other processes run.
+//! The code of the helper processes: holders, standbys and engines.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -17,14 +17,14 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::serving;
 
-/// What runs, and the folder of its test.
+/// The environment variables that give a helper process its role and its test directory.
 pub const PART: &str = "HOLDER_TEST_PART";
 pub const FOLDER: &str = "HOLDER_TEST_FOLDER";
 
-/// A file that says that the mounts are not taken away at the end.
+/// If this file exists, the holder hands its mounts over on shutdown instead of unmounting them.
 pub const HANDS_OVER: &str = "hands-over";
 
-/// Not a test by itself: what the other processes run.
+/// The entry point of the helper processes. It does nothing when run as an ordinary test.
 #[test]
 fn part() {
     let (Ok(part), Ok(folder)) = (std::env::var(PART), std::env::var(FOLDER)) else { return };
@@ -81,10 +81,10 @@ fn keep(folder: &Path, start: Start, program: Option<&str>) {
     assert!(matches!(ended, Ended::Done | Ended::Succeeded | Ended::HandedOver), "{ended:?}");
 }
 
-/// A newer holder.
+/// Takes over from the running holder, as an upgraded holder does.
 fn succeed(folder: &Path) {
     let mut client = loop {
-        // Between two holders no process listens.
+        // The connection fails while one holder is handing over to the next.
         match HolderClient::connect(&folder.join("socket"), Role::Standby) {
             Ok(client) => break client,
             Err(_) => std::thread::yield_now(),
@@ -100,7 +100,7 @@ fn second(folder: &Path) {
     let noted = folder.join(format!("taken-{}", std::process::id()));
     let mut times = 0;
     let taken = loop {
-        // Between two holders no process listens.
+        // The connection fails while one holder is handing over to the next.
         let Ok(mut client) = HolderClient::connect(&folder.join("socket"), Role::Standby) else { continue };
         let Ok(mut taken) = client.take() else { continue };
         times += 1;
@@ -118,7 +118,7 @@ fn second(folder: &Path) {
     keep(folder, Start::Resume(taken), None);
 }
 
-/// Takes over, serves a tree without files, and ends when it is asked to.
+/// A minimal engine: takes over the mount, serves an empty directory, and exits on SIGTERM.
 fn engine(folder: &Path) {
     let crashes = folder.join("crashes");
     if let Some(left) = fs::read_to_string(&crashes).ok().and_then(|text| text.parse::<u32>().ok())
@@ -170,14 +170,14 @@ fn engine(folder: &Path) {
             next.give(&taken).expect("given");
             (client, alone) = (next, None);
         } else if lost && alone.get_or_insert_with(Instant::now).elapsed() > Duration::from_secs(20) {
-            // The test is gone too.
+            // No holder has appeared for a long time, so the test must have ended.
             taken.mounts().next().expect("a mount").place.unmount(true).expect("unmounted");
             return;
         }
     }
 }
 
-/// Each engine leaves a line in the arena that the first one made, and notes how many it found there.
+/// Appends a line to the arena that the first engine created, and records the resulting number of lines.
 fn remember(folder: &Path, client: &mut HolderClient, taken: &mut FdStore) {
     let name = Name::new("arena").expect("a name");
     if taken.find(1, name.clone()).is_none() {

@@ -1,4 +1,4 @@
-//! A newer engine takes the place of one that serves.
+//! Tests of live engine upgrades.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use holder::{HolderClient, HolderClientError, Role};
 
 use crate::{Scene, scene};
 
-/// Another program that does as the first one.
+/// Creates a new executable path that behaves like the original engine.
 fn program(scene: &Scene, name: &str) -> PathBuf {
     let path = scene.folder.join(name);
     std::os::unix::fs::symlink("/usr/bin/env", &path).expect("a link");
@@ -36,7 +36,7 @@ fn a_newer_engine_takes_over_again_and_again() {
         scene.look();
         assert_eq!(scene.engines().len(), times + 1, "it serves when that is said");
     }
-    // What dies is followed by its like.
+    // After a crash, the holder restarts the upgraded executable.
     crate::signal(scene.engines()[TIMES], rustix::process::Signal::KILL);
     scene.wait_for_engines(TIMES + 2);
     scene.look();
@@ -56,7 +56,7 @@ fn a_program_that_does_not_get_to_greet_changes_nothing() {
     assert!(broken.contains("keeps serving") && broken.contains("exit status: 1"), "{broken}");
     scene.look();
     assert_eq!(scene.engines(), [engine]);
-    // Nothing is left under way.
+    // The failed upgrades do not block the next one.
     replace(&scene, &program(&scene, "good")).expect("it serves");
     scene.look();
 }

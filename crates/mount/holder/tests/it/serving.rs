@@ -1,10 +1,10 @@
-//! The least that a mount needs: a root without files.
+//! A minimal FUSE server with an empty root directory.
 
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::io::Errno;
 
-/// Links of the root, by which it is known.
+/// An unusual link count for the root directory, by which tests recognize the mount.
 pub const ROOT_LINKS: u64 = 77;
 
 const NOTIFY_INVAL_ENTRY: i32 = 3;
@@ -13,7 +13,7 @@ const FORGET: u32 = 2;
 const GETATTR: u32 = 3;
 const BATCH_FORGET: u32 = 42;
 
-/// A name whose LOOKUP is left to the next engine by one that [stalls](Server::stalls).
+/// An engine that [stalls](Server::stalls) leaves the LOOKUP of this name unanswered for the next engine.
 pub const STALLED: &str = "stalled";
 
 pub struct Server {
@@ -24,7 +24,8 @@ pub struct Server {
 
 impl Server {
     pub fn new(device: OwnedFd) -> Server {
-        // Written, not only zeroed: a page fault of a killed process ends a request with an error.
+        // Fill the buffer so that its pages are present. If a killed process page-faults while reading a request, the
+        // request fails.
         Server { device, buffer: vec![1; (1 << 20) + 8192], stalls: false }
     }
 
@@ -51,7 +52,7 @@ impl Server {
         true
     }
 
-    /// Has the kernel forget the name, for which it needs the lock that a lookup of the name holds.
+    /// Blocks a thread in the kernel by invalidating the name, which needs the lock that the pending lookup holds.
     fn stall(&self) {
         let device = self.device.try_clone().expect("a descriptor");
         let mut message = (16 + 16 + STALLED.len() as u32 + 1).to_ne_bytes().to_vec();
@@ -84,7 +85,7 @@ fn libc_enosys() -> i32 {
     Errno::NOSYS.raw_os_error()
 }
 
-/// fuse_attr_out of linux/fuse.h, with no time to live: each look is a request.
+/// The root's `fuse_attr_out` (linux/fuse.h). Its timeout is zero, so every stat(2) sends a request.
 fn root() -> Vec<u8> {
     let mut out = vec![0; 16 + 88];
     out[16..24].copy_from_slice(&1_u64.to_ne_bytes());
