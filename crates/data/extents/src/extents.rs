@@ -1,13 +1,14 @@
 //! One session's extents: sealed, named, read.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use codec::VolumeKey;
 use device::IoError;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use namespace::ExtentRow;
+use parking_lot::{Mutex, MutexGuard};
 use store::{PutError, ReadError, Space};
 use tokio::sync::watch;
 use types::{ExtentId, GroupId, PathPolicy, PathSummary, Redundancy, SessionId, VolumeId, VolumeOptions};
@@ -326,7 +327,7 @@ impl Extents {
         loop {
             let seen = self.seen();
             let space = self.with_targets(&seen, measure);
-            let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = self.last.lock();
             let last = part(&mut last);
             if space.total == 0 {
                 match self.placement.changed(&seen.groups).now_or_never() {
@@ -379,7 +380,7 @@ impl Extents {
         work: impl FnOnce(&mut Targets, &'a [Group]) -> T,
     ) -> T {
         let groups = Arc::downgrade(&seen.groups);
-        let mut all = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.targets.lock();
         all.retain(|known| known.groups.ptr_eq(&groups));
         let at = all.iter().position(|known| known.redundancy == redundancy).unwrap_or_else(|| {
             all.push(KnownTargets { groups, redundancy, targets: Targets::of(&seen.groups, redundancy) });
@@ -424,7 +425,7 @@ impl Extents {
     }
 
     fn counters(&self) -> MutexGuard<'_, Counters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counters.lock()
     }
 }
 

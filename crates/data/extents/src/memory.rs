@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use checksum::{block_crcs, content_crc};
 use device::{IoBuf, IoError, IoVec};
 use heat::Temperature;
+use parking_lot::Mutex;
 use store::{
     Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,
@@ -80,7 +81,7 @@ impl MemoryStore {
 
     /// Gives all fragments this temperature.
     pub fn set_temperature(&self, temperature: Temperature) {
-        self.state().temperature = temperature;
+        self.state.lock().temperature = temperature;
     }
 
     /// The same, which grows by itself up to `total` bytes.
@@ -107,31 +108,31 @@ impl MemoryStore {
 
     /// Another store with the same fragments and fences, like a snapshot of a disk.
     pub fn duplicate(&self) -> MemoryStore {
-        MemoryStore { state: Mutex::new(self.state().clone()) }
+        MemoryStore { state: Mutex::new(self.state.lock().clone()) }
     }
 
     /// From now on every operation fails with [`IoError::Gone`], or no longer.
     pub fn set_broken(&self, broken: bool) {
-        self.state().broken = broken;
+        self.state.lock().broken = broken;
     }
 
     /// From now on every operation fails as those of a disk that hangs, which may recover, or no longer.
     pub fn set_hung(&self, hung: bool) {
-        self.state().hung = hung;
+        self.state.lock().hung = hung;
     }
 
     /// From now on reads fail: with [`IoError::Gone`] as those of a disk that cannot be reached; or no longer.
     pub fn fail_reads(&self, with: Option<IoError>) {
-        self.state().unread = with;
+        self.state.lock().unread = with;
     }
 
     /// From now on each call that reads passes its number of bytes to `hook`, and answers when the hook's future resolves.
     pub fn before_reads(&self, hook: impl Fn(u64) -> StoreFuture<()> + Send + Sync + 'static) {
-        self.state().before_reads = Some(ReadHook(Arc::new(hook)));
+        self.state.lock().before_reads = Some(ReadHook(Arc::new(hook)));
     }
 
     fn after_hook<T: Send + 'static>(&self, bytes: usize, read: StoreFuture<T>) -> StoreFuture<T> {
-        let Some(ReadHook(hook)) = self.state().before_reads.clone() else { return read };
+        let Some(ReadHook(hook)) = self.state.lock().before_reads.clone() else { return read };
         let delay = hook(bytes as u64);
         Box::pin(async move {
             delay.await;
@@ -141,12 +142,12 @@ impl MemoryStore {
 
     /// From now on there is no run of blocks for a fragment of more stored bytes than this.
     pub fn set_longest(&self, bytes: u32) {
-        self.state().longest = bytes;
+        self.state.lock().longest = bytes;
     }
 
     /// Other files take the room that the store could have grown by, but for so many bytes.
     pub fn leave(&self, bytes: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.left = state.left.min(bytes);
     }
 
@@ -155,21 +156,17 @@ impl MemoryStore {
     /// # Panics
     /// If there is no such fragment or byte.
     pub fn rot(&self, id: FragmentId, at: usize) {
-        self.state().fragments.get_mut(&id).expect("a fragment to damage").stored[at] ^= 1;
+        self.state.lock().fragments.get_mut(&id).expect("a fragment to damage").stored[at] ^= 1;
     }
 
     /// How often it was asked how far it can grow.
     pub fn measurements(&self) -> usize {
-        self.state().measurements
+        self.state.lock().measurements
     }
 
     /// How many fragments there are.
     pub fn fragments(&self) -> usize {
-        self.state().fragments.len()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().fragments.len()
     }
 
     fn with<T, E>(&self, work: impl FnOnce(&mut State) -> Result<T, E>) -> StoreFuture<Result<T, E>>
@@ -177,7 +174,7 @@ impl MemoryStore {
         T: Send + 'static,
         E: From<IoError> + Send + 'static,
     {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let answer = if state.broken || state.hung { Err(E::from(IoError::Gone)) } else { work(&mut state) };
         Box::pin(ready(answer))
     }
@@ -257,12 +254,12 @@ impl FragmentStore for MemoryStore {
     }
 
     fn has_failed(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.broken || state.hung
     }
 
     fn may_recover(&self) -> bool {
-        self.state().hung
+        self.state.lock().hung
     }
 
     fn read(&self, id: FragmentId, range: Range<u32>) -> StoreFuture<Result<Verified, ReadError>> {
@@ -287,7 +284,7 @@ impl FragmentStore for MemoryStore {
     }
 
     fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
-        Box::pin(std::future::ready(Ok(vec![self.state().temperature; ids.len()])))
+        Box::pin(std::future::ready(Ok(vec![self.state.lock().temperature; ids.len()])))
     }
 
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {
@@ -343,7 +340,7 @@ impl FragmentStore for MemoryStore {
         epoch: Epoch,
         ids: Vec<FragmentId>,
     ) -> StoreFuture<Result<(), DeleteError>> {
-        let current = self.state().epochs.get(&group).copied().unwrap_or_default();
+        let current = self.state.lock().epochs.get(&group).copied().unwrap_or_default();
         if epoch < current {
             return Box::pin(ready(Err(DeleteError::StaleEpoch { sent: epoch, current })));
         }
@@ -351,18 +348,18 @@ impl FragmentStore for MemoryStore {
     }
 
     fn space(&self) -> Space {
-        let state = self.state();
+        let state = self.state.lock();
         Space { total: state.total, free: state.capacity - state.used }
     }
 
     fn grown_space(&self) -> Space {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.measurements += 1;
         Space { total: state.total, free: state.capacity + state.left - state.used }
     }
 
     fn grow(&self) -> StoreFuture<bool> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let step = if state.broken { 0 } else { state.left.min(STEP) };
         state.capacity += step;
         state.left -= step;
@@ -392,7 +389,7 @@ impl MemoryPlacement {
 
     /// The disks that were told of as lost, in their order.
     pub fn lost_disks(&self) -> Vec<DiskId> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lost.lock().clone()
     }
 }
 
@@ -407,7 +404,7 @@ impl Placement for MemoryPlacement {
     }
 
     fn lost(&self, disks: Vec<DiskId>) -> StoreFuture<()> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner).extend(disks);
+        self.lost.lock().extend(disks);
         Box::pin(ready(()))
     }
 

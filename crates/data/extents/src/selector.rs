@@ -10,9 +10,10 @@ mod stats;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use store::{DiskId, ReadError, StoreFuture, Verified};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -46,7 +47,7 @@ struct Shared {
 impl Shared {
     /// The scoreboard, and the time after it was locked, which therefore never runs back.
     fn lock(&self) -> (MutexGuard<'_, Scoreboard>, Duration) {
-        let scoreboard = self.scoreboard.lock().unwrap_or_else(PoisonError::into_inner);
+        let scoreboard = self.scoreboard.lock();
         (scoreboard, self.started.elapsed())
     }
 }

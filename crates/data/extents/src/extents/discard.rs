@@ -1,7 +1,5 @@
 //! Frees the space of extents that will never be committed, long before the next sweep would.
 
-use std::sync::{MutexGuard, PoisonError};
-
 use namespace::ExtentRow;
 
 use super::Extents;
@@ -23,7 +21,7 @@ impl Extents {
     /// session's settled mark. The driver checks against that mark that they are garbage.
     pub fn report_discarded(&self, mark: u64) {
         let settled: Vec<Discarded> =
-            self.discarded().extract_if(.., |one| one.extent.counter < mark).collect();
+            self.discarded.lock().extract_if(.., |one| one.extent.counter < mark).collect();
         if !settled.is_empty() {
             self.placement.discard(settled);
         }
@@ -38,13 +36,9 @@ impl Extents {
             let Some(store) = &slot.store else { continue };
             is_deleted &= store.delete(vec![group.fragment(extent.id, extent.layout, index)]).await.is_ok();
         }
-        let mut discarded = self.discarded();
+        let mut discarded = self.discarded.lock();
         if !is_deleted && discarded.len() < DISCARDED_MAX {
             discarded.push(Discarded { extent: extent.id, group: group.id });
         }
-    }
-
-    fn discarded(&self) -> MutexGuard<'_, Vec<Discarded>> {
-        self.discarded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

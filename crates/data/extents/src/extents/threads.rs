@@ -4,9 +4,9 @@
 //! from the caller meanwhile, so a mount that is stalled keeps no thread from the others.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::Extents;
@@ -67,7 +67,7 @@ impl Pool {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (answer, answered) = oneshot::channel();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.jobs.push_back(Box::new(move || drop(answer.send(work()))));
         if state.jobs.len() > state.idle && state.threads < most {
             match std::thread::Builder::new().name("seal".into()).spawn(|| self.work()) {
@@ -79,28 +79,25 @@ impl Pool {
         drop(state);
         match unattended {
             Some(job) => job(),
-            None => self.filled.notify_one(),
+            None => {
+                self.filled.notify_one();
+            }
         }
         answered
     }
 
     fn work(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
             state.idle += 1;
-            let waited = self.filled.wait_timeout_while(state, IDLE, |state| state.jobs.is_empty());
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.filled.wait_while_for(&mut state, |state| state.jobs.is_empty(), IDLE);
             state.idle -= 1;
             let Some(job) = state.jobs.pop_front() else { break };
             drop(state);
             job();
-            state = self.state();
+            state = self.state.lock();
         }
         state.threads -= 1;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,8 +4,9 @@
 //! other nodes' disks need no bound here, because their buffers are taken when the answer arrives.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use store::DiskId;
 use tokio::sync::Semaphore;
 
@@ -23,7 +24,7 @@ impl Buffers {
     /// Delays a call until its disk has room for it. The call must not allocate before it is polled.
     pub(super) fn limit(&self, disk: DiskId, request: Request, call: Call) -> Call {
         let room = {
-            let mut disks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut disks = self.0.lock();
             Arc::clone(disks.entry(disk).or_insert_with(|| Arc::new(Semaphore::new(BYTES_MAX as usize))))
         };
         let bytes = request.weight().min(u64::from(BYTES_MAX)) as u32;

@@ -1,11 +1,12 @@
 //! Reads with a stale row or stale groups.
 
 use std::future::ready;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use device::IoBuf;
 use futures_util::future::poll_immediate;
 use namespace::ExtentRow;
+use parking_lot::Mutex;
 use store::{DiskId, FragmentStore, Put, ReadError, StoreFuture};
 use types::{Epoch, GroupId, LayoutId, SessionId, VolumeId};
 
@@ -53,7 +54,7 @@ impl Placement for Stale {
     }
     fn bad_copy(&self, _: BadCopy) {}
     fn refresh(&self) -> StoreFuture<()> {
-        if let Some(groups) = self.next.lock().expect("not poisoned").take() {
+        if let Some(groups) = self.next.lock().take() {
             self.known.set(groups);
         }
         Box::pin(ready(()))
@@ -82,10 +83,10 @@ async fn a_read_follows_a_relocated_extent() {
 
     // A read that already waits for the disk notices too.
     let current = Mutex::new(row);
-    let current_row = || ready(CurrentRow::Live(*current.lock().expect("not poisoned")));
+    let current_row = || ready(CurrentRow::Live(*current.lock()));
     let mut waiting = Box::pin(extents.read_following(&row, 0..9, current_row));
     assert!(poll_immediate(&mut waiting).await.is_none());
-    *current.lock().expect("not poisoned") = moved;
+    *current.lock() = moved;
     placement.set(placement.groups().to_vec());
     assert_eq!(waiting.await.map(Vec::from), Ok(BYTES.to_vec()));
 }
@@ -97,7 +98,7 @@ async fn a_read_fetches_current_groups_before_it_gives_up() {
         Arc::new(Stale { known: MemoryPlacement::of(vec![group(1, &[&old])]), next: Mutex::default() });
     let extents = Extents::new(VolumeId(3), SessionId(9), 1, stale.clone(), None);
     let row = extents.seal(BYTES).await.expect("sealed");
-    let changes_to = |groups| *stale.next.lock().expect("not poisoned") = Some(groups);
+    let changes_to = |groups| *stale.next.lock() = Some(groups);
 
     // The slot has moved to another disk.
     store(&new, &row).await;

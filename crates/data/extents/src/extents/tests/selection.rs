@@ -1,12 +1,13 @@
 //! Reads with a selector, from disks whose latencies the tests set. Time is paused.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use namespace::ExtentRow;
+use parking_lot::Mutex;
 use store::{DiskId, StoreFuture};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -57,7 +58,7 @@ impl Placement for Map {
         Box::pin(std::future::ready(()))
     }
     fn bad_copy(&self, copy: BadCopy) {
-        self.bad_copies.lock().expect("not poisoned").push(copy.index);
+        self.bad_copies.lock().push(copy.index);
     }
     fn selector(&self) -> Option<&CopySelector> {
         Some(&self.selector)
@@ -118,7 +119,7 @@ impl Cluster {
     }
 
     fn bad_copies(&self) -> Vec<usize> {
-        self.map.bad_copies.lock().expect("not poisoned").clone()
+        self.map.bad_copies.lock().clone()
     }
 }
 
