@@ -4,8 +4,9 @@ use crate::batch::{Batch, BatchLinks, NOTHING, padded};
 use crate::format::{Lsn, Shape};
 use crate::recovery::{OpenError, Past, Recovery, Start, blank, find};
 use device::{BlockDev, Durability, IoClass, IoFuture};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::BLOCK;
 
 /// Free segments that ordinary appends leave: each opening takes one, and what it finds may have to be put right.
@@ -138,10 +139,6 @@ impl Log {
         Ok((Log { dev, shape, tail }, recovery))
     }
 
-    fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Its shape.
     pub fn shape(&self) -> &Shape {
         &self.shape
@@ -163,7 +160,7 @@ impl Log {
             return Err(AppendError::TooLarge { bytes });
         }
         // The write is submitted under the lock: batches reach the disk's queue in their order.
-        let mut tail = self.tail();
+        let mut tail = self.tail.lock();
         let (lsn, fresh) = self.place(&tail, bytes, stamp, room)?;
         let place = BatchLinks { flushed: tail.flushed, previous: tail.previous, needed: tail.needed };
         let buf = batch.seal(&self.shape.uuid, lsn, place);
@@ -215,7 +212,7 @@ impl Log {
     /// completed when a flush began that is done, or that was written durably. The next batch carries the mark. A
     /// lower mark than the last one changes nothing.
     pub fn flushed(&self, lsn: Lsn) {
-        let mut tail = self.tail();
+        let mut tail = self.tail.lock();
         assert!(lsn <= tail.next, "what was not appended cannot be durable");
         tail.flushed = tail.flushed.max(lsn);
         while let Some((_, mark)) = tail.sent.front().copied().filter(|(end, _)| *end <= lsn) {
@@ -227,19 +224,19 @@ impl Log {
 
     /// The mark that the next batch carries.
     pub fn flushed_mark(&self) -> Lsn {
-        self.tail().flushed
+        self.tail.lock().flushed
     }
 
     /// Where the last batch ends.
     pub fn end(&self) -> Lsn {
-        self.tail().next
+        self.tail.lock().next
     }
 
     /// Gives the segments back that are wholly below `lsn`, which is not above the mark. Call it when no restart will need
     /// them: when the place that a restart begins at is durable. Those that no durable batch tells to have been durable
     /// follow when one does, which a stamp can be ([`Room::Reserve`] if the log is full).
     pub fn free_before(&self, lsn: Lsn) {
-        let mut tail = self.tail();
+        let mut tail = self.tail.lock();
         assert!(lsn <= tail.flushed, "what is not known to be durable is still needed");
         tail.needed = tail.needed.max(lsn);
         tail.release(&self.shape);
@@ -247,13 +244,13 @@ impl Log {
 
     /// The oldest place that is still kept.
     pub fn oldest(&self) -> Lsn {
-        self.shape.begin_of(self.tail().live.front().copied().unwrap_or_default())
+        self.shape.begin_of(self.tail.lock().live.front().copied().unwrap_or_default())
     }
 
     /// How full it is.
     pub fn usage(&self) -> Usage {
         let segment = u64::from(self.shape.segment_bytes);
-        let live = self.tail().live.len() as u64;
+        let live = self.tail.lock().live.len() as u64;
         Usage { used: live * segment, capacity: (self.shape.segments() - RESERVE) * segment }
     }
 }
