@@ -4,17 +4,17 @@ mod web_identity;
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::{ProvideCredentials, future};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::web_identity::WebIdentity;
 use crate::config::{Config, ConfigError, CredentialSource};
 use crate::errors::{Cause, Failure};
-use crate::locked;
 use crate::network::Network;
 
 const NAMES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
@@ -61,7 +61,7 @@ impl Keys {
             }
             Source::WebIdentity(identity) => identity.credentials().await?,
         };
-        *locked(&self.prepared.0) = Some(credentials);
+        *self.prepared.0.lock() = Some(credentials);
         Ok(())
     }
 
@@ -123,7 +123,7 @@ impl ProvideCredentials for Prepared {
         Self: 'a,
     {
         future::ProvideCredentials::ready(
-            locked(&self.0).clone().ok_or_else(CredentialsError::not_loaded_no_source),
+            self.0.lock().clone().ok_or_else(CredentialsError::not_loaded_no_source),
         )
     }
 }

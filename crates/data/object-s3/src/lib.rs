@@ -28,7 +28,7 @@ mod tests;
 mod upload;
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use aws_sdk_s3::Client;
 use object::{Behavior, ObjectError, ObjectFuture, ObjectStore};
@@ -127,8 +127,4 @@ impl ObjectStore for S3Store {
         let (inner, key) = (Arc::clone(&self.0), self.0.key(scratch));
         Box::pin(async move { inner.behavior(&key).await })
     }
-}
-
-fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,17 +3,18 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::Inner;
 use crate::errors::{Action, Failure};
-use crate::{Inner, locked};
 
 /// How long a server may take to connect, to answer, or to send the next bytes.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -55,11 +56,11 @@ impl Progress {
     ) -> Result<T, usize> {
         let mut request = pin!(request);
         loop {
-            let (taken, at) = *locked(&self.0);
+            let (taken, at) = *self.0.lock();
             let limit = if taken == 0 { SILENCE_MAX } else { patience };
             match timeout_at(at + limit, &mut request).await {
                 Ok(done) => return Ok(done),
-                Err(_) if locked(&self.0).0 == taken => return Err(taken),
+                Err(_) if self.0.lock().0 == taken => return Err(taken),
                 Err(_) => {}
             }
         }
@@ -85,7 +86,7 @@ impl Body for WatchedBody {
             return Poll::Ready(None);
         }
         let piece = self.rest.split_to(len);
-        let mut progress = locked(&self.progress.0);
+        let mut progress = self.progress.0.lock();
         *progress = (progress.0 + len, Instant::now());
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }

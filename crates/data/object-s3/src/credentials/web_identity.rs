@@ -6,7 +6,6 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use aws_credential_types::Credentials;
@@ -14,12 +13,12 @@ use aws_sdk_s3::config::http::HttpRequest;
 use aws_sdk_s3::primitives::{ByteStream, DateTime, DateTimeFormat, SdkBody};
 use aws_smithy_runtime_api::client::http::HttpConnector;
 use hyper::{Request, Uri};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::is_header_value;
 use crate::config::{Config, ConfigError};
 use crate::errors::{Cause, Failure, is_transient, printable, xml_text};
-use crate::locked;
 use crate::network::{Network, Server};
 use crate::progress::SILENCE_MAX;
 
@@ -114,7 +113,7 @@ impl WebIdentity {
     }
 
     fn valid(&self) -> Option<Issued> {
-        locked(&self.issued).clone().filter(|issued| Instant::now() < issued.expires_at)
+        self.issued.lock().clone().filter(|issued| Instant::now() < issued.expires_at)
     }
 
     /// Valid credentials. One caller at a time renews them, and the others wait only if they have expired.
@@ -154,17 +153,17 @@ impl WebIdentity {
                 return Err(failure);
             }
         };
-        Ok(locked(&self.issued).insert(issued).credentials.clone())
+        Ok(self.issued.lock().insert(issued).credentials.clone())
     }
 
     /// Forgets the credentials if they were issued by `time`.
     pub(super) fn discard(&self, time: Instant) {
-        locked(&self.issued).take_if(|issued| issued.at <= time);
+        self.issued.lock().take_if(|issued| issued.at <= time);
     }
 
     /// Brings the next renewal forward. The credentials stay in use until it succeeds.
     pub(super) fn renew_soon(&self) {
-        if let Some(issued) = locked(&self.issued).as_mut() {
+        if let Some(issued) = self.issued.lock().as_mut() {
             issued.renew_at = issued.renew_at.min(issued.tried_at + DENIAL_PAUSE);
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use aws_sdk_s3::config::http::{HttpRequest, HttpResponse};
@@ -15,12 +15,13 @@ use futures_util::{StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::Response;
 use hyper::body::Frame;
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use crate::network::Network;
 use crate::upload::{hex, md5};
-use crate::{Config, ConfigError, CredentialSource, Environment, S3Store, locked};
+use crate::{Config, ConfigError, CredentialSource, Environment, S3Store};
 
 /// What happens to one request.
 #[derive(Clone, PartialEq, Debug)]
@@ -110,7 +111,7 @@ impl Fake {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        locked(&self.state)
+        self.state.lock()
     }
 
     /// Sets the faults of the next requests.

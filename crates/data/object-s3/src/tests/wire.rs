@@ -1,8 +1,9 @@
 //! What the client sends over real connections, directly and through a proxy.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use object::ObjectStore;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use tempfile::TempDir;
@@ -13,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use super::fake::config;
 use crate::network::Network;
 use crate::upload::{hex, md5};
-use crate::{Config, Proxy, S3Store, locked};
+use crate::{Config, Proxy, S3Store};
 
 /// `user:p@ss/word` in Base64, in lower case.
 const LOGIN: &str = "proxy-authorization: basic dxnlcjpwqhnzl3dvcmq=";
@@ -62,14 +63,14 @@ impl Server {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let serve = async {
                     let head = read_head(&mut stream).await?;
-                    locked(&seen).push(head.clone());
+                    seen.lock().push(head.clone());
                     if !head.starts_with("connect") {
                         return answer(&mut stream, &head).await;
                     }
                     stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
                     let mut tunnel = tls.accept(&mut stream).await?;
                     let head = read_head(&mut tunnel).await?;
-                    locked(&seen).push(head.clone());
+                    seen.lock().push(head.clone());
                     answer(&mut tunnel, &head).await
                 };
                 // A client that does not trust the certificate hangs up.
@@ -96,7 +97,7 @@ impl Server {
 
     async fn heads_of_a_put(&self, store: S3Store) -> Vec<String> {
         store.put("a", b"content".to_vec()).await.expect("written");
-        std::mem::take(&mut locked(&self.heads))
+        std::mem::take(&mut self.heads.lock())
     }
 }
 
@@ -140,5 +141,5 @@ async fn tls_goes_through_a_tunnel_and_only_the_proxy_sees_the_login() {
     let refused = server.open(config, "").delete("a").await.expect_err("an unknown CA").to_string();
     assert!(refused.contains("through the proxy") && refused.contains("not trusted"), "{refused}");
     assert!(!refused.contains("word"), "{refused}");
-    assert_eq!(locked(&server.heads).len(), 1, "a wrong certificate is not tried again");
+    assert_eq!(server.heads.lock().len(), 1, "a wrong certificate is not tried again");
 }
