@@ -1,4 +1,4 @@
-//! Threads for system calls that block until requests of a mount are answered, with a descriptor table of their own.
+//! Threads with a private descriptor table, for system calls that block until a mount's requests are answered.
 //!
 //! The engine that serves a mount makes some of these calls itself: invalidating a name takes the lock of its directory,
 //! which a caller may hold that waits for a reply, and an unmount writes dirty pages back. Such a call is uninterruptible,
@@ -10,10 +10,10 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// Runs `call` on a thread of its own, which has no open file of this process but `device`, and waits for it. So the files
-/// of this process are closed as soon as its other threads are dead.
+/// Runs `call` on a new thread whose descriptor table contains only `device`, and waits for it. Even if `call`
+/// blocks, the files of this process are closed as soon as its other threads die.
 ///
-/// `call` must not close, log or print anything: the numbers of other descriptors are not valid there.
+/// `call` must not close, log or print anything, because all other descriptors are invalid on that thread.
 pub fn apart<T: Send>(device: Option<BorrowedFd<'_>>, call: impl FnOnce() -> T + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("apart".to_string());
@@ -26,8 +26,8 @@ pub fn apart<T: Send>(device: Option<BorrowedFd<'_>>, call: impl FnOnce() -> T +
     })
 }
 
-/// As [`apart`], for a thread that makes such calls repeatedly, until `work` returns. Joining it returns the device, to be closed in
-/// this process.
+/// Like [`apart`], but for a long-lived thread that runs `work`. Joining the thread returns the device, so that the
+/// caller closes it in the process's own descriptor table.
 pub fn stay_apart(
     device: Arc<OwnedFd>,
     work: impl FnOnce(BorrowedFd<'_>) + Send + 'static,

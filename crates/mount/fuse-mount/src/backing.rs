@@ -1,7 +1,7 @@
-//! Backing files, which the kernel reads in the place of a mount's own (FUSE passthrough).
+//! Backing files for FUSE passthrough: local files that the kernel reads directly instead of sending requests.
 //!
-//! They belong to the connection, so they outlive the process that has registered them. Both calls need `CAP_SYS_ADMIN`, and a mount
-//! for which [`Agreed::passes_through`](crate::Agreed::passes_through) is true.
+//! A registration belongs to the FUSE connection, so it outlives the process that made it. Both calls need
+//! `CAP_SYS_ADMIN`, and a mount that has negotiated passthrough.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -27,10 +27,10 @@ pub fn open_backing(device: BorrowedFd<'_>, file: BorrowedFd<'_>) -> io::Result<
     u32::try_from(result).map_err(|_| io::Error::last_os_error())
 }
 
-/// Ends a registration. Files that are open with it stay usable.
+/// Unregisters a backing file. Files that are already open with it stay usable.
 ///
 /// # Errors
-/// `ENOENT` if there is none with this ID.
+/// `ENOENT` if no backing file has this ID.
 pub fn close_backing(device: BorrowedFd<'_>, backing: u32) -> io::Result<()> {
     // SAFETY: on the FUSE device, this request reads one u32 and writes nothing.
     #[allow(unsafe_code)]

@@ -23,7 +23,8 @@ use crate::table::{Row, rows};
 /// The attribute of a directory that has been mounted. Its value is empty.
 const MOUNTED: &str = "trusted.holdfast.mounted";
 
-/// Marks that may be in progress. Each has its own thread, so that a hung volume does not delay the others.
+/// The maximum number of directories being marked at once. Each has its own thread, so that a hung volume does not
+/// delay the others.
 const MARKS_MAX: usize = 64;
 
 /// The shortest time between two readings of the mount table.
@@ -32,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The longest wait for a change of the mount table while a source is not marked.
 const UNSETTLED_WAIT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
-/// The pause before a failed mark is tried again. The volume may have been full, or cut off.
+/// The delay before a failed mark is retried. The volume may have been full or unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The filesystems whose bind mounts are marked.
@@ -154,7 +155,7 @@ impl Marks {
     }
 }
 
-/// What a bind mount shows.
+/// The source directory of a bind mount.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Source {
     mount: u64,
@@ -170,7 +171,8 @@ impl Source {
         std::thread::Builder::new().name("bind-mount".into()).spawn(move || {
             // This process may be the one that serves the mount.
             apart(None, || self.mark()).and_then(|marked| match marked {
-                // It is marked, gone or a file, or this mount cannot set the attribute.
+                // Do not retry if the directory is already marked, is gone or is a file, or if this mount cannot set
+                // the attribute.
                 Err(Errno::EXIST | Errno::NOENT | Errno::NOTDIR | Errno::ROFS | Errno::PERM) => Ok(()),
                 other => Ok(other?),
             })
@@ -179,7 +181,7 @@ impl Source {
 
     fn mark(&self) -> Result<(), Errno> {
         let volume = rustix::fs::openat(CWD, &self.volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        // A pod controls the path, and must not be able to lead out of its volume.
+        // A pod controls the path, so the lookup must not be able to escape from the volume.
         let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = rustix::fs::openat2(&volume, &self.path, flags, Mode::empty(), inside)?;

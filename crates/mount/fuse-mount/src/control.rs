@@ -25,7 +25,7 @@ pub struct BackgroundControl {
 impl BackgroundControl {
     /// Opens the files of the connection of `device`. `dev` is the device number of its [mount](crate::MountPoint).
     ///
-    /// This needs `fusectl` at its usual place, or `CAP_SYS_ADMIN`.
+    /// This needs `fusectl` mounted at its usual path, or `CAP_SYS_ADMIN`.
     pub fn open(device: BorrowedFd<'_>, dev: (u32, u32)) -> io::Result<BackgroundControl> {
         // The name is the kernel's internal form of the device number.
         let name = ((dev.0 << 20) | dev.1).to_string();
@@ -46,7 +46,8 @@ impl BackgroundControl {
             Ok(control) => control,
             Err(_) => open_all(openat(private_mount()?, name, flags, Mode::empty())?)?,
         };
-        // The kernel reuses the number of a mount that is gone, so the files could belong to another filesystem.
+        // Check that the connection is still alive. The kernel reuses device numbers, so otherwise the files could
+        // belong to another filesystem.
         let mut watched = [PollFd::new(&device, PollFlags::IN)];
         rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
         match watched[0].revents().contains(PollFlags::ERR) {
@@ -69,14 +70,15 @@ impl BackgroundControl {
         Ok(())
     }
 
-    /// Wakes up to `callers` that sleep because the limit was reached. Each write of the limit wakes only one.
+    /// Wakes up to `callers` processes that are blocked on the background limit. Each write to the limit file wakes
+    /// only one.
     pub fn wake(&mut self, callers: usize) -> io::Result<()> {
         let limit = self.limit.to_string();
         (0..callers).try_for_each(|_| self.max_background.write_all(limit.as_bytes()))
     }
 }
 
-/// A mount of `fusectl` that is attached nowhere, so it needs no mount point and ends with this process.
+/// Returns a detached mount of `fusectl`, which needs no mount point and disappears with this process.
 fn private_mount() -> io::Result<&'static OwnedFd> {
     static MOUNT: OnceLock<OwnedFd> = OnceLock::new();
     if let Some(mount) = MOUNT.get() {

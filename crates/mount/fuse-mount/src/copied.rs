@@ -1,7 +1,7 @@
-//! Bind mounts with mount options of their own.
+//! Bind mounts with their own mount options.
 //!
-//! The copy has its options before it is attached: a remount afterwards does not reach the mount namespaces that the attached
-//! mount was propagated to, see mount_namespaces(7).
+//! The options are set before the new mount is attached. A later remount would not reach the mount namespaces to
+//! which the mount has propagated; see mount_namespaces(7).
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -39,7 +39,8 @@ struct MountAttr {
 fn set_attributes(mount: &OwnedFd, attributes: MountAttrFlags) -> io::Result<()> {
     let (set, clear) = (u64::from(attributes.bits()), u64::from(ALL.bits()));
     let wanted = MountAttr { set, clear, propagation: 0, userns: 0 };
-    // SAFETY: mount_setattr(2) reads an empty string and as many bytes of `wanted` as it is told.
+    // SAFETY: mount_setattr(2) only reads the empty C string and `size_of::<MountAttr>()` bytes of `wanted`. Both
+    // outlive the call.
     #[allow(unsafe_code)]
     let done = unsafe {
         libc::syscall(

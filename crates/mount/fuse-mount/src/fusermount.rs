@@ -28,14 +28,14 @@ pub(crate) fn mount(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
         .args(["-o", &options, "--"])
         .arg(dir)
         .env("_FUSE_COMMFD", "0")
-        .stdin(Stdio::from(theirs)) // its end of the socket, as descriptor 0
+        .stdin(Stdio::from(theirs)) // fusermount3 gets its end of the socket as descriptor 0.
         .output()
         .map_err(MountError::NoFusermount)?;
     let refused = |message| MountError::Fusermount { dir: dir.to_path_buf(), message };
     if !output.status.success() {
         return Err(refused(said(&output)));
     }
-    // The program has ended, so what it sent is there and this cannot block.
+    // fusermount3 has exited, so its message is already queued and this cannot block.
     receive(&ours)
         .map_err(system(dir, "recvmsg(2)"))?
         .ok_or_else(|| refused("it returned no file descriptor".to_string()))
@@ -53,7 +53,7 @@ fn receive(socket: &OwnedFd) -> io::Result<Option<OwnedFd>> {
     Ok(device)
 }
 
-/// A mount that is busy is `EBUSY` as from umount2(2).
+/// Unmounts with fusermount3. A busy mount fails with `EBUSY`, as umount2(2) would.
 pub(crate) fn unmount(dir: &Path, lazily: bool) -> io::Result<()> {
     let mut command = Command::new(PROGRAM);
     command.arg("-u");
@@ -92,7 +92,7 @@ mod tests {
         let device = mount(&dir, "holdfast:a,b\\c").expect("a mount");
         let row = rows().expect("the table").into_iter().find(|row| row.dir == dir).expect("our row");
         assert_eq!((row.fstype.as_str(), row.source.as_str()), ("fuse.holdfast", "holdfast:a,b\\c"));
-        drop(device); // it is not served any more
+        drop(device); // Closing the device makes the mount stale.
         point::clear(&dir, Way::Fusermount, 0).expect("the dead mount is detached");
         assert!(!rows().expect("the table").iter().any(|row| row.dir == dir));
         assert!(unmount(&dir, false).is_err(), "there is nothing to unmount");

@@ -1,25 +1,26 @@
-//! The FUSE_INIT negotiation: capabilities and limits of a connection, as data.
+//! The FUSE_INIT negotiation, which fixes the capabilities and limits of a connection.
 //!
-//! The process that mounts answers FUSE_INIT; another one may serve, and a newer program go on with the mount. So
-//! what was negotiated is a value that can be handed on, and the engine goes by it.
+//! The process that mounts answers FUSE_INIT, but another process, possibly of a newer release, may serve the mount.
+//! So the result is a plain value that is passed to each engine, and the engine must follow it.
 //!
 //! | not negotiated | because |
 //! |---|---|
-//! | AUTO_INVAL_DATA, on exclusive mounts | it drops a file's pages after each write |
-//! | EXPLICIT_INVAL_DATA | without it an unexpected size still drops them, which costs nothing |
-//! | WRITEBACK_CACHE | the kernel would own size and mtime, and accept bytes that no space was reserved for |
-//! | ATOMIC_O_TRUNC | O_TRUNC comes as a truncate |
-//! | NO_OPEN_SUPPORT, NO_OPENDIR_SUPPORT | opens are counted |
+//! | AUTO_INVAL_DATA, on exclusive mounts | it drops a file's cached pages after each write |
+//! | EXPLICIT_INVAL_DATA | without it, an unexpected file size still drops the cached pages, which costs nothing |
+//! | WRITEBACK_CACHE | the kernel would own size and mtime, and accept writes for which no space is reserved |
+//! | ATOMIC_O_TRUNC | without it, O_TRUNC arrives as an ordinary truncate request |
+//! | NO_OPEN_SUPPORT, NO_OPENDIR_SUPPORT | the engine needs open requests to count open files |
 //! | PASSTHROUGH, without a file cache | the mount would count as a stacked filesystem, and release 0.1 could not take it over |
-//! | SECURITY_CTX, CREATE_SUPP_GROUP | nothing here reads what they add to requests |
-//! | SPLICE_*, OVER_IO_URING | docs/design/takeover.md has what was tried |
+//! | SECURITY_CTX, CREATE_SUPP_GROUP | the engine does not use the data that they add to requests |
+//! | SPLICE_*, OVER_IO_URING | see the experiments in docs/design/takeover.md |
 
 use std::io;
 use std::os::fd::BorrowedFd;
 
 use rustix::io::Errno;
 
-/// The most bytes of one WRITE and one READ: an extent, so that a large sequential write seals in one piece.
+/// The maximum size of a WRITE or READ request. It equals the extent size, so that each request of a large sequential
+/// write fills one extent.
 pub const TRANSFER_MAX: u32 = types::EXTENT_MAX as u32;
 
 /// Background requests that the kernel may have in flight: read-ahead, asynchronous direct I/O, write-back of mapped
@@ -27,10 +28,10 @@ pub const TRANSFER_MAX: u32 = types::EXTENT_MAX as u32;
 /// many reads wait.
 pub const BACKGROUND_MAX: u16 = 64;
 
-/// From this many of them on the kernel takes the mount for congested.
+/// The number of background requests at which the kernel considers the mount congested.
 pub const CONGESTED_FROM: u16 = BACKGROUND_MAX / 4 * 3;
 
-/// Flags by their names in linux/fuse.h; those above bit 31 travel apart.
+/// The flags with their names in linux/fuse.h. Bits above 31 are sent in the separate `flags2` field.
 const FLAGS: &[(u64, &str)] = &[
     (ASYNC_READ, "ASYNC_READ"),
     (POSIX_LOCKS, "POSIX_LOCKS"),
@@ -56,50 +57,54 @@ const FLAGS: &[(u64, &str)] = &[
     (HAS_RESEND, "HAS_RESEND"),
     (ALLOW_IDMAP, "ALLOW_IDMAP"),
 ];
-/// Several reads of one file in flight.
+/// Allows several reads of one file in flight.
 const ASYNC_READ: u64 = 1 << 0;
 const POSIX_LOCKS: u64 = 1 << 1;
-/// Inode numbers are never reused: the node id is the inode number, the generation 0.
+/// Allows NFS export. This is safe because inode numbers are never reused: the node ID is the inode number, and the
+/// generation is 0.
 const EXPORT_SUPPORT: u64 = 1 << 4;
-/// With MAX_PAGES: requests of 1 MiB, an extent.
+/// Together with MAX_PAGES, allows requests of 1 MiB, the size of an extent.
 const BIG_WRITES: u64 = 1 << 5;
-/// A directory's default ACL takes the place of the umask.
+/// The kernel does not apply the umask, so that a directory's default ACL can replace it.
 const DONT_MASK: u64 = 1 << 6;
 const FLOCK_LOCKS: u64 = 1 << 10;
-/// A cached read first checks that the file's attributes have not expired, and the kernel drops its pages when it sees a new mtime.
-/// In [`Agreed::flags`] it marks a shared mount that may cache pages; an engine of release 0.1 refuses such a mount.
+/// Before a cached read, the kernel checks that the file's attributes have not expired, and it drops the cached pages
+/// if the mtime has changed. Among the negotiated flags, this also marks a shared mount that may cache pages. An
+/// engine of release 0.1 refuses such a mount.
 const AUTO_INVAL_DATA: u64 = 1 << 12;
-/// With READDIRPLUS_AUTO: `ls -l` without a lookup for each name.
+/// Together with READDIRPLUS_AUTO, lets `ls -l` work without a lookup for each name.
 const DO_READDIRPLUS: u64 = 1 << 13;
 const READDIRPLUS_AUTO: u64 = 1 << 14;
-/// Without it io_submit(2) would wait for each write.
+/// Without this flag, io_submit(2) would wait for each write.
 const ASYNC_DIO: u64 = 1 << 15;
-/// Several requests of one directory in flight.
+/// Allows several requests for one directory in flight.
 const PARALLEL_DIROPS: u64 = 1 << 18;
-/// The kernel checks access by the lists that are stored.
+/// The kernel checks permissions against the stored POSIX ACLs.
 const POSIX_ACL: u64 = 1 << 20;
-/// An aborted connection is told from an unmount.
+/// Reading the device returns different errors after an abort and after an unmount.
 const ABORT_ERROR: u64 = 1 << 21;
 const MAX_PAGES: u64 = 1 << 22;
 const CACHE_SYMLINKS: u64 = 1 << 23;
-/// The kernel says who may not keep set-id bits, and does not ask for `security.capability` before each write.
+/// The kernel flags the requests that must clear set-ID bits, and does not query `security.capability` before each
+/// write.
 const HANDLE_KILLPRIV_V2: u64 = 1 << 28;
-/// Whether an ACL's caller is in the file's group, which decides on set-group-id.
+/// A request that sets an ACL says whether the caller is in the file's group, which decides whether the set-group-ID
+/// bit is cleared.
 const SETXATTR_EXT: u64 = 1 << 29;
 const INIT_EXT: u64 = 1 << 30;
 const HAS_EXPIRE_ONLY: u64 = 1 << 35;
-/// Maps of files that are opened with O_DIRECT.
+/// Allows mmap(2) of files that are opened with O_DIRECT.
 const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
-/// An open may name a local file that the kernel reads instead.
+/// The reply to an open may name a local backing file, which the kernel then reads directly.
 const PASSTHROUGH: u64 = 1 << 37;
 const HAS_RESEND: u64 = 1 << 39;
 /// Id-mapped mounts, for pods with user namespaces.
 const ALLOW_IDMAP: u64 = 1 << 40;
 
-/// Without these an answer would be wrong, not only slow: an older kernel is refused.
+/// The flags that are required for correct behavior. A kernel that lacks one of them is refused.
 pub const NEEDED: u64 = BIG_WRITES | DONT_MASK | HANDLE_KILLPRIV_V2 | MAX_PAGES | POSIX_ACL;
 
-/// What is used where the kernel has it.
+/// The optional flags, which are enabled if the kernel offers them.
 pub const WANTED: u64 = ASYNC_READ
     | ASYNC_DIO
     | PARALLEL_DIROPS
@@ -110,23 +115,25 @@ pub const WANTED: u64 = ASYNC_READ
     | DIRECT_IO_ALLOW_MMAP
     | ABORT_ERROR;
 
-/// The same, for flags that change the format or content of requests.
+/// More optional flags, which change the format or content of requests.
 const WANTED_BY_US: u64 = SETXATTR_EXT | ALLOW_IDMAP;
 
 /// The flags of an exclusive mount.
 const EXCLUSIVE: u64 = NEEDED | WANTED | WANTED_BY_US | INIT_EXT;
 
-/// Locks are requests to the engine. The kernel's own locks are local to a mount, and this cannot be changed after FUSE_INIT. On the
-/// only mount of a volume they are exact, and outlive the engine.
+/// Makes the kernel forward file locks to the engine, which cannot be changed after FUSE_INIT. Shared mounts need
+/// this, because the kernel's own locks are local to one mount. Exclusive mounts use the kernel's locks, which are
+/// correct there and survive an engine restart.
 const LOCKS: u64 = POSIX_LOCKS | FLOCK_LOCKS;
 
-/// The flags of a shared mount. Those that release 0.1 has mounted lack AUTO_INVAL_DATA, shared mappings and READDIRPLUS.
+/// The flags of a shared mount. Shared mounts created by release 0.1 lack AUTO_INVAL_DATA, shared mappings and
+/// READDIRPLUS.
 const SHARED: u64 = EXCLUSIVE | LOCKS | AUTO_INVAL_DATA;
 
 /// All flags that can be negotiated.
 const KNOWN: u64 = EXCLUSIVE | SHARED | PASSTHROUGH;
 
-/// The names of flags, separated by bars; flags without a name here as a hexadecimal number.
+/// Formats flags as names separated by `|`. Unknown flags are shown as a hexadecimal number.
 pub fn names_of(flags: u64) -> String {
     let mut names: Vec<String> =
         FLAGS.iter().filter(|(flag, _)| flags & flag != 0).map(|(_, name)| (*name).to_string()).collect();
@@ -148,12 +155,12 @@ const OUT_HEADER: usize = 16;
 const INIT_OUT: usize = 64;
 const PAGE: u32 = 4096;
 
-/// What distinguishes mounts in the negotiation.
+/// The mount options that affect the negotiation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Features {
-    /// Other mounts change the volume too.
+    /// Whether other mounts may change the volume too.
     pub is_shared: bool,
-    /// Passthrough is used if the kernel has it.
+    /// Whether to enable passthrough if the kernel supports it.
     pub passthrough: bool,
 }
 
@@ -162,13 +169,13 @@ pub struct Features {
 pub struct Agreed {
     /// The kernel's minor version of protocol 7.
     pub minor: u32,
-    /// Most bytes that the kernel reads ahead.
+    /// The maximum read-ahead of the kernel in bytes.
     pub max_readahead: u32,
     /// The flags that the kernel offered.
     pub offered: u64,
     /// The flags that were negotiated.
     pub flags: u64,
-    /// The most bytes of one WRITE.
+    /// The maximum size of a WRITE request in bytes.
     pub max_write: u32,
 }
 
@@ -191,14 +198,14 @@ pub enum InitError {
 
 /// Reads the kernel's FUSE_INIT from the device of a new mount, and answers it.
 ///
-/// Blocks until the request is there, which is at once. Afterwards the device is ready to be served.
+/// Blocks until the request arrives, which is immediate on a new mount. The device is then ready to be served.
 pub fn shake_hands(device: BorrowedFd<'_>) -> Result<Agreed, InitError> {
     shake_hands_as(device, Features::default())
 }
 
 /// As [`shake_hands`], with these features.
 pub fn shake_hands_as(device: BorrowedFd<'_>, features: Features) -> Result<Agreed, InitError> {
-    // The kernel refuses a smaller one.
+    // The kernel refuses reads into a smaller buffer.
     let mut buffer = vec![0; 8192];
     let length = loop {
         match rustix::io::read(device, &mut buffer) {
@@ -223,7 +230,7 @@ struct Offer {
 }
 
 impl Offer {
-    /// Parses the request; returns its `unique` too.
+    /// Parses a FUSE_INIT request, and returns its request ID (`unique`) and the kernel's offer.
     fn read(request: &[u8]) -> Result<(u64, Offer), InitError> {
         let word = |at: usize| {
             request.get(at..at + 4).and_then(|w| w.try_into().ok()).map(u32::from_ne_bytes).unwrap_or(0)
@@ -261,7 +268,8 @@ impl Offer {
 }
 
 impl Agreed {
-    /// Whether this program supports all negotiated flags, and they include all that it needs: another version may have negotiated them.
+    /// Whether this release can serve the mount: it supports all negotiated flags, and they include all required
+    /// flags. Another release may have negotiated them.
     pub fn is_known(&self) -> bool {
         self.flags & NEEDED == NEEDED && self.flags & !KNOWN == 0
     }
@@ -271,7 +279,7 @@ impl Agreed {
         self.flags & LOCKS == LOCKS
     }
 
-    /// Whether a shared mount may cache pages under leases. One that release 0.1 has mounted may not.
+    /// Whether a shared mount may cache pages under leases. A mount created by release 0.1 may not.
     pub fn leases_pages(&self) -> bool {
         self.flags & AUTO_INVAL_DATA != 0
     }
@@ -286,8 +294,8 @@ impl Agreed {
         self.offered & HAS_RESEND != 0
     }
 
-    /// Whether it does so without memory corruption. Other kernels have a use after free if a signal had reached the caller of a
-    /// request that they resend.
+    /// Whether the kernel can resend requests safely. Unfixed kernels have a use-after-free when they resend a
+    /// request whose caller has received a signal.
     pub fn resends_soundly(&self) -> bool {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease");
         self.resends() && release.is_ok_and(|release| resends_soundly(&release))
@@ -308,7 +316,7 @@ impl Agreed {
         self.flags & SETXATTR_EXT != 0
     }
 
-    /// The reply to the kernel: fuse_out_header and fuse_init_out.
+    /// Encodes the reply to FUSE_INIT: a `fuse_out_header` and a `fuse_init_out`.
     fn answer(&self, unique: u64) -> Vec<u8> {
         let mut reply = Vec::with_capacity(OUT_HEADER + INIT_OUT);
         push(&mut reply, &[(OUT_HEADER + INIT_OUT) as u32, 0]);
@@ -317,7 +325,7 @@ impl Agreed {
         push(&mut reply, &[MAJOR, MINOR, self.max_readahead, self.flags as u32]);
         reply.extend_from_slice(&BACKGROUND_MAX.to_ne_bytes());
         reply.extend_from_slice(&CONGESTED_FROM.to_ne_bytes());
-        push(&mut reply, &[self.max_write, 1]); // times are exact to 1 ns
+        push(&mut reply, &[self.max_write, 1]); // The timestamp granularity is 1 ns.
         let pages = self.max_write.max(self.max_readahead).div_ceil(PAGE) as u16;
         reply.extend_from_slice(&pages.to_ne_bytes());
         reply.extend_from_slice(&[0; 2]);
@@ -328,7 +336,8 @@ impl Agreed {
     }
 }
 
-/// As [`Agreed::resends_soundly`], by the release of the kernel. A backport of the fix under an older number is not recognized.
+/// Whether the kernel with this release string has the fix for the use-after-free on resend. A backport under an
+/// older version number is not recognized.
 fn resends_soundly(release: &str) -> bool {
     let mut numbers =
         release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
@@ -360,7 +369,7 @@ mod tests {
         max_write: 1 << 20,
     };
 
-    /// A FUSE_INIT that offers exactly this.
+    /// Builds a FUSE_INIT request that offers exactly the parameters in `agreed`.
     fn request(agreed: &Agreed) -> Vec<u8> {
         let mut request = Vec::new();
         push(&mut request, &[(IN_HEADER + INIT_IN) as u32, OPCODE_INIT, 1, 0]);

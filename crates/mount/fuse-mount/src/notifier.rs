@@ -1,8 +1,9 @@
 //! A clone of the FUSE device (FUSE_DEV_IOC_CLONE), for notifications that may wait for a reply.
 //!
-//! A thread that waits in such a notification cannot be killed, and keeps its descriptor open. The kernel ends the requests that were
-//! read from a device when that is closed. Were it the same one, then after the death of all processes of a mount the request and
-//! the notification would wait for each other for ever. No request is read from the clone.
+//! A thread that is blocked in such a notification cannot be killed, and keeps its descriptor open. The kernel aborts
+//! the requests that were read from a descriptor only when that descriptor is closed. If one descriptor served both
+//! purposes, then after all processes of a mount died, the request and the notification would wait for each other
+//! forever. So no request is read from the clone.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -12,10 +13,11 @@ use crate::place::open_device;
 /// `FUSE_DEV_IOC_CLONE` of linux/fuse.h.
 const CLONE: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
 
-/// A descriptor for notifications to the mount behind `device`: a clone, or a plain copy where this process cannot open /dev/fuse.
+/// Returns a descriptor for sending notifications to the mount of `device`. It is a clone, or a plain duplicate if
+/// this process cannot open /dev/fuse.
 ///
 /// # Errors
-/// This process has no descriptor left.
+/// If this process has run out of descriptors.
 pub fn notifier(device: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     clone_of(device).or_else(|error| {
         tracing::debug!(%error, "cannot clone the FUSE device");

@@ -8,13 +8,13 @@ use crate::init::{Agreed, Features, InitError, shake_hands_as};
 use crate::table::rows;
 use crate::{fusermount, point, privileged};
 
-/// The type that the mount table shows; the kernel takes what is behind the dot as a subtype.
+/// The filesystem type in the mount table. The kernel treats the part after the dot as a FUSE subtype.
 pub(crate) const FSTYPE: &str = "fuse.holdfast";
 
 /// The device behind every FUSE mount.
 const DEVICE: &str = "/dev/fuse";
 
-/// Its number on every Linux.
+/// The major and minor number of /dev/fuse, which are the same on every Linux system.
 const DEVICE_NUMBER: (u32, u32) = (10, 229);
 
 /// Why a volume cannot be mounted.
@@ -23,18 +23,18 @@ pub enum MountError {
     /// The mount point does not exist.
     #[error("the mount point {} does not exist; create it with: mkdir -p {}", .0.display(), .0.display())]
     NoMountPoint(PathBuf),
-    /// The mount point is no directory.
+    /// The mount point is not a directory.
     #[error("the mount point {} is not a directory; choose a directory", .0.display())]
     NotADirectory(PathBuf),
-    /// Something is mounted there.
+    /// Another filesystem is mounted on the mount point.
     #[error("{} is in use: {what} is mounted there; unmount it or choose another directory", .dir.display())]
     Busy {
         /// The mount point.
         dir: PathBuf,
-        /// Type and source of what is there.
+        /// The source and type of the existing mount.
         what: String,
     },
-    /// A mount of Holdfast is there that hangs: its process neither answers nor is dead.
+    /// A Holdfast mount on the mount point hangs: its server is alive but does not respond.
     #[error(
         "the Holdfast mount on {} is not responding; wait for the process that serves it or, if that \
          process is gone, run: umount -f {}", .0.display(), .0.display()
@@ -46,7 +46,7 @@ pub enum MountError {
          device (--device /dev/fuse)"
     )]
     NoFuseDevice(#[source] io::Error),
-    /// This user has no permission for it.
+    /// This user may not open /dev/fuse.
     #[error(
         "this user has no permission to open /dev/fuse; grant access (chmod 0666 /dev/fuse), or run as root"
     )]
@@ -57,21 +57,21 @@ pub enum MountError {
          container: --cap-add SYS_ADMIN)"
     )]
     NotPermitted,
-    /// A user's mounts need the set-uid helper.
+    /// fusermount3, which is needed to mount without root, cannot be run.
     #[error("mounting without root requires fusermount3; install the fuse3 package, or run as root")]
     NoFusermount(#[source] io::Error),
-    /// The set-uid helper refused.
+    /// fusermount3 refused to mount.
     #[error("fusermount3 could not mount {}: {message}", .dir.display())]
     Fusermount {
         /// The mount point.
         dir: PathBuf,
-        /// What it said.
+        /// The error message of fusermount3.
         message: String,
     },
     /// The FUSE_INIT negotiation failed.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// A library could not begin the protocol.
+    /// A FUSE library could not initialize the connection.
     #[error("cannot initialize the FUSE connection")]
     Handshake(#[source] io::Error),
     /// Another system call failed.
@@ -79,9 +79,9 @@ pub enum MountError {
     System {
         /// The mount point.
         dir: PathBuf,
-        /// What failed.
+        /// The operation that failed.
         call: &'static str,
-        /// How.
+        /// The error that it returned.
         #[source]
         source: io::Error,
     },
@@ -102,12 +102,13 @@ impl Way {
     }
 }
 
-/// A mount in the table.
+/// A new mount whose FUSE_INIT request has not been answered yet.
 #[derive(Debug)]
 pub struct Mounted {
-    /// The FUSE device: each process with a copy can read requests and write replies. The mount dies with the last copy.
+    /// The FUSE device. Any process with a duplicate can read requests and write replies. Closing the last duplicate
+    /// aborts the connection.
     pub device: OwnedFd,
-    /// Where it is.
+    /// The mount point.
     pub place: MountPoint,
 }
 
@@ -116,7 +117,7 @@ pub struct Mounted {
 pub struct Begun {
     /// See [`Mounted::device`].
     pub device: OwnedFd,
-    /// Where it is.
+    /// The mount point.
     pub place: MountPoint,
     /// The result of the FUSE_INIT negotiation.
     pub agreed: Agreed,
@@ -142,40 +143,40 @@ pub fn begin_as(dir: &Path, source: &str, features: Features) -> Result<Begun, M
 /// The state of a mount in the mount table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Look {
-    /// It is there.
+    /// The mount is visible at its mount point.
     There,
-    /// Something else is mounted over it.
+    /// Another filesystem is mounted over it.
     Covered,
     /// It was unmounted.
     Gone,
 }
 
-/// Where a mount is, and which one it is there.
+/// Identifies a mount by its path, its device number and its mount ID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MountPoint {
     /// The mount point as the mount table shows it.
     pub dir: PathBuf,
-    /// How it is unmounted.
+    /// The method by which the mount was created, which is also used to unmount it.
     pub way: Way,
-    /// The number of its superblock, as stat(2) has it.
+    /// The device number of the mount's superblock, as stat(2) reports it.
     pub dev: (u32, u32),
-    /// The number of the mount.
+    /// The mount ID in the mount table.
     pub id: u64,
 }
 
-/// Checks that a volume can be mounted on `dir`: it is a directory with nothing mounted on it but dead mounts of Holdfast, and
-/// there is FUSE. Returns its path as the mount table will show it.
+/// Checks that a volume can be mounted on `dir`: FUSE is available, and `dir` is a directory that has no mount or
+/// only stale Holdfast mounts. Returns the path as the mount table will show it.
 ///
 /// Changes nothing. Blocks for two seconds if a mount of Holdfast hangs there.
 pub fn check_mount_point(dir: &Path) -> Result<PathBuf, MountError> {
     let dir = point::resolve(dir)?;
-    drop(open_device()?); // fusermount3 opens it with its caller's rights
+    drop(open_device()?); // fusermount3 also opens the device with its caller's permissions.
     point::has_dead(&dir)?;
     Ok(dir)
 }
 
-/// Mounts `source` on `dir`, in the place of dead mounts of ours that are there. FUSE_INIT is not answered yet: every access to the
-/// mount waits for that.
+/// Mounts `source` on `dir`, replacing any stale Holdfast mounts there. Every access to the new mount blocks until
+/// FUSE_INIT is answered.
 pub fn mount(dir: &Path, source: &str) -> Result<Mounted, MountError> {
     let dir = check_mount_point(dir)?;
     let way = Way::of_this_process();
@@ -195,7 +196,8 @@ pub fn mount(dir: &Path, source: &str) -> Result<Mounted, MountError> {
     Ok(Mounted { device, place: MountPoint { dir, way, dev: row.dev, id: row.id } })
 }
 
-/// A dead mount stays until there is another one: applications that go on would write to the directory below.
+/// Mounts as root. If possible, a stale mount stays until the new mount is in place. Otherwise running applications
+/// could write to the underlying directory.
 fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
     point::clear(dir, Way::Privileged, 1)?;
     if point::has_dead(dir)? {
@@ -214,8 +216,8 @@ fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
 }
 
 impl MountPoint {
-    /// Whether the mount is still in the table, and whether anything is mounted over it. It is identified by its superblock: in another
-    /// mount namespace, as each container has one, the mount has another number.
+    /// Checks whether the mount still exists, and whether another mount covers it. The mount is identified by its
+    /// device number, because its mount ID differs between mount namespaces, and so between containers.
     pub fn look(&self) -> io::Result<Look> {
         let mut here =
             rows()?.into_iter().filter(|row| row.dir == self.dir).skip_while(|row| row.dev != self.dev);
@@ -226,7 +228,7 @@ impl MountPoint {
         })
     }
 
-    /// umount -l, unless it is gone or something else is mounted over it: that belongs to another program.
+    /// Unmounts lazily (`umount -l`). Does nothing if the mount is gone, or is covered by another program's mount.
     pub fn detach(&self) -> io::Result<()> {
         match self.look()? {
             Look::There => self.unmount(true),
@@ -241,13 +243,13 @@ impl MountPoint {
         }
     }
 
-    /// umount -f: ends the connection to the kernel. Every call on this mount, and on others of its superblock, is `ENOTCONN`
-    /// from then on. Needs root.
+    /// Aborts the FUSE connection (`umount -f`). From then on, every call on any mount of this superblock fails with
+    /// `ENOTCONN`. Needs root.
     pub fn abort(&self) -> io::Result<()> {
         privileged::abort(&self.dir)
     }
 
-    /// umount(8), or with `lazily` umount -l, of whatever is on top there.
+    /// Unmounts the topmost filesystem at this path. With `lazily`, it acts like `umount -l`.
     pub fn unmount(&self, lazily: bool) -> io::Result<()> {
         match self.way {
             Way::Privileged => privileged::unmount(&self.dir, lazily),
@@ -271,7 +273,7 @@ pub(crate) fn open_device() -> Result<OwnedFd, MountError> {
         .and_then(|device| is_fuse(device.as_fd()).map(|()| device))
 }
 
-/// Checks the device number: a container with a /dev of its own may have another file there.
+/// Checks that `device` is the FUSE device. A container with its own /dev may have another file at that path.
 fn is_fuse(device: BorrowedFd<'_>) -> Result<(), MountError> {
     use rustix::fs::{FileType, fstat, major, minor};
     let found = fstat(device).map_err(|error| MountError::NoFuseDevice(error.into()))?;

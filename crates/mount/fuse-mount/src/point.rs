@@ -16,19 +16,20 @@ use crate::place::{FSTYPE, MountError, Way, system};
 use crate::table::{Row, rows};
 use crate::{fusermount, privileged};
 
-/// How long a mount of ours may take to answer before it counts as alive but stuck.
+/// How long a Holdfast mount may take to answer a probe before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The interval of checks whether an earlier probe of the same mount has ended.
+/// How often to check whether an earlier probe of the same mount has finished.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// The most mounts on top of each other that are detached.
+/// The maximum number of stacked stale mounts that are detached from one directory.
 const STACKED_MAX: usize = 16;
 
-/// More links than this are a loop, as in path_resolution(7).
+/// The number of symbolic links after which a path counts as a loop, as in path_resolution(7).
 const LINKS_MAX: usize = 40;
 
-/// The path as the mount table will show it. If something is mounted on it, neither the path nor anything below it is accessed.
+/// Resolves `dir` to the path that the mount table will show. A path with a mount on it is never accessed, because
+/// that could hang.
 pub(crate) fn resolve(dir: &Path) -> Result<PathBuf, MountError> {
     let mut dir = dir.to_path_buf();
     for _ in 0..LINKS_MAX {
@@ -53,7 +54,7 @@ pub(crate) fn resolve(dir: &Path) -> Result<PathBuf, MountError> {
     })
 }
 
-/// The parent without links, and the last name as it is.
+/// Makes `dir` absolute and resolves the symbolic links in its parent, but not in its last component.
 fn absolute(dir: &Path) -> Result<PathBuf, MountError> {
     let whole = std::path::absolute(dir).map_err(system(dir, "resolving the path"))?;
     match (whole.parent(), whole.file_name()) {
@@ -61,7 +62,7 @@ fn absolute(dir: &Path) -> Result<PathBuf, MountError> {
             let parent = parent.canonicalize().map_err(|error| missing(dir, error))?;
             Ok(parent.join(name))
         }
-        // `/`, or a path that ends in `..`
+        // The path is `/` or ends in `..`.
         _ => whole.canonicalize().map_err(|error| missing(dir, error)),
     }
 }
@@ -80,7 +81,7 @@ fn top(dir: &Path) -> Result<Option<Row>, MountError> {
     Ok(rows.into_iter().rfind(|row| row.dir == dir))
 }
 
-/// Whether a dead mount of ours is on `dir`. Anything else that is mounted there is an error.
+/// Whether the topmost mount on `dir` is a stale Holdfast mount. Any other mount there is an error.
 pub(crate) fn has_dead(dir: &Path) -> Result<bool, MountError> {
     let Some(row) = top(dir)? else { return Ok(false) };
     match (row.fstype == FSTYPE).then(|| ask(dir)) {
@@ -90,7 +91,7 @@ pub(crate) fn has_dead(dir: &Path) -> Result<bool, MountError> {
     }
 }
 
-/// Detaches dead mounts of ours from `dir`, until so many are left there.
+/// Detaches stale Holdfast mounts from `dir` until at most `left` mounts remain.
 pub(crate) fn clear(dir: &Path, way: Way, left: usize) -> Result<(), MountError> {
     for _ in 0..STACKED_MAX {
         let there = rows().map_err(system(dir, "reading /proc/self/mountinfo"))?;
@@ -112,7 +113,8 @@ pub(crate) fn tell_detached(dir: &Path) {
     tracing::info!(dir = %dir.display(), "detached a stale mount");
 }
 
-/// Whether the mount on `dir` answers that its server is gone for good. Blocks for two seconds if it does not answer.
+/// Whether the mount on `dir` is stale, that is, its server is permanently gone. Blocks for two seconds if the mount
+/// hangs.
 pub fn is_dead(dir: &Path) -> bool {
     ask(dir) == Some(Err(Errno::NOTCONN))
 }
@@ -124,8 +126,8 @@ static ASKED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 /// rejects it without asking the metadata service, for which stat(2) and statfs(2) may wait.
 const PROBE: &str = "system.holdfast";
 
-/// Probes a mount: `ENOTCONN` if its server is gone. After the timeout the probing thread stays in the system call, at most until
-/// the process ends; while it does, the mount is not probed again.
+/// Probes a mount. Returns `ENOTCONN` if its server is gone, and `None` on a timeout. After a timeout the probing
+/// thread stays blocked, at most until the process exits, and no second probe of that mount is started meanwhile.
 fn ask(dir: &Path) -> Option<Result<(), Errno>> {
     let asked = || ASKED.lock().unwrap_or_else(PoisonError::into_inner);
     let until = Instant::now() + PATIENCE;
@@ -191,7 +193,7 @@ mod tests {
             let opened = rustix::fs::open(dir, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty());
             crate::mount_of(opened.expect("opened").as_fd()).expect("its mount")
         };
-        // Before Linux 6.5 it is seen for a moment.
+        // Before Linux 6.5, the underlying directory is briefly visible.
         let can_replace = crate::privileged::replace(&place, "holdfast:next").is_ok();
         let (looks, ends) = (place.clone(), Arc::new(AtomicBool::new(false)));
         let (told, below) = (Arc::clone(&ends), mount_of(place.parent().expect("a parent")));

@@ -21,7 +21,7 @@ const BENEATH: MoveMountFlags = MoveMountFlags::from_bits_retain(0x200);
 /// The mount is open to all users, and the kernel checks the modes of its files.
 const FLAGS: [&str; 2] = ["allow_other", "default_permissions"];
 
-/// Device nodes and set-id programs work in it: flags `nodev` and `nosuid` are not set.
+/// The FUSE mount options. `nodev` and `nosuid` are not set, so device nodes and set-ID programs work.
 fn options(device: &OwnedFd) -> [(&'static str, String); 5] {
     [
         ("fd", device.as_raw_fd().to_string()),
@@ -44,7 +44,8 @@ pub(crate) fn mount(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
     }
 }
 
-/// Mounts in the place of what is mounted on `dir`, so that the directory below is seen at no time. Needs Linux 6.5.
+/// Replaces the mount on `dir` without ever exposing the underlying directory, by mounting beneath it first. Needs
+/// Linux 6.5.
 pub(crate) fn replace(dir: &Path, source: &str) -> io::Result<OwnedFd> {
     let device = open_device().map_err(io::Error::other)?;
     let new = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
@@ -61,13 +62,14 @@ pub(crate) fn replace(dir: &Path, source: &str) -> io::Result<OwnedFd> {
     Ok(device)
 }
 
-/// `EBUSY` unless `lazily`. May wait until the mount's last requests are answered.
+/// Unmounts `dir`. A busy mount fails with `EBUSY` unless `lazily` is set. May block until the mount's last requests
+/// are answered.
 pub(crate) fn unmount(dir: &Path, lazily: bool) -> io::Result<()> {
     let flags = if lazily { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     Ok(apart(None, || rustix::mount::unmount(dir, flags | UnmountFlags::NOFOLLOW))??)
 }
 
-/// The connection ends in any case; a mount that is in use stays.
+/// Aborts the FUSE connection. A mount that is in use stays in the mount table.
 pub(crate) fn abort(dir: &Path) -> io::Result<()> {
     let flags = UnmountFlags::FORCE | UnmountFlags::NOFOLLOW;
     match apart(None, || rustix::mount::unmount(dir, flags))? {

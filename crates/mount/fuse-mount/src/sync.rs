@@ -1,15 +1,16 @@
-//! An ioctl that makes everything of a mount durable, since the kernel sends no request for sync(2) and syncfs(2).
+//! An ioctl that makes all changes on a mount durable. It is needed because FUSE sends no request for sync(2) and
+//! syncfs(2).
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// The request of ioctl(2) for it, on any file or directory of the mount: `_IO('H', 'F')`.
+/// The ioctl number, `_IO('H', 'F')`. It works on any file or directory of the mount.
 pub const SYNC: u32 = (b'H' as u32) << 8 | b'F' as u32;
 
-/// Makes everything durable that was written or changed before in the mount with this file or directory.
+/// Makes all earlier writes and changes durable on the mount that contains `inside`.
 ///
-/// `ENOTTY`: it is not in a mount of Holdfast, or an older program serves it.
+/// Fails with `ENOTTY` if that is not a Holdfast mount, or if an older release serves it.
 pub fn sync(inside: &File) -> io::Result<()> {
     // SAFETY: the request has no argument, so neither side reads or writes memory.
     #[allow(unsafe_code)]

@@ -8,32 +8,32 @@ use std::path::PathBuf;
 
 use crate::place::FSTYPE;
 
-/// One mount.
+/// One entry of the mount table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// Its number.
+    /// The mount ID.
     pub id: u64,
-    /// The number of the mount it is mounted on.
+    /// The ID of the parent mount.
     pub parent: u64,
-    /// The number of its superblock.
+    /// The device number of the mount's superblock.
     pub dev: (u32, u32),
-    /// The directory of the filesystem that it shows.
+    /// The directory within the filesystem that is the root of this mount.
     pub root: PathBuf,
-    /// Where it is.
+    /// The mount point.
     pub dir: PathBuf,
-    /// Its type, with the subtype of FUSE mounts.
+    /// The filesystem type, including the subtype of a FUSE mount.
     pub fstype: String,
-    /// Its source.
+    /// The mount source, such as `holdfast:VOLUME`.
     pub source: String,
 }
 
-/// All mounts, later ones on top of earlier ones at the same place.
+/// Reads the mount table. Of several mounts on the same path, later entries cover earlier ones.
 pub fn rows() -> io::Result<Vec<Row>> {
     let table = std::fs::read("/proc/self/mountinfo")?;
     Ok(table.split(|byte| *byte == b'\n').filter_map(parse).collect())
 }
 
-/// The number of the mount that an open file is on, without a request to its engine.
+/// Returns the ID of the mount that contains an open file, without sending a request to the mount's engine.
 pub fn mount_of(file: BorrowedFd<'_>) -> io::Result<u64> {
     let info = std::fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_raw_fd()))?;
     let number = info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
@@ -76,7 +76,7 @@ fn unescape(field: &[u8]) -> Vec<u8> {
 }
 
 impl Row {
-    /// What it is, for a message.
+    /// Formats the mount's source and type for an error message.
     pub(crate) fn describe(&self) -> String {
         format!("{} ({})", self.source, self.fstype)
     }
@@ -86,7 +86,7 @@ impl Row {
         self.fstype == FSTYPE
     }
 
-    /// Whether it lies below `dir` and not at it.
+    /// Whether the mount point is strictly below `dir`.
     pub fn is_below(&self, dir: &std::path::Path) -> bool {
         self.dir != dir && self.dir.starts_with(dir)
     }
