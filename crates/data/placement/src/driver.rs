@@ -14,7 +14,7 @@ mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex as Lock, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clock::{Clock, SystemClock};
@@ -22,6 +22,7 @@ use extents::{BadCopy, Group, Stores};
 use futures_util::future::join_all;
 use meta_client::MetaService;
 use namespace::{PlacementState, SlotState};
+use parking_lot::{Mutex as Lock, MutexGuard};
 use store::{DiskId, FragmentStore};
 use tokio::sync::{Mutex, mpsc, watch};
 use types::{Redundancy, VolumeId};
@@ -92,10 +93,6 @@ pub(crate) struct Schemes {
     pub(crate) mirrored: BTreeSet<VolumeId>,
     pub(crate) tiers: options::Tiers,
     followed: options::Followed,
-}
-
-pub(crate) fn locked<T>(lock: &Lock<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Driver {
@@ -302,7 +299,7 @@ impl Driver {
     /// when a volume with it is created.
     pub async fn provide(&self, redundancy: Redundancy) -> Result<(), DriverError> {
         let _changing = self.changing.lock().await;
-        locked(&self.redundancy).wanted.extend([redundancy, redundancy.as_copies()]);
+        self.redundancy.lock().wanted.extend([redundancy, redundancy.as_copies()]);
         self.take(&[Step::Draw]).await
     }
 
@@ -382,7 +379,7 @@ impl Driver {
 
     /// The cluster as it is known now. Reads no rows.
     pub(crate) fn view(&self) -> View {
-        let (state, schemes) = (self.state(), locked(&self.redundancy).wanted.clone());
+        let (state, schemes) = (self.state(), self.redundancy.lock().wanted.clone());
         let (now, wall) = (self.elapsed(), self.wall());
         let (records, mut presence) = (self.records(), self.presence());
         presence.note(now);
@@ -423,16 +420,16 @@ impl Driver {
 
     /// The redundancy that a volume sets.
     pub(crate) fn redundancy_of(&self, volume: VolumeId) -> Option<Redundancy> {
-        locked(&self.redundancy).volumes.get(&volume)?.redundancy
+        self.redundancy.lock().volumes.get(&volume)?.redundancy
     }
 
     /// What a volume's options say about its path policies.
     pub(crate) fn paths_of(&self, volume: VolumeId) -> types::PathSummary {
-        locked(&self.redundancy).volumes.get(&volume).map(|options| options.paths.clone()).unwrap_or_default()
+        self.redundancy.lock().volumes.get(&volume).map(|options| options.paths.clone()).unwrap_or_default()
     }
 
     pub(crate) fn schemes(&self) -> MutexGuard<'_, Schemes> {
-        locked(&self.redundancy)
+        self.redundancy.lock()
     }
 
     /// Whether an extent may stay in a group of this redundancy because it is, or was, cold.
@@ -443,7 +440,7 @@ impl Driver {
 
     /// How an extent should be stored, if its volume or its path says so.
     pub(crate) fn scheme_for(&self, row: &namespace::ExtentRow) -> Option<Redundancy> {
-        let wanted = locked(&self.redundancy).volumes.get(&row.id.volume)?.redundancy_for(row.codec.label());
+        let wanted = self.redundancy.lock().volumes.get(&row.id.volume)?.redundancy_for(row.codec.label());
         Some(wanted?.for_extent(row.stored_len))
     }
 
@@ -466,14 +463,14 @@ impl Driver {
     }
 
     pub(crate) fn state(&self) -> Arc<PlacementState> {
-        Arc::clone(&locked(&self.state))
+        Arc::clone(&self.state.lock())
     }
 
     pub(crate) fn records(&self) -> MutexGuard<'_, Records> {
-        locked(&self.records)
+        self.records.lock()
     }
 
     pub(crate) fn presence(&self) -> MutexGuard<'_, Presence> {
-        locked(&self.presence)
+        self.presence.lock()
     }
 }

@@ -1,8 +1,8 @@
 //! The counters of the background tasks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use status::BadCopyReport;
 
@@ -74,7 +74,7 @@ pub struct Counts {
 impl Figures {
     /// Counts and remembers a bad copy. Repaired copies are forgotten first.
     pub(crate) fn note_bad_copy(&self, copy: BadCopyReport) {
-        let mut recent = self.recent_bad_copies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent_bad_copies.lock();
         recent.push(copy);
         if recent.len() > RECENT_MAX {
             let oldest = recent[..RECENT_MAX].iter().position(|copy| copy.repaired).unwrap_or(0);
@@ -85,7 +85,7 @@ impl Figures {
 
     /// The latest bad copies, oldest first.
     pub fn recent_bad_copies(&self) -> Vec<BadCopyReport> {
-        self.recent_bad_copies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.recent_bad_copies.lock().clone()
     }
 
     /// Reads the counters, each on its own.

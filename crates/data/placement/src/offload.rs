@@ -3,17 +3,18 @@
 //! The bucket sync uploads extents. Placement decides which of them stay on the disks, and brings them back.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use extents::{Group, Placement, checksummed, read_from_bucket};
 use futures_util::future::join_all;
 use namespace::{BucketChange, ExtentRow, PlacementChange};
+use parking_lot::MutexGuard;
 use status::admin::{AdminAnswer, BucketOrder};
 use store::{BucketError, BucketMover, Checksummed, DiskId, Origin, Put, PutError, Reader};
 use types::{ExtentId, FragmentKind, LayoutId, ObjectId, VolumeId};
 
 use crate::copies;
-use crate::driver::{Driver, DriverError, locked};
+use crate::driver::{Driver, DriverError};
 
 /// Extents that are verified in the bucket at a time.
 const VERIFIED_AT_ONCE: usize = 32;
@@ -111,7 +112,7 @@ pub(crate) enum RecallError {
 impl Driver {
     /// The state that is shared with the bucket sync. No other method may be called while it is held.
     pub fn offload(&self) -> MutexGuard<'_, Offload> {
-        locked(&self.offload)
+        self.offload.lock()
     }
 
     /// Whether this installation was rebuilt for a drill, and must not change the bucket.

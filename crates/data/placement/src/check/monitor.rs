@@ -8,12 +8,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use extents::Group;
 use meta_client::VolumeWatch;
 use namespace::VolumeInfo;
+use parking_lot::Mutex;
 use status::admin::{CheckPage, FileFault};
 use status::damage::{DamagedBackup, Readability, SnapshotData, StoredData, VolumeDamage};
 use status::snapshot::SnapshotReport;
@@ -23,7 +24,7 @@ use types::{ObjectId, VolumeId};
 
 use super::health::Probe;
 use super::tally::{self, Checked};
-use crate::driver::{Driver, DriverError, locked};
+use crate::driver::{Driver, DriverError};
 use crate::offload::Ownership;
 
 /// The pause after a pass: at least this long, and this much more for each row. It ends after a tenth if the disks change,
@@ -146,10 +147,6 @@ impl Monitor {
         Monitor { driver, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        locked(&self.state)
-    }
-
     async fn run(self: Arc<Self>) {
         let (mut backlog, mut pause) = (Backlog::default(), Duration::ZERO);
         loop {
@@ -163,7 +160,7 @@ impl Monitor {
             }
             let rows = self.pass(&mut backlog).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot check the volumes; retrying");
-                self.state().last_pass.iter_mut().for_each(|pass| pass.knew_all_volumes = false);
+                self.state.lock().last_pass.iter_mut().for_each(|pass| pass.knew_all_volumes = false);
                 0
             });
             pause = PAUSE.max(PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
@@ -172,7 +169,7 @@ impl Monitor {
 
     /// How much of a pause is taken while the disks stay as they are.
     pub(crate) fn shortened(&self, pause: Duration) -> Duration {
-        let has_faults = self.state().volumes.values().any(|(_, checked)| checked.may_improve);
+        let has_faults = self.state.lock().volumes.values().any(|(_, checked)| checked.may_improve);
         if has_faults { pause.min(PAUSE.max(pause / URGENT_DIVISOR)) } else { pause }
     }
 
@@ -183,7 +180,7 @@ impl Monitor {
             let offload = self.driver.offload();
             (offload.is_configured, offload.ownership, offload.damaged.clone())
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_same = |known: &Situation| {
             Arc::ptr_eq(&known.groups, &groups) && known.may_return == may_return && known.bucket == bucket
         };
@@ -196,7 +193,7 @@ impl Monitor {
 
     fn is_current(&self) -> bool {
         let generation = self.observe();
-        self.state().last_pass.is_some_and(|pass| pass.generation == generation && pass.knew_all_volumes)
+        self.state.lock().last_pass.is_some_and(|pass| pass.generation == generation && pass.knew_all_volumes)
     }
 
     /// Checks the volumes that are due, ancestors before their clones. Returns the rows that it has read.
@@ -210,13 +207,13 @@ impl Monitor {
             } else {
                 backlog.volumes.remove(&id);
                 backlog.changed.remove(&id);
-                self.state().forget(id);
+                self.state.lock().forget(id);
             }
         }
         let suspects = std::mem::take(&mut self.driver.hints().lacks_fragments);
         let (mut rows, mut skipped) = (0, 0);
         for (id, volume) in &backlog.volumes {
-            if self.state().is_due(*id, &suspects) {
+            if self.state.lock().is_due(*id, &suspects) {
                 backlog.changed.insert(*id);
             }
             if !service.is_reachable(*id) {
@@ -235,17 +232,18 @@ impl Monitor {
             }
         }
         // A partition that this leader has never reached lists no volumes, but makes this query fail.
-        let knew_before = self.state().last_pass.is_some_and(|pass| pass.knew_all_volumes);
+        let knew_before = self.state.lock().last_pass.is_some_and(|pass| pass.knew_all_volumes);
         let knew_all_volumes = knew_before || self.driver.volume_after(VolumeId(u32::MAX)).await.is_ok();
-        self.state().last_pass = Some(Pass { began, generation, skipped, knew_all_volumes });
+        self.state.lock().last_pass = Some(Pass { began, generation, skipped, knew_all_volumes });
         Ok(rows)
     }
 
     async fn check(&self, volume: &VolumeInfo, is_exact: bool) -> Result<usize, DriverError> {
-        let (generation, probe) = (self.state().generation, Probe::new(&self.driver, None));
-        let tally_of = |id: VolumeId| self.state().volumes.get(&id).map(|(_, checked)| checked.own.clone());
+        let (generation, probe) = (self.state.lock().generation, Probe::new(&self.driver, None));
+        let tally_of =
+            |id: VolumeId| self.state.lock().volumes.get(&id).map(|(_, checked)| checked.own.clone());
         let checked = tally::check(&probe, volume, tally_of, is_exact).await?;
-        let (rows, mut state) = (checked.rows, self.state());
+        let (rows, mut state) = (checked.rows, self.state.lock());
         state.forget(volume.id);
         state.by_name.insert(checked.name.clone(), volume.id);
         state.volumes.insert(volume.id, (generation, checked));
@@ -255,7 +253,7 @@ impl Monitor {
     /// Checks a volume now if that is quick. Otherwise its last result stays.
     pub async fn refresh(&self, volume: &VolumeInfo) {
         self.observe();
-        let known = self.state().volumes.get(&volume.id).map(|(_, checked)| checked.rows);
+        let known = self.state.lock().volumes.get(&volume.id).map(|(_, checked)| checked.rows);
         if known.is_none_or(|rows| rows <= ON_DEMAND_ROWS_MAX)
             && let Ok(Err(error)) = timeout(ON_DEMAND_TIME, self.check(volume, true)).await
         {
@@ -265,7 +263,7 @@ impl Monitor {
 
     /// The last result for a volume.
     pub fn stored(&self, volume: VolumeId) -> Option<StoredData> {
-        let (now, state) = (self.observe(), self.state());
+        let (now, state) = (self.observe(), self.state.lock());
         let (generation, checked) = state.volumes.get(&volume)?;
         let is_current = *generation == now;
         let damage = checked.stored.damage.clone().filter(|damage| is_shown(damage.fault, is_current));
@@ -274,7 +272,7 @@ impl Monitor {
 
     /// Fills in whether these snapshots can be read.
     pub fn describe(&self, snapshots: &mut [SnapshotReport]) {
-        let (now, state) = (self.observe(), self.state());
+        let (now, state) = (self.observe(), self.state.lock());
         for snapshot in snapshots.iter_mut().filter(|snapshot| !snapshot.deleted) {
             let found = state.by_name.get(&snapshot.volume).and_then(|id| state.volumes.get(id));
             let Some((generation, checked)) = found else { continue };
@@ -290,7 +288,7 @@ impl Monitor {
 
     /// The first few files that cannot be read. The status omits them, because not everyone who may see it may see file names.
     pub fn damaged_files(&self) -> CheckPage {
-        let (now, state) = (self.observe(), self.state());
+        let (now, state) = (self.observe(), self.state.lock());
         let files = state.volumes.values().flat_map(|(generation, checked)| {
             checked.named.iter().filter(move |file| is_shown(file.fault, *generation == now))
         });
@@ -303,7 +301,7 @@ impl Monitor {
 
     /// The sums over all volumes. It reads no rows and asks no disk.
     pub fn report(&self) -> Readability {
-        let (is_current, state) = (self.is_current(), self.state());
+        let (is_current, state) = (self.is_current(), self.state.lock());
         let mut report = Readability {
             checked_at: state.last_pass.map(|pass| pass.began),
             is_current,

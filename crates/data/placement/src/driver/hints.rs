@@ -1,14 +1,14 @@
 //! What the background tasks tell each other. It is in memory only: a new leader finds all of it again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 use extents::Group;
+use parking_lot::MutexGuard;
 use store::DiskId;
 use types::{GroupId, LayoutId, VolumeId};
 
-use super::{Driver, locked};
+use super::Driver;
 use crate::records::RATE_LIMIT;
 
 /// Jobs may be this far ahead of their rate limit, because they look again only once a second when they wait.
@@ -84,7 +84,7 @@ impl Hints {
 
 impl Driver {
     pub(crate) fn hints(&self) -> MutexGuard<'_, Hints> {
-        locked(&self.hints)
+        self.hints.lock()
     }
 
     /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
@@ -152,7 +152,7 @@ impl Driver {
         if codes.is_empty() {
             return;
         }
-        let volumes = locked(&self.redundancy).volumes.clone().into_iter();
+        let volumes = self.redundancy.lock().volumes.clone().into_iter();
         let suspects = volumes
             .filter(|(_, options)| options.redundancies().flatten().any(|wanted| codes.contains(&wanted)));
         self.hints().wrong_redundancy.extend(suspects.map(|(volume, _)| volume));

@@ -8,7 +8,7 @@ use extents::{BadCopy, Group, Placement, Slot};
 use store::{DiskId, StoreFuture};
 use types::{Epoch, GroupId};
 
-use super::{Driver, locked};
+use super::Driver;
 
 /// A writer retries after this time: a disk that did not answer it may do so again, though the driver never saw it absent.
 const RETRY: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const RECENT: Duration = Duration::from_secs(3);
 impl Driver {
     /// The current groups, sorted by ID, with their true epochs.
     pub fn snapshot(&self) -> Arc<Vec<Group>> {
-        Arc::clone(&locked(&self.groups))
+        Arc::clone(&self.groups.lock())
     }
 
     /// The current groups for readers and writers, in which closed groups have epoch 0.
@@ -47,7 +47,7 @@ impl Driver {
                     group.epoch = Epoch(0);
                 }
             }
-            *locked(&self.groups) = Arc::new(groups);
+            *self.groups.lock() = Arc::new(groups);
             *published = Arc::new(for_writers);
             true
         });

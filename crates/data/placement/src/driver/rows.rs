@@ -14,7 +14,7 @@ use status::admin::NodeState;
 use store::DiskId;
 use types::{Errno, LayoutId, VolumeId};
 
-use super::{Driver, DriverError, locked};
+use super::{Driver, DriverError};
 use crate::records::Records;
 
 /// Marks the records in memory as stale when it is dropped: a write that fails or is canceled may still take effect.
@@ -29,7 +29,7 @@ impl Drop for Unsure<'_> {
 impl Driver {
     /// The committed feature level.
     pub fn level(&self) -> u32 {
-        locked(&self.state).level
+        self.state.lock().level
     }
 
     /// Raises the feature level. The caller has made sure that every replica supports it.
@@ -123,7 +123,7 @@ impl Driver {
         for row in state.disks.iter().filter(|row| row.retired) {
             self.presence().retired(DiskId(row.disk));
         }
-        *locked(&self.state) = Arc::new(state);
+        *self.state.lock() = Arc::new(state);
         self.publish();
         self.hints().publish_lost_slots();
         Ok(())

@@ -5,9 +5,10 @@
 //! With an erasure code it gets the shards of its slot, and becomes one more complete slot.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use namespace::{Command, ExtentRow, PlacementChange, SlotState, Successor};
+use parking_lot::Mutex;
 use store::{DiskId, FragmentStore};
 use types::GroupId;
 
@@ -205,7 +206,7 @@ impl Salvage<'_> {
             let groups = targets.keys().copied().collect();
             each_extent_in(self.driver, &groups, |rows| self.count_page(targets, rows, &missing)).await?;
         }
-        Ok(missing.into_inner().unwrap_or_else(PoisonError::into_inner))
+        Ok(missing.into_inner())
     }
 
     async fn count_page(
@@ -226,7 +227,7 @@ impl Salvage<'_> {
             self.driver.fall_back_to_bucket(&lacking).await?;
             let still_alive =
                 copies::live_rows(self.driver.service(), lacking.into_iter().map(|row| row.id)).await?;
-            let mut missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut missing = missing.lock();
             for row in still_alive.values().filter(|row| row.group == group.id) {
                 let (extents, bytes) = missing.entry(group.id).or_default();
                 (*extents, *bytes) = (*extents + 1, *bytes + u64::from(row.stored_len));
