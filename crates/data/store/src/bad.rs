@@ -5,8 +5,8 @@
 //! but *withheld*: the journal says so in the batch that lets the fragment go, and every checkpoint from then on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use types::BLOCK;
 
 use crate::index::Run;
@@ -87,6 +87,6 @@ impl BadBlocks {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -4,10 +4,11 @@
 //! A background write may wait long for its turn, and would hold up the applications' puts. A copy is therefore *staged*: its
 //! data is written to free blocks first, and only then does it become a put. After a crash in between, the blocks are still free.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use device::{Durability, IoClass, IoError, IoFuture, IoVec};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use types::{BLOCK, ByteOffset};
 
@@ -35,10 +36,6 @@ impl Copies {
         let blocks = (in_flight_bytes / 2).max(IN_FLIGHT_MIN) / BLOCK;
         Copies { admission: Semaphore::new(blocks as usize), cancelled: Mutex::default() }
     }
-
-    fn cancelled(&self) -> MutexGuard<'_, Vec<(Run, IoFuture<IoVec>)>> {
-        self.cancelled.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A fragment in blocks that the journal knows nothing of. Dropping it frees them.
@@ -60,7 +57,7 @@ impl Staged {
 impl Drop for Staged {
     fn drop(&mut self) {
         match (self.entry, self.write.take()) {
-            (Some(entry), Some(write)) => self.shared.copies.cancelled().push((entry.run(), write)),
+            (Some(entry), Some(write)) => self.shared.copies.cancelled.lock().push((entry.run(), write)),
             (Some(entry), None) => self.shared.release(entry.run()),
             (None, _) => {}
         }
@@ -108,12 +105,12 @@ impl Shared {
 
     /// Frees the blocks of cancelled copies whose writes have ended.
     pub(crate) fn free_cancelled(&self) {
-        let cancelled = std::mem::take(&mut *self.copies.cancelled());
+        let cancelled = std::mem::take(&mut *self.copies.cancelled.lock());
         for (run, mut write) in cancelled {
             match (&mut write).now_or_never() {
                 Some(Ok(_)) => self.release(run),
                 Some(Err(error)) => self.poison(&error),
-                None => self.copies.cancelled().push((run, write)),
+                None => self.copies.cancelled.lock().push((run, write)),
             }
         }
     }

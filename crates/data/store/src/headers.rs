@@ -1,8 +1,9 @@
 //! A bounded cache of fragment headers. With a fragment's header in memory, reading a block takes one disk read.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use types::FragmentId;
 
 use crate::header::Header;
@@ -70,7 +71,7 @@ impl HeaderCache {
     }
 
     fn shard(&self, entry: &Entry) -> MutexGuard<'_, Shard> {
-        self.shards[entry.header_crc as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[entry.header_crc as usize % SHARDS].lock()
     }
 }
 

@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use heat::Heat;
+use parking_lot::{Mutex, MutexGuard};
 use types::{BLOCK, Epoch, FragmentId, GroupId};
 
 use crate::bytes::{array_at, put, u32_at};
@@ -144,7 +144,7 @@ impl Index {
     }
 
     fn shard(&self, shard: usize) -> MutexGuard<'_, Shard> {
-        self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[shard].lock()
     }
 
     /// How many fragments there are.
@@ -154,13 +154,13 @@ impl Index {
 
     /// The groups that have fragments, in ascending order.
     pub(crate) fn usage(&self) -> Vec<GroupUsage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner).values().copied().collect()
+        self.usage.lock().values().copied().collect()
     }
 
     /// Updates the totals of a group in which `new` has replaced `old`.
     fn account(&self, group: GroupId, old: Option<Entry>, new: Option<Entry>) {
         let bytes = |entry: Option<Entry>| entry.map_or(0, |entry| u64::from(entry.run().blocks) * BLOCK);
-        let mut all = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.usage.lock();
         let usage = all.entry(group).or_insert(GroupUsage { group, fragments: 0, bytes: 0 });
         usage.fragments = usage.fragments + u64::from(new.is_some()) - u64::from(old.is_some());
         usage.bytes = usage.bytes + bytes(new) - bytes(old);

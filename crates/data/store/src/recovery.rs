@@ -6,12 +6,13 @@
 //! fragment from then on, so doing it again changes nothing.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 
 use clock::Clock;
 use device::{BlockDev, Durability};
 use journal::{Log, Lsn, Recovery, Room, Start};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use types::{BLOCK, FragmentId, GroupId};
 

@@ -1,11 +1,12 @@
 //! What callers and the driver of a store share.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::Clock;
 use device::{BlockDev, IoError, IoFuture, IoVec};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use types::{BLOCK, Epoch, FragmentId, GroupId};
 
@@ -106,11 +107,11 @@ impl Shared {
     }
 
     pub(crate) fn in_flight(&self) -> MutexGuard<'_, HashMap<FragmentId, InFlight>> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_flight.lock()
     }
 
     pub(crate) fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, Group>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock()
     }
 
     /// The epoch below which puts of a group are refused.

@@ -1,10 +1,11 @@
 //! Which disk operations reads and copies cause, and in which class.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clock::SimClock;
 use device::{BlockDev, Durability, Geometry, IoBuf, IoClass, IoFuture, IoVec, SimDisk};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use store::{Fetch, FetchError, FragmentStore, OpenOptions, PutError, ReadError, Store};
 use tokio::sync::watch;
 use types::{ByteOffset, Epoch, GroupId, Nanos};
@@ -32,7 +33,7 @@ impl Observed {
     }
 
     fn take_reads(&self) -> Vec<(IoClass, Vec<usize>)> {
-        std::mem::take(&mut self.reads.lock().expect("no panic"))
+        std::mem::take(&mut self.reads.lock())
     }
 }
 
@@ -47,7 +48,7 @@ impl BlockDev for Observed {
 
     fn read_many(&self, reads: Vec<(ByteOffset, IoBuf)>, class: IoClass) -> Vec<IoFuture<IoBuf>> {
         let blocks = reads.iter().map(|(_, buf)| buf.len() / 4096).collect();
-        self.reads.lock().expect("no panic").push((class, blocks));
+        self.reads.lock().push((class, blocks));
         self.disk.read_many(reads, class)
     }
 

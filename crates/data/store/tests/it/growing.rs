@@ -1,10 +1,11 @@
 //! A disk that gets its room step by step from a filesystem that others fill too.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use clock::SimClock;
 use device::{BlockDev, Durability, Geometry, IoBuf, IoClass, IoFuture, IoVec, SimDisk};
+use parking_lot::Mutex;
 use store::{FormatOptions, FragmentStore, OpenOptions, PutError, Store};
 use tokio::task::JoinHandle;
 use types::{BLOCK, ByteOffset, Nanos};
@@ -34,7 +35,7 @@ impl Growing {
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut Filesystem) -> T) -> T {
-        work(&mut self.filesystem.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.filesystem.lock())
     }
 
     /// Bytes of the filesystem that the disk takes.
