@@ -4,10 +4,10 @@
 //! the slots of its latest requests unused, and its successor reads them.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::Reply;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use types::Errno;
 use vfs::{Ctx, Op, Outcome, Vfs};
@@ -33,17 +33,13 @@ impl Replies {
         Replies { inherited, since: Instant::now(), kept: Mutex::new(Some(VecDeque::new())) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Option<VecDeque<u64>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The reply to the caller's request, if the previous process has run it successfully.
     pub(crate) fn of_predecessor(&self, who: &Caller) -> Option<&Reply> {
         self.inherited.get(&who.request).filter(|_| self.since.elapsed() < INHERITED_FOR)
     }
 
     fn keep(&self, key: u64, vfs: &Vfs) {
-        let released = self.kept().as_mut().map_or(Some(key), |kept| {
+        let released = self.kept.lock().as_mut().map_or(Some(key), |kept| {
             kept.push_back(key);
             if kept.len() > KEPT_MAX { kept.pop_front() } else { None }
         });
@@ -52,7 +48,7 @@ impl Replies {
 
     /// Frees all slots, for which closing the session waits.
     pub(crate) fn release_all(&self, vfs: &Vfs) {
-        self.kept().take().into_iter().flatten().for_each(|key| vfs.answered(key));
+        self.kept.lock().take().into_iter().flatten().for_each(|key| vfs.answered(key));
     }
 }
 

@@ -4,10 +4,10 @@
 //! delays it. A server that waits here first holds neither, or can tell the client to try again.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{InodeUse, Lease, WHOLE_VOLUME};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 use types::{Errno, Ino};
 
@@ -40,7 +40,7 @@ pub struct WritePermit<'a> {
 
 impl UncheckedWrites {
     fn writes(&self) -> MutexGuard<'_, Writes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Without room, the error is the time at which the oldest began.
