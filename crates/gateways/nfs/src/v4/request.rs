@@ -1,11 +1,10 @@
 //! What the operations of one COMPOUND share (RFC 8881, section 16.2.3.1).
 
-use std::sync::MutexGuard;
-
 use gateway::{Attr, Caller, File, FileKind, Gateway, Ino, Volume};
 use nfs4_state::{ClientId, FileId, SessionId, State, StateId, Status};
 use onc_rpc::Call;
 use onc_rpc::xdr::{Decoder, Encoder};
+use parking_lot::MutexGuard;
 
 use crate::v4::Server;
 use crate::v4::failure::{Result, fail};

@@ -1,11 +1,12 @@
 //! The RPC program, and the task that expires clients and releases their locks.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gateway::{Errno, File, Gateway};
 use nfs4_state::{FileId, Row, State};
 use onc_rpc::{Call, Program, Rejection, ReplyFuture};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Exports;
 use crate::v4::compound;
@@ -120,7 +121,7 @@ impl Server {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State<File>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn gateway(&self) -> &Gateway {

@@ -1,12 +1,13 @@
 //! A data server: READ, WRITE and COMMIT of NFS version 3 (RFC 1813), for handles that the gateway has signed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gateway::{Gateway, Stability, Volume};
 use nfs4_state::{DeviceId, Fence};
 use onc_rpc::xdr::Encoder;
 use onc_rpc::{Call, PAYLOAD_MAX, Program, Rejection, ReplyFuture};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{DATA_VERSION, Grant, Key};
 use crate::Status;
@@ -44,7 +45,7 @@ impl DataServer {
     }
 
     pub(crate) fn fence(&self) -> MutexGuard<'_, Fence> {
-        self.fence.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fence.lock()
     }
 
     pub(super) fn now(&self) -> Duration {
