@@ -2,10 +2,11 @@ mod hung;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore};
@@ -95,7 +96,7 @@ impl Admission for Echo {
     }
 
     fn refused(&self, refusal: Refusal) {
-        self.refusals.lock().unwrap().push(refusal);
+        self.refusals.lock().push(refusal);
     }
 }
 
@@ -209,7 +210,7 @@ fn oversized_records_and_other_protocols_close_the_connection() {
         let mut client = rig.client();
         client.send_raw(bytes).unwrap();
         assert!(is_closed(&mut client));
-        assert_eq!(rig.echo.refusals.lock().unwrap().pop(), Some(Refusal::Malformed));
+        assert_eq!(rig.echo.refusals.lock().pop(), Some(Refusal::Malformed));
     }
 }
 
@@ -230,7 +231,7 @@ fn other_networks_and_ports_reach_only_programs_that_authenticate() {
         let strict = || Echo { allows_network, allows_port: !allows_network, ..echo() };
         let rig = Rig::start(strict(), Limits::default());
         assert_eq!(rejection(rig.client().call(ECHO, &data(b""))), Some(Rejection::Denied));
-        assert_eq!(*rig.echo.refusals.lock().unwrap(), [refusal]);
+        assert_eq!(*rig.echo.refusals.lock(), [refusal]);
         let rig = Rig::start(Echo { authenticates: true, ..strict() }, Limits::default());
         assert_eq!(rejection(rig.client().call(ECHO, &data(b""))), None);
     }
