@@ -14,7 +14,7 @@ const NOTE: &str = "last-backup.json";
 
 /// The last backup that was made.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Note {
+pub struct LastBackup {
     /// When, in seconds since 1970.
     pub made: i64,
     /// The last entry of the log that is in it.
@@ -24,19 +24,22 @@ pub struct Note {
 }
 
 /// The last backup that was made of a data directory, as far as it is known.
-pub fn read(data: &Path) -> Option<Note> {
+pub fn read(data: &Path) -> Option<LastBackup> {
     serde_json::from_slice(&fs::read(data.join(NOTE)).ok()?).ok()
 }
 
 /// Leaves a note of the backup. It is for people, so it need not be durable; it is old or new.
 pub fn write(data: &Path, head: &Head, file: &Path) -> anyhow::Result<()> {
-    let note =
-        Note { made: head.made.0 / 1_000_000_000, entry: head.position.index, file: file.to_path_buf() };
+    let note = LastBackup {
+        made: head.made.0 / 1_000_000_000,
+        entry: head.position.index,
+        file: file.to_path_buf(),
+    };
     store(data, &note)
 }
 
 /// As [`write`], with a finished note.
-pub fn store(data: &Path, note: &Note) -> anyhow::Result<()> {
+pub fn store(data: &Path, note: &LastBackup) -> anyhow::Result<()> {
     let (path, new) = (data.join(NOTE), data.join(format!("{NOTE}.new")));
     let text = serde_json::to_vec(note).context("cannot encode the backup record")?;
     let noted = fs::write(&new, text).and_then(|()| fs::rename(&new, &path));
@@ -44,7 +47,7 @@ pub fn store(data: &Path, note: &Note) -> anyhow::Result<()> {
 }
 
 /// Seconds from the backup to `now`.
-pub fn age(note: &Note, now: Nanos) -> u64 {
+pub fn age(note: &LastBackup, now: Nanos) -> u64 {
     u64::try_from(now.0 / 1_000_000_000 - note.made).unwrap_or(0)
 }
 
@@ -54,7 +57,7 @@ mod tests {
 
     use types::Nanos;
 
-    use super::{Note, age, read, write};
+    use super::{LastBackup, age, read, write};
     use crate::{Head, Position};
 
     fn head() -> Head {
@@ -72,7 +75,7 @@ mod tests {
         assert_eq!(read(tmp.path()), None);
         write(tmp.path(), &head(), "/far/away".as_ref()).expect("noted");
         let found = read(tmp.path()).expect("it is there");
-        assert_eq!(found, Note { made: 7, entry: 9, file: "/far/away".into() });
+        assert_eq!(found, LastBackup { made: 7, entry: 9, file: "/far/away".into() });
         assert_eq!(age(&found, Nanos(67_500_000_000)), 60);
         assert_eq!(age(&found, Nanos(0)), 0, "a clock that was set back");
         fs::write(tmp.path().join("last-backup.json"), "{").expect("written");

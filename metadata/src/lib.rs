@@ -1,7 +1,7 @@
 //! The metadata service: a partition of the namespace, standalone or replicated, stored in a directory.
 //!
 //! [`Service`] runs the partition on its own thread and implements [`meta_client::MetaService`]. With several [`Replica`]s,
-//! only the leader serves. [`Served`] handles requests from clients, agents and operators in other processes and authorizes
+//! only the leader serves. [`MetaRpcService`] handles requests from clients, agents and operators in other processes and authorizes
 //! them by role. [`Fencing`] closes the sessions of failed nodes. [`Offline`] reads the directory of a stopped service
 //! without changing it. [`Backup`] writes the rows of a running or stopped service, and [`Reader`] reads them back.
 //!
@@ -14,7 +14,7 @@
 //! | `changed_keys` | the journal of changed keys, with which a new leader continues the recovery points |
 //! | `replica` | one of several replicas: leadership and its transfer |
 //! | `partitions` | the partitions other than 0: their replicas, their leaders, and routing among them |
-//! | `served` | the server for other processes: authorization by role, deduplication of retried commands |
+//! | `rpc_service` | the server for other processes: authorization by role, deduplication of retried commands |
 //! | `fencing` | fencing: releases the volumes, space and locks of a failed node |
 //! | `session_ends` | reports closed sessions, so that agents stop serving their nodes |
 //! | `reclaim` | garbage collection: deleted files and volumes, spent sessions |
@@ -46,9 +46,9 @@ mod reclaim;
 mod recover;
 mod replica;
 mod restore;
+mod rpc_service;
 mod running;
 mod scheduled;
-mod served;
 pub mod server;
 mod service;
 mod session_ends;
@@ -69,7 +69,7 @@ pub use protection::deferred;
 pub use recover::{RecoverError, recover};
 pub use replica::Replica;
 pub use restore::{Amend, RestoreError, Restored};
+pub use rpc_service::{Caller, MetaRpcService, Role};
 pub use scheduled::BackupSchedule;
-pub use served::{Caller, Role, Served};
 pub use service::Service;
 pub use space::{Filesystem, FreeSpace};

@@ -49,7 +49,7 @@ use crate::partitions::Host;
 use crate::scheduled::{Leader, ScheduledBackups};
 use crate::server::handlers::{VolumeHandler, serve_socket};
 use crate::server::leader::{Common, Leading};
-use crate::server::peers::Places;
+use crate::server::peers::ReplicaAddresses;
 use crate::server::superseded::Guard;
 use crate::{BackupSchedule, Member, Options, Replica, Service, owner};
 
@@ -98,7 +98,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let name = who.name().clone();
     must_have_role(&name, Role::Metadata)?;
     let (listener, at) = listen(options.listen)?;
-    let mut places = Places::new(options, at)?;
+    let mut places = ReplicaAddresses::new(options, at)?;
     let has_begun = joining::add_known_replicas(&mut places, options)? || has_begun(options.enroll.as_ref());
     let metrics = options.metrics.map(bind_metrics).transpose()?;
     let mut dir = open_data_dir(&options.data, &name, node_number(&name))?;
@@ -114,7 +114,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let tuned = Options::tuned(&tuning, clock.clone())?;
     let host = Host::start(replica.clone(), dir.path(), places.own.clone(), tuned, who.clone()).await;
     let asked =
-        peers::Asked { replica: replica.clone(), host: host.clone(), refusals: Arc::clone(&refusals) };
+        peers::PeerHandlers { replica: replica.clone(), host: host.clone(), refusals: Arc::clone(&refusals) };
     let redirect = Redirect::new(Arc::new(asked));
     let (enrollment, enrolling) = tokio::sync::mpsc::channel(1);
     let serving = tokio::spawn(rpc::serve_with_enrollment(
@@ -323,7 +323,7 @@ impl Pages for MetadataPages {
             let agents = nodes.agents();
             let elsewhere = |disk: DiskId| {
                 let agent = agents.iter().find(|agent| agent.disks.contains(&disk));
-                agent.map_or_else(about::Elsewhere::default, |agent| about::Elsewhere {
+                agent.map_or_else(about::RemoteDisk::default, |agent| about::RemoteDisk {
                     node: Some(agent.name.clone()),
                     free: agent.free.get(&disk).copied(),
                     counters: agent.counters.iter().find(|counters| counters.disk == disk.0).cloned(),

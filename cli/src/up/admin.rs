@@ -81,7 +81,7 @@ impl LivePages {
                     &parts.dir,
                     backend,
                     &parts.agent.disk_reports(),
-                    |_| about::Elsewhere::default(),
+                    |_| about::RemoteDisk::default(),
                     process,
                 )
                 .await

@@ -42,7 +42,7 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
     let mut report = match backend {
         Some(backend) => {
             let local = parts.agent.disk_reports();
-            about::placed(&parts.dir, backend, &local, |_| about::Elsewhere::default(), process).await
+            about::placed(&parts.dir, backend, &local, |_| about::RemoteDisk::default(), process).await
         }
         None => {
             let (data, why) = about::seen_by_client(&parts.placement.groups(), &copies);

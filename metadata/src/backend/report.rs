@@ -26,7 +26,7 @@ pub async fn placed(
     dir: &DataDir,
     backend: &Backend,
     local: &[DiskReport],
-    elsewhere: impl Fn(DiskId) -> Elsewhere,
+    elsewhere: impl Fn(DiskId) -> RemoteDisk,
     process: Report,
 ) -> Report {
     let mut disks = disks(dir, backend, local, elsewhere).await;
@@ -66,7 +66,7 @@ pub async fn placed(
 
 /// A disk that is not of this process.
 #[derive(Default)]
-pub struct Elsewhere {
+pub struct RemoteDisk {
     /// The node that has it.
     pub node: Option<String>,
     /// Its free bytes, if it can be used.
@@ -81,7 +81,7 @@ async fn disks(
     dir: &DataDir,
     backend: &Backend,
     local: &[DiskReport],
-    elsewhere: impl Fn(DiskId) -> Elsewhere,
+    elsewhere: impl Fn(DiskId) -> RemoteDisk,
 ) -> Vec<DiskReport> {
     let groups = backend.driver.snapshot();
     let rows = match backend.service.read(Query::Disks).await {
@@ -101,7 +101,7 @@ async fn disks(
             true => record.map(|record| dir.disk_path(record)).unwrap_or_default(),
             false => known.path.clone(),
         };
-        let Elsewhere { node, free, counters } = elsewhere(id);
+        let RemoteDisk { node, free, counters } = elsewhere(id);
         if let Some(DiskCounters { fragments, withheld, checkpoints, .. }) = counters {
             (known.fragments, known.withheld_bytes, known.checkpoints) = (fragments, withheld, checkpoints);
         }

@@ -18,7 +18,7 @@ use super::exchange::{Briefing, Standing};
 use super::{locked, look_up};
 use crate::backend::{lease_report, replicas};
 use crate::session_ends::SessionEnds;
-use crate::{Caller, Fencing, Replica, Role, Served, Service};
+use crate::{Caller, Fencing, MetaRpcService, Replica, Role, Service};
 
 /// No node is fenced on the basis of a briefing that is older than this.
 const BRIEFING_VALID: Duration = Duration::from_secs(2);
@@ -32,9 +32,9 @@ pub(super) struct PartitionLeader {
     service: Arc<Service>,
     leases: Arc<LeaseServer>,
     fencing: Arc<Fencing>,
-    fenced: Served,
+    fenced: MetaRpcService,
     /// For the main leader's background tasks, which must not close sessions.
-    unfenced: Served,
+    unfenced: MetaRpcService,
     known: Arc<Mutex<Known>>,
     began: Instant,
     watching: JoinHandle<()>,
@@ -107,7 +107,7 @@ impl PartitionLeader {
         let watched = Arc::clone(&fencing);
         let serve = |front: Arc<dyn MetaService>| {
             let (store, known) = (Arc::clone(&service), Arc::clone(&known));
-            Served::of_partition(
+            MetaRpcService::of_partition(
                 front,
                 move || store.out_of_room(),
                 move |request| locked(&known).redirect(request),

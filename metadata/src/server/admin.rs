@@ -22,7 +22,7 @@ use volumes::{quotas, sessions, unmounted};
 use super::MetadataPages;
 use crate::backend::{Survey, to_its_end};
 use crate::fencing::SILENT;
-use crate::last_backup::{self, Note};
+use crate::last_backup::{self, LastBackup};
 
 /// The node of the leader's own short sessions. It is never heard, so a mount can fence a session that a crash has left.
 const OWN_NODE: u64 = u64::MAX;
@@ -161,8 +161,11 @@ impl Manager for MetadataPages {
 
     fn note_backup(&self, backup: BackupFile) -> Managed<'_, ()> {
         Box::pin(async move {
-            let note =
-                Note { made: backup.created.try_into()?, entry: backup.entry, file: backup.name.into() };
+            let note = LastBackup {
+                made: backup.created.try_into()?,
+                entry: backup.entry,
+                file: backup.name.into(),
+            };
             last_backup::store(self.dir.read().await.path(), &note)
         })
     }

@@ -21,7 +21,7 @@ use types::{ExtentId, VolumeId};
 use volume_api::{Answer, Handler, Kind, Refusal, Request};
 use volumes::{Busy, SOCKET, Volumes, failed};
 
-use crate::{Caller, FenceError, Fencing, Role, Served};
+use crate::{Caller, FenceError, Fencing, MetaRpcService, Role};
 
 /// Makes volumes for the driver that finds the socket in `run`, for as long as the process lives.
 pub fn serve_socket(run: &Path, volume_handler: Arc<VolumeHandler>) -> anyhow::Result<()> {
@@ -33,7 +33,7 @@ pub fn serve_socket(run: &Path, volume_handler: Arc<VolumeHandler>) -> anyhow::R
 
 /// What the leading replica has.
 #[derive(Clone)]
-pub struct Led {
+pub struct LeaderServices {
     /// The metadata.
     pub service: Arc<dyn MetaService>,
     /// The placement of data.
@@ -45,7 +45,7 @@ pub struct Led {
 /// Handles the volume requests of a local CSI driver or a remote operator.
 pub struct VolumeHandler {
     /// While its replica leads.
-    leading: Mutex<Option<Led>>,
+    leading: Mutex<Option<LeaderServices>>,
     name: Name,
     runtime: Handle,
     busy: Busy,
@@ -59,7 +59,7 @@ impl VolumeHandler {
     }
 
     /// From now on they are for these; without them they have to wait.
-    pub fn serve(&self, leading: Option<Led>) {
+    pub fn serve(&self, leading: Option<LeaderServices>) {
         *self.leading.lock().unwrap_or_else(PoisonError::into_inner) = leading;
     }
 
@@ -79,7 +79,7 @@ impl Handler for VolumeHandler {
     fn handle(&self, request: Request, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
         let _turn = self.busy.take(&request)?;
         let leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Led { service, driver, fencing } =
+        let LeaderServices { service, driver, fencing } =
             leading.ok_or_else(|| Refusal::new(Kind::Later, "this metadata replica is not the leader"))?;
         if let Request::Fence { volume, node } = &request {
             return self.fence(*volume, node, &fencing);
@@ -98,9 +98,9 @@ impl Handler for VolumeHandler {
 }
 
 /// What other nodes ask, with their identities.
-pub struct Asked {
+pub struct RpcHandlers {
     /// Answers clients.
-    pub served: Served,
+    pub served: MetaRpcService,
     /// Answers replicators, and requests about replication.
     pub sites: Arc<sites::Registry>,
     /// The replies to operators' calls that are still being fetched.
@@ -113,14 +113,14 @@ pub struct Asked {
     pub refusals: Arc<Refusals>,
 }
 
-impl Asked {
+impl RpcHandlers {
     /// Connections, calls and requests that were refused, by reason.
     pub fn refused(&self) -> BTreeMap<String, u64> {
         self.refusals.counts_with(self.served.refused().map(|(why, count)| (why.name(), count)))
     }
 }
 
-impl Metadata for Asked {
+impl Metadata for RpcHandlers {
     fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> Later<Vec<u8>> {
         Box::pin(self.served.answer(&Caller { role: Role::of(peer.role), node: node_number(peer) }, &request))
     }
@@ -186,7 +186,7 @@ impl Metadata for Asked {
     fn garbage(&self, ids: Vec<ExtentId>) -> Later<Vec<ExtentId>> {
         let leading = self.volume_handler.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Box::pin(async move {
-            let Some(Led { service, .. }) = leading else { return Vec::new() };
+            let Some(LeaderServices { service, .. }) = leading else { return Vec::new() };
             match service.read(namespace::Query::Garbage { ids }).await {
                 Ok(namespace::Answer::Garbage(garbage)) => garbage,
                 _ => Vec::new(),

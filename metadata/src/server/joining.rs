@@ -12,13 +12,16 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
 use super::issuer::Issuer;
-use super::peers::Places;
+use super::peers::ReplicaAddresses;
 use super::{MetadataPages, ServerOptions};
 use crate::backend::replicas::NO_LEADER;
 use crate::backend::to_its_end;
 
 /// Adds the replicas that a leader has named. Returns whether there are any, in which case no new group may be begun.
-pub(super) fn add_known_replicas(places: &mut Places, options: &ServerOptions) -> anyhow::Result<bool> {
+pub(super) fn add_known_replicas(
+    places: &mut ReplicaAddresses,
+    options: &ServerOptions,
+) -> anyhow::Result<bool> {
     let Some(membership) = &options.membership else { return Ok(false) };
     ensure!(
         !places.own.is_empty(),
@@ -36,7 +39,7 @@ pub(super) fn add_known_replicas(places: &mut Places, options: &ServerOptions) -
 /// Starts answering `connections`, and checking in.
 pub(super) fn start(
     options: &ServerOptions,
-    places: &Places,
+    places: &ReplicaAddresses,
     connections: mpsc::Receiver<TcpStream>,
     pages: &Arc<MetadataPages>,
 ) {

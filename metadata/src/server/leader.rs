@@ -23,11 +23,11 @@ use volumes::Site;
 use crate::backend::{Admin, Backend};
 use crate::partitions::{Access, Coordinator, Surroundings};
 use crate::server::client_names::ClientNames;
-use crate::server::handlers::{Asked, Led, VolumeHandler};
+use crate::server::handlers::{LeaderServices, RpcHandlers, VolumeHandler};
 use crate::server::issuer::Issuer;
 use crate::server::level::LevelRaiser;
 use crate::session_ends::SessionEnds;
-use crate::{Fencing, Replica, Served, Service};
+use crate::{Fencing, MetaRpcService, Replica, Service};
 
 /// The components that run while this replica is the leader.
 pub struct Leading {
@@ -36,7 +36,7 @@ pub struct Leading {
     /// Which replicas are there.
     pub nodes: Arc<Nodes>,
     /// What other processes are answered.
-    pub answers: Arc<Asked>,
+    pub answers: Arc<RpcHandlers>,
     /// Their way in.
     pub server: Arc<MetadataServer>,
     /// All partitions, with fencing.
@@ -148,9 +148,9 @@ impl Leading {
         });
         let (service, routes) = (partitions.route(fencing.clone(), Access::Fenced), Arc::clone(&partitions));
         let redirect = move |request: &Request| routes.elsewhere(request.volume()?).map(Response::Elsewhere);
-        let served = Served::of_partition(service.clone(), move || store.out_of_room(), redirect);
+        let served = MetaRpcService::of_partition(service.clone(), move || store.out_of_room(), redirect);
         let (driver, led) = (backend.driver.clone(), service.clone());
-        volume_handler.serve(Some(Led { service: led, driver, fencing: evicting.clone() }));
+        volume_handler.serve(Some(LeaderServices { service: led, driver, fencing: evicting.clone() }));
         let (volume_handler, pages, refusals) =
             (Arc::clone(volume_handler), Arc::clone(pages), Arc::clone(refusals));
         let sites = sites::Registry::new(
@@ -159,8 +159,14 @@ impl Leading {
             Arc::clone(who),
             common.clock.clone(),
         );
-        let answers =
-            Arc::new(Asked { served, sites, forwarded: Arc::default(), volume_handler, pages, refusals });
+        let answers = Arc::new(RpcHandlers {
+            served,
+            sites,
+            forwarded: Arc::default(),
+            volume_handler,
+            pages,
+            refusals,
+        });
         let server = MetadataServer::new(answers.clone(), Arc::clone(&nodes));
         let rotating = tokio::spawn(Arc::clone(&issuer).run());
         Ok(Leading {

@@ -19,16 +19,16 @@ use crate::{Group, OnFailure, Options, Replica, Service};
 
 /// Where replicas find each other.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Places {
+pub struct ReplicaAddresses {
     /// Where the others reach this one; empty if it never has any.
     pub own: String,
     /// Where they are.
     pub others: Vec<String>,
 }
 
-impl Places {
+impl ReplicaAddresses {
     /// The addresses for a process that listens at `at`.
-    pub fn new(options: &ServerOptions, at: SocketAddr) -> anyhow::Result<Places> {
+    pub fn new(options: &ServerOptions, at: SocketAddr) -> anyhow::Result<ReplicaAddresses> {
         let own = match (&options.advertise, options.replica) {
             (Some(address), _) => address.clone(),
             (None, Some(number)) => {
@@ -51,7 +51,7 @@ impl Places {
              --advertise",
             if own.is_empty() { "its address is unknown" } else { &own }
         );
-        Ok(Places { own, others })
+        Ok(ReplicaAddresses { own, others })
     }
 }
 
@@ -73,7 +73,7 @@ fn is_same(one: &str, other: &str) -> bool {
 /// that none may be begun.
 pub async fn open(
     dir: &mut DataDir,
-    places: &Places,
+    places: &ReplicaAddresses,
     has_begun: bool,
     who: &Arc<Credentials>,
     clock: Arc<dyn Clock>,
@@ -129,7 +129,7 @@ pub async fn open(
 }
 
 /// What other processes ask of the replica itself.
-pub struct Asked {
+pub struct PeerHandlers {
     /// It.
     pub replica: Arc<Replica>,
     /// The replicas of the other partitions.
@@ -138,7 +138,7 @@ pub struct Asked {
     pub refusals: Arc<Refusals>,
 }
 
-impl remote::Replica for Asked {
+impl remote::Replica for PeerHandlers {
     fn answer(&self, request: Vec<u8>) -> Later<Option<Vec<u8>>> {
         if request == superseded::QUESTION {
             return Box::pin(std::future::ready(superseded::answer(&self.replica)));
@@ -167,7 +167,7 @@ impl remote::Replica for Asked {
 
 #[cfg(test)]
 mod tests {
-    use super::Places;
+    use super::ReplicaAddresses;
     use crate::server::ServerOptions;
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
                 backups: None,
                 bucket: None,
             };
-            Places::new(&options, at.parse().expect("an address"))
+            ReplicaAddresses::new(&options, at.parse().expect("an address"))
                 .map(|places| (places.own, places.others.join(" ")))
         };
         let three = ["10.0.0.1:7", "10.0.0.2:7", "10.0.0.3:7"];

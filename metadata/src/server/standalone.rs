@@ -17,8 +17,8 @@ use store::{DiskId, FragmentStore};
 use tokio::task::JoinSet;
 
 use crate::backend::Backend;
-use crate::server::handlers::{Asked, Led, VolumeHandler};
-use crate::{Fencing, Served};
+use crate::server::handlers::{LeaderServices, RpcHandlers, VolumeHandler};
+use crate::{Fencing, MetaRpcService};
 
 /// The node name in the certificates of both servers.
 const NODE: &str = "localhost";
@@ -58,17 +58,17 @@ impl GatewayServers {
         // All mounts are this process's own, so none is ever silent.
         let fencing = Fencing::new(service, |_| Duration::ZERO);
         let volume_handler = Arc::new(VolumeHandler::new(metadata.name()));
-        volume_handler.serve(Some(Led {
+        volume_handler.serve(Some(LeaderServices {
             service: fencing.clone(),
             driver: Arc::clone(&backend.driver),
             fencing: fencing.clone(),
         }));
         let (store, watched) = (Arc::clone(&backend.service), Arc::clone(&fencing));
-        let served = Served::new(fencing.clone(), move || store.out_of_room());
+        let served = MetaRpcService::new(fencing.clone(), move || store.out_of_room());
         let (forwarded, pages, refusals) = Default::default();
         let sites =
             sites::Registry::new(fencing.clone(), backend.driver.clone(), metadata.clone(), clock.clone());
-        let answers = Arc::new(Asked { served, sites, forwarded, volume_handler, pages, refusals });
+        let answers = Arc::new(RpcHandlers { served, sites, forwarded, volume_handler, pages, refusals });
         let (listener, at) = listen((Ipv4Addr::LOCALHOST, 0).into())?;
         tasks.spawn(rpc::serve(
             listener,

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use types::Epoch;
 
 use crate::folder::Folder;
-use crate::server::peers::Places;
+use crate::server::peers::ReplicaAddresses;
 use crate::{Peers, Replica};
 
 /// The request, and the prefix of its answer. Release 0.1 refuses it as an unknown version of the replica protocol.
@@ -60,7 +60,12 @@ pub struct Guard {
 
 impl Guard {
     /// The guard of the replica in `dir`. Requires a tokio runtime.
-    pub fn new(dir: &DataDir, places: &Places, who: &Arc<Credentials>, replica: Arc<Replica>) -> Guard {
+    pub fn new(
+        dir: &DataDir,
+        places: &ReplicaAddresses,
+        who: &Arc<Credentials>,
+        replica: Arc<Replica>,
+    ) -> Guard {
         let peers = Replicas::new(Arc::clone(who), Limits::default());
         Guard { replica, peers, others: places.others.clone(), marker: Folder::of(dir.path()).superseded() }
     }

@@ -40,7 +40,7 @@ const OWNERS_MAX: usize = 1 << 16;
 
 /// A service for callers in other processes. Cheap to clone.
 #[derive(Clone)]
-pub struct Served(Arc<Inner>);
+pub struct MetaRpcService(Arc<Inner>);
 
 type Readers = Mutex<HashMap<(VolumeId, u64), SessionInfo>>;
 
@@ -66,13 +66,13 @@ struct Inner {
     refused: [AtomicU64; Refusal::ALL.len()],
 }
 
-impl Served {
+impl MetaRpcService {
     /// Answers from this service. `out_of_room` says why it refuses even promised commands, if it does.
     pub fn new(
         service: Arc<dyn MetaService>,
         out_of_room: impl Fn() -> Option<String> + Send + Sync + 'static,
-    ) -> Served {
-        Served::of_partition(service, out_of_room, |_| None)
+    ) -> MetaRpcService {
+        MetaRpcService::of_partition(service, out_of_room, |_| None)
     }
 
     /// The same for one of several partitions. `redirect` returns the response to a client's request that is not to be run here.
@@ -80,11 +80,11 @@ impl Served {
         service: Arc<dyn MetaService>,
         out_of_room: impl Fn() -> Option<String> + Send + Sync + 'static,
         redirect: impl Fn(&Request) -> Option<Response> + Send + Sync + 'static,
-    ) -> Served {
+    ) -> MetaRpcService {
         let (out_of_room, redirect) = (Box::new(out_of_room), Box::new(redirect));
         let (reads, refused) = (Arc::new(Semaphore::new(READS_MAX)), Default::default());
         let (owners, readers, clone_readers, late, polls, flush_polls, waiters) = Default::default();
-        Served(Arc::new(Inner {
+        MetaRpcService(Arc::new(Inner {
             service,
             out_of_room,
             redirect,

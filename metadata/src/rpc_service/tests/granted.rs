@@ -11,7 +11,7 @@ use namespace::{
 };
 use types::Ino;
 
-use super::{OPERATOR, Served, ask, client, free, reply, slotted, volume};
+use super::{MetaRpcService, OPERATOR, ask, client, free, reply, slotted, volume};
 
 const OWNER: LockOwner = LockOwner { kind: LockKind::Flock, id: 1 };
 
@@ -21,8 +21,8 @@ fn lock(request: u64) -> Command {
 }
 
 /// A volume that two nodes have, the first with a lock for which the second one waits.
-async fn waiting() -> (Served, [SessionInfo; 2]) {
-    let served = Served::new(Arc::new(MemoryService::new()), || None);
+async fn waiting() -> (MetaRpcService, [SessionInfo; 2]) {
+    let served = MetaRpcService::new(Arc::new(MemoryService::new()), || None);
     let made = free(&served, OPERATOR, volume("v")).await;
     let Response::Reply { reply: Reply::Volume(volume), .. } = made else { panic!("{made:?}") };
     let mut sessions = Vec::new();
@@ -42,7 +42,7 @@ async fn waiting() -> (Served, [SessionInfo; 2]) {
     (served, [one, two])
 }
 
-async fn granted(served: &Served, node: u64, session: &SessionInfo) -> Vec<u64> {
+async fn granted(served: &MetaRpcService, node: u64, session: &SessionInfo) -> Vec<u64> {
     match ask(served, client(node), Request::Read(granted_to(session))).await {
         Response::Answer(Answer::Rows(rows)) => granted_requests(&rows),
         other => panic!("{other:?}"),

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use types::Ino;
 
-use super::{Served, ask, client, file, slotted};
+use super::{MetaRpcService, ask, client, file, slotted};
 
 const MOMENT: Duration = Duration::from_millis(100);
 
@@ -40,7 +40,8 @@ async fn a_thousand_waiters_hold_few_calls_and_the_newest_keep_theirs() {
         leases.lease(lease(hung, action)).await.expect("a response");
     }
 
-    let (served, query) = (Served::new(leases.clone(), || None), Query::GetAttr { volume, ino: Ino::ROOT });
+    let (served, query) =
+        (MetaRpcService::new(leases.clone(), || None), Query::GetAttr { volume, ino: Ino::ROOT });
     let send = |calls: &mut JoinSet<Response>, info: SessionInfo, kind: usize| {
         let make_way = LeaseAction::MakeWay { uses: vec![InodeUse::read(Ino::ROOT)], waits: true };
         let request = match kind % 4 {

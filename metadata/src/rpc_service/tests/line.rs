@@ -9,13 +9,13 @@ use meta_client::protocol::Response;
 use meta_client::{MetaService, Remote, Wire, WireFuture};
 use tokio::sync::{Notify, RwLock};
 
-use super::{Caller, Served};
+use super::{Caller, MetaRpcService};
 use crate::{Options, Service};
 
 pub(super) struct Line {
     folder: tempfile::TempDir,
     /// `None` while it starts.
-    service: RwLock<Option<(Arc<Service>, Served)>>,
+    service: RwLock<Option<(Arc<Service>, MetaRpcService)>>,
     state: Mutex<State>,
     requests: AtomicU64,
     request: Notify,
@@ -114,9 +114,9 @@ impl Line {
     }
 }
 
-fn open(folder: &tempfile::TempDir) -> (Arc<Service>, Served) {
+fn open(folder: &tempfile::TempDir) -> (Arc<Service>, MetaRpcService) {
     let service = Arc::new(Service::open(folder.path(), options()).expect("the service"));
-    let served = Served::new(service.clone(), || None);
+    let served = MetaRpcService::new(service.clone(), || None);
     (service, served)
 }
 

@@ -16,7 +16,7 @@ use namespace::{Answer, Command, Cred, Envelope, MESSAGE_MAX, NewKind, Query, Re
 use types::{Errno, Ino, Nanos, SessionId, VolumeId};
 
 use self::line::Line;
-use super::{Caller, READS_MAX, Role, Served};
+use super::{Caller, MetaRpcService, READS_MAX, Role};
 
 const CRED: Cred = Cred { uid: 0, gid: 0 };
 
@@ -36,12 +36,12 @@ fn file(name: &str) -> Command {
     Command::Create { parent: Ino::ROOT, name, kind: NewKind::File, mode: 0o644, umask: 0, cred: CRED }
 }
 
-async fn ask(served: &Served, caller: Caller, request: Request) -> Response {
+async fn ask(served: &MetaRpcService, caller: Caller, request: Request) -> Response {
     Response::from_bytes(&served.answer(&caller, &request.to_bytes()).await).expect("a response")
 }
 
 /// Sends a command without a slot, each as another client.
-async fn free(served: &Served, caller: Caller, command: Command) -> Response {
+async fn free(served: &MetaRpcService, caller: Caller, command: Command) -> Response {
     static CLIENTS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     let client = CLIENTS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     let envelope = Envelope { slot: None, command };
@@ -57,8 +57,8 @@ fn refusal(response: &Response) -> Option<Refusal> {
 }
 
 /// Two nodes, each with a volume open.
-async fn two() -> (Served, [SessionInfo; 2]) {
-    let served = Served::new(Arc::new(MemoryService::new()), || None);
+async fn two() -> (MetaRpcService, [SessionInfo; 2]) {
+    let served = MetaRpcService::new(Arc::new(MemoryService::new()), || None);
     let mut sessions = Vec::new();
     for node in [1, 2] {
         let Response::Reply { reply: Reply::Volume(volume), .. } =
@@ -89,7 +89,7 @@ async fn the_reserve_is_reported_apart_from_the_room() {
     let service = Arc::new(MemoryService::new());
     service.refuse(Some("short".into()));
     for why in [None, Some("full")] {
-        let served = Served::new(service.clone(), move || why.map(String::from));
+        let served = MetaRpcService::new(service.clone(), move || why.map(String::from));
         assert_eq!(
             ask(&served, client(1), Request::Reserve).await,
             Response::ReadOnly(why.map(String::from))
@@ -242,7 +242,7 @@ impl MetaService for Stuck {
 #[tokio::test]
 async fn reads_that_block_hold_no_command_up_and_are_bounded() {
     let stuck = Arc::new(Stuck::default());
-    let served = Served::new(stuck.clone(), || None);
+    let served = MetaRpcService::new(stuck.clone(), || None);
     let reads: Vec<_> = (0..READS_MAX + 20)
         .map(|_| {
             let served = served.clone();
