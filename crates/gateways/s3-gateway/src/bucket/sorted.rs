@@ -7,10 +7,11 @@ mod directory;
 mod window;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use gateway::{Attr, Caller, DirEntry, FileKind, Ino, UPLOADS_DIR, Volume, VolumeId};
+use parking_lot::Mutex;
 use s3s::S3Result;
 use tokio::sync::Semaphore;
 
@@ -109,7 +110,7 @@ impl SortedDirectories {
         kind: FileKind,
     ) -> Option<NameChange> {
         let (directory, uses) = {
-            let cache = &mut *self.cache();
+            let cache = &mut *self.cache.lock();
             let directory = cache.directories.get(&(volume.id(), dir))?.0.clone();
             cache.uses += 1;
             (directory, cache.uses)
@@ -120,12 +121,8 @@ impl SortedDirectories {
         Some(NameChange::begin(directory, key_name(dir, name, kind).map(Into::into)).await)
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn get_or_insert(&self, id: (VolumeId, Ino)) -> Arc<Directory> {
-        let Cache { directories, uses } = &mut *self.cache();
+        let Cache { directories, uses } = &mut *self.cache.lock();
         if directories.len() >= DIRECTORIES_MAX && !directories.contains_key(&id) {
             // The smallest directory is the cheapest to read again. A page may visit a thousand of them inside a large one.
             let cost = |directory: &Arc<Directory>| (Arc::strong_count(directory) > 1, directory.size().0);
@@ -142,7 +139,7 @@ impl SortedDirectories {
 
     /// Evicts the directories that were listed least recently, until the rest fits in memory.
     fn trim(&self) {
-        let (mut cache, limit) = (self.cache(), FULL_WINDOWS * self.window_bytes);
+        let (mut cache, limit) = (self.cache.lock(), FULL_WINDOWS * self.window_bytes);
         let mut sizes: Vec<_> = cache
             .directories
             .iter()

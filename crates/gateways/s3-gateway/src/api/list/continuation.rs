@@ -4,11 +4,11 @@
 //! first page knows that time. Any other takes the time at which it first saw the listing, so no clocks are compared.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 
 use crate::bucket::listing::Listed;
 
@@ -55,7 +55,7 @@ impl Continuations {
             let began = self.started.checked_add(Duration::from_nanos(name.1));
             return Some(Listing { name, began: began.map_or(now, |began| began.min(now)) });
         }
-        let mut foreign = self.foreign.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut foreign = self.foreign.lock();
         let known = foreign.iter().position(|listing| listing.name == name).and_then(|at| foreign.remove(at));
         let listing = known.unwrap_or(Listing { name, began: now });
         foreign.truncate(FOREIGN_MAX - 1);

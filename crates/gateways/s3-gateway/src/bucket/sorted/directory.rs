@@ -7,10 +7,11 @@
 //! The counts can be compared only while no own change is in flight, so a listing briefly closes a gate to new changes.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use gateway::{Errno, Ino, Volume, change_count};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use super::window::Window;
@@ -75,7 +76,7 @@ impl Version {
 
 impl Directory {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The memory and the number of the cached names.
@@ -128,7 +129,7 @@ impl Directory {
     pub(super) fn end_scan(&self, mut window: Window, version: Version, additions: Arc<Additions>) {
         let mut state = self.state();
         state.additions = Weak::new();
-        for name in additions.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for name in additions.lock().iter() {
             window.add(name, &[]);
         }
         let replaced = state.cached.replace(Cached { window, version });
@@ -167,7 +168,7 @@ impl NameChange {
             cached.window.add(name, &[]);
         }
         if let Some(additions) = state.additions.upgrade() {
-            additions.lock().unwrap_or_else(PoisonError::into_inner).push(name.clone());
+            additions.lock().push(name.clone());
         }
     }
 
