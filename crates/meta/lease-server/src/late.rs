@@ -1,11 +1,12 @@
 //! Names the sessions that keep others waiting, in the log and in reports, while they do and for a while afterwards.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leases::{Late, Lateness};
 use namespace::WHOLE_VOLUME;
+use parking_lot::MutexGuard;
 use types::{SessionId, VolumeId};
 
 use crate::volume::Volume;
@@ -107,7 +108,7 @@ impl LateHolders {
 
 impl Volume {
     pub(crate) fn late(&self) -> MutexGuard<'_, LateHolders> {
-        self.late.lock().unwrap_or_else(PoisonError::into_inner)
+        self.late.lock()
     }
 
     /// The name of a session's node, for the log.

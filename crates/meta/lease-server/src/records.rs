@@ -1,12 +1,13 @@
 //! Writes what the next leader must know about a session's leases: the highest one, and from feature level 2 on their scope.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use leases::ScopeChange;
 use meta_client::CallError;
 use namespace::{Command, Envelope, Lease, Reply};
+use parking_lot::Mutex;
 use types::{Ino, SessionId};
 
 use crate::server::Common;
@@ -18,7 +19,7 @@ pub(crate) struct Records(Mutex<BTreeMap<SessionId, Arc<tokio::sync::Mutex<()>>>
 
 impl Records {
     fn of(&self, session: SessionId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(session).or_default())
     }

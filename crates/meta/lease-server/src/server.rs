@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use leases::Table;
@@ -12,6 +12,7 @@ use namespace::{
     Answer, Envelope, LeaseAction, LeaseRequest, LeaseResponse, OpenSession, Query, Reply, open_sessions,
     sessions_of,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use types::VolumeId;
 
@@ -57,7 +58,7 @@ impl Common {
     /// The time since this leadership began, without the time for which the process was stopped. No poll could arrive
     /// meanwhile, so that time must not count as the silence of a session.
     pub(crate) fn now(&self) -> Duration {
-        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clock = self.clock.lock();
         let now = Instant::now();
         *clock = (now, clock.1 + STEP_MAX.min(now - clock.0));
         clock.1
@@ -137,7 +138,7 @@ async fn tick(server: Weak<Server>) {
 
 impl Server {
     pub(crate) fn volumes(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Arc<Volume>>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.volumes.lock()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Volume>> {

@@ -4,8 +4,8 @@ mod deadlines;
 mod leaders;
 mod snapshots;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leases::MOUNT_TERM;
@@ -15,6 +15,7 @@ use namespace::{
     Lease, LeaseAction, LeaseRequest, LeaseResponse, MemoryRows, PlacementChange, Query, Reply, SessionInfo,
     SlotRef,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 use types::{Ino, Nanos, VolumeId};
 
@@ -34,10 +35,6 @@ fn seconds(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds)
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The rows, and the number of the leadership that may use them.
 #[derive(Default)]
 struct Replicas {
@@ -49,7 +46,7 @@ struct Replicas {
 
 impl Replicas {
     fn apply(&self, envelope: Envelope) -> Reply {
-        let mut rows = locked(&self.rows);
+        let mut rows = self.rows.lock();
         let (batch, mut replies) =
             namespace::apply(&*rows, &Entry { time: Nanos(1), commands: vec![envelope] })
                 .expect("sound rows");
@@ -62,7 +59,7 @@ impl Replicas {
     }
 
     fn ask(&self, query: &Query) -> Answer {
-        namespace::query(&*locked(&self.rows), query).expect("sound rows")
+        namespace::query(&*self.rows.lock(), query).expect("sound rows")
     }
 
     fn elect(self: &Arc<Self>) -> Arc<LeaseServer> {
@@ -89,7 +86,7 @@ impl Leadership {
 impl MetaService for Leadership {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let reply = self.run(|replicas| replicas.apply(envelope));
-        let stalled_until = *locked(&self.0.stalled_until);
+        let stalled_until = *self.0.stalled_until.lock();
         Box::pin(async move {
             if let Some(until) = stalled_until {
                 tokio::time::sleep_until(until).await;
@@ -146,14 +143,14 @@ impl World {
     }
 
     fn leader(&self) -> Arc<LeaseServer> {
-        Arc::clone(&locked(&self.leader))
+        Arc::clone(&self.leader.lock())
     }
 
     /// An election takes a second and a half.
     async fn change_leader(&self) {
         self.replicas.term.fetch_add(1, Ordering::Relaxed);
         sleep(seconds(1.5)).await;
-        *locked(&self.leader) = self.replicas.elect();
+        *self.leader.lock() = self.replicas.elect();
     }
 
     /// Mounts on the nodes 1 to `N`, which have joined.
@@ -180,7 +177,7 @@ impl World {
 
 impl Mount {
     fn state(&self) -> MutexGuard<'_, MountState> {
-        locked(&self.state)
+        self.state.lock()
     }
 
     fn set(&self, health: Health) {

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leases::{Event, Request, Table, Ticket, Verdict};
 use meta_client::CallError;
 use namespace::Envelope;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use types::{Ino, SessionId, VolumeId};
@@ -74,7 +75,7 @@ impl Volume {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Runs `action` on the table with the current time, and carries out what follows from it.

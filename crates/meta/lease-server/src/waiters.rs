@@ -8,8 +8,9 @@
 //! round trip, and a request for such a file keeps its turn however many others are stuck.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// The most waiting requests of one node.
@@ -46,7 +47,7 @@ impl Waiters {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn add(&self, node: u64, sender: oneshot::Sender<()>) -> Entry {

@@ -3,7 +3,7 @@
 use namespace::Lease;
 use tokio::time::{Instant, sleep};
 
-use super::{FILE, Health, NEIGHBOR, OTHER, World, locked, seconds};
+use super::{FILE, Health, NEIGHBOR, OTHER, World, seconds};
 use crate::{Lateness, Outcome};
 
 #[tokio::test(start_paused = true)]
@@ -159,7 +159,7 @@ async fn a_holder_is_not_fenced_while_the_service_stalls_its_flush() {
         let [holder, waiter] = world.mounts().await;
         holder.lease(FILE, Lease::Write).await;
         holder.set(Health::Stuck);
-        *locked(&world.replicas.stalled_until) = Some(Instant::now() + seconds(30.0));
+        *world.replicas.stalled_until.lock() = Some(Instant::now() + seconds(30.0));
         let flush = async {
             holder.commit_data().await;
             holder.set(Health::Well);

@@ -4,7 +4,7 @@ use namespace::{Answer, Command, Expected, Lease, NewKind, Reply};
 use tokio::time::sleep;
 use types::Ino;
 
-use super::{FILE, Health, NEIGHBOR, OTHER, ROOT, World, locked, seconds};
+use super::{FILE, Health, NEIGHBOR, OTHER, ROOT, World, seconds};
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_waits_for_an_absent_mount_only_at_its_files() {
@@ -127,5 +127,5 @@ async fn a_walk_over_many_files_costs_few_commits_and_its_scope_shrinks_afterwar
 
     world.replicas.order(Command::CloseSession { volume: world.volume, session: walker.info.session });
     assert_eq!(scope(), None);
-    assert_eq!(namespace::check(&*locked(&world.replicas.rows), world.volume, &mut |_| {}), Ok(vec![]));
+    assert_eq!(namespace::check(&*world.replicas.rows.lock(), world.volume, &mut |_| {}), Ok(vec![]));
 }
