@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use daemon::data_dir::{admin_socket, must_be_ours};
+use daemon::data_dir::{admin_socket, check_data_dir};
 use daemon::runtime::on_this_thread;
 use daemon::{admin_client, routes};
 use status::api::Lookup;
@@ -234,7 +234,7 @@ fn find_mount(runtime: &Runtime, data: Option<&Path>, dir: Option<&Path>) -> any
     };
     let servers = match data {
         Some(data) => {
-            must_be_ours(data)?;
+            check_data_dir(data)?;
             vec![data.to_path_buf()]
         }
         None => running().context("cannot search for a running `holdfast up`")?,

@@ -8,7 +8,7 @@ use admin_api::{exact, shell_word, url_part};
 use anyhow::{Context, bail};
 use clap::error::ErrorKind;
 use daemon::admin_client::{self, is_served, read_response, text_of};
-use daemon::data_dir::{admin_socket, must_be_ours};
+use daemon::data_dir::{admin_socket, check_data_dir};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Response};
 use operator::Tunnel;
@@ -50,7 +50,7 @@ impl Server {
 
     /// The server on a data directory.
     pub fn local(data: &Path) -> anyhow::Result<Server> {
-        must_be_ours(data)?;
+        check_data_dir(data)?;
         Ok(Server::Local(data.to_path_buf()))
     }
 

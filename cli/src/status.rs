@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use daemon::data_dir::{admin_socket, lock_holder, must_be_ours};
+use daemon::data_dir::{admin_socket, check_data_dir, lock_holder};
 use daemon::runtime::on_this_thread;
 use daemon::{admin_client, routes, starting};
 use status::admin::{NodeReport, NodeState, PlacementReport};
@@ -66,7 +66,7 @@ enum Status {
 }
 
 async fn ask_text(data: &Path) -> anyhow::Result<Status> {
-    must_be_ours(data)?;
+    check_data_dir(data)?;
     let socket = admin_socket(data);
     let asking = async {
         if let Some(text) = starting::ask(data).await {

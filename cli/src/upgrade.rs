@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::{Context, bail};
-use daemon::data_dir::{holder_socket, must_be_ours, reachable};
+use daemon::data_dir::{check_data_dir, holder_socket, socket_path};
 use holder::{HolderClient, HolderClientError, Role};
 
 use crate::args::ClientWhat;
@@ -14,10 +14,10 @@ use crate::output::print_line;
 /// Returns when the new binary is serving. Fails if the old binary keeps or resumes serving.
 pub fn run(what: &ClientWhat) -> anyhow::Result<ExitCode> {
     let ClientWhat::Upgrade { data, binary } = what;
-    must_be_ours(data)?;
+    check_data_dir(data)?;
     let program = find(binary.as_deref())?;
     let began = Instant::now();
-    let client = HolderClient::connect(&reachable(holder_socket(data)), Role::Standby);
+    let client = HolderClient::connect(&socket_path(holder_socket(data)), Role::Standby);
     let mut client = client.with_context(|| {
         format!(
             "no `holdfast up` is holding the mounts of {}; start it with `holdfast up --data {0}`",

@@ -57,6 +57,6 @@ pub use recovery::KeepArena;
 pub use report::mount_report;
 pub use running::{RunningVolume, StopError};
 pub use shared::open_for_gateway;
-pub use start::{Left, MountOptions, Opened, SessionOptions, StartError, open, recover, resume};
+pub use start::{MountOptions, Opened, RecoveredArena, SessionOptions, StartError, open, recover, resume};
 pub use traffic::TrafficMeter;
 pub use vfs::{DiskReservations, Memory};

@@ -118,10 +118,10 @@ pub struct Mounts {
 }
 
 /// What an earlier engine has accepted and run, once it is found, by the number of its mount.
-pub type Found = BTreeMap<u32, JoinHandle<Result<crate::Left, StartError>>>;
+pub type PendingRecoveries = BTreeMap<u32, JoinHandle<Result<crate::RecoveredArena, StartError>>>;
 
 /// Begins to look into the arenas of a dead engine. Empty if none has served.
-pub fn find_left(link: &Link) -> Found {
+pub fn find_left(link: &Link) -> PendingRecoveries {
     let arena = |(number, _)| Some((number, link.item(number, Name::of_arena())?));
     let find = |(number, arena)| (number, tokio::task::spawn_blocking(move || crate::recover(arena)));
     link.mounts().into_iter().filter_map(arena).map(find).collect()
@@ -134,7 +134,7 @@ impl Mounts {
     /// # Errors
     /// [`StartError::Closed`] if that is so of all. One that cannot go on is given up only where there are others, or
     /// a driver that can make it anew.
-    pub async fn start(common: Common, mut found: Found) -> anyhow::Result<Arc<Mounts>> {
+    pub async fn start(common: Common, mut found: PendingRecoveries) -> anyhow::Result<Arc<Mounts>> {
         let (tell_ended, hear_ended) = mpsc::unbounded_channel();
         let mounts = Mounts {
             common,
@@ -217,7 +217,7 @@ impl Mounts {
         &self,
         number: u32,
         name: &str,
-        left: Option<JoinHandle<Result<crate::Left, StartError>>>,
+        left: Option<JoinHandle<Result<crate::RecoveredArena, StartError>>>,
     ) -> anyhow::Result<(VolumeId, Opened)> {
         let Common { link, service, new_volumes, is_alone, node, .. } = &self.common;
         let left = match left {

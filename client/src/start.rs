@@ -333,22 +333,22 @@ pub(crate) async fn open_session<S, F: Future<Output = Result<S, OpenSessionErro
 }
 
 /// The arena of an engine that died, with its accepted writes and its journal.
-pub struct Left {
+pub struct RecoveredArena {
     arena: Arena,
     recovery: Recovery,
 }
 
 /// Recovers accepted writes and commands from the arena of an engine that died. Blocks.
-pub fn recover(arena: OwnedFd) -> Result<Left, StartError> {
+pub fn recover(arena: OwnedFd) -> Result<RecoveredArena, StartError> {
     let (arena, recovery) = Arena::recover(arena)?;
-    Ok(Left { arena, recovery })
+    Ok(RecoveredArena { arena, recovery })
 }
 
 /// Failover: resumes the session of an engine that died. When the mount is served again it has everything that was accepted, and
 /// each request in flight takes effect once. A shared mount whose session was fenced gets a new one, without its unsynced writes.
 ///
 /// After an error, or a dropped future, the next engine does the same.
-pub async fn resume(mount: MountOptions, left: Left) -> Result<Opened, StartError> {
+pub async fn resume(mount: MountOptions, left: RecoveredArena) -> Result<Opened, StartError> {
     let (arena, options) = (Arc::new(left.arena), &mount.session);
     let Owner { volume, session, epoch } = arena.owner();
     let info = SessionInfo { volume, session, epoch, node: options.node };

@@ -43,7 +43,7 @@ pub type MountsGuard<'a> = RwLockReadGuard<'a, Arc<Mounts>>;
 
 /// Serves requests on the socket in `run` until the process exits.
 pub fn serve(run: &Path, engine: Arc<impl Engine>) -> anyhow::Result<()> {
-    let socket = daemon::data_dir::reachable(run.join(SOCKET));
+    let socket = daemon::data_dir::socket_path(run.join(SOCKET));
     let listener =
         volume_api::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let handler = VolumeHandler { engine, runtime: Handle::current(), busy: Busy::default() };

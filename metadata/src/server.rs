@@ -21,8 +21,8 @@ use std::time::Instant;
 use anyhow::anyhow;
 use clock::{Clock, SystemClock};
 use daemon::certificate::with_certificate;
-use daemon::data_dir::{DataDir, admin_socket, reachable};
-use daemon::http::{self, Live, Pages};
+use daemon::data_dir::{DataDir, admin_socket, socket_path};
+use daemon::http::{self, StatusSnapshot, StatusSource};
 use daemon::member::{EnrollOptions, credentials};
 use daemon::metrics::VolumeUsage;
 use daemon::rejections::Refusals;
@@ -125,7 +125,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         Some(enrollment),
     ));
     let (volume_handler, told) =
-        (Arc::new(VolumeHandler::new(&name)), Arc::new(OnceLock::<Weak<dyn Pages>>::new()));
+        (Arc::new(VolumeHandler::new(&name)), Arc::new(OnceLock::<Weak<dyn StatusSource>>::new()));
     let common = Common {
         who,
         clock,
@@ -157,9 +157,9 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     });
     tokio::spawn(admin::keep_reporting(Arc::downgrade(&pages)));
     joining::start(options, &places, enrolling, &pages);
-    let for_others: Arc<dyn Pages> = pages.clone();
+    let for_others: Arc<dyn StatusSource> = pages.clone();
     let _ = told.set(Arc::downgrade(&for_others)); // set here only
-    let socket = reachable(admin_socket(&options.data));
+    let socket = socket_path(admin_socket(&options.data));
     let servers = http::serve_all(&socket, metrics, pages.clone())?;
     drop(starting);
     if let Some(run) = &options.run {
@@ -300,8 +300,8 @@ impl MetadataPages {
     }
 }
 
-impl Pages for MetadataPages {
-    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>> {
+impl StatusSource for MetadataPages {
+    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<StatusSnapshot>> + Send + '_>> {
         Box::pin(async {
             let (dir, leading) = (self.dir.read().await, self.leading.read().await);
             let identity = dir.identity();
@@ -315,7 +315,7 @@ impl Pages for MetadataPages {
                 let why = why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}"));
                 let refused = self.common.refusals.counts();
                 let report = Report { state, why, data, metadata: Some(metadata), refused, ..process };
-                return Some(Live {
+                return Some(StatusSnapshot {
                     report: with_certificate(report, &self.common.who),
                     operations: Vec::new(),
                 });
@@ -360,7 +360,10 @@ impl Pages for MetadataPages {
                 replication: Some(answers.sites.report().await).filter(|report| !report.sites.is_empty()),
                 ..placed
             };
-            Some(Live { report: with_certificate(report, &self.common.who), operations: Vec::new() })
+            Some(StatusSnapshot {
+                report: with_certificate(report, &self.common.who),
+                operations: Vec::new(),
+            })
         })
     }
 

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use clock::{Clock, SystemClock};
 use daemon::certificate::with_certificate;
-use daemon::data_dir::{DataDir, SetupState, admin_socket, reachable};
-use daemon::http::{self, Live, Pages, QUOTAS_ELSEWHERE};
+use daemon::data_dir::{DataDir, SetupState, admin_socket, socket_path};
+use daemon::http::{self, QUOTAS_ELSEWHERE, StatusSnapshot, StatusSource};
 use daemon::member::{ClusterOptions, Member};
 use daemon::rejections::Refusals;
 use daemon::signals::Signals;
@@ -122,7 +122,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         starts,
         since: began,
     });
-    let socket = reachable(admin_socket(&options.data));
+    let socket = socket_path(admin_socket(&options.data));
     let servers = http::serve_all(&socket, metrics, pages.clone())?;
     drop(starting);
     let (node, took) = (member.name().node.clone(), began.elapsed().as_secs_f64());
@@ -198,8 +198,8 @@ fn elsewhere<T>() -> Result<T, String> {
     Err("this process only serves disks; use the --data directory of `holdfast metadata serve`".to_string())
 }
 
-impl Pages for AgentPages {
-    fn gather(&self) -> Later<'_, Option<Live>> {
+impl StatusSource for AgentPages {
+    fn gather(&self) -> Later<'_, Option<StatusSnapshot>> {
         Box::pin(async {
             let agent = self.agent.read().await;
             let disks = agent.as_ref()?.disk_reports();
@@ -223,7 +223,7 @@ impl Pages for AgentPages {
                 refused: self.refusals.counts(),
                 ..Report::of_process(self.cluster, self.starts, self.since)
             };
-            Some(Live { report: with_certificate(report, &self.who), operations: Vec::new() })
+            Some(StatusSnapshot { report: with_certificate(report, &self.who), operations: Vec::new() })
         })
     }
 

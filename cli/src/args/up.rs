@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
-use daemon::data_dir::{holder_socket, reachable};
+use daemon::data_dir::{holder_socket, socket_path};
 use namespace::{VOLUME_NAME_MAX, is_volume_name};
 use types::{ByteSize, Consistency};
 
@@ -189,7 +189,7 @@ impl UpArgs {
     /// The path of the holder's socket: in the `--run` directory if there is one, otherwise in the data
     /// directory.
     pub fn holder_socket(&self) -> PathBuf {
-        reachable(holder_socket(self.run.as_ref().unwrap_or(&self.data)))
+        socket_path(holder_socket(self.run.as_ref().unwrap_or(&self.data)))
     }
 }
 

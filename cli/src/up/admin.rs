@@ -6,7 +6,7 @@ use anyhow::Context;
 use client::{TrafficMeter, quotas};
 use daemon::api::{Claims, Managed, Manager};
 use daemon::figures;
-use daemon::http::Pages;
+use daemon::http::StatusSource;
 use metadata::backend::{Survey, report as about};
 use status::Report;
 use status::api::Lookup;

@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use client::holder_link::{Link, NO_MOUNT, Name};
 use client::mounts::{is_closed, is_over};
 use client::{unmount, volume_server};
-use daemon::data_dir::{admin_socket, reachable};
+use daemon::data_dir::{admin_socket, socket_path};
 use daemon::routes::CHECKPOINT;
 use daemon::runtime::on_workers;
 use daemon::signals::Signals;
@@ -35,7 +35,7 @@ pub fn serve(args: &UpArgs) -> anyhow::Result<ExitCode> {
     process::ask_for_short_time_slices();
     process::exempt_from_dirty_throttling();
     let runtime = on_workers()?;
-    runtime.block_on(checkpoint(&reachable(admin_socket(&args.data))));
+    runtime.block_on(checkpoint(&socket_path(admin_socket(&args.data))));
     let link = Link::to_holder(&args.holder_socket(), args.run.is_some())?;
     let done = runtime.block_on(serve_until_the_end(args, tuning, &link));
     let done = match done {
@@ -80,7 +80,7 @@ async fn checkpoint(socket: &Path) {
 
 async fn serve_until_the_end(args: &UpArgs, tuning: Tuning, link: &Arc<Link>) -> anyhow::Result<()> {
     let mut signals = Signals::take()?;
-    let socket = reachable(admin_socket(&args.data));
+    let socket = socket_path(admin_socket(&args.data));
     let started = Instant::now();
     let starting = Parts::start(args, tuning, link);
     let parts = match args.is_client() && !link.has_served() {

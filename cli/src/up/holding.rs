@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use client::holder_link::Name;
-use daemon::data_dir::{DataDir, admin_socket, holder_socket, is_in_use, is_ours, reachable};
+use daemon::data_dir::{DataDir, admin_socket, holder_socket, is_in_use, is_ours, socket_path};
 use daemon::startup::bind_metrics;
 use daemon::stdout::notify;
 use holder::{Ended, FdStore, HolderClient, HolderClientError, Options, Role, Start};
@@ -120,7 +120,7 @@ fn join(args: &HolderArgs) -> anyhow::Result<(Start, Vec<(holder::Name, OwnedFd)
             Err(why) => tracing::debug!(%why, "no process is offering the mounts yet"),
         }
         // A standby is quicker than this.
-        if began.elapsed() > SECOND_WITHIN && UnixStream::connect(reachable(admin_socket(data))).is_ok() {
+        if began.elapsed() > SECOND_WITHIN && UnixStream::connect(socket_path(admin_socket(data))).is_ok() {
             return Ok((Start::Adopt(PATIENCE), Vec::new()));
         }
         if began.elapsed() > PATIENCE {

@@ -20,7 +20,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
-use daemon::data_dir::{admin_socket, holder_socket, is_in_use, reachable};
+use daemon::data_dir::{admin_socket, holder_socket, is_in_use, socket_path};
 use daemon::runtime::on_this_thread;
 use daemon::tuning::Tuning;
 use node_agent::disks;
@@ -85,10 +85,10 @@ fn check(args: &UpArgs) -> anyhow::Result<()> {
 
 /// Whether an engine serves the data directory whose holder is dead.
 fn is_without_holder(data: &Path) -> bool {
-    let socket = reachable(holder_socket(data));
+    let socket = socket_path(holder_socket(data));
     is_in_use(data) && holder::HolderClient::connect(&socket, holder::Role::Standby).is_err() && {
         // A process that is still starting has neither socket.
-        std::os::unix::net::UnixStream::connect(reachable(admin_socket(data))).is_ok()
+        std::os::unix::net::UnixStream::connect(socket_path(admin_socket(data))).is_ok()
     }
 }
 

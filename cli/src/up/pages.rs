@@ -10,7 +10,7 @@ use client::OpFigures;
 use client::holder_link::Link;
 use client::volume_server::{Engine, MountsGuard};
 use daemon::certificate::with_certificate;
-use daemon::http::{Live, Pages};
+use daemon::http::{StatusSnapshot, StatusSource};
 use daemon::metrics::VolumeUsage;
 use daemon::stream::Streamed;
 use status::admin::{AdminAnswer, AdminCall};
@@ -66,8 +66,8 @@ impl Engine for LivePages {
     }
 }
 
-impl Pages for LivePages {
-    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>> {
+impl StatusSource for LivePages {
+    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<StatusSnapshot>> + Send + '_>> {
         Box::pin(async {
             let parts = self.parts().await?;
             // Metrics are summed over all mounts of a volume.
@@ -86,7 +86,7 @@ impl Pages for LivePages {
                 Some(credentials) => with_certificate(report, credentials),
                 None => report,
             };
-            Some(Live { report, operations })
+            Some(StatusSnapshot { report, operations })
         })
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use daemon::http::Pages;
+use daemon::http::StatusSource;
 use identity::Credentials;
 use namespace::{Answer, BACKUP_HOLDS_LEVEL, Lookup};
 use remote::Replicas;
@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(250);
 pub(crate) struct Leader {
     pub(crate) who: Arc<Credentials>,
     /// This process, once it answers requests.
-    pub(crate) pages: Arc<OnceLock<Weak<dyn Pages>>>,
+    pub(crate) pages: Arc<OnceLock<Weak<dyn StatusSource>>>,
 }
 
 /// Whether the cluster can protect backups.

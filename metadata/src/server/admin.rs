@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use daemon::api::{Claims, Managed, Manager};
 use daemon::figures;
-use daemon::http::Pages;
+use daemon::http::StatusSource;
 use daemon::stream::Streamed;
 use meta_client::MetaService;
 use remote::{Nodes, Replicas};

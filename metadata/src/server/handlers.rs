@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use admin_api::Failure;
 use admin_api::forward::Forwarded;
 use anyhow::Context;
-use daemon::data_dir::reachable;
-use daemon::http::Pages;
+use daemon::data_dir::socket_path;
+use daemon::http::StatusSource;
 use daemon::rejections::Refusals;
 use identity::Name;
 use meta_client::MetaService;
@@ -25,7 +25,7 @@ use crate::{Caller, FenceError, Fencing, MetaRpcService, Role};
 
 /// Makes volumes for the driver that finds the socket in `run`, for as long as the process lives.
 pub fn serve_socket(run: &Path, volume_handler: Arc<VolumeHandler>) -> anyhow::Result<()> {
-    let socket = reachable(run.join(SOCKET));
+    let socket = socket_path(run.join(SOCKET));
     let listener =
         volume_api::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     volume_api::serve(listener, volume_handler).context("cannot start a thread")
@@ -108,7 +108,7 @@ pub struct RpcHandlers {
     /// Answers operators.
     pub volume_handler: Arc<VolumeHandler>,
     /// Tells operators how the cluster does, once it is there.
-    pub pages: Arc<OnceLock<Weak<dyn Pages>>>,
+    pub pages: Arc<OnceLock<Weak<dyn StatusSource>>>,
     /// Counts peers that are turned away.
     pub refusals: Arc<Refusals>,
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clock::Clock;
 use daemon::data_dir::DataDir;
-use daemon::http::Pages;
+use daemon::http::StatusSource;
 use daemon::registration::register;
 use daemon::rejections::Refusals;
 use daemon::tuning::Tuning;
@@ -80,7 +80,7 @@ pub struct Common {
     /// Handles volume requests.
     pub volume_handler: Arc<VolumeHandler>,
     /// Tells operators how the cluster does, once it is there.
-    pub pages: Arc<OnceLock<Weak<dyn Pages>>>,
+    pub pages: Arc<OnceLock<Weak<dyn StatusSource>>>,
 }
 
 impl Leading {

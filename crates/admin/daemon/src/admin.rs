@@ -6,7 +6,7 @@ use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobState};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::http::Pages;
+use crate::http::StatusSource;
 
 /// How long the route of release 0.1 waits for the job that retires a disk.
 const FAIL_WAIT: Duration = Duration::from_secs(20);
@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(200);
 const AUTHOR_MAX: usize = 64;
 
 /// Answers an encoded [`AdminCall`] with an encoded [`AdminAnswer`]. `pages` is `None` while the process starts or stops.
-pub async fn answer(pages: Option<&dyn Pages>, document: &[u8]) -> String {
+pub async fn answer(pages: Option<&dyn StatusSource>, document: &[u8]) -> String {
     let answer = match (serde_json::from_slice::<AdminCall>(document), pages) {
         (Ok(AdminCall { by, request }), Some(pages)) => {
             let by = by.chars().filter(|c| !c.is_control()).take(AUTHOR_MAX).collect();
@@ -32,7 +32,7 @@ pub async fn answer(pages: Option<&dyn Pages>, document: &[u8]) -> String {
 }
 
 /// Retires a disk for a caller that knows no jobs. `Ok` means that the disk is retired.
-pub(crate) async fn fail_disk(pages: &dyn Pages, disk: Uuid) -> Result<(), String> {
+pub(crate) async fn fail_disk(pages: &dyn StatusSource, disk: Uuid) -> Result<(), String> {
     let call = |request| pages.admin(AdminCall { by: "admin socket".to_string(), request });
     let deadline = Instant::now() + FAIL_WAIT;
     let mut job = match call(AdminRequest::FailDisk { disk, accept_data_loss: false }).await {

@@ -12,7 +12,7 @@ use status::api::{Access, BackupFile, Lookup};
 use status::finding::Finding;
 use status::overview::{Overview, Platform};
 
-use crate::http::{self, NO_METADATA, Pages};
+use crate::http::{self, NO_METADATA, StatusSource};
 use crate::routes::{BACKUP_FILE, BACKUPS, LOOKUP, OVERVIEW, OVERVIEW_OF, SUMMARY};
 use crate::stream::Streamed;
 
@@ -61,7 +61,7 @@ pub trait Manager: Send + Sync {
 }
 
 /// Answers a call if its route is one of a [`Manager`].
-pub(crate) async fn manage(pages: &dyn Pages, call: &Call) -> Result<Option<Reply>, Failure> {
+pub(crate) async fn manage(pages: &dyn StatusSource, call: &Call) -> Result<Option<Reply>, Failure> {
     let manager = || pages.manager().ok_or_else(|| Failure::refused(NO_METADATA));
     let reply = match (&call.method, call.path.as_str()) {
         (&Method::GET, OVERVIEW) => manager()?.overview(Claims::All).await.map(|overview| json(&overview)),
@@ -84,12 +84,12 @@ pub(crate) async fn manage(pages: &dyn Pages, call: &Call) -> Result<Option<Repl
 
 /// The process behind an admin socket.
 pub(crate) struct Local {
-    pages: Arc<dyn Pages>,
+    pages: Arc<dyn StatusSource>,
     data: PathBuf,
 }
 
 impl Local {
-    pub(crate) fn new(pages: Arc<dyn Pages>, socket: Option<&Path>) -> Local {
+    pub(crate) fn new(pages: Arc<dyn StatusSource>, socket: Option<&Path>) -> Local {
         let data = socket.and_then(Path::parent).and_then(|data| data.canonicalize().ok());
         Local { pages, data: data.unwrap_or_else(|| "DIR".into()) }
     }

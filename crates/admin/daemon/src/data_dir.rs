@@ -195,7 +195,7 @@ fn read_identity(path: &Path) -> anyhow::Result<Identity> {
 impl DataDir {
     /// Opens a data directory of ours and locks it. Changes nothing in it but the process id in `LOCK`.
     pub fn open(path: &Path) -> anyhow::Result<DataDir> {
-        must_be_ours(path)?;
+        check_data_dir(path)?;
         let lock = lock(path)?;
         // Read again: the last process that held the lock may have changed it.
         let identity = read_identity(path)?;
@@ -324,7 +324,7 @@ pub fn holder_socket(path: &Path) -> PathBuf {
 
 /// The socket's absolute path, under which the kernel lists it and commands find it. Returns the path unchanged if the
 /// absolute one is too long for a socket address (unix(7)).
-pub fn reachable(socket: PathBuf) -> PathBuf {
+pub fn socket_path(socket: PathBuf) -> PathBuf {
     const NAME_MAX: usize = 107;
     match std::path::absolute(&socket) {
         Ok(absolute) if absolute.as_os_str().len() <= NAME_MAX => absolute,
@@ -333,7 +333,7 @@ pub fn reachable(socket: PathBuf) -> PathBuf {
 }
 
 /// An error unless it is a data directory of ours.
-pub fn must_be_ours(path: &Path) -> anyhow::Result<()> {
+pub fn check_data_dir(path: &Path) -> anyhow::Result<()> {
     match inspect(path)? {
         Found::Ours(_) => Ok(()),
         Found::Blank => {

@@ -41,7 +41,7 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 pub(crate) const NO_METADATA: &str = "this process does not store metadata; use the --data directory of the cluster's `holdfast metadata serve`";
 
 /// What the pages show at one moment.
-pub struct Live {
+pub struct StatusSnapshot {
     /// The status document.
     pub report: Report,
     /// What each volume's mount counted.
@@ -49,9 +49,9 @@ pub struct Live {
 }
 
 /// Where the pages take it from.
-pub trait Pages: Send + Sync + 'static {
+pub trait StatusSource: Send + Sync + 'static {
     /// What they show now; `None` while everything stops.
-    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>>;
+    fn gather(&self) -> Pin<Box<dyn Future<Output = Option<StatusSnapshot>> + Send + '_>>;
 
     /// The further routes of a process that manages volumes.
     fn manager(&self) -> Option<&dyn Manager> {
@@ -109,7 +109,7 @@ pub trait Pages: Send + Sync + 'static {
 pub fn serve_all(
     socket: &Path,
     metrics: Option<std::net::TcpListener>,
-    pages: Arc<dyn Pages>,
+    pages: Arc<dyn StatusSource>,
 ) -> anyhow::Result<Vec<JoinHandle<()>>> {
     let mut servers = vec![tokio::spawn(serve_admin(bind_admin(socket)?, pages.clone()))];
     if let Some(listener) = metrics {
@@ -120,7 +120,7 @@ pub fn serve_all(
 }
 
 /// Serves the public pages on `listener` until dropped.
-pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn Pages>) {
+pub async fn serve_tcp(listener: TcpListener, pages: Arc<dyn StatusSource>) {
     let seats = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         match listener.accept().await {
@@ -171,7 +171,7 @@ pub fn bind_admin(path: &Path) -> anyhow::Result<UnixListener> {
 }
 
 /// Serves all pages on the admin socket until dropped.
-pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn Pages>) {
+pub async fn serve_admin(listener: UnixListener, pages: Arc<dyn StatusSource>) {
     let (seats, address) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), listener.local_addr().ok());
     let api = Api::new(Local::new(pages.clone(), address.as_ref().and_then(|address| address.as_pathname())));
     let accepting = async {
@@ -191,8 +191,12 @@ async fn refused(error: &std::io::Error) {
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
 }
 
-async fn serve<S>(stream: S, pages: Arc<dyn Pages>, api: Option<Arc<Api<Local>>>, seats: Arc<Semaphore>)
-where
+async fn serve<S>(
+    stream: S,
+    pages: Arc<dyn StatusSource>,
+    api: Option<Arc<Api<Local>>>,
+    seats: Arc<Semaphore>,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let handle = move |request| {
@@ -225,7 +229,11 @@ async fn serve_with<S, F>(
 }
 
 /// Answers a request from a connection. Only the admin socket has an `api`.
-async fn respond(request: Request<Incoming>, pages: &dyn Pages, api: Option<Arc<Api<Local>>>) -> Reply {
+async fn respond(
+    request: Request<Incoming>,
+    pages: &dyn StatusSource,
+    api: Option<Arc<Api<Local>>>,
+) -> Reply {
     match (Call::read(request).await, api) {
         (Ok(call), Some(api)) if call.path.starts_with(V1) => api.answer(Local::caller(), call).await,
         (Ok(call), api) => answer(call, pages, api.is_some()).await,
@@ -234,7 +242,7 @@ async fn respond(request: Request<Incoming>, pages: &dyn Pages, api: Option<Arc<
 }
 
 /// Answers a call of a plain route. Without `admin`, only the public ones exist.
-pub async fn answer(call: Call, pages: &dyn Pages, admin: bool) -> Reply {
+pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply {
     if admin && let Some(reply) = manage(pages, &call).await.transpose() {
         return reply.unwrap_or_else(Failure::into_reply);
     }
@@ -338,7 +346,9 @@ pub const QUOTAS_ELSEWHERE: &str = "this process does not manage quotas; use the
 
 #[cfg(test)]
 mod tests {
-    use super::{Live, Page, Pages, QuotaRequest, Report, Streamed, UpState, bind_admin, serve_admin};
+    use super::{
+        Page, QuotaRequest, Report, StatusSnapshot, StatusSource, Streamed, UpState, bind_admin, serve_admin,
+    };
     use crate::admin_client::{self, is_served};
     use crate::fixtures::{blank_report, job};
     use crate::stream::streamed;
@@ -366,11 +376,11 @@ mod tests {
     /// Counts the backups.
     struct Fixed(AtomicU64);
 
-    impl Pages for Fixed {
-        fn gather(&self) -> Pin<Box<dyn Future<Output = Option<Live>> + Send + '_>> {
+    impl StatusSource for Fixed {
+        fn gather(&self) -> Pin<Box<dyn Future<Output = Option<StatusSnapshot>> + Send + '_>> {
             let report =
                 Report { state: UpState::ReadOnly, why: Some("nearly full".into()), ..blank_report() };
-            Box::pin(std::future::ready(Some(Live { report, operations: Vec::new() })))
+            Box::pin(std::future::ready(Some(StatusSnapshot { report, operations: Vec::new() })))
         }
 
         fn handle_quota(

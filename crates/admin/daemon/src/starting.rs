@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::data_dir::{DataDir, reachable};
+use crate::data_dir::{DataDir, socket_path};
 use crate::http::bind_admin;
 
 /// Sends a status document to each caller, until it is dropped.
@@ -66,7 +66,7 @@ pub async fn ask(data: &Path) -> Option<String> {
 }
 
 fn socket(data: &Path) -> PathBuf {
-    reachable(data.join("start.sock"))
+    socket_path(data.join("start.sock"))
 }
 
 #[cfg(test)]

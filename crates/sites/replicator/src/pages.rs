@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use daemon::certificate::with_certificate;
-use daemon::http::{Live, Pages};
+use daemon::http::{StatusSnapshot, StatusSource};
 use daemon::stream::Streamed;
 use one_way::BoxFuture;
 use status::quota::{Page, QuotaRequest};
@@ -21,8 +21,8 @@ pub(crate) struct ReplicatorPages {
     pub(crate) since: Instant,
 }
 
-impl Pages for ReplicatorPages {
-    fn gather(&self) -> BoxFuture<'_, Option<Live>> {
+impl StatusSource for ReplicatorPages {
+    fn gather(&self) -> BoxFuture<'_, Option<StatusSnapshot>> {
         // Readiness must not depend on other sites: a load balancer would keep them away for good.
         let why = match &self.port.routes.borrow().standby_for {
             _ if !self.port.has_metadata() => Some("cannot reach the metadata service".to_owned()),
@@ -37,7 +37,7 @@ impl Pages for ReplicatorPages {
             ..Report::of_process(self.port.who.name().cluster, self.starts, self.since)
         };
         Box::pin(async {
-            Some(Live { report: with_certificate(report, &self.port.who), operations: Vec::new() })
+            Some(StatusSnapshot { report: with_certificate(report, &self.port.who), operations: Vec::new() })
         })
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use clock::SystemClock;
-use daemon::data_dir::{SetupState, admin_socket, reachable};
+use daemon::data_dir::{SetupState, admin_socket, socket_path};
 use daemon::member::{ClusterOptions, Member};
 use daemon::registration::register;
 use daemon::signals::Signals;
@@ -65,7 +65,7 @@ async fn serve(options: &Options) -> anyhow::Result<()> {
     let starting = Starting::announce(&dir, "waiting for the metadata service");
     let port = Port::new(&member);
     let pages = ReplicatorPages { port: Arc::clone(&port), starts: dir.identity().starts, since };
-    http::serve_all(&reachable(admin_socket(&options.data)), metrics, Arc::new(pages))?;
+    http::serve_all(&socket_path(admin_socket(&options.data)), metrics, Arc::new(pages))?;
     member.meet().await?;
     let service = member.service();
     register(&mut dir, service.as_ref()).await?;
