@@ -120,7 +120,7 @@ pub struct WriteBackClient {
     shared: Option<Shared>,
     /// The directory entries that requests had created or removed, or were about to, when the previous engine
     /// died.
-    names_changed: std::sync::Mutex<Vec<(Ino, Vec<u8>)>>,
+    names_changed: parking_lot::Mutex<Vec<(Ino, Vec<u8>)>>,
 }
 
 struct State {
@@ -186,7 +186,7 @@ impl WriteBackClient {
             map_misses: AtomicU64::new(0),
             sender,
             shared: None,
-            names_changed: std::sync::Mutex::default(),
+            names_changed: parking_lot::Mutex::default(),
         }
     }
 

@@ -17,7 +17,7 @@
 //! the journal, suspends caching of its inodes while it runs.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leases::{Acquisition, Holdings};
@@ -25,6 +25,7 @@ use namespace::{
     Answer, Downgrade, LEASES_PER_MESSAGE, Lease, LeaseAction, LeaseRequest, LeaseResponse, Query,
     WHOLE_VOLUME,
 };
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -174,7 +175,7 @@ impl Leases {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn now(&self) -> Duration {

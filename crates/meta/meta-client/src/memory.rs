@@ -1,9 +1,9 @@
 //! A metadata service in memory, for tests: the real state machine, without a log.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use namespace::{Answer, ChangeLog, Command, Cred, Entry, Envelope, MemoryRows, Query, Reply, RowsError};
+use parking_lot::Mutex;
 use types::{Nanos, VolumeId};
 
 use crate::{CallError, MetaFuture, MetaService};
@@ -50,7 +50,7 @@ impl MemoryService {
 
     /// Runs a command outside any session, and returns its reply.
     pub fn run(&self, command: Command) -> Reply {
-        self.state().call(Envelope { slot: None, command }).expect("the service runs")
+        self.state.lock().call(Envelope { slot: None, command }).expect("the service runs")
     }
 
     /// Creates a volume with a size limit in bytes.
@@ -64,33 +64,29 @@ impl MemoryService {
 
     /// How many queries the service has received.
     pub fn reads(&self) -> u64 {
-        self.state().reads
+        self.state.lock().reads
     }
 
     /// Injects these faults into the next calls, one per call.
     pub fn fail_next(&self, faults: impl IntoIterator<Item = Fault>) {
-        self.state().faults.extend(faults);
+        self.state.lock().faults.extend(faults);
     }
 
     /// The answers to the next `count` reads are lost.
     pub fn lose_reads(&self, count: u32) {
-        self.state().lost_reads = count;
+        self.state.lock().lost_reads = count;
     }
 
     /// Restarts a stopped service. All applied commands are kept.
     pub fn start(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.stopped = false;
         state.changes.forget();
     }
 
     /// Makes the service read-only for the reason `why`, or writable again with `None`.
     pub fn refuse(&self, why: Option<String>) {
-        self.state().read_only = why;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().read_only = why;
     }
 }
 
@@ -138,15 +134,15 @@ impl MetaService for MemoryService {
     }
 
     fn call_promised(&self, envelope: Envelope) -> MetaFuture<Reply> {
-        Box::pin(std::future::ready(self.state().call(envelope)))
+        Box::pin(std::future::ready(self.state.lock().call(envelope)))
     }
 
     fn read_only(&self) -> Option<String> {
-        self.state().read_only.clone()
+        self.state.lock().read_only.clone()
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.reads += 1;
         let answer = match (state.stopped, state.lost_reads) {
             (true, _) => Err(CallError::Stopped("stopped".into())),

@@ -9,12 +9,13 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clock::Clock;
 use namespace::{
     Answer, Envelope, LeaseRequest, LeaseResponse, PARTITIONS_MAX, Partitions, Query, Reply, VolumeInfo,
 };
+use parking_lot::Mutex;
 use request_id::{RequestId, warn_limited};
 use tokio::sync::Mutex as AsyncMutex;
 use types::{Ino, VolumeId};
@@ -108,7 +109,7 @@ impl MetaService for Remote {
     }
 
     fn read_only(&self) -> Option<String> {
-        self.0.last_read_only().clone().map(|(_, why)| why)
+        self.0.read_only.lock().clone().map(|(_, why)| why)
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
@@ -223,7 +224,7 @@ impl Inner {
     async fn ask(&self, mut request: Request) -> Result<(u8, Response), CallError> {
         let (volume, mut backoff) = (request.volume(), None::<Backoff>);
         loop {
-            let partition = volume.map_or(0, |volume| locked(&self.partitions).of(volume));
+            let partition = volume.map_or(0, |volume| self.partitions.lock().of(volume));
             let mut turn = None;
             if let Request::Numbered(ticket, _) = &mut request {
                 let last = turn.insert(self.last[usize::from(partition)].lock().await);
@@ -231,7 +232,7 @@ impl Inner {
                 ticket.number = **last;
             }
             match self.ask_in(partition, &request).await? {
-                Response::Elsewhere(partitions) => *locked(&self.partitions) = partitions,
+                Response::Elsewhere(partitions) => *self.partitions.lock() = partitions,
                 response => return Ok((partition, response)),
             }
             drop(turn);
@@ -273,25 +274,17 @@ impl Inner {
         }
     }
 
-    fn last_read_only(&self) -> MutexGuard<'_, Option<(u8, String)>> {
-        locked(&self.read_only)
-    }
-
     fn read_only_partition(&self) -> Option<u8> {
-        self.last_read_only().as_ref().map(|(partition, _)| *partition)
+        self.read_only.lock().as_ref().map(|(partition, _)| *partition)
     }
 
     fn note_read_only(&self, partition: u8, why: Option<String>) {
-        let mut told = self.last_read_only();
+        let mut told = self.read_only.lock();
         match why {
             Some(why) => *told = Some((partition, why)),
             None => drop(told.take_if(|(full, _)| *full == partition)),
         }
     }
-}
-
-fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn wrong(response: &Response) -> CallError {

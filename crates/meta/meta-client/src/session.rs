@@ -15,11 +15,12 @@
 //! - A shared session reserves [`JOURNAL_SLOT`] for its journal batches, so that they never wait for a slot
 //!   behind commands that wait for another mount.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::SystemClock;
 use namespace::{Answer, Command, Envelope, LeaseRequest, LeaseResponse, Query, Reply, SessionInfo, SlotRef};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use types::{Errno, VolumeId};
 
@@ -472,11 +473,11 @@ impl Inner {
     }
 
     fn over(&self) -> MutexGuard<'_, Option<SessionError>> {
-        self.over.lock().unwrap_or_else(PoisonError::into_inner)
+        self.over.lock()
     }
 
     fn slots(&self) -> MutexGuard<'_, SlotTable> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 }
 

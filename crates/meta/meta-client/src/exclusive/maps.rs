@@ -22,10 +22,11 @@ mod pieces;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use budget::Share;
 use namespace::{Answer, Attr, ExtentRow, MapSegment, Reply};
+use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use types::{ExtentId, Ino};
 
@@ -150,11 +151,11 @@ impl Maps {
 
     /// The answer to a query, if all of it is cached. On a shared mount the caller must have checked the lease.
     pub(super) fn lookup(&self, wanted: &MapRange) -> Option<Answer> {
-        let files = read(self.shard(wanted.ino));
+        let files = self.shard(wanted.ino).read();
         let file = files.get(&wanted.ino)?;
         let segments = file.pieces.segments(&wanted.range, wanted.max)?;
         if self.has_outdated.load(Relaxed) {
-            let outdated = read(&self.outdated);
+            let outdated = self.outdated.read();
             let mut rows = segments.iter().filter_map(|segment| segment.data.as_ref());
             if rows.any(|(row, _)| outdated.get(&row.id) == Some(row)) {
                 return None;
@@ -168,14 +169,14 @@ impl Maps {
     }
 
     pub(super) fn contains(&self, ino: Ino) -> bool {
-        read(self.shard(ino)).contains_key(&ino)
+        self.shard(ino).read().contains_key(&ino)
     }
 
     /// What to fetch for a stream at `offset` of a file whose map is partly cached.
     pub(super) fn begin_prefetch(&self, ino: Ino, offset: u64) -> Option<Prefetch> {
-        let mut range = read(self.shard(ino)).get(&ino)?.next_prefetch(ino, offset)?;
+        let mut range = self.shard(ino).read().get(&ino)?.next_prefetch(ino, offset)?;
         // More would evict the segments that other streams are about to use.
-        if lock(&self.share).room() < 8 * u64::from(range.max) * PIECE_BYTES {
+        if self.share.lock().room() < 8 * u64::from(range.max) * PIECE_BYTES {
             range.max /= 2;
         }
         let running = Arc::new(());
@@ -194,11 +195,11 @@ impl Maps {
     /// changed them.
     pub(super) fn begin_fill(&self, ino: Ino, attr: Option<Attr>) -> Fill<'_> {
         let edited = {
-            let pending = lock(&self.pending);
+            let pending = self.pending.lock();
             pending.iter().filter(|(_, edit)| edit.ino == ino).flat_map(|(_, edit)| edit.ranges()).collect()
         };
         let id = self.clock.fetch_add(1, Relaxed) + 1;
-        let mut files = write(self.shard(ino));
+        let mut files = self.shard(ino).write();
         let file = files.entry(ino).or_insert_with(|| {
             self.bytes.fetch_add(FILE_BYTES, Relaxed);
             File::default()
@@ -219,12 +220,12 @@ impl Maps {
                 edit.ranges().for_each(|range| file.pieces.forget(&range));
             }
         });
-        lock(&self.pending).push_back((seq, edit));
+        self.pending.lock().push_back((seq, edit));
     }
 
     /// Applies the reply to the command at `seq`. Call it for each reply, in order.
     pub(super) fn complete(&self, seq: Seq, reply: &Reply) {
-        let Some((_, edit)) = lock(&self.pending).pop_front_if(|(first, _)| *first == seq) else { return };
+        let Some((_, edit)) = self.pending.lock().pop_front_if(|(first, _)| *first == seq) else { return };
         let is_applied = self.update(edit.ino, |file| {
             let keeps_prefix = !edit.touches_first_block() || file.prefix.as_ref().is_some_and(Vec::is_empty);
             if keeps_prefix {
@@ -250,7 +251,7 @@ impl Maps {
 
     pub(super) fn forget_all(&self) {
         for shard in &self.shards {
-            let files = std::mem::take(&mut *write(&shard.0));
+            let files = std::mem::take(&mut *shard.0.write());
             self.bytes.fetch_sub(files.values().map(File::bytes).sum(), Relaxed);
         }
     }
@@ -260,10 +261,10 @@ impl Maps {
     /// There is no index from an extent to its segments, so the segments are removed later, for many rows in
     /// one pass.
     pub(super) fn note_outdated(&self, row: &ExtentRow) {
-        if read(&self.outdated).len() >= OUTDATED_MAX {
+        if self.outdated.read().len() >= OUTDATED_MAX {
             self.sweep(false);
         }
-        let mut outdated = write(&self.outdated);
+        let mut outdated = self.outdated.write();
         outdated.insert(row.id, *row);
         self.has_outdated.store(true, Relaxed);
     }
@@ -279,14 +280,14 @@ impl Maps {
 
     fn sweep(&self, includes_offloaded: bool) {
         let outdated = {
-            let mut outdated = write(&self.outdated);
+            let mut outdated = self.outdated.write();
             self.has_outdated.store(false, Relaxed);
             std::mem::take(&mut *outdated)
         };
         let is_swept =
             |row: &ExtentRow| outdated.get(&row.id) == Some(row) || includes_offloaded && row.is_offloaded();
         for shard in &self.shards {
-            for file in write(&shard.0).values_mut() {
+            for file in shard.0.write().values_mut() {
                 self.account(file, |file| file.pieces.forget_extents(is_swept));
             }
         }
@@ -295,11 +296,11 @@ impl Maps {
     /// If the cache exceeds its budget, evicts the least recently used file maps. The last map is evicted
     /// only as far as needed.
     fn evict(&self) {
-        let mut share = lock(&self.share);
+        let mut share = self.share.lock();
         if self.bytes.load(Relaxed) > share.room() {
             let mut files = Vec::new();
             for shard in &self.shards {
-                files.extend(read(&shard.0).iter().map(|(ino, file)| (file.used.load(Relaxed), *ino)));
+                files.extend(shard.0.read().iter().map(|(ino, file)| (file.used.load(Relaxed), *ino)));
             }
             files.sort_unstable();
             let kept = share.room() / 8 * KEEP_EIGHTHS;
@@ -317,7 +318,7 @@ impl Maps {
 
     /// Changes a file, if it is cached.
     fn update<T>(&self, ino: Ino, change: impl FnOnce(&mut File) -> T) -> Option<T> {
-        write(self.shard(ino)).get_mut(&ino).map(|file| self.account(file, change))
+        self.shard(ino).write().get_mut(&ino).map(|file| self.account(file, change))
     }
 
     fn account<T>(&self, file: &mut File, change: impl FnOnce(&mut File) -> T) -> T {
@@ -329,7 +330,7 @@ impl Maps {
     }
 
     fn remove_if(&self, ino: Ino, condition: impl FnOnce(&File) -> bool) {
-        let mut files = write(self.shard(ino));
+        let mut files = self.shard(ino).write();
         if files.get(&ino).is_some_and(condition)
             && let Some(file) = files.remove(&ino)
         {
@@ -365,16 +366,4 @@ impl Drop for Fill<'_> {
         self.maps.update(self.ino, |file| file.fills.retain(|(id, _)| *id != self.id));
         self.maps.remove_if(self.ino, |file| file.prefix.is_none() && file.fills.is_empty());
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,9 +17,10 @@
 //! The queue is bounded in commands and bytes; beyond that, callers wait for acks.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use namespace::{Command, Content, Expected, JOURNAL_COMMANDS_MAX, Journaled, NewKind, Reply};
+use parking_lot::Mutex;
 use request_id::RequestId;
 use tokio::sync::{Notify, oneshot};
 
@@ -169,7 +170,7 @@ impl Queue {
     /// Appends a command. `seq` must be the next position.
     pub(super) fn push(&self, seq: Seq, unique: u64, journaled: Journaled, waiter: Option<Waiter>) {
         let bytes = weight(&journaled.command);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         assert_eq!(seq, state.first + state.items.len() as u64, "the journal has another order");
         if waiter.is_some() {
             state.wanted = seq;
@@ -191,49 +192,45 @@ impl Queue {
     /// Protects the queued command of the request `unique` from being withdrawn. Returns `false` if there is
     /// no such command.
     pub(super) fn promise(&self, unique: u64) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let item = state.items.iter_mut().find(|item| item.unique == unique);
         item.map(|item| item.promised = true).is_some()
     }
 
     /// The position of the last command that was pushed.
     pub(super) fn last(&self) -> Seq {
-        let state = self.state();
+        let state = self.state.lock();
         state.first + state.items.len() as u64 - 1
     }
 
     /// Whether the queue has reached its limit of commands or bytes.
     pub(super) fn is_full(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.items.len() >= WAITING_MAX || state.bytes >= WAITING_BYTES_MAX
     }
 
     /// The number of queued commands.
     pub(super) fn len(&self) -> usize {
-        self.state().items.len()
+        self.state.lock().items.len()
     }
 
     /// Whether a command waits whose loss an application would notice. Access times do not count, and removed files are released
     /// with the session in any case.
     pub(super) fn has_changes(&self) -> bool {
-        self.state().items.iter().any(|item| {
+        self.state.lock().items.iter().any(|item| {
             let command = &item.journaled.command;
             !matches!(command, Command::Touch { .. } | Command::Unpin { .. } | Command::UnpinAll { .. })
         })
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn advance(&self, change: impl FnOnce(&mut Progress)) {
-        change(&mut self.progress());
+        change(&mut self.progress.lock());
         self.progressed.notify_waiters();
     }
 
     async fn until(&self, is_reached: impl Fn(&Progress) -> bool) -> Progress {
         loop {
-            let (progressed, now) = (self.progressed.notified(), self.progress().clone());
+            let (progressed, now) = (self.progressed.notified(), self.progress.lock().clone());
             if is_reached(&now) {
                 return now;
             }
@@ -242,16 +239,16 @@ impl Queue {
     }
 
     pub(super) fn acked(&self) -> Seq {
-        self.progress().acked
+        self.progress.lock().acked
     }
 
     pub(super) fn over(&self) -> Option<SessionError> {
-        self.progress().over.clone()
+        self.progress.lock().over.clone()
     }
 
     /// Whether the service was read-only when it was last heard from.
     pub(super) fn is_refused(&self) -> bool {
-        self.progress().refusing.is_some()
+        self.progress.lock().refusing.is_some()
     }
 
     /// Records that the service accepts all changes again.
@@ -266,7 +263,7 @@ impl Queue {
     pub(super) async fn drain_for_deletion(&self) -> Result<(), SessionError> {
         let last = self.last();
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.deletion = state.deletion.max(last);
         }
         match self.wait(last).await {
@@ -285,7 +282,7 @@ impl Queue {
         if self.acked() >= seq {
             return Ok(());
         }
-        let refusals = self.progress().refusals;
+        let refusals = self.progress.lock().refusals;
         // Each waiting caller causes one more attempt, even if the service refused the last batch.
         self.want(seq);
         let now = self.until(|now| now.acked >= seq || now.over.is_some() || now.refusals > refusals).await;
@@ -307,7 +304,7 @@ impl Queue {
     /// Waits until the queue has room for another command, or sending fails.
     pub(super) async fn wait_for_room(&self) {
         while self.is_full() {
-            let first = self.state().first;
+            let first = self.state.lock().first;
             if self.wait(first).await.is_err() {
                 return;
             }
@@ -321,7 +318,7 @@ impl Queue {
             return;
         }
         let (first, is_empty) = {
-            let state = self.state();
+            let state = self.state.lock();
             (state.first, state.items.is_empty())
         };
         match is_empty {
@@ -334,7 +331,7 @@ impl Queue {
 
     /// Records that a caller waits for the command at `seq`, and wakes the sender task.
     pub(super) fn want(&self, seq: Seq) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.wanted = state.wanted.max(seq);
         state.note_request(seq);
         drop(state);
@@ -343,14 +340,14 @@ impl Queue {
 
     /// Whether there is something to send, and whether a caller waits for it or a batch is full.
     pub(super) fn due(&self) -> (bool, bool) {
-        let state = self.state();
+        let state = self.state.lock();
         let full = state.items.len() >= JOURNAL_COMMANDS_MAX || state.bytes >= BATCH_BYTES;
         (!state.items.is_empty(), full || state.wanted >= state.first)
     }
 
     /// Returns the next batch, without removing its commands. The queue must not be empty.
     pub(super) fn take(&self) -> Taken {
-        let state = self.state();
+        let state = self.state.lock();
         debug_assert!(!state.items.is_empty(), "a batch has at least one command");
         let (mut commands, mut wanting, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (seq, item) in (state.first..).zip(&state.items) {
@@ -378,7 +375,7 @@ impl Queue {
 
     /// The IDs of the requests that wait for the service, for the log.
     pub(super) fn waiting_requests(&self) -> Vec<RequestId> {
-        self.state().requests.iter().map(|(_, id)| *id).collect()
+        self.state.lock().requests.iter().map(|(_, id)| *id).collect()
     }
 
     /// Removes the commands up to `last`, which are durable, and passes `replies` to their waiting callers.
@@ -386,7 +383,7 @@ impl Queue {
     pub(super) fn ack(&self, last: Seq, replies: Vec<Reply>, read_only: Option<String>) {
         let mut replies = replies.into_iter();
         let mut told = Vec::new();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.sent = None;
         state.requests.retain(|(seq, _)| *seq > last);
         while state.first <= last
@@ -418,7 +415,7 @@ impl Queue {
     /// the journal.
     pub(super) fn refuse(&self, why: &CallError, withdraw: impl Fn(Seq) -> bool) {
         let mut refused = Vec::new();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { items, withdrawn, first, .. } = &mut *state;
         for (seq, item) in (*first..).zip(items) {
             let Some(waiter) = item.waiter.take_if(|_| !item.promised && withdraw(seq)) else { continue };
@@ -442,23 +439,19 @@ impl Queue {
 
     /// Returns the commands that were withdrawn since the last call.
     pub(super) fn take_withdrawn(&self) -> Vec<Withdrawn> {
-        std::mem::take(&mut self.state().withdrawn)
+        std::mem::take(&mut self.state.lock().withdrawn)
     }
 
     /// Ends the queue: no further command will be acked, and all waiting callers get `why`.
     pub(super) fn end(&self, why: &SessionError) {
         let waiters: Vec<Waiter> =
-            self.state().items.iter_mut().filter_map(|item| item.waiter.take()).collect();
+            self.state.lock().items.iter_mut().filter_map(|item| item.waiter.take()).collect();
         self.advance(|progress| {
             progress.over.get_or_insert_with(|| why.clone());
         });
         for waiter in waiters {
             let _ = waiter.send(Err(why.clone()));
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,7 @@
 //! durable, and only then fetches rows. Thus no command has to be predicted again, and the service knows the
 //! extents of all commits before the first query.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use arena::{CommandJournal, FoundCommandJournal, FoundEntry};
 use clock::Clock;
@@ -80,7 +80,7 @@ impl WriteBackClient {
         mount.queue.want(end);
         mount.queue.passed(end).await;
         mount.session.promises(false);
-        *mount.names_changed.lock().unwrap_or_else(PoisonError::into_inner) = names_changed;
+        *mount.names_changed.lock() = names_changed;
         match mount.queue.over() {
             Some(over) => Err(over.into()),
             None => Ok(mount),
@@ -90,7 +90,7 @@ impl WriteBackClient {
     /// The directory entries that the previous engine's requests created or removed, and whose replies the
     /// kernel may not have received. A second call returns nothing.
     pub fn take_names_changed(&self) -> Vec<(Ino, Vec<u8>)> {
-        std::mem::take(&mut *self.names_changed.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.names_changed.lock())
     }
 
     /// See [`SharedSession::inherit_replies`](crate::SharedSession::inherit_replies). An exclusive mount has no earlier session.

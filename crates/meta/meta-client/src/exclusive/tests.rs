@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arena::{Arena, Owner};
@@ -14,6 +14,7 @@ use namespace::{
     Answer, Attr, Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, Journaled, MemoryRows,
     NewKind, Query, Reply, SessionInfo, SetAttr, SlotRef,
 };
+use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 use types::{Dseq, Errno, Ino, Nanos, VolumeId};
 
@@ -95,7 +96,7 @@ impl Slow {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no test panicked")
+        self.state.lock()
     }
 
     fn turns(&self) -> u64 {

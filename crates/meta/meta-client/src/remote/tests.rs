@@ -1,13 +1,14 @@
 //! Mounts over a line that loses messages, and a service that stops and starts.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use arena::{Arena, Owner};
 use clock::SystemClock;
 use futures_util::future::join_all;
 use namespace::{Answer, Command, Cred, Envelope, NewKind, Query, Reply, encode_answer};
+use parking_lot::Mutex;
 use types::{Ino, VolumeId};
 
 use super::{NAMES, Remote, VOLUMES, Wire, WireError, WireFuture};
@@ -74,7 +75,7 @@ struct Line {
 
 impl Line {
     fn with<T>(&self, look: impl FnOnce(&mut Trouble) -> T) -> T {
-        look(&mut self.trouble.lock().expect("no test panicked"))
+        look(&mut self.trouble.lock())
     }
 
     async fn answer(&self, request: &[u8]) -> Response {

@@ -5,10 +5,10 @@
 //! thus take all slots. So only a limited number of commands are sent immediately. Each further command first
 //! asks the service to recall the conflicting leases (to *make way*), which needs no slot.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{Command, InodeUse, LeaseAction, LeaseRequest, LeaseResponse};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ impl MakeWay {
     }
 
     fn refused(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refused.lock()
     }
 }
 

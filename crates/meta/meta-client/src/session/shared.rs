@@ -4,10 +4,11 @@
 //! process that resumes the session therefore runs no request twice.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clock::SystemClock;
 use namespace::{Answer, Command, Envelope, Plain, Query, Reply, SlotUse, slots_of, used_slots};
+use parking_lot::Mutex;
 use types::{Errno, SessionId, VolumeId};
 
 use super::{OpenSessionError, Session, SessionError};
@@ -90,7 +91,7 @@ impl SharedSession {
 
     /// Takes over the results of requests that were run in the mount's previous session, so that they are not run again.
     pub fn inherit_replies(&self, replies: impl IntoIterator<Item = (u64, Reply)>) {
-        self.requests().found.extend(replies);
+        self.requests.lock().found.extend(replies);
     }
 
     /// The session itself, for commands that belong to no request, and for reads.
@@ -114,7 +115,7 @@ impl SharedSession {
         let command = Command::ForRequest { request, command: Plain(Box::new(command)) };
         let (reply, slot) = self.session.call_and_keep(command, took_effect, false).await?;
         if took_effect(&reply)
-            && let Some(older) = self.requests().slots.insert(request, slot)
+            && let Some(older) = self.requests.lock().slots.insert(request, slot)
         {
             self.session.inner.give_back(older);
         }
@@ -123,18 +124,18 @@ impl SharedSession {
 
     /// The result of a request that a previous process ran. `None` if the request still has to run.
     pub fn reply_to(&self, request: u64) -> Option<Reply> {
-        self.requests().found.get(&request).cloned()
+        self.requests.lock().found.get(&request).cloned()
     }
 
     /// The results of all requests that a previous process ran, by request ID.
     pub fn replies(&self) -> HashMap<u64, Reply> {
-        self.requests().found.clone()
+        self.requests.lock().found.clone()
     }
 
     /// Discards the stored result of a request that has been answered, and frees its slot.
     pub fn answered(&self, request: u64) {
         let slot = {
-            let mut requests = self.requests();
+            let mut requests = self.requests.lock();
             requests.found.remove(&request);
             requests.slots.remove(&request)
         };
@@ -146,12 +147,8 @@ impl SharedSession {
     /// Declares that the kernel has resent all requests of the previous process. Frees their stored results,
     /// except those of the `running` requests, which are not answered yet.
     pub fn have_come(&self, running: &[u64]) {
-        let found: Vec<u64> = self.requests().found.keys().copied().collect();
+        let found: Vec<u64> = self.requests.lock().found.keys().copied().collect();
         found.iter().filter(|request| !running.contains(request)).for_each(|request| self.answered(*request));
-    }
-
-    fn requests(&self) -> MutexGuard<'_, Requests> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Sessions over a service that keeps slots as the design says, and loses, delays and refuses on request.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::future::{join_all, poll_immediate};
 use namespace::{Answer, Command, Envelope, Query, Reply, SessionInfo};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use types::{Epoch, Errno, Grant, Ino, SessionId, VolumeId};
 
@@ -58,11 +59,11 @@ impl Fake {
     }
 
     fn fault(&self, faults: impl IntoIterator<Item = Fault>) {
-        self.state.lock().expect("state").faults.extend(faults);
+        self.state.lock().faults.extend(faults);
     }
 
     fn with<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.state.lock().expect("state"))
+        look(&self.state.lock())
     }
 }
 
@@ -101,7 +102,7 @@ impl MetaService for Fake {
         let (state, gate) = (Arc::clone(&self.state), Arc::clone(&self.gate));
         let slot = envelope.slot.map(|slot| slot.slot);
         if let Some(slot) = slot {
-            let mut state = state.lock().expect("state");
+            let mut state = state.lock();
             assert!(!state.in_flight.contains(&slot), "slot {slot} carries two commands");
             state.in_flight.push(slot);
             state.peak = state.peak.max(state.in_flight.len());
@@ -110,7 +111,7 @@ impl MetaService for Fake {
             if slot.is_some() {
                 gate.acquire().await.expect("open").forget();
             }
-            let mut state = state.lock().expect("state");
+            let mut state = state.lock();
             state.in_flight.retain(|busy| Some(*busy) != slot);
             let fault = slot.and_then(|_| state.faults.pop_front());
             match fault {
@@ -230,7 +231,7 @@ async fn waiting_for_a_lost_reply_ends_with_the_session() {
         while fake.with(|state| state.faults.len()) > 995 {
             tokio::task::yield_now().await;
         }
-        fake.state.lock().expect("state").faults.push_front(Fault::Answer(Box::new(Reply::Fenced)));
+        fake.state.lock().faults.push_front(Fault::Answer(Box::new(Reply::Fenced)));
         session.call(grant(2)).await
     };
     let (waited, ended) = tokio::join!(waits, ends);
