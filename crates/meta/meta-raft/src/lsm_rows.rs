@@ -36,9 +36,10 @@ mod staged;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use namespace::{Batch, ChangeLog, Rows, RowsError};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::record::Position;
 use crate::rows::{Applied, RowStore, SyncError};
@@ -115,12 +116,12 @@ impl LsmRows {
     /// Passes all future batches to `observer`, replacing any earlier observer. Installed snapshots are not passed to
     /// it.
     pub fn observe(&self, observer: Observer) {
-        *self.observer.write().unwrap_or_else(PoisonError::into_inner) = Some(observer);
+        *self.observer.write() = Some(observer);
     }
 
     /// Waits until all commits in progress are visible, whether or not an observer saw their batches.
     pub fn settle(&self) {
-        drop(self.observer.write().unwrap_or_else(PoisonError::into_inner));
+        drop(self.observer.write());
     }
 
     /// Passes the batches of all future log entries to `recorder`. Only the first call has an effect.
@@ -130,7 +131,7 @@ impl LsmRows {
 
     /// The volumes that batches have changed since the rows were opened.
     pub fn changes(&self) -> MutexGuard<'_, ChangeLog> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changes.lock()
     }
 
     /// Registers `make_room` to be called at the start of each sync. Only the first call has an effect.
@@ -163,7 +164,7 @@ impl LsmRows {
     }
 
     fn now(&self) -> Arc<Generation> {
-        Arc::clone(&self.now.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.now.read())
     }
 
     fn make_room(&self) -> Room {
@@ -190,7 +191,7 @@ impl RowStore for LsmRows {
             recorder(position.index, &batch);
         }
         // This lock is held until the batch is visible; `settle` relies on that.
-        let observer = self.observer.read().unwrap_or_else(PoisonError::into_inner);
+        let observer = self.observer.read();
         observer.iter().for_each(|observer| observer(&batch));
         let volumes = ChangeLog::volumes_in(&batch);
         self.now().commit(batch, applied)?;
@@ -218,7 +219,7 @@ impl RowStore for LsmRows {
         let number = new.number;
         let switched = self.place.sync_names().and_then(|()| self.place.switch(number));
         switched.map_err(|source| SyncError::Io { path: self.place.folder(number), source })?;
-        let mut now = self.now.write().unwrap_or_else(PoisonError::into_inner);
+        let mut now = self.now.write();
         let old = std::mem::replace(&mut *now, new);
         drop(now);
         self.changes().forget();

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
 use namespace::{Batch, Entry, Reply, Rows, RowsError};
@@ -11,6 +11,7 @@ use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::log::LogShared;
@@ -59,13 +60,13 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn synced(&self) -> Option<Applied> {
-        self.synced.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.synced.lock().clone()
     }
 
     /// Records that the rows are durable up to `applied`. An older position is ignored; it comes from a sync that ran
     /// while a snapshot replaced the rows.
     pub(crate) fn note_synced(&self, applied: Applied) {
-        let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut synced = self.synced.lock();
         if synced.as_ref().is_none_or(|synced| synced.position <= applied.position) {
             *synced = Some(applied);
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::OptionalSend;
@@ -16,6 +16,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft_rt::{AsyncRuntime, Select2};
+use parking_lot::Mutex;
 
 use crate::log::LogShared;
 use crate::machine::Snapshot;
@@ -67,7 +68,7 @@ pub(crate) struct Moved(Arc<Mutex<BTreeMap<u64, Addresses>>>);
 
 impl Moved {
     pub(crate) fn note(&self, id: u64, listed: &str, present: &str) {
-        let mut moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut moved = self.0.lock();
         let replica = moved.entry(id).or_default();
         replica.earlier.insert(listed.to_owned());
         replica.earlier.remove(present);
@@ -76,7 +77,7 @@ impl Moved {
 
     /// Returns the current address of replica `id`, which the log lists at address `listed`.
     fn present(&self, id: u64, listed: &str) -> String {
-        let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let moved = self.0.lock();
         let replica = moved.get(&id).filter(|replica| replica.earlier.contains(listed));
         replica.map_or(listed, |replica| &replica.present).to_owned()
     }

@@ -1,9 +1,10 @@
 //! A row store in memory that loses what was not synced, for simulations.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use namespace::{Batch, Rows, RowsError, Write};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::record::Position;
 use crate::rows::{Applied, Row, RowStore, RowView, Stage, SyncError};
@@ -108,7 +109,7 @@ impl SimRows {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 }
 

@@ -13,11 +13,12 @@
 //! After the last part, the receiver syncs the staged rows and checks their count. Only then does Raft install them,
 //! which replaces all rows atomically. A crash before that leaves the old rows.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use namespace::RowsError;
 use openraft::alias::SnapshotMetaOf;
 use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
 use planted_bugs::Bug;
 
 use crate::members::Members;
@@ -131,11 +132,11 @@ impl<R: RowStore> Receiving<R> {
     }
 
     fn take(&self) -> Option<Incoming<R>> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.now.lock().take()
     }
 
     fn keep(&self, incoming: Incoming<R>) {
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner) = Some(incoming);
+        *self.now.lock() = Some(incoming);
     }
 
     /// Stores a snapshot part. After an error, the sender must restart the transfer.

@@ -1,7 +1,9 @@
 //! The storage backend of the Raft log: its interface, its errors, and an in-memory implementation.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::rows::FormatError;
 
@@ -117,20 +119,20 @@ impl MemoryLog {
 
     /// Returns a copy of all records in the log.
     pub fn records(&self) -> Vec<Recovered> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.records.lock().clone()
     }
 }
 
 impl LogBackend for MemoryLog {
     async fn append(&mut self, records: Vec<(u16, Vec<u8>)>) -> Result<u64, LogError> {
-        let mut all = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.records.lock();
         let lsn = all.last().map_or(0, |last| last.lsn + 4096);
         all.extend(records.into_iter().map(|(kind, body)| Recovered { lsn, kind, body }));
         Ok(lsn)
     }
 
     async fn free_before(&mut self, lsn: u64) -> Result<(), LogError> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner).retain(|record| record.lsn >= lsn);
+        self.records.lock().retain(|record| record.lsn >= lsn);
         Ok(())
     }
 
@@ -143,7 +145,7 @@ impl LogBackend for MemoryLog {
     }
 
     fn used(&self) -> u64 {
-        let all = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.records.lock();
         all.iter().map(|record| record.body.len() as u64).sum()
     }
 

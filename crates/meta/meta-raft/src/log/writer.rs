@@ -1,12 +1,13 @@
 //! Group commit for the Raft log: the single writer task and its queue.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
 use openraft_rt::AsyncRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::recover::Contents;
@@ -102,7 +103,7 @@ impl LogShared {
     }
 
     pub(crate) fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.lock()
     }
 
     /// Waits until the entry at `position` is durable or purged.

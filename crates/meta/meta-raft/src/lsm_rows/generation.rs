@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lsm_tree::compaction::Leveled;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SequenceNumberCounter};
 use namespace::{Batch, Rows, RowsError, Write};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Room, RowsOpenError, check, room};
 use crate::record::Position;
@@ -72,7 +73,7 @@ impl Generation {
         drop(view);
         let Some(mut rows) = Arc::into_inner(rows) else { unreachable!("the view was the only other one") };
         rows.synced = Mutex::new(applied.clone());
-        *rows.batch.get_mut().unwrap_or_else(PoisonError::into_inner) = applied;
+        *rows.batch.get_mut() = applied;
         rows.installed = installed;
         Ok(rows)
     }
@@ -117,7 +118,7 @@ impl Generation {
     }
 
     fn lock(&self) -> MutexGuard<'_, Applied> {
-        self.batch.lock().unwrap_or_else(PoisonError::into_inner)
+        self.batch.lock()
     }
 
     /// The lowest sequence number at which any view reads. Compaction may discard versions that were superseded
@@ -177,7 +178,7 @@ impl Generation {
     /// Makes the committed batches durable and returns the synced position. Calls `make_room` first to learn the free
     /// space.
     pub(super) fn sync(&self, make_room: impl FnOnce() -> Room) -> Result<Applied, SyncError> {
-        let mut failed = self.sync.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.sync.lock();
         if *failed {
             return Err(SyncError::Poisoned);
         }
@@ -186,7 +187,7 @@ impl Generation {
         self.views.end_old();
         let flushed = self.write_tables(make_room()).map_err(|error| self.failed(error))?;
         self.deferred.store(flushed.is_none(), Ordering::Relaxed);
-        let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut synced = self.synced.lock();
         if let Some(applied) = flushed {
             *synced = applied;
         }
@@ -283,7 +284,7 @@ struct OpenView {
 
 impl Views {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), OpenView>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// Counts one sync, and expires the views that have been open for more than `VIEW_SYNCS` syncs.

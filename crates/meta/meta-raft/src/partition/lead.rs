@@ -20,11 +20,12 @@
 //! - A leader without a quorum for `ALONE_MAX` stops reporting itself as the leader, so that clients try other
 //!   replicas.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::members::Members;
@@ -92,7 +93,7 @@ impl Leadership {
     }
 
     fn lock(&self) -> MutexGuard<'_, Lease> {
-        self.lease.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lease.lock()
     }
 
     pub(crate) fn standing(&self) -> watch::Receiver<Standing> {

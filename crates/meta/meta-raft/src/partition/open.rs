@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
 use openraft::{Config, Raft, SnapshotPolicy, StepDownPolicy};
 use openraft_rt::{AsyncRuntime, Select2};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore, mpsc, watch};
 
 use super::answers::{ASKS, Answers, votes_from};

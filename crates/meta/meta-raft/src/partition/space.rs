@@ -1,8 +1,10 @@
 //! The free disk space of replicas. They report it to each other, so that leadership can move to a replica that has
 //! space.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::log::LogShared;
 use crate::message::{Request, Response};
@@ -34,11 +36,11 @@ pub(super) struct OwnSpace(Arc<Mutex<Space>>);
 
 impl OwnSpace {
     pub(super) fn get(&self) -> Space {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     pub(super) fn set(&self, space: Space) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        *self.0.lock() = space;
     }
 
     /// Whether this follower accepts more entries. The log is preallocated, so a replica with a full filesystem

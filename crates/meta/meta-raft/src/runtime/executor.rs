@@ -6,11 +6,12 @@ mod shared;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use clock::SimClock;
+use parking_lot::Mutex;
 
 use shared::{Entered, MAIN, State, machine_time, poll};
 pub(super) use shared::{Shared, current, is_simulated, now, random};
@@ -55,7 +56,13 @@ impl Executor {
             asleep: None,
             closed: false,
         };
-        Executor { shared: Arc::new(Shared { state: Mutex::new(state), tasks: Mutex::default(), simulated }) }
+        Executor {
+            shared: Arc::new(Shared {
+                state: Mutex::new(state),
+                tasks: shared::TasksLock::default(),
+                simulated,
+            }),
+        }
     }
 
     /// Polls `main` and all tasks until `main` completes. Unfinished tasks continue in the next call.

@@ -1,7 +1,8 @@
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use namespace::{Batch, Rows, Write};
+use parking_lot::Mutex;
 
 use super::{MANIFEST_BYTES, RUNS_MAX, Room};
 use crate::lsm_rows::LsmRows;
@@ -34,7 +35,7 @@ impl Store {
         LsmRows::create(&path, LOG).unwrap();
         let (rows, room) = (LsmRows::open(&path, LOG).unwrap(), Arc::new(Mutex::new(Room::Plenty)));
         let told = Arc::clone(&room);
-        rows.before_sync(Box::new(move || *told.lock().unwrap()));
+        rows.before_sync(Box::new(move || *told.lock()));
         Store { rows, room, path, index: 0, _folder: folder }
     }
 
@@ -48,7 +49,7 @@ impl Store {
 
     /// Returns the last durable index.
     fn sync(&self, room: Room) -> u64 {
-        *self.room.lock().unwrap() = room;
+        *self.room.lock() = room;
         self.rows.sync().unwrap().position.map_or(0, |position| position.index)
     }
 

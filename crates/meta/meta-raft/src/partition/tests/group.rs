@@ -1,12 +1,13 @@
 //! Tests of replicated groups, which run on one executor over a network that loses no messages.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::SimClock;
 use namespace::Reply;
 use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
 use types::Nanos;
 
 use super::{Beat, Toy, count, lazy, put, simulate};
@@ -26,8 +27,8 @@ type Slow = Arc<Mutex<Option<&'static str>>>;
 
 impl Peers for Wire {
     fn call(&self, address: &str, request: Vec<u8>) -> PeerFuture {
-        let (to, address) = (self.0.lock().unwrap().get(address).cloned(), address.to_owned());
-        let is_slow = *self.1.lock().unwrap() == Some(address.as_str());
+        let (to, address) = (self.0.lock().get(address).cloned(), address.to_owned());
+        let is_slow = *self.1.lock() == Some(address.as_str());
         Box::pin(async move {
             if is_slow {
                 Rt::sleep(Duration::from_secs(1)).await;
@@ -79,13 +80,13 @@ impl Machine {
         });
         self.host = Some(host);
         let partition = is_open.await.unwrap().unwrap();
-        wire.0.lock().unwrap().insert(self.address.clone(), partition.clone());
+        wire.0.lock().insert(self.address.clone(), partition.clone());
         partition
     }
 
     fn crash(&mut self, wire: &Wire) {
         self.host = None;
-        wire.0.lock().unwrap().remove(&self.address);
+        wire.0.lock().remove(&self.address);
         self.rows = self.rows.crash().0;
     }
 }
@@ -299,10 +300,10 @@ fn a_replica_that_was_let_in_by_a_lost_entry_joins_again() {
         staged.put(rows.map(Result::unwrap).collect()).unwrap();
         fourth.rows.install(staged, applied).unwrap();
         // Disconnect the others at first, so that the replica sees the membership in its rows before it can join.
-        let there = std::mem::take(&mut *wire.0.lock().unwrap());
+        let there = std::mem::take(&mut *wire.0.lock());
         let late = fourth.start(&wire, &ADDRESSES, lazy()).await;
         Rt::sleep(Duration::from_secs(1)).await;
-        wire.0.lock().unwrap().extend(there);
+        wire.0.lock().extend(there);
         until("let in", || all.iter().all(|one| one.replicas().0.nodes.contains_key(&14))).await;
         assert_eq!(write(&all, 7, 2).await, Reply::Left(2));
         until("the same", || late.figures().applied == all[0].figures().applied).await;

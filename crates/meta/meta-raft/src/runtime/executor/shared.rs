@@ -4,13 +4,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
+use std::sync::{Arc, OnceLock, TryLockError};
 use std::task::{Context, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use clock::{Clock, SimClock};
 use inline_poll::Help;
+use parking_lot::{Mutex, MutexGuard};
 
 /// A future that the executor owns.
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -64,11 +65,15 @@ pub(super) struct Running {
 /// Tasks by id.
 pub(super) type Tasks = BTreeMap<u64, Running>;
 
+/// The lock of the tasks. A task that panics poisons it, which reports the panic to the other threads that poll.
+#[expect(clippy::disallowed_types, reason = "relies on poisoning")]
+pub(super) type TasksLock = std::sync::Mutex<Tasks>;
+
 /// The executor state that wakers, timers and helping threads access from any thread.
 pub(in crate::runtime) struct Shared {
     pub(super) state: Mutex<State>,
     /// Held by the thread that polls. Taken before `state`.
-    pub(super) tasks: Mutex<Tasks>,
+    pub(super) tasks: TasksLock,
     pub(super) simulated: Option<SimClock>,
 }
 
@@ -135,7 +140,7 @@ impl State {
 
 impl Shared {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -157,7 +162,7 @@ impl Shared {
     ///
     /// # Panics
     /// If a task panicked on the thread that polled.
-    fn turn(&self) -> Option<MutexGuard<'_, Tasks>> {
+    fn turn(&self) -> Option<std::sync::MutexGuard<'_, Tasks>> {
         match self.tasks.try_lock() {
             Ok(tasks) => Some(tasks),
             Err(TryLockError::WouldBlock) => None,

@@ -1,10 +1,11 @@
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::ThreadId;
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use types::Nanos;
 
@@ -50,10 +51,10 @@ fn trace(seed: u64) -> (Vec<u64>, Duration) {
         }
         drop(send);
         while let Some(got) = receive.recv().await {
-            order.lock().unwrap().push(got);
+            order.lock().push(got);
         }
     });
-    let order = order.lock().unwrap().clone();
+    let order = order.lock().clone();
     (order, clock.elapsed())
 }
 

@@ -168,7 +168,7 @@ fn a_slow_replica_does_not_fill_the_log_of_the_leader() {
         write(&all, 7, 1).await;
         let (first, _) = leader(&all).await;
         let slow = (first + 1) % 3;
-        *wire.1.lock().unwrap() = Some(ADDRESSES[slow]);
+        *wire.1.lock() = Some(ADDRESSES[slow]);
         let began = now();
         for limit in 2..=2_000 {
             write(&all, 7, limit).await;
@@ -176,7 +176,7 @@ fn a_slow_replica_does_not_fill_the_log_of_the_leader() {
         }
         let took = now() - began;
         assert!(took < Duration::from_secs(10), "writers wait for the slow one: {took:?}");
-        *wire.1.lock().unwrap() = None;
+        *wire.1.lock() = None;
         until("the slow one has all", || count(&all[slow].view(), 7) == Ok((2_000, 2_000))).await;
     });
 }
