@@ -48,6 +48,8 @@ pub enum Fault {
     ReadOnly,
     /// It gets an internal error if it reads a blob.
     BrokenBlobs,
+    /// It gets an internal error if it reads an object with one of these files.
+    Broken(&'static [PathBuf]),
     /// It exceeds the quota if it is a PUT, for as long as the object with this file exists.
     FullWhile(&'static Path),
     /// It is denied if it deletes the object with this file.
@@ -246,6 +248,9 @@ impl Shared {
             let fault = fault.filter(|fault| match fault {
                 Fault::ReadOnly => request.method != "GET",
                 Fault::BrokenBlobs => request.reads_blob(&self.objects),
+                Fault::Broken(files) => {
+                    request.method == "GET" && files.iter().any(|file| request.names(file))
+                }
                 Fault::FullWhile(file) => request.method == "PUT" && file.exists(),
                 Fault::Held(file) => request.method == "DELETE" && request.names(file),
                 _ => true,
@@ -261,7 +266,7 @@ impl Shared {
                 (Some(Fault::NoBlobs), _) if request.body.starts_with(b"HFBLOB") => break,
                 (Some(Fault::ReadOnly | Fault::Held(_)), _) => error(403, "AccessDenied"),
                 (Some(Fault::FullWhile(_)), _) => error(403, "QuotaExceeded"),
-                (Some(Fault::BrokenBlobs), _) => error(500, "InternalError"),
+                (Some(Fault::BrokenBlobs | Fault::Broken(_)), _) => error(500, "InternalError"),
                 (Some(Fault::Refused(status, code)), _) => error(status, code),
                 (_, Some(upstream)) => request.forward(upstream)?,
                 (_, None) => request.answer_from(&self.objects)?,

@@ -9,13 +9,13 @@ use anyhow::{Context, ensure};
 use codec::RecoveryKey;
 use random::content;
 use serde_json::Value;
-use tooling::tree;
+use tooling::{shell, tree};
 
 use super::{
     BACKGROUND_MAX, MIB, Test, await_heat, catch_up, garbage, has, holdfast, run_each, with_bucket,
     with_volume, write_synced,
 };
-use crate::harness::s3::{RECOVERY_KEY, S3};
+use crate::harness::s3::{Fault, RECOVERY_KEY, S3};
 use crate::harness::served::{Served, Up, number};
 use crate::harness::wait::{until, until_some};
 use crate::system::{Run, Tally};
@@ -24,6 +24,7 @@ const TESTS: &[Test] = &[
     ("without any one object, a rebuild works or names exactly the lost files", rebuild_without_each),
     ("the leader notices the loss of each object, and replaces what it can", leader_without_each),
     ("fsck finds a lost blob before the leader does", fsck_looks),
+    ("an older recovery point replaces an unreadable one only on request", allow_older),
     ("deleted files make room in a full bucket", garbage::full),
     ("a denied deletion holds up no other", garbage::denied),
 ];
@@ -89,20 +90,22 @@ impl Small {
         self.prefix.join(format!("root/{slot}"))
     }
 
-    /// The objects with metadata that the roots name.
+    /// The number of the recovery point in a root, and the objects with metadata that it names.
+    fn read_root(&self, slot: usize) -> anyhow::Result<(u64, BTreeSet<PathBuf>)> {
+        let key = RecoveryKey::new(RECOVERY_KEY).context("the key")?;
+        let root = key.open("root", fs::read(self.root(slot))?).context("a root does not open")?;
+        let root: Value = serde_json::from_slice(&root)?;
+        let cluster = self.prefix.join(root["cluster"].as_str().context("no cluster")?);
+        let ids =
+            ["base", "changes", "copies"].into_iter().filter_map(|list| root[list].as_array()).flatten();
+        let named = ids.filter_map(Value::as_u64).map(|id| cluster.join(types::ObjectId(id).to_string()));
+        Ok((number(&root, "/cut")?, named.collect()))
+    }
+
+    /// The objects with metadata that any root names.
     fn named(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
-        let (key, mut named) = (RecoveryKey::new(RECOVERY_KEY).context("the key")?, BTreeSet::new());
-        for slot in 0..4 {
-            let root = key.open("root", fs::read(self.root(slot))?).context("a root does not open")?;
-            let root: Value = serde_json::from_slice(&root)?;
-            let cluster = self.prefix.join(root["cluster"].as_str().context("no cluster")?);
-            let ids =
-                ["base", "changes", "copies"].into_iter().filter_map(|list| root[list].as_array()).flatten();
-            named.extend(
-                ids.filter_map(Value::as_u64).map(|id| cluster.join(types::ObjectId(id).to_string())),
-            );
-        }
-        Ok(named)
+        let roots = (0..4).map(|slot| self.read_root(slot)).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(roots.into_iter().flat_map(|(_, named)| named).collect())
     }
 
     /// A rehearsal must list exactly the files with these indexes, and fail only if there are any.
@@ -279,5 +282,21 @@ fn fsck_looks(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     lists(&offline, &[2])?;
     let elsewhere: Vec<String> = store.iter().map(|flag| flag.replace("/prefix", "/other")).collect();
     crate::system::volumes::refused(holdfast(&data, &elsewhere), "does not belong to cluster")?;
+    Ok(())
+}
+
+fn allow_older(dir: &Path, s3: &S3) -> anyhow::Result<()> {
+    let (small, served) = Small::start(dir, s3)?;
+    served.stop()?;
+    let mut roots = (0..4).map(|slot| small.read_root(slot)).collect::<anyhow::Result<Vec<_>>>()?;
+    roots.sort();
+    let only_in_newest: Vec<PathBuf> = roots[3].1.difference(&roots[0].1).cloned().collect();
+    ensure!(!only_in_newest.is_empty(), "all roots name the same objects");
+    s3.set_fault(Some(Fault::Broken(only_in_newest.leak())));
+    crate::system::volumes::refused(holdfast("rebuild --rehearse", &small.flags), "add --allow-older")?;
+    let mut command = Command::new(tree::holdfast());
+    let output = command.args(["rebuild", "--rehearse", "--allow-older"]).args(&small.flags).output()?;
+    let said = shell::printed(&output);
+    ensure!(output.status.success() && said.contains("warning: skipping the recovery point"), "{said}");
     Ok(())
 }

@@ -30,6 +30,7 @@ const TESTS: &[Test] = &[
     ("a blob that cannot be read is listed, and its file returns with it", unreadable_blob),
     ("the bucket restores the metadata of a machine whose disks are intact", intact_disks),
     ("a backup brings deleted files back from the bucket", deleted_files),
+    ("after the restore of an old backup, fsck lists a file whose blob is gone", old_backup),
 ];
 
 /// Runs the tests.
@@ -85,6 +86,7 @@ fn drill(dir: &Path, s3: &S3) -> anyhow::Result<()> {
         await_point(|| live.status())?;
         let status = served.status()?;
         ensure!(status["bucket"]["state"] == "read-only", "{status}");
+        refused(drill.ask("bucket take-over --yes"), "this is a drill")?;
         await_heat(|line| drill.ask(line), "offloaded_bytes", bytes.len())
             .context("the drill keeps no copy")?;
         let said = format!("{:#}", drill.ask("fsck").err().context("the drill has the local file")?);
@@ -170,7 +172,10 @@ fn deleted_files(dir: &Path, s3: &S3) -> anyhow::Result<()> {
 
     let (drill, copy) = beside(&dir.join("drill"), s3)?;
     let words = format!("rebuild --read-only --backup {} --data {}", backup.display(), drill.data.display());
-    holdfast(&words, &s3.flags()?.0)?;
+    let (store, _) = s3.flags()?;
+    let elsewhere: Vec<String> = store.iter().map(|flag| flag.replace("/prefix", "/other")).collect();
+    refused(holdfast(&words, &elsewhere), "check the bucket and the prefix")?;
+    holdfast(&words, &store)?;
     let started = drill.start()?;
     has(&copy.join("file"), &bytes)?;
     started.stop()?;
@@ -181,6 +186,30 @@ fn deleted_files(dir: &Path, s3: &S3) -> anyhow::Result<()> {
     up.fsck()?;
     let served = up.start()?;
     has(&mount.join("file"), &bytes)?;
+    served.stop().map(drop)
+}
+
+fn old_backup(dir: &Path, s3: &S3) -> anyhow::Result<()> {
+    let mut up = with_bucket(dir, s3)?;
+    up.tuning = "bucket_grace_ms=8000".into();
+    let (served, mount) = with_volume(&mut up, "--tier s3-only")?;
+    write_synced(&mount.join("gone"), &content(6, 2 * MIB))?;
+    await_heat(|line| up.ask(line), "offloaded_bytes", 2 * MIB)?;
+    let backup = dir.join("backup");
+    up.ask(&format!("metadata backup {}", backup.display()))?;
+    fs::remove_file(mount.join("gone"))?;
+    until(BACKGROUND_MAX, "the blob deleted", || Ok(s3.blobs()?.is_empty()))?;
+    served.stop()?;
+
+    let said = up.ask(&format!("metadata restore {}", backup.display()))?;
+    ensure!(said.contains("only the bucket can have") && !said.contains("no file is missing"), "{said}");
+    let served = up.start()?;
+    // Nobody has read the file, and no check may call the restore clean meanwhile.
+    until(BACKGROUND_MAX, "the file listed", || match up.ask("fsck") {
+        Ok(said) => anyhow::bail!("fsck has found nothing: {said}"),
+        Err(said) => Ok(format!("{said:#}").contains("damaged: volume data: /gone")),
+    })?;
+    ensure!(fs::read(mount.join("gone")).is_err(), "the file can be read");
     served.stop().map(drop)
 }
 
