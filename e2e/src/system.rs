@@ -51,11 +51,19 @@ pub mod volumes;
 pub mod ways;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use anyhow::Context;
 pub use real_work::make_tree;
 pub use tooling::tally::Tally;
 
 use crate::harness::scratch;
+
+/// The time in an environment variable, or `default` seconds if it is not set.
+fn seconds_in(variable: &str, default: u64) -> anyhow::Result<Duration> {
+    let seconds = std::env::var(variable).map_or(Ok(default), |text| text.parse());
+    Ok(Duration::from_secs(seconds.with_context(|| format!("{variable} must be a number of seconds"))?))
+}
 
 /// The settings of a test run.
 pub struct Run {

@@ -20,7 +20,7 @@ use crate::harness::cluster::{Lab, Shape};
 use crate::harness::s3::{self, S3};
 use crate::system::shared::nodes::target;
 use crate::system::snapshots::cluster::{ask, mount};
-use crate::system::{Run, Tally};
+use crate::system::{Run, Tally, seconds_in};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
 
@@ -28,14 +28,9 @@ const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
 const INLINE: usize = 1_000;
 const LARGE: (u64, usize) = (16, 8_000);
 
-fn setting(name: &str, default: u64) -> anyhow::Result<Duration> {
-    let seconds = std::env::var(name).map_or(Ok(default), |text| text.parse());
-    Ok(Duration::from_secs(seconds.with_context(|| format!("{name} is a number of seconds"))?))
-}
-
 /// Runs the test.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let (duration, rpo) = (setting("HOLDFAST_LOAD_SECONDS", 20)?, setting("HOLDFAST_LOAD_RPO", 10)?);
+    let (duration, rpo) = (seconds_in("HOLDFAST_LOAD_SECONDS", 20)?, seconds_in("HOLDFAST_LOAD_RPO", 10)?);
     let (dir, address) = (run.scratch("bucket-load")?, SocketAddr::from((SERVER, 9_000)));
     let (store, key) = s3::flags(&dir.join("s3"), address)?;
     let rebuild = [store.clone(), vec![key]].concat();

@@ -11,7 +11,7 @@ use tooling::tree;
 
 use super::two_way::{check_equal, conflicts, shell};
 use crate::harness::sites::{Options, Site, Sites, poll};
-use crate::system::{Run, Tally};
+use crate::system::{Run, Tally, seconds_in};
 
 const WORK: &str = "cd /mnt/docs; exec python3 /run/work.py";
 
@@ -25,14 +25,11 @@ const SET_UP: &str = "mkdir -p texts backups mirrors uploads Maildir/{tmp,new,cu
 
 /// Runs the suite.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let seconds = match std::env::var("HOLDFAST_LOAD_SECONDS") {
-        Ok(text) => text.parse().context("parse HOLDFAST_LOAD_SECONDS")?,
-        Err(_) => run.size(30, 30, 600),
-    };
+    let duration = seconds_in("HOLDFAST_LOAD_SECONDS", run.size(30, 30, 600))?;
     let sites = Sites::start(&run.scratch("sites")?, &tree::holdfast(), Options::default())?;
     set_up(&sites)?;
     tally.test("sites", "real programs at both sites lose nothing while the link comes and goes", || {
-        let log = work(&sites, run.seed, Duration::from_secs(seconds));
+        let log = work(&sites, run.seed, duration);
         log.and_then(|log| check(&sites, &log)).with_context(|| format!("with seed {}", run.seed))
     });
     Ok(())
