@@ -1,8 +1,8 @@
 //! Allows one attach, detach or delete of a volume at a time.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use types::VolumeId;
 use volume_api::{Kind, Refusal, Request};
 
@@ -23,7 +23,7 @@ impl Busy {
             | Request::Delete { volume } => VolumeId(*volume),
             _ => return Ok(None),
         };
-        match self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(volume) {
+        match self.0.lock().insert(volume) {
             true => Ok(Some(Turn(self, volume))),
             false => Err(Refusal::new(
                 Kind::Later,
@@ -35,6 +35,6 @@ impl Busy {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }

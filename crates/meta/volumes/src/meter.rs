@@ -4,11 +4,12 @@
 //! of the volumes that have changed instead, in a small share of its time.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use meta_client::{MetaService, VolumeWatch};
 use namespace::{Answer, ExtentRow, PlacementAnswer, PlacementQuery, Query, VolumeInfo};
+use parking_lot::Mutex;
 use status::volume::DataSize;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -56,12 +57,12 @@ impl Meter {
 
     /// The figures of a volume at the last pass.
     pub fn of(&self, volume: VolumeId) -> Option<DataSize> {
-        self.sizes().as_ref()?.get(&volume).copied()
+        self.sizes.lock().as_ref()?.get(&volume).copied()
     }
 
     /// The sums over all volumes, including those in the trash; `None` before the first pass has ended.
     pub fn total(&self) -> Option<DataSize> {
-        let sizes = self.sizes();
+        let sizes = self.sizes.lock();
         let sizes = sizes.as_ref()?;
         Some(DataSize {
             logical_bytes: sizes.values().map(|size| size.logical_bytes).sum(),
@@ -70,7 +71,7 @@ impl Meter {
     }
 
     fn record(&self, measured: Measured) {
-        let mut sizes = self.sizes();
+        let mut sizes = self.sizes.lock();
         let sizes = sizes.get_or_insert_default();
         for (volume, size) in measured {
             match size {
@@ -78,10 +79,6 @@ impl Meter {
                 None => sizes.remove(&volume),
             };
         }
-    }
-
-    fn sizes(&self) -> MutexGuard<'_, Option<HashMap<VolumeId, DataSize>>> {
-        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! What the leader does by itself: it takes scheduled snapshots, empties the trash, flattens clones, and measures what snapshots hold.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use meta_client::MetaService;
 use namespace::{SnapshotChange, SnapshotId};
+use parking_lot::{Mutex, MutexGuard};
 use status::snapshot::SnapshotSummary;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -59,7 +60,7 @@ struct State {
 
 impl Figures {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
