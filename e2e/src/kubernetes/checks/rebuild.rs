@@ -1,19 +1,24 @@
-//! A mirrored claim under load loses all disks and metadata, and comes back from the bucket by the commands of the manual.
+//! A mirrored claim under load gets a new recovery key, loses all disks and metadata, and comes back from the bucket. Both
+//! procedures use the commands of the manual.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use tooling::tree;
+use tooling::{shell, tree};
 
 use super::ours::{self, Part};
 use super::restore::{commands, follow, procedure, wait_clean};
 use super::{Outcome, loads};
 use crate::harness::s3::{ACCESS_KEY, BUCKET, RECOVERY_KEY, S3, SECRET_KEY};
+use crate::harness::wait;
 use crate::kubernetes::cluster::Cluster;
 use crate::kubernetes::{NAMESPACE, release};
 
 const MANUAL: &str = "docs/operate/rebuild.md";
+const KEY_MANUAL: &str = "docs/operate/bucket-owner.md";
 
 /// On the nodes' gateway in an IPv4 lab.
 const SERVER: &str = "10.99.0.1:9000";
@@ -76,12 +81,18 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         r#"--patch={"spec": {"tier": "mirror"}}"#,
     ])?;
     wait_for("--for=jsonpath={.status.tier}=mirror", "volumes.holdfast.io")?;
+    change_key(cluster, &dir).context(KEY_MANUAL)?;
+    wait::until(DEADLINE, "was the volume covered", || {
+        let bucket = &ours::status(cluster, Part::Metadata)?["bucket"];
+        Ok(bucket["state"] == "current" && bucket["syncing"][0].is_null() && bucket["blobs"] != 0)
+    })?;
+    // Longer than the objective, so that only recovery points that were made under the load can meet it.
     std::thread::sleep(Duration::from_secs(70));
     let replicas = ours::pods(cluster, Part::Metadata)?;
     let erased: u64 = pods[0].ask("date +%s")?.trim().parse()?;
     let erase = "rm -rf /var/lib/holdfast/agent/* /var/lib/holdfast/metadata*/*";
     for node in 1..=replicas.len() {
-        tooling::shell::read(std::process::Command::new(lab.dir().join("bin/on-node")).args([
+        shell::read(Command::new(lab.dir().join("bin/on-node")).args([
             &node.to_string(),
             "sh",
             "-c",
@@ -113,7 +124,9 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         restore.lines().filter(|line| !line.contains("--for=condition=Ready") && !line.contains(" attach "));
     let script: Vec<&str> =
         kept.map(|line| if line.starts_with("command=") { &step } else { line }).collect();
-    println!("{}", follow(cluster, &dir, &script.join("\n")).context(MANUAL)?);
+    let printed = follow(cluster, &dir, &script.join("\n")).context(MANUAL)?;
+    println!("{printed}");
+    ensure!(printed.contains("rebuilt cluster"), "the rebuild has failed");
     ours::wait_replicas(cluster, replicas.len())?;
     cluster.wait(
         DEADLINE,
@@ -130,4 +143,60 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     wait_for("--for=condition=RecoveryPointCurrent", "clusters.holdfast.io")?;
     fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
     Ok(Outcome::Passed)
+}
+
+/// Follows the manual's change of the recovery key. `dir` has the files of the S3 endpoint.
+fn change_key(cluster: &Cluster, dir: &Path) -> anyhow::Result<()> {
+    let manual = commands(KEY_MANUAL, "Change the recovery key")?;
+    let line = |part: &str| {
+        manual
+            .lines()
+            .find(|line| line.contains(part))
+            .with_context(|| format!("no command contains {part:?}"))
+    };
+    follow(cluster, dir, line("> new.key")?)?;
+    follow(cluster, dir, line("patch secret")?)?;
+    let replicas = ours::pods(cluster, Part::Metadata)?;
+    for old in &replicas {
+        follow(
+            cluster,
+            dir,
+            &line("delete pod holdfast-metadata-0")?.replace("holdfast-metadata-0", &old.name),
+        )?;
+        wait::until(DEADLINE, &format!("was there a new pod {}", old.name), || {
+            Ok(ours::pods(cluster, Part::Metadata)?
+                .iter()
+                .any(|pod| pod.name == old.name && pod.id != old.id))
+        })?;
+        ours::wait_replicas(cluster, replicas.len())?;
+        let list = line("metadata replicas")?;
+        wait::until(DEADLINE, "did the plugin list the replicas", || Ok(follow(cluster, dir, list).is_ok()))?;
+    }
+    wait::until(DEADLINE, "was the new key refused", || {
+        let bucket = &ours::status(cluster, Part::Metadata)?["bucket"];
+        Ok(bucket["state"] == "refused"
+            && bucket["error"].as_str().is_some_and(|why| why.contains("change-key")))
+    })?;
+    println!("{}", follow(cluster, dir, &format!("{} --yes", line("kubectl holdfast bucket change-key")?))?);
+
+    // The lab's endpoint cannot be reached from here, so a second one on loopback serves the same files.
+    let local = S3::start(dir, false)?;
+    let (store, old_key) = local.flags()?;
+    // The lab's plugin is a link to the program under test.
+    let program = fs::canonicalize(cluster.kubeconfig().with_file_name("bin").join("kubectl-holdfast"))?;
+    let rehearse = |key: &str| {
+        let output = Command::new(&program).args(["rebuild", "--rehearse", key]).args(&store).output()?;
+        anyhow::Ok((output.status.success(), shell::printed(&output)))
+    };
+    let (new_key, mut said) = (format!("--recovery-key={}", dir.join("new.key").display()), String::new());
+    let waited = wait::until(DEADLINE, "did a rehearsal with the new key succeed without a warning", || {
+        std::thread::sleep(Duration::from_secs(2));
+        let (has_succeeded, printed) = rehearse(&new_key)?;
+        said = printed;
+        Ok(has_succeeded && !said.contains("warning"))
+    });
+    waited.with_context(|| said)?;
+    let (_, said) = rehearse(&old_key)?;
+    ensure!(said.contains("no recovery point opens with this recovery key"), "with the old key: {said}");
+    Ok(())
 }
