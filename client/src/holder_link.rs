@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use fuse_mount::{Agreed, Look, MountPoint};
+use fuse_mount::{MountPoint, MountState, NegotiatedInit};
 use holder::{HolderClient, HolderClientError, Item, Role, StoredMount};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -126,7 +126,7 @@ impl Link {
         &self,
         volume: &str,
         place: MountPoint,
-        agreed: Agreed,
+        agreed: NegotiatedInit,
         device: BorrowedFd<'_>,
     ) -> io::Result<u32> {
         let mut state = self.state.lock();
@@ -347,5 +347,5 @@ impl Link {
 
 /// If the mount table cannot be read, it may be.
 fn is_there(mount: &StoredMount) -> bool {
-    !matches!(mount.place.look(), Ok(Look::Gone))
+    !matches!(mount.place.look(), Ok(MountState::Gone))
 }

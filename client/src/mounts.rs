@@ -383,7 +383,7 @@ impl Mounts {
         self: &Arc<Self>,
         volume: VolumeId,
         name: &str,
-        begun: fuse_mount::Begun,
+        begun: fuse_mount::NewMount,
     ) -> anyhow::Result<()> {
         let link = &self.common.link;
         let number = link

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use fuse_mount::{Begun, MountPoint, Way};
+use fuse_mount::{MountMethod, MountPoint, NewMount};
 use tokio::runtime::Handle;
 use tokio::sync::RwLockReadGuard;
 use types::VolumeId;
@@ -81,7 +81,7 @@ impl<E: Engine> VolumeHandler<E> {
                 let device = device.ok_or_else(|| {
                     Refusal::new(Kind::Invalid, "the attach request did not include a FUSE file descriptor")
                 })?;
-                let place = MountPoint { dir, way: Way::Privileged, dev, id: mount };
+                let place = MountPoint { dir, way: MountMethod::Privileged, dev, id: mount };
                 attach(guard, VolumeId(volume), place, device, is_shared).await
             }
             Request::Keys { volume, keys } => {
@@ -150,7 +150,7 @@ async fn attach(
     let begun = tokio::task::spawn_blocking(move || {
         let features = fuse_mount::Features { is_shared, passthrough };
         let agreed = fuse_mount::shake_hands_as(std::os::fd::AsFd::as_fd(&device), features)?;
-        Ok(Begun { device, place, agreed })
+        Ok(NewMount { device, place, agreed })
     });
     let begun = begun.await.map_err(failed)?.map_err(|error: fuse_mount::InitError| failed(error))?;
     let name = String::from_utf8_lossy(&info.name).into_owned();

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use fuse_mount::{MountError, Row, Way, is_dead};
+use fuse_mount::{MountError, MountMethod, Row, is_dead};
 use tonic::{Code, Status};
 use volume_api::{AskError, Kind, Request};
 
@@ -139,8 +139,12 @@ pub fn clear_dead(kubelet: &KubeletDir) -> Result<(), Status> {
         if !is_dead(&row.dir) {
             continue;
         }
-        let place =
-            fuse_mount::MountPoint { dir: row.dir.clone(), way: Way::Privileged, dev: row.dev, id: row.id };
+        let place = fuse_mount::MountPoint {
+            dir: row.dir.clone(),
+            way: MountMethod::Privileged,
+            dev: row.dev,
+            id: row.id,
+        };
         match place.detach() {
             Ok(()) => tracing::info!(dir = %row.dir.display(), "detached a mount that was never served"),
             Err(error) => {

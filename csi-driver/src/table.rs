@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fuse_mount::{Row, Way, rows};
+use fuse_mount::{MountMethod, Row, rows};
 use tonic::Status;
 
 /// The most mounts on top of each other that are unmounted.
@@ -37,7 +37,8 @@ pub fn elsewhere(row: &Row) -> Result<Option<Row>, Status> {
 /// Ends the connection of our mount on `path`, and with it that of its bind mounts in pods.
 pub fn abort(path: &Path) -> Result<(), Status> {
     let Some(row) = ours(path)? else { return Ok(()) };
-    let place = fuse_mount::MountPoint { dir: row.dir, way: Way::Privileged, dev: row.dev, id: row.id };
+    let place =
+        fuse_mount::MountPoint { dir: row.dir, way: MountMethod::Privileged, dev: row.dev, id: row.id };
     place
         .abort()
         .map_err(|error| Status::internal(format!("cannot abort the mount on {}: {error}", path.display())))
@@ -48,7 +49,8 @@ pub fn abort(path: &Path) -> Result<(), Status> {
 pub fn take_away(path: &Path) -> Result<(), Status> {
     for _ in 0..STACKED_MAX {
         let Some(row) = ours(path)? else { return Ok(()) };
-        let place = fuse_mount::MountPoint { dir: row.dir, way: Way::Privileged, dev: row.dev, id: row.id };
+        let place =
+            fuse_mount::MountPoint { dir: row.dir, way: MountMethod::Privileged, dev: row.dev, id: row.id };
         place
             .unmount(true)
             .map_err(|error| Status::internal(format!("cannot unmount {}: {error}", path.display())))?;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use inline_poll::Helped;
+use inline_poll::InlinePolled;
 use store::{CloseError, Driver};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::oneshot;
@@ -30,7 +30,7 @@ impl Driving {
                     biased;
                     // The sender was dropped.
                     _ = stopped => None,
-                    end = Helped::new(driver.run()) => Some(end),
+                    end = InlinePolled::new(driver.run()) => Some(end),
                 }
             });
             if let Some(end) = end {

@@ -9,9 +9,9 @@
 //! After [`wait_here`], short operations on real disks run synchronously in the calling thread. Inside a scope, so does a
 //! flush, and a short write runs when its future is first polled.
 
-mod helped;
+mod polled;
 
-pub use helped::Helped;
+pub use polled::InlinePolled;
 
 use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;

@@ -9,7 +9,7 @@ use std::thread::{self, ThreadId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{Helped, Scope, before_waiting, leave, waits_here};
+use crate::{InlinePolled, Scope, before_waiting, leave, waits_here};
 
 /// Counts how often the owner of a future was woken.
 #[derive(Default)]
@@ -46,7 +46,7 @@ async fn answer(mut queue: mpsc::UnboundedReceiver<Note>) -> u64 {
 #[test]
 fn what_is_woken_in_a_scope_is_done_there_and_its_owner_sleeps_on() {
     let (send, queue) = mpsc::unbounded_channel();
-    let (owner, mut task) = (Arc::new(Owner::default()), Helped::new(answer(queue)));
+    let (owner, mut task) = (Arc::new(Owner::default()), InlinePolled::new(answer(queue)));
     assert!(owner.poll(&mut task).is_pending());
     {
         let scope = Scope::enter();
@@ -68,7 +68,7 @@ fn what_is_woken_in_a_scope_is_done_there_and_its_owner_sleeps_on() {
 #[test]
 fn what_is_not_done_in_a_scope_is_woken_at_its_end() {
     let (send, queue) = mpsc::unbounded_channel();
-    let (owner, mut task) = (Arc::new(Owner::default()), Helped::new(answer(queue)));
+    let (owner, mut task) = (Arc::new(Owner::default()), InlinePolled::new(answer(queue)));
     assert!(owner.poll(&mut task).is_pending());
     let (told, mut heard) = oneshot::channel();
     let scope = Scope::enter();
@@ -83,7 +83,7 @@ fn what_is_not_done_in_a_scope_is_woken_at_its_end() {
 fn of_two_that_are_woken_one_goes_on_elsewhere() {
     let mut tasks = [0, 1].map(|_| {
         let (send, queue) = mpsc::unbounded_channel();
-        let (owner, mut task) = (Arc::new(Owner::default()), Helped::new(answer(queue)));
+        let (owner, mut task) = (Arc::new(Owner::default()), InlinePolled::new(answer(queue)));
         assert!(owner.poll(&mut task).is_pending());
         (send, owner, task)
     });
@@ -103,7 +103,7 @@ fn of_two_that_are_woken_one_goes_on_elsewhere() {
 #[test]
 fn without_a_scope_nothing_is_left() {
     let (send, queue) = mpsc::unbounded_channel();
-    let (owner, mut task) = (Arc::new(Owner::default()), Helped::new(answer(queue)));
+    let (owner, mut task) = (Arc::new(Owner::default()), InlinePolled::new(answer(queue)));
     assert!(owner.poll(&mut task).is_pending());
     let (told, _heard) = oneshot::channel();
     send.send((1, told)).expect("it is there");
@@ -130,7 +130,7 @@ fn a_dropped_future_is_gone_although_it_can_still_be_woken() {
     let dropped = Arc::new(AtomicUsize::new(0));
     let (kept, of_task) = (Arc::new(Mutex::new(None::<Waker>)), Tell(Arc::clone(&dropped)));
     let keep = Arc::clone(&kept);
-    let mut task = Helped::new(async move {
+    let mut task = InlinePolled::new(async move {
         let _of_task = of_task;
         std::future::poll_fn(|cx| {
             *keep.lock() = Some(cx.waker().clone());
@@ -150,7 +150,7 @@ fn a_dropped_future_is_gone_although_it_can_still_be_woken() {
 #[test]
 fn before_a_thread_waits_what_it_owes_goes_on_elsewhere() {
     let (send, queue) = mpsc::unbounded_channel();
-    let (owner, mut task) = (Arc::new(Owner::default()), Helped::new(answer(queue)));
+    let (owner, mut task) = (Arc::new(Owner::default()), InlinePolled::new(answer(queue)));
     assert!(owner.poll(&mut task).is_pending());
     before_waiting();
     let scope = Scope::enter();
@@ -165,7 +165,7 @@ fn before_a_thread_waits_what_it_owes_goes_on_elsewhere() {
 
 #[test]
 fn what_never_rests_is_left_to_its_owner() {
-    let mut task = Helped::new(std::future::poll_fn(|cx| {
+    let mut task = InlinePolled::new(std::future::poll_fn(|cx| {
         cx.waker().wake_by_ref();
         Poll::<()>::Pending
     }));
@@ -184,7 +184,7 @@ fn what_never_rests_is_left_to_its_owner() {
 fn the_owner_sees_a_panic_in_a_helping_thread() {
     let (send, mut queue) = mpsc::unbounded_channel::<()>();
     let owner = Arc::new(Owner::default());
-    let mut task = Helped::new(async move {
+    let mut task = InlinePolled::new(async move {
         queue.recv().await;
         panic!("on purpose");
     });
@@ -206,7 +206,7 @@ fn no_thread_waits_for_ever() {
     const CALLS: u64 = 5_000;
     let (send, queue) = mpsc::unbounded_channel();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
-    let task = runtime.spawn(Helped::new(answer(queue)));
+    let task = runtime.spawn(InlinePolled::new(answer(queue)));
     let (tell, helped) = channel();
     let callers: Vec<_> = (0..CALLERS)
         .map(|caller| {

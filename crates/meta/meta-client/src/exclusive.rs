@@ -64,7 +64,7 @@ use std::sync::atomic::AtomicU64;
 use arena::CommandJournal;
 use budget::Budget;
 use clock::Clock;
-use inline_poll::Helped;
+use inline_poll::InlinePolled;
 use namespace::{Answer, Batch, Command, Expected, Journaled, Reply, RowsError, SessionInfo, SlotRef};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tokio::task::JoinHandle;
@@ -173,7 +173,7 @@ impl WriteBackClient {
             Arc::clone(&maps),
             Arc::clone(&clock),
         );
-        let sender = tokio::spawn(Helped::new(sender));
+        let sender = tokio::spawn(InlinePolled::new(sender));
         let cache = Cache::new(options.budget.join(), Arc::clone(&maps));
         let state = Mutex::new(State { cache, last, unknown: 0, reserved: 0..0 });
         WriteBackClient {

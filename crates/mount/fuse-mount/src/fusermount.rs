@@ -78,7 +78,7 @@ fn said(output: &Output) -> String {
 #[cfg(test)]
 mod tests {
     use super::{mount, unmount};
-    use crate::place::Way;
+    use crate::place::MountMethod;
     use crate::{point, rows};
 
     #[test]
@@ -93,7 +93,7 @@ mod tests {
         let row = rows().expect("the table").into_iter().find(|row| row.dir == dir).expect("our row");
         assert_eq!((row.fstype.as_str(), row.source.as_str()), ("fuse.holdfast", "holdfast:a,b\\c"));
         drop(device); // Closing the device makes the mount stale.
-        point::clear(&dir, Way::Fusermount, 0).expect("the dead mount is detached");
+        point::clear(&dir, MountMethod::Fusermount, 0).expect("the dead mount is detached");
         assert!(!rows().expect("the table").iter().any(|row| row.dir == dir));
         assert!(unmount(&dir, false).is_err(), "there is nothing to unmount");
     }

@@ -166,7 +166,7 @@ pub struct Features {
 
 /// The result of the FUSE_INIT negotiation, valid for the lifetime of the mount.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Agreed {
+pub struct NegotiatedInit {
     /// The kernel's minor version of protocol 7.
     pub minor: u32,
     /// The maximum read-ahead of the kernel in bytes.
@@ -199,12 +199,12 @@ pub enum InitError {
 /// Reads the kernel's FUSE_INIT from the device of a new mount, and answers it.
 ///
 /// Blocks until the request arrives, which is immediate on a new mount. The device is then ready to be served.
-pub fn shake_hands(device: BorrowedFd<'_>) -> Result<Agreed, InitError> {
+pub fn shake_hands(device: BorrowedFd<'_>) -> Result<NegotiatedInit, InitError> {
     shake_hands_as(device, Features::default())
 }
 
 /// As [`shake_hands`], with these features.
-pub fn shake_hands_as(device: BorrowedFd<'_>, features: Features) -> Result<Agreed, InitError> {
+pub fn shake_hands_as(device: BorrowedFd<'_>, features: Features) -> Result<NegotiatedInit, InitError> {
     // The kernel refuses reads into a smaller buffer.
     let mut buffer = vec![0; 8192];
     let length = loop {
@@ -250,14 +250,14 @@ impl Offer {
         Ok((unique, Offer { minor, max_readahead: word(IN_HEADER + 8), flags }))
     }
 
-    fn agree(self, Features { is_shared, passthrough }: Features) -> Result<Agreed, InitError> {
+    fn agree(self, Features { is_shared, passthrough }: Features) -> Result<NegotiatedInit, InitError> {
         let (needed, wanted) = if is_shared { (NEEDED | LOCKS, SHARED) } else { (NEEDED, EXCLUSIVE) };
         let wanted = if passthrough { wanted | PASSTHROUGH } else { wanted };
         let lacking = needed & !self.flags;
         if lacking != 0 {
             return Err(InitError::Lacks(lacking));
         }
-        Ok(Agreed {
+        Ok(NegotiatedInit {
             minor: self.minor,
             max_readahead: self.max_readahead,
             offered: self.flags,
@@ -267,7 +267,7 @@ impl Offer {
     }
 }
 
-impl Agreed {
+impl NegotiatedInit {
     /// Whether this release can serve the mount: it supports all negotiated flags, and they include all required
     /// flags. Another release may have negotiated them.
     pub fn is_known(&self) -> bool {
@@ -357,11 +357,12 @@ fn push(bytes: &mut Vec<u8>, words: &[u32]) {
 #[cfg(test)]
 mod tests {
     use super::{
-        AUTO_INVAL_DATA, Agreed, EXCLUSIVE, Features, IN_HEADER, INIT_EXT, INIT_IN, InitError, KNOWN, LOCKS,
-        MAJOR, NEEDED, OPCODE_INIT, Offer, PASSTHROUGH, SHARED, WANTED, names_of, push, resends_soundly,
+        AUTO_INVAL_DATA, EXCLUSIVE, Features, IN_HEADER, INIT_EXT, INIT_IN, InitError, KNOWN, LOCKS, MAJOR,
+        NEEDED, NegotiatedInit, OPCODE_INIT, Offer, PASSTHROUGH, SHARED, WANTED, names_of, push,
+        resends_soundly,
     };
 
-    const FULL: Agreed = Agreed {
+    const FULL: NegotiatedInit = NegotiatedInit {
         minor: 45,
         max_readahead: 128 << 10,
         offered: u64::MAX,
@@ -370,7 +371,7 @@ mod tests {
     };
 
     /// Builds a FUSE_INIT request that offers exactly the parameters in `agreed`.
-    fn request(agreed: &Agreed) -> Vec<u8> {
+    fn request(agreed: &NegotiatedInit) -> Vec<u8> {
         let mut request = Vec::new();
         push(&mut request, &[(IN_HEADER + INIT_IN) as u32, OPCODE_INIT, 1, 0]);
         request.resize(IN_HEADER, 0);
@@ -385,7 +386,7 @@ mod tests {
         let (unique, offer) = Offer::read(&request(&FULL)).expect("a FUSE_INIT");
         assert_eq!(unique, 1);
         let again = offer.agree(Features::default()).expect("the same");
-        assert_eq!(again, Agreed { offered: FULL.flags, ..FULL });
+        assert_eq!(again, NegotiatedInit { offered: FULL.flags, ..FULL });
         assert!(again.is_known() && again.tells_groups());
         let all = Offer { flags: u64::MAX, ..offer };
         let more = all.agree(Features::default()).expect("the same");
@@ -397,9 +398,9 @@ mod tests {
             .expect_err("no locks")
             .to_string();
         assert!(without.contains("lacks POSIX_LOCKS | FLOCK_LOCKS;"), "{without}");
-        let older = Agreed { flags: NEEDED | WANTED | INIT_EXT, ..FULL };
+        let older = NegotiatedInit { flags: NEEDED | WANTED | INIT_EXT, ..FULL };
         assert!(older.is_known() && !older.tells_groups(), "a mount that an older program began");
-        assert!(!Agreed { flags: KNOWN | 1 << 60, ..FULL }.is_known());
+        assert!(!NegotiatedInit { flags: KNOWN | 1 << 60, ..FULL }.is_known());
     }
 
     #[test]
@@ -418,7 +419,7 @@ mod tests {
     #[test]
     fn only_a_shared_mount_drops_pages_when_the_mtime_changes() {
         let drops = |flags| {
-            let reply = Agreed { flags, ..FULL }.answer(1);
+            let reply = NegotiatedInit { flags, ..FULL }.answer(1);
             let sent = u32::from_ne_bytes(reply[28..32].try_into().expect("four bytes"));
             u64::from(sent) & AUTO_INVAL_DATA != 0
         };
@@ -442,7 +443,7 @@ mod tests {
 
     #[test]
     fn high_flags_count_only_where_they_are_sent() {
-        let old = Agreed { flags: FULL.flags & !INIT_EXT, ..FULL };
+        let old = NegotiatedInit { flags: FULL.flags & !INIT_EXT, ..FULL };
         let (_, offer) = Offer::read(&request(&old)).expect("a FUSE_INIT");
         assert_eq!(offer.flags >> 32, 0);
     }

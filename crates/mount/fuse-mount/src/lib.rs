@@ -2,7 +2,7 @@
 //! serve it.
 //!
 //! [`mount`] creates a mount and returns its device, [`shake_hands`] answers the kernel's FUSE_INIT, and [`begin`] does both.
-//! Any process with a copy of the device can then serve the mount. It needs only the [`MountPoint`] and the [`Agreed`]
+//! Any process with a copy of the device can then serve the mount. It needs only the [`MountPoint`] and the [`NegotiatedInit`]
 //! parameters.
 //!
 //! | module | has |
@@ -42,12 +42,13 @@ pub use bind_mounts::{Watched, mark_bind_mounts};
 pub use control::BackgroundControl;
 pub use copied::copy;
 pub use init::{
-    Agreed, BACKGROUND_MAX, CONGESTED_FROM, Features, InitError, NEEDED, TRANSFER_MAX, WANTED, names_of,
-    shake_hands, shake_hands_as,
+    BACKGROUND_MAX, CONGESTED_FROM, Features, InitError, NEEDED, NegotiatedInit, TRANSFER_MAX, WANTED,
+    names_of, shake_hands, shake_hands_as,
 };
 pub use notifier::notifier;
 pub use place::{
-    Begun, Look, MountError, MountPoint, Mounted, Way, begin, begin_as, check_mount_point, mount,
+    MountError, MountMethod, MountPoint, MountState, Mounted, NewMount, begin, begin_as, check_mount_point,
+    mount,
 };
 pub use point::is_dead;
 pub use resend::{RESENT, ask_for_resend};

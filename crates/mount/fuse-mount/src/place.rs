@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use crate::init::{Agreed, Features, InitError, shake_hands_as};
+use crate::init::{Features, InitError, NegotiatedInit, shake_hands_as};
 use crate::table::rows;
 use crate::{fusermount, point, privileged};
 
@@ -89,16 +89,16 @@ pub enum MountError {
 
 /// How a mount was made, and so how it is unmounted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum MountMethod {
     /// mount(2) and umount2(2).
     Privileged,
     /// fusermount3.
     Fusermount,
 }
 
-impl Way {
-    fn of_this_process() -> Way {
-        if rustix::process::geteuid().is_root() { Way::Privileged } else { Way::Fusermount }
+impl MountMethod {
+    fn of_this_process() -> MountMethod {
+        if rustix::process::geteuid().is_root() { MountMethod::Privileged } else { MountMethod::Fusermount }
     }
 }
 
@@ -114,25 +114,25 @@ pub struct Mounted {
 
 /// A mount that is ready to be served through the device.
 #[derive(Debug)]
-pub struct Begun {
+pub struct NewMount {
     /// See [`Mounted::device`].
     pub device: OwnedFd,
     /// The mount point.
     pub place: MountPoint,
     /// The result of the FUSE_INIT negotiation.
-    pub agreed: Agreed,
+    pub agreed: NegotiatedInit,
 }
 
 /// [Mounts](mount), and [negotiates](crate::shake_hands) with the kernel. After an error nothing is mounted.
-pub fn begin(dir: &Path, source: &str) -> Result<Begun, MountError> {
+pub fn begin(dir: &Path, source: &str) -> Result<NewMount, MountError> {
     begin_as(dir, source, Features::default())
 }
 
 /// As [`begin`], with these features.
-pub fn begin_as(dir: &Path, source: &str, features: Features) -> Result<Begun, MountError> {
+pub fn begin_as(dir: &Path, source: &str, features: Features) -> Result<NewMount, MountError> {
     let Mounted { device, place } = mount(dir, source)?;
     match shake_hands_as(device.as_fd(), features) {
-        Ok(agreed) => Ok(Begun { device, place, agreed }),
+        Ok(agreed) => Ok(NewMount { device, place, agreed }),
         Err(error) => {
             place.give_up();
             Err(error.into())
@@ -142,7 +142,7 @@ pub fn begin_as(dir: &Path, source: &str, features: Features) -> Result<Begun, M
 
 /// The state of a mount in the mount table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Look {
+pub enum MountState {
     /// The mount is visible at its mount point.
     There,
     /// Another filesystem is mounted over it.
@@ -157,7 +157,7 @@ pub struct MountPoint {
     /// The mount point as the mount table shows it.
     pub dir: PathBuf,
     /// The method by which the mount was created, which is also used to unmount it.
-    pub way: Way,
+    pub way: MountMethod,
     /// The device number of the mount's superblock, as stat(2) reports it.
     pub dev: (u32, u32),
     /// The mount ID in the mount table.
@@ -179,10 +179,10 @@ pub fn check_mount_point(dir: &Path) -> Result<PathBuf, MountError> {
 /// FUSE_INIT is answered.
 pub fn mount(dir: &Path, source: &str) -> Result<Mounted, MountError> {
     let dir = check_mount_point(dir)?;
-    let way = Way::of_this_process();
+    let way = MountMethod::of_this_process();
     let device = match way {
-        Way::Privileged => mount_or_replace(&dir, source)?,
-        Way::Fusermount => {
+        MountMethod::Privileged => mount_or_replace(&dir, source)?,
+        MountMethod::Fusermount => {
             point::clear(&dir, way, 0)?;
             fusermount::mount(&dir, source)?
         }
@@ -199,7 +199,7 @@ pub fn mount(dir: &Path, source: &str) -> Result<Mounted, MountError> {
 /// Mounts as root. If possible, a stale mount stays until the new mount is in place. Otherwise running applications
 /// could write to the underlying directory.
 fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
-    point::clear(dir, Way::Privileged, 1)?;
+    point::clear(dir, MountMethod::Privileged, 1)?;
     if point::has_dead(dir)? {
         match privileged::replace(dir, source) {
             Ok(device) => {
@@ -210,7 +210,7 @@ fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
                 tracing::debug!(dir = %dir.display(), %error, "cannot replace a stale mount in place")
             }
         }
-        point::clear(dir, Way::Privileged, 0)?;
+        point::clear(dir, MountMethod::Privileged, 0)?;
     }
     privileged::mount(dir, source)
 }
@@ -218,21 +218,21 @@ fn mount_or_replace(dir: &Path, source: &str) -> Result<OwnedFd, MountError> {
 impl MountPoint {
     /// Checks whether the mount still exists, and whether another mount covers it. The mount is identified by its
     /// device number, because its mount ID differs between mount namespaces, and so between containers.
-    pub fn look(&self) -> io::Result<Look> {
+    pub fn look(&self) -> io::Result<MountState> {
         let mut here =
             rows()?.into_iter().filter(|row| row.dir == self.dir).skip_while(|row| row.dev != self.dev);
         Ok(match (here.next(), here.next()) {
-            (None, _) => Look::Gone,
-            (Some(_), None) => Look::There,
-            (Some(_), Some(_)) => Look::Covered,
+            (None, _) => MountState::Gone,
+            (Some(_), None) => MountState::There,
+            (Some(_), Some(_)) => MountState::Covered,
         })
     }
 
     /// Unmounts lazily (`umount -l`). Does nothing if the mount is gone, or is covered by another program's mount.
     pub fn detach(&self) -> io::Result<()> {
         match self.look()? {
-            Look::There => self.unmount(true),
-            Look::Covered | Look::Gone => Ok(()),
+            MountState::There => self.unmount(true),
+            MountState::Covered | MountState::Gone => Ok(()),
         }
     }
 
@@ -252,8 +252,8 @@ impl MountPoint {
     /// Unmounts the topmost filesystem at this path. With `lazily`, it acts like `umount -l`.
     pub fn unmount(&self, lazily: bool) -> io::Result<()> {
         match self.way {
-            Way::Privileged => privileged::unmount(&self.dir, lazily),
-            Way::Fusermount => fusermount::unmount(&self.dir, lazily),
+            MountMethod::Privileged => privileged::unmount(&self.dir, lazily),
+            MountMethod::Fusermount => fusermount::unmount(&self.dir, lazily),
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 
 use crate::apart::apart;
-use crate::place::{FSTYPE, MountError, Way, system};
+use crate::place::{FSTYPE, MountError, MountMethod, system};
 use crate::table::{Row, rows};
 use crate::{fusermount, privileged};
 
@@ -92,15 +92,15 @@ pub(crate) fn has_dead(dir: &Path) -> Result<bool, MountError> {
 }
 
 /// Detaches stale Holdfast mounts from `dir` until at most `left` mounts remain.
-pub(crate) fn clear(dir: &Path, way: Way, left: usize) -> Result<(), MountError> {
+pub(crate) fn clear(dir: &Path, way: MountMethod, left: usize) -> Result<(), MountError> {
     for _ in 0..STACKED_MAX {
         let there = rows().map_err(system(dir, "reading /proc/self/mountinfo"))?;
         if there.iter().filter(|row| row.dir == dir).count() <= left || !has_dead(dir)? {
             return Ok(());
         }
         let detached = match way {
-            Way::Privileged => privileged::unmount(dir, true),
-            Way::Fusermount => fusermount::unmount(dir, true),
+            MountMethod::Privileged => privileged::unmount(dir, true),
+            MountMethod::Fusermount => fusermount::unmount(dir, true),
         };
         detached.map_err(system(dir, "detaching a stale mount"))?;
         tell_detached(dir);
@@ -210,7 +210,7 @@ mod tests {
         }
         ends.store(true, Ordering::Relaxed);
         looker.join().expect("it has seen no other");
-        crate::point::clear(&place, crate::Way::Privileged, 0).expect("detached");
+        crate::point::clear(&place, crate::MountMethod::Privileged, 0).expect("detached");
     }
 
     #[test]

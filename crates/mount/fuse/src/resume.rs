@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-use fuse_mount::{Agreed, MountPoint};
+use fuse_mount::{MountPoint, NegotiatedInit};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 /// A mount whose device another process keeps open.
@@ -14,7 +14,7 @@ pub struct HeldMount {
     /// Where the mount is.
     pub place: MountPoint,
     /// What its kernel was answered.
-    pub agreed: Agreed,
+    pub agreed: NegotiatedInit,
     /// It may have been served before, and have requests that were read and not answered.
     pub was_served: bool,
     /// Where requests are read to, so that they outlive this process: [`request_memory`], which the holder keeps
@@ -23,10 +23,10 @@ pub struct HeldMount {
     pub requests: Option<OwnedFd>,
 }
 
-impl From<fuse_mount::Begun> for HeldMount {
+impl From<fuse_mount::NewMount> for HeldMount {
     /// A new mount, over a kernel that gives requests again.
-    fn from(begun: fuse_mount::Begun) -> HeldMount {
-        let fuse_mount::Begun { device, place, agreed } = begun;
+    fn from(begun: fuse_mount::NewMount) -> HeldMount {
+        let fuse_mount::NewMount { device, place, agreed } = begun;
         HeldMount { device, place, agreed, was_served: false, requests: None }
     }
 }

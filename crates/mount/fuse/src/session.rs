@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use fuse_mount::{Look, MountPoint};
+use fuse_mount::{MountPoint, MountState};
 use rustix::io::Errno;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
@@ -167,10 +167,10 @@ impl Session {
         let dir = || self.place.dir.clone();
         let system = |source| UnmountError::System { dir: dir(), source };
         match self.place.look().map_err(system)? {
-            Look::Gone => return Ok(()),
-            Look::There => {}
+            MountState::Gone => return Ok(()),
+            MountState::There => {}
             // umount2 would take the upper one away.
-            Look::Covered => {
+            MountState::Covered => {
                 return Err(UnmountError::Busy { dir: dir(), users: vec![User::Mount { path: dir() }] });
             }
         }
@@ -180,7 +180,7 @@ impl Session {
                 Err(UnmountError::Busy { dir: dir(), users: self.users() })
             }
             Err(error) => match self.place.look() {
-                Ok(Look::Gone) => Ok(()), // another umount was faster
+                Ok(MountState::Gone) => Ok(()), // another umount was faster
                 _ => Err(system(error)),
             },
         }

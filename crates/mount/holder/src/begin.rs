@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use fuse_mount::{Begun, MountError};
+use fuse_mount::{MountError, NewMount};
 use rustix::event::Timespec;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -161,7 +161,7 @@ pub(crate) fn mount(plans: &[Plan], kept: &mut FdStore) -> Result<(), HoldError>
 }
 
 fn mount_one(plan: &Plan, number: u32, kept: &mut FdStore) -> Result<(), HoldError> {
-    let Begun { device, place, agreed } =
+    let NewMount { device, place, agreed } =
         fuse_mount::begin_as(&plan.dir, &format!("holdfast:{}", plan.volume), plan.features)?;
     let device = Item { mount: number, name: Name::device(), descriptor: Arc::new(device) };
     kept.add_mount(StoredMount { number, volume: plan.volume.clone(), place: place.clone(), agreed })

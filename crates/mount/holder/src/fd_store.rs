@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-use fuse_mount::{Agreed, MountPoint};
+use fuse_mount::{MountPoint, NegotiatedInit};
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
 
 use crate::socket;
@@ -78,7 +78,7 @@ pub struct StoredMount {
     /// The mount point.
     pub place: MountPoint,
     /// The parameters that were negotiated with the kernel in FUSE_INIT.
-    pub agreed: Agreed,
+    pub agreed: NegotiatedInit,
 }
 
 /// A named descriptor in the store. Clones share the same descriptor.
@@ -237,15 +237,15 @@ impl FdStore {
 mod tests {
     use super::{FdStore, ITEMS_MAX, Item, KeepError, MOUNTS_MAX, Name, NameError, StoredMount};
     use crate::wire::Message;
-    use fuse_mount::{Agreed, MountPoint, Way};
+    use fuse_mount::{MountMethod, MountPoint, NegotiatedInit};
     use std::sync::Arc;
 
     fn mount(number: u32) -> StoredMount {
         StoredMount {
             number,
             volume: "v".into(),
-            place: MountPoint { dir: "/m".into(), way: Way::Privileged, dev: (0, 7), id: 9 },
-            agreed: Agreed { minor: 45, max_readahead: 1, offered: 2, flags: 3, max_write: 4 },
+            place: MountPoint { dir: "/m".into(), way: MountMethod::Privileged, dev: (0, 7), id: 9 },
+            agreed: NegotiatedInit { minor: 45, max_readahead: 1, offered: 2, flags: 3, max_write: 4 },
         }
     }
 

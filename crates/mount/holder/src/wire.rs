@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
-use fuse_mount::{Agreed, MountPoint, Way};
+use fuse_mount::{MountMethod, MountPoint, NegotiatedInit};
 
 use crate::fd_store::{Name, StoredMount};
 
@@ -198,7 +198,7 @@ macro_rules! choices {
 }
 
 choices!(Role { 1 Engine, 2 Standby });
-choices!(Way { 1 Privileged, 2 Fusermount });
+choices!(MountMethod { 1 Privileged, 2 Fusermount });
 
 /// Implements `Field` for a struct by encoding the listed fields in order.
 macro_rules! fields {
@@ -216,7 +216,7 @@ macro_rules! fields {
 }
 
 fields!(StoredMount { number, agreed, place, volume });
-fields!(Agreed { minor, max_readahead, offered, flags, max_write });
+fields!(NegotiatedInit { minor, max_readahead, offered, flags, max_write });
 fields!(MountPoint { way, dev, id, dir });
 
 impl<A: Field, B: Field> Field for (A, B) {

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use fuse_mount::{Look, MountError, MountPoint, Mounted};
+use fuse_mount::{MountError, MountPoint, MountState, Mounted};
 use fuser::{Filesystem, InitFlags, KernelConfig};
 
 /// As many as read the requests of a volume's mount.
@@ -36,8 +36,8 @@ fn serve(filesystem: impl Filesystem, device: OwnedFd) -> io::Result<()> {
 /// Unmounts it, or detaches it if it is in use.
 pub(super) fn stop(place: &MountPoint) -> io::Result<()> {
     match place.look()? {
-        Look::There => place.unmount(false).or_else(|_| place.detach()),
-        Look::Covered | Look::Gone => Ok(()),
+        MountState::There => place.unmount(false).or_else(|_| place.detach()),
+        MountState::Covered | MountState::Gone => Ok(()),
     }
 }
 

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-use fuse_mount::Agreed;
+use fuse_mount::NegotiatedInit;
 use rustix::io::retry_on_intr;
 use types::Errno;
 use vfs::Chunks;
@@ -59,13 +59,13 @@ impl Ticket {
 /// One connection, and what serves it.
 pub(super) struct Connection {
     device: OwnedFd,
-    pub(super) agreed: Agreed,
+    pub(super) agreed: NegotiatedInit,
     pub(super) server: Arc<Server>,
     pub(super) waiting: Waiting,
 }
 
 impl Connection {
-    pub(super) fn new(device: OwnedFd, agreed: Agreed, server: Arc<Server>) -> Connection {
+    pub(super) fn new(device: OwnedFd, agreed: NegotiatedInit, server: Arc<Server>) -> Connection {
         Connection { device, agreed, server, waiting: Waiting::default() }
     }
 

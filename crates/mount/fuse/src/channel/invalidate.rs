@@ -24,7 +24,7 @@ const EXPIRE_ONLY: u32 = 1;
 
 /// Invalidates all of it. Waits for changes that are under way in a directory, so no request may wait for this.
 ///
-/// `expires`: see [`fuse_mount::Agreed::expires`]. Kernels that do not would take away what is mounted below a name;
+/// `expires`: see [`fuse_mount::NegotiatedInit::expires`]. Kernels that do not would take away what is mounted below a name;
 /// there an entry may stay stale after its caller was killed, for as long as the kernel was told to cache it.
 pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
     let StaleKernelState { mut inodes, names } = connection.server.stale_kernel_state();
@@ -50,7 +50,7 @@ pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
 }
 
 /// Sends notices in their order, and returns the inodes of [`Notice::Attributes`] that the kernel does not have. Blocks, possibly
-/// until requests of the mount are answered. [`Notice::Name`] needs [`fuse_mount::Agreed::expires`].
+/// until requests of the mount are answered. [`Notice::Name`] needs [`fuse_mount::NegotiatedInit::expires`].
 ///
 /// # Errors
 /// No thread could be started.
@@ -101,7 +101,7 @@ fn expire(device: BorrowedFd<'_>, parent: Ino, name: &[u8]) {
     invalidate_entry(device, parent, name, EXPIRE_ONLY);
 }
 
-/// Drops the kernel's unused dentries of these inodes, see [`fuse_mount::Agreed::prunes`]. It would keep them, and the inodes with them,
+/// Drops the kernel's unused dentries of these inodes, see [`fuse_mount::NegotiatedInit::prunes`]. It would keep them, and the inodes with them,
 /// until it needs memory. Takes no lock that a request may hold. Blocks.
 ///
 /// # Errors

@@ -35,7 +35,7 @@ pub(super) struct Asked {
     /// How many names are asked for, without and with attributes.
     pub(super) names: u32,
     pub(super) plus: u32,
-    /// SETXATTR says more: see [`fuse_mount::Agreed::tells_groups`].
+    /// SETXATTR says more: see [`fuse_mount::NegotiatedInit::tells_groups`].
     pub(super) tells_groups: bool,
 }
 

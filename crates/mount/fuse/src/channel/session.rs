@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use fuse_mount::Agreed;
+use fuse_mount::NegotiatedInit;
 use request_id::warn_limited;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno as SystemErrno;
@@ -60,7 +60,7 @@ pub(crate) fn take_over(
 fn serve(
     server: Server,
     device: OwnedFd,
-    agreed: Agreed,
+    agreed: NegotiatedInit,
     limits: ReaderLimits,
     slots: Option<(Arc<RequestSlots>, Vec<RequestSlot>)>,
 ) -> io::Result<watch::Receiver<Option<Ended>>> {

@@ -8,7 +8,7 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use fuse::{HeldMount, Session};
-use fuse_mount::{MountPoint, Way};
+use fuse_mount::{MountMethod, MountPoint};
 use namespace::Attr;
 use rustix::process::{Pid, Signal, kill_process};
 use vfs::{Op, Outcome};
@@ -199,7 +199,7 @@ fn from_elsewhere() -> Option<Fixture> {
         .into_iter()
         .rfind(|row| row.dir == dir)
         .expect("its row");
-    let place = MountPoint { dir: dir.clone(), way: Way::Privileged, dev: row.dev, id: row.id };
+    let place = MountPoint { dir: dir.clone(), way: MountMethod::Privileged, dev: row.dev, id: row.id };
     let runtime = crate::runtime();
     let memory = Memory::new();
     let begun = fuse_mount::shake_hands(device.as_fd()).map(|agreed| {

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use fuse::{HeldMount, ResumeError, Session};
-use fuse_mount::{Agreed, Begun, MountPoint, NEEDED, Way};
+use fuse_mount::{MountMethod, MountPoint, NEEDED, NegotiatedInit, NewMount};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
 use tokio::runtime::Runtime;
 use vfs::Op;
@@ -69,7 +69,7 @@ struct Resumed {
 }
 
 impl Resumed {
-    fn new(device: OwnedFd, place: MountPoint, agreed: Agreed, found: &[u8]) -> Resumed {
+    fn new(device: OwnedFd, place: MountPoint, agreed: NegotiatedInit, found: &[u8]) -> Resumed {
         let requests = fuse::request_memory().expect("memory");
         let memory = File::from(requests.try_clone().expect("a copy"));
         memory.write_all_at(found, 0).expect("written");
@@ -83,9 +83,15 @@ impl Resumed {
     fn over_socket(found: &[u8]) -> (Resumed, ManuallyDrop<OwnedFd>) {
         let pair = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None);
         let (device, kernel) = pair.expect("a pair");
-        let agreed =
-            Agreed { minor: 31, max_readahead: 0, offered: NEEDED, flags: NEEDED, max_write: MAX_WRITE };
-        let place = MountPoint { dir: PathBuf::from("/nowhere"), way: Way::Privileged, dev: (0, 0), id: 0 };
+        let agreed = NegotiatedInit {
+            minor: 31,
+            max_readahead: 0,
+            offered: NEEDED,
+            flags: NEEDED,
+            max_write: MAX_WRITE,
+        };
+        let place =
+            MountPoint { dir: PathBuf::from("/nowhere"), way: MountMethod::Privileged, dev: (0, 0), id: 0 };
         (Resumed::new(device, place, agreed, found), ManuallyDrop::new(kernel))
     }
 
@@ -146,7 +152,7 @@ fn what_was_answered_is_not_run() {
     }
     let _alone = crate::ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, dir) = crate::folder();
-    let Begun { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
+    let NewMount { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
     let slot_len = (80 + agreed.max_write as usize).next_multiple_of(PAGE);
     let head = padded([&b"HFREQS\x01\x00"[..], &(slot_len as u64).to_ne_bytes()].concat(), PAGE);
     let left = padded(mkdir(1 << 20, "answered"), slot_len);

@@ -13,7 +13,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use fuse::{HeldMount, ResumeError, Session};
-use fuse_mount::{Agreed, Begun, MountPoint};
+use fuse_mount::{MountPoint, NegotiatedInit, NewMount};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome};
@@ -97,8 +97,8 @@ impl Filesystem for Durable {
 }
 
 /// Places, numbers and flags as text, for the server's process.
-fn write_kept(folder: &Path, place: &MountPoint, agreed: &Agreed) {
-    let Agreed { minor, max_readahead, offered, flags, max_write } = agreed;
+fn write_kept(folder: &Path, place: &MountPoint, agreed: &NegotiatedInit) {
+    let NegotiatedInit { minor, max_readahead, offered, flags, max_write } = agreed;
     let text = format!("{minor} {max_readahead} {offered} {flags} {max_write} {} {}", place.dev.1, place.id);
     fs::write(folder.join("kept"), text).expect("written");
 }
@@ -106,7 +106,7 @@ fn write_kept(folder: &Path, place: &MountPoint, agreed: &Agreed) {
 fn read_kept(folder: &Path, device: OwnedFd) -> HeldMount {
     let text = fs::read_to_string(folder.join("kept")).expect("what is kept");
     let n: Vec<u64> = text.split(' ').map(|word| word.parse().expect("a number")).collect();
-    let agreed = Agreed {
+    let agreed = NegotiatedInit {
         minor: n[0] as u32,
         max_readahead: n[1] as u32,
         offered: n[2],
@@ -115,7 +115,7 @@ fn read_kept(folder: &Path, device: OwnedFd) -> HeldMount {
     };
     let place = MountPoint {
         dir: folder.join("mount"),
-        way: fuse_mount::Way::Privileged,
+        way: fuse_mount::MountMethod::Privileged,
         dev: (0, n[5] as u32),
         id: n[6],
     };
@@ -349,15 +349,15 @@ fn a_mount_is_not_resumed_as_something_else() {
     }
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (_folder, dir) = folder();
-    let Begun { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
+    let NewMount { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
     let runtime = crate::runtime();
     let resume = |agreed| {
         let (device, place) = (device.try_clone().expect("a descriptor"), place.clone());
         let kept = HeldMount { device, place, agreed, was_served: true, requests: None };
         Session::resume(Memory::new(), &kept, 2, runtime.handle().clone())
     };
-    let other = resume(Agreed { flags: agreed.flags | 1 << 60, ..agreed });
-    let old = resume(Agreed { offered: 0, ..agreed });
+    let other = resume(NegotiatedInit { flags: agreed.flags | 1 << 60, ..agreed });
+    let old = resume(NegotiatedInit { offered: 0, ..agreed });
     let right = resume(agreed);
     let listed = right.as_ref().ok().map(|_| fs::read_dir(&dir).map(Iterator::count));
     // Dropped, it serves on, and the mount stays until it is taken away.

@@ -1,6 +1,6 @@
 use super::{BadMessage, MESSAGE_MAX, Message, Role, TEXT_MAX};
 use crate::fd_store::{Name, StoredMount};
-use fuse_mount::{Agreed, MountPoint, Way};
+use fuse_mount::{MountMethod, MountPoint, NegotiatedInit};
 use proptest::prelude::{Strategy, any, proptest};
 
 const HEADER: usize = 16;
@@ -9,8 +9,8 @@ fn mount() -> StoredMount {
     StoredMount {
         number: 3,
         volume: "vö".into(),
-        place: MountPoint { dir: "/mnt/a b".into(), way: Way::Fusermount, dev: (1, 2), id: 77 },
-        agreed: Agreed {
+        place: MountPoint { dir: "/mnt/a b".into(), way: MountMethod::Fusermount, dev: (1, 2), id: 77 },
+        agreed: NegotiatedInit {
             minor: 45,
             max_readahead: 131_072,
             offered: !0,

@@ -15,7 +15,7 @@ const POLLS_MAX: usize = 32;
 /// A future that goes on wherever it is awaited, and in the scope of a thread that wakes it.
 ///
 /// Dropping it drops the future at once; a helper that is at it is waited for.
-pub struct Helped<F: Future>(Arc<Shared<F>>);
+pub struct InlinePolled<F: Future>(Arc<Shared<F>>);
 
 struct Shared<F: Future> {
     turn: Mutex<Turn<F>>,
@@ -32,14 +32,14 @@ enum Turn<F: Future> {
     Over,
 }
 
-impl<F> Helped<F>
+impl<F> InlinePolled<F>
 where
     F: Future + Send + 'static,
     F::Output: Send,
 {
     /// Nothing is polled before this is.
-    pub fn new(future: F) -> Helped<F> {
-        Helped(Arc::new(Shared {
+    pub fn new(future: F) -> InlinePolled<F> {
+        InlinePolled(Arc::new(Shared {
             turn: Mutex::new(Turn::Pending(Box::pin(future))),
             woken: AtomicBool::new(true),
             owner: Mutex::new(None),
@@ -153,7 +153,7 @@ where
     }
 }
 
-impl<F> Future for Helped<F>
+impl<F> Future for InlinePolled<F>
 where
     F: Future + Send + 'static,
     F::Output: Send,
@@ -176,7 +176,7 @@ where
     }
 }
 
-impl<F: Future> Drop for Helped<F> {
+impl<F: Future> Drop for InlinePolled<F> {
     fn drop(&mut self) {
         let mut turn = self.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let future = std::mem::replace(&mut *turn, Turn::Over);
