@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
 
 use budget::Budget;
 use checksum::crc32c;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino, Nanos};
 
 use crate::chunks::Chunks;
@@ -482,11 +483,11 @@ impl Arena {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 }
 

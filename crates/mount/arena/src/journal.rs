@@ -1,7 +1,8 @@
 //! The commands that an exclusive mount has run itself, and the batch of them that is on its way to the service.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::entry::{self, END_MARK, IN_ORDER, WITHDRAWN, WRAPS};
 use crate::layout::{JOURNAL, PAGE, SLOTS};
@@ -207,7 +208,7 @@ impl CommandJournal {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
