@@ -2,8 +2,9 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Op, OpFuture, OpenFlags, Outcome, StaleKernelState};
 
@@ -49,7 +50,7 @@ impl CachedMount {
     }
 
     pub(crate) fn files(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     /// Frees the space of a backing file that is not in use. Blocks.

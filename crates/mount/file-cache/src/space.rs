@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, Once, PoisonError, Weak};
+use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use tokio::time::Instant;
 
@@ -49,7 +50,7 @@ impl FileCache {
     }
 
     pub(crate) fn add(self: &Arc<Self>, mount: &Arc<CachedMount>) {
-        self.mounts.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(mount));
+        self.mounts.lock().push(Arc::downgrade(mount));
         self.checks.call_once(|| drop(tokio::spawn(keep_within_limits(Arc::downgrade(self)))));
     }
 
@@ -65,7 +66,7 @@ impl FileCache {
     /// Evicts the least recently used copies until `wanted` more bytes fit, and returns whether they do. Blocks.
     fn make_room(&self, wanted: u64) -> io::Result<bool> {
         let mounts: Vec<Arc<CachedMount>> = {
-            let mut all = self.mounts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.mounts.lock();
             all.retain(|mount| mount.strong_count() > 0);
             all.iter().filter_map(Weak::upgrade).collect()
         };

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use namespace::{Attr, Cred, FileKind};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, OpenFlags, Outcome, ReadFlags};
@@ -61,14 +62,14 @@ struct Backings(Mutex<(u32, BTreeMap<u32, File>)>);
 
 impl Kernel for Arc<Backings> {
     fn register(&self, copy: &File) -> io::Result<u32> {
-        let (last, files) = &mut *self.0.lock().expect("no test panics with it");
+        let (last, files) = &mut *self.0.lock();
         *last += 1;
         files.insert(*last, copy.try_clone()?);
         Ok(*last)
     }
 
     fn unregister(&self, backing: u32) {
-        self.0.lock().expect("no test panics with it").1.remove(&backing);
+        self.0.lock().1.remove(&backing);
     }
 }
 
@@ -131,7 +132,7 @@ impl Mount {
 
     /// The sizes of the files that the kernel keeps, in MiB, oldest first.
     fn kept(&self) -> Vec<u64> {
-        let files = &self.backings.0.lock().expect("no test panics with it").1;
+        let files = &self.backings.0.lock().1;
         files.values().map(|file| file.metadata().expect("a size").len().div_ceil(MIB)).collect()
     }
 }
@@ -143,7 +144,7 @@ async fn a_file_is_copied_after_half_of_it_was_read() {
     assert_eq!(mount.kept(), [0; 0], "one is too small, and the other was only looked into");
     assert_eq!((mount.read(ino, 5).await, mount.read(ino, 5).await), (None, Some(1)));
     let mut copy = vec![0; content(ino).len()];
-    mount.backings.0.lock().expect("not poisoned").1[&1].read_exact_at(&mut copy, 0).expect("the whole file");
+    mount.backings.0.lock().1[&1].read_exact_at(&mut copy, 0).expect("the whole file");
     assert!(copy == content(ino));
     let figures = mount.engine.figures();
     assert_eq!((figures.files, figures.bytes, figures.opens), (1, 10 * MIB - 100, 1));
@@ -198,7 +199,7 @@ async fn only_idle_copies_make_way_whichever_mount_has_them() {
 async fn an_incomplete_copy_is_never_used_and_is_freed() {
     let mount = Mount::new(&cache(100));
     assert_eq!((mount.read(DAMAGED, 13).await, mount.read(DAMAGED, 13).await), (None, None));
-    let registered = mount.backings.0.lock().expect("not poisoned").0;
+    let registered = mount.backings.0.lock().0;
     assert_eq!((registered, mount.kept()), (2, vec![]));
     assert_eq!((mount.read(HANGING, 14).await, mount.read(HANGING, 14).await), (None, None));
     assert_eq!(mount.kept(), [4]);
