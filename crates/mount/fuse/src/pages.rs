@@ -20,9 +20,10 @@ use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use types::{Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelState};
@@ -82,13 +83,9 @@ impl PageCoherence {
         }
     }
 
-    fn files(&self) -> MutexGuard<'_, HashMap<Ino, Option<Instant>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A file is opened to be written directly. What the kernel has of it now it drops by itself.
     fn is_opened(&self, ino: Ino) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         if files.len() >= FILES_MAX {
             files.clear();
         }
@@ -97,14 +94,14 @@ impl PageCoherence {
 
     /// The kernel fills or changes pages of a file.
     fn uses_pages(&self, ino: Ino) {
-        if let Some(used) = self.files().get_mut(&ino) {
+        if let Some(used) = self.files.lock().get_mut(&ino) {
             *used = Some(Instant::now());
         }
     }
 
     /// Whether pages may have been filled while a write was under way that began `since`.
     fn may_be_old(&self, ino: Ino, since: Instant) -> bool {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         if files.len() >= FILES_MAX {
             files.clear();
         }
@@ -120,10 +117,6 @@ impl PageCoherence {
         }
     }
 
-    fn after_reply(&self) -> MutexGuard<'_, HashMap<u64, (Ino, Range<u64>)>> {
-        self.after_reply.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Has the kernel drop the bytes that the buffered write `unique` did not store.
     ///
     /// The last page stays locked until the reply if the write fills it in part and it was not cached (`fuse_fill_write_pages` in
@@ -135,7 +128,7 @@ impl PageCoherence {
             self.drop_pages(ino, refused.start, partial - refused.start).await;
         }
         if partial < refused.end {
-            self.after_reply().insert(unique, (ino, partial..refused.end));
+            self.after_reply.lock().insert(unique, (ino, partial..refused.end));
         }
     }
 
@@ -263,7 +256,7 @@ impl Filesystem for PageCoherence {
     }
 
     fn answered(&self, unique: u64) {
-        let refused = self.after_reply().remove(&unique);
+        let refused = self.after_reply.lock().remove(&unique);
         if let Some((ino, range)) = refused {
             drop(self.submit(ino, range));
         }
@@ -337,7 +330,7 @@ fn start(device: &Arc<OwnedFd>) -> Option<Sender<Job>> {
 
 /// Does jobs until no more come.
 fn work(device: BorrowedFd<'_>, jobs: &Mutex<Receiver<Job>>, ended: &Sender<oneshot::Sender<()>>) {
-    let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
+    let next = || jobs.lock().recv();
     while let Ok(Job { ino, offset, len, done }) = next() {
         drop_pages(device, ino, offset, len);
         if ended.send(done).is_err() {

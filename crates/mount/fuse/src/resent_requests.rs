@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use vfs::{Ctx, Filesystem, Op};
 
 /// How often a waiting thread checks whether the reader lives.
@@ -34,10 +34,6 @@ impl ResentRequests {
         }
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
     }
@@ -50,7 +46,7 @@ impl ResentRequests {
             return;
         }
         if ctx.resent {
-            self.running().insert(ctx.unique);
+            self.running.lock().insert(ctx.unique);
             self.came.fetch_add(1, Ordering::Relaxed);
         } else {
             self.end(filesystem);
@@ -60,13 +56,13 @@ impl ResentRequests {
     /// A request has its reply.
     pub(crate) fn answered(&self, ctx: &Ctx) {
         if ctx.resent {
-            self.running().remove(&ctx.unique);
+            self.running.lock().remove(&ctx.unique);
         }
     }
 
     /// All have come. Called again it does nothing.
     pub(crate) fn end(&self, filesystem: &dyn Filesystem) {
-        let running = self.running();
+        let running = self.running.lock();
         if self.is_over() {
             return;
         }
@@ -80,9 +76,9 @@ impl ResentRequests {
 
     /// Waits until all have come, or `is_gone` says that they are not read any more; it is asked now and then.
     pub(crate) fn wait(&self, is_gone: impl Fn() -> bool) {
-        let mut running = self.running();
+        let mut running = self.running.lock();
         while !self.is_over() && !is_gone() {
-            running = self.changed.wait_timeout(running, LOOK).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut running, LOOK);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! State about requests, split by request number so that many threads do not contend for one lock.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 const SHARDS: usize = 16;
 
@@ -13,20 +13,14 @@ pub(crate) struct Shards<T>([Shard<T>; SHARDS]);
 #[repr(align(128))]
 struct Shard<T>(Mutex<T>);
 
-impl<T> Shard<T> {
-    fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl<T> Shards<T> {
     /// Locks the shard of a request. The kernel numbers requests in steps of two.
     pub(crate) fn of(&self, unique: u64) -> MutexGuard<'_, T> {
-        self.0[(unique / 2 % SHARDS as u64) as usize].lock()
+        self.0[(unique / 2 % SHARDS as u64) as usize].0.lock()
     }
 
     /// Locks each shard in turn.
     pub(crate) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, T>> {
-        self.0.iter().map(Shard::lock)
+        self.0.iter().map(|shard| shard.0.lock())
     }
 }

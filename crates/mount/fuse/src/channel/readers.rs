@@ -6,8 +6,9 @@
 //! frees its buffer.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// No more readers than this wait on the device, unless the mount began with more.
 const IDLE_MAX: usize = 4;
@@ -72,7 +73,7 @@ impl Readers {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Notes that a reader has taken a request, and unparks another one if it was the last idle one. If none is parked,
@@ -109,11 +110,10 @@ impl Readers {
         if self.idle.fetch_update(Ordering::AcqRel, Ordering::Acquire, one_more).is_ok() {
             return true;
         }
-        let state = self.state();
+        let mut state = self.state();
         self.active.fetch_sub(1, Ordering::Relaxed);
         let is_unneeded = |state: &mut State| state.wakeups == 0 && !state.is_stopped;
-        let waited = self.changed.wait_timeout_while(state, self.parked_for, is_unneeded);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.changed.wait_while_for(&mut state, is_unneeded, self.parked_for);
         if state.wakeups > 0 {
             state.wakeups -= 1;
             return true;

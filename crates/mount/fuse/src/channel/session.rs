@@ -2,9 +2,10 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use fuse_mount::NegotiatedInit;
+use parking_lot::{Mutex, RwLock};
 use request_id::warn_limited;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno as SystemErrno;
@@ -71,13 +72,13 @@ fn serve(
     let pool = Arc::new(Pool { connection: Arc::clone(&connection), slots, readers, why, tell });
     let may_read = Arc::new(RwLock::new(false));
     // No thread reads before all are there.
-    let mut gate = may_read.write().unwrap_or_else(PoisonError::into_inner);
+    let mut gate = may_read.write();
     for at in 0..limits.min.max(1) {
         let (pool, may_read) = (Arc::clone(&pool), Arc::clone(&may_read));
         let reading = pool.reading_slot()?;
         let left = left.take();
         thread(format!("fuse-{at}"), move || {
-            if !*may_read.read().unwrap_or_else(PoisonError::into_inner) {
+            if !*may_read.read() {
                 return;
             }
             let connection = &pool.connection;
@@ -168,7 +169,7 @@ impl Pool {
         if let Ended::Failed(error) = &why {
             tracing::error!(error, "a FUSE thread failed");
         }
-        let mut known = self.why.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.why.lock();
         if !matches!(*known, Some(Ended::Failed(_))) {
             *known = Some(why);
         }
@@ -178,7 +179,7 @@ impl Pool {
 impl Drop for Pool {
     fn drop(&mut self) {
         self.connection.waiting.stop();
-        let why = self.why.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let why = self.why.get_mut().take();
         let panicked = || Ended::Failed("a FUSE thread panicked".to_string());
         self.tell.send_replace(Some(why.unwrap_or_else(panicked)));
     }

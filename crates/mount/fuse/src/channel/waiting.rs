@@ -21,10 +21,11 @@
 //! to. So is what waits for a lock, of every signal: fcntl(2) and flock(2) say that it ends them. Closing is finished.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use types::Errno;
 use vfs::{Abandonment, Outcome};
 
@@ -126,12 +127,8 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    fn signal(&self) -> MutexGuard<'_, Signal> {
-        self.signal.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wake(&self) {
-        self.signal().is_woken = true;
+        self.signal.lock().is_woken = true;
         self.changed.notify_one();
     }
 
@@ -180,7 +177,7 @@ impl Waiting {
 
     /// No more requests come.
     pub(super) fn stop(&self) {
-        self.signal().is_over = true;
+        self.signal.lock().is_over = true;
         self.changed.notify_one();
     }
 
@@ -191,12 +188,12 @@ impl Waiting {
         let is_empty = self.tables.each().all(|table| table.waits.is_empty());
         self.is_idle.store(is_empty, Ordering::SeqCst);
         let is_quiet = |signal: &mut Signal| !signal.is_woken && !signal.is_over;
-        let mut signal = if is_empty {
-            self.changed.wait_while(self.signal(), is_quiet).unwrap_or_else(PoisonError::into_inner)
+        let mut signal = self.signal.lock();
+        if is_empty {
+            self.changed.wait_while(&mut signal, is_quiet);
         } else {
-            let waited = self.changed.wait_timeout_while(self.signal(), LOOK_EVERY, is_quiet);
-            waited.unwrap_or_else(PoisonError::into_inner).0
-        };
+            self.changed.wait_while_for(&mut signal, is_quiet, LOOK_EVERY);
+        }
         self.is_idle.store(false, Ordering::SeqCst);
         signal.is_woken = false;
         !signal.is_over

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use fuse::{HeldMount, Session};
@@ -134,8 +133,7 @@ fn a_killed_caller_may_get_the_outcome_before_the_end() {
     let Some(mount) = fixture() else { return };
     mount.memory.tree().put(b"f", &[1; 4096]);
     let attr = Attr { size: 10, ..mount.memory.tree().attr_of(b"f") };
-    *mount.memory.told.lock().expect("no test panics with it") =
-        Some(Ok(Outcome::Attr { attr, ttl: Duration::ZERO }));
+    *mount.memory.told.lock() = Some(Ok(Outcome::Attr { attr, ttl: Duration::ZERO }));
     mount.memory.stall(|op| op.is_non_idempotent());
     Waiter::start(&mount, "truncate", &["-s10", "f"]).ends_at_once("truncate");
     assert_eq!(mount.memory.waiting(), 1, "it goes on");
@@ -184,7 +182,7 @@ fn from_elsewhere() -> Option<Fixture> {
     if !able() {
         return None;
     }
-    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let alone = ALONE.lock();
     let (folder, dir) = folder();
     let device = OwnedFd::from(File::options().read(true).write(true).open("/dev/fuse").expect("/dev/fuse"));
     let options = "fd=0,rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions";
@@ -227,7 +225,7 @@ fn a_killed_process_that_is_not_visible_is_gone_too() {
 #[test]
 fn a_change_that_has_begun_is_finished_before_its_caller_is_gone() {
     let Some(mount) = fixture() else { return };
-    *mount.memory.told.lock().expect("no test panics with it") = None;
+    *mount.memory.told.lock() = None;
     mount.memory.stall(|op| matches!(op, Op::Create { .. } | Op::StatFs { .. }));
     let mut maker = Waiter::start(&mount, "mkdir", &["d"]);
     maker.signal(Signal::KILL);

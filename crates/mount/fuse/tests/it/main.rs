@@ -14,11 +14,12 @@ mod scaling;
 mod takeover;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuse::Session;
 use memory::Memory;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 
 /// One mount at a time: a child that another test forks would for a moment hold this test's open files.
@@ -63,7 +64,7 @@ fn fixture() -> Option<Fixture> {
     if !able() {
         return None;
     }
-    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let alone = ALONE.lock();
     let (folder, dir) = folder();
     let memory = Memory::new();
     let runtime = runtime();

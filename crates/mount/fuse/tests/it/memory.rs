@@ -1,11 +1,12 @@
 //! A file tree in memory that notes what it is asked.
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use namespace::{Attr, DirEntry, FallocateMode, FileKind, NewKind, SetTime, XattrMode};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use types::{Errno, Ino, Nanos};
 use vfs::{Ctx, Filesystem, Handle, Listed, Op, OpFuture, Outcome, SeekTo, StatFs, TimeToLive};
@@ -62,12 +63,12 @@ impl Memory {
     }
 
     pub fn tree(&self) -> MutexGuard<'_, Tree> {
-        self.tree.lock().expect("no test panics with the tree")
+        self.tree.lock()
     }
 
     /// From now on such operations wait for [`Memory::gate`] before they are answered; those of this process itself never.
     pub fn stall(&self, stalled: fn(&Op) -> bool) {
-        *self.stalled.lock().expect("no test panics with it") = stalled;
+        *self.stalled.lock() = stalled;
     }
 
     /// How many are waiting.
@@ -338,14 +339,14 @@ impl Filesystem for Memory {
                 self.gate.acquire().await.map_err(|_| Errno::EIO)?.forget();
                 return Err(Errno::EACCES); // so that an answer from here cannot be taken for another
             }
-            let stalled = *self.stalled.lock().expect("no test panics with it");
+            let stalled = *self.stalled.lock();
             if ctx.unique != 0 && stalled(&op) {
                 self.waiting.fetch_add(1, Ordering::SeqCst);
                 self.stalls.fetch_add(1, Ordering::SeqCst);
                 let opened = self.gate.acquire().await;
                 self.waiting.fetch_sub(1, Ordering::SeqCst);
                 opened.map_err(|_| Errno::EIO)?.forget();
-                if self.unwanted.lock().expect("no test panics with it").contains(&ctx.unique) {
+                if self.unwanted.lock().contains(&ctx.unique) {
                     return Err(Errno::EINTR);
                 }
             }
@@ -360,9 +361,9 @@ impl Filesystem for Memory {
     }
 
     fn interrupt(&self, unique: u64, _is_killed: bool) -> Option<Result<Outcome, Errno>> {
-        let told = self.told.lock().expect("no test panics with it").clone();
+        let told = self.told.lock().clone();
         if let Some(Err(_)) = told {
-            self.unwanted.lock().expect("no test panics with it").insert(unique);
+            self.unwanted.lock().insert(unique);
         }
         told
     }

@@ -7,7 +7,7 @@ use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use fuse::{HeldMount, ResumeError, Session};
 use fuse_mount::{MountMethod, MountPoint, NEEDED, NegotiatedInit, NewMount};
@@ -150,7 +150,7 @@ fn what_was_answered_is_not_run() {
     if !crate::able() {
         return;
     }
-    let _alone = crate::ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = crate::ALONE.lock();
     let (_folder, dir) = crate::folder();
     let NewMount { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
     let slot_len = (80 + agreed.max_write as usize).next_multiple_of(PAGE);

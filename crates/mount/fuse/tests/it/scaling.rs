@@ -3,12 +3,13 @@
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use fuse::{HeldMount, ReaderLimits, Session};
 use fuse_mount::{BACKGROUND_MAX, BackgroundControl};
+use parking_lot::RwLock;
 use types::Errno;
 use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome};
 
@@ -24,7 +25,7 @@ fn mount(
     if !able() {
         return None;
     }
-    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let alone = ALONE.lock();
     let ((folder, dir), memory, runtime) = (folder(), Memory::new(), runtime());
     let mut kept = HeldMount::from(fuse_mount::begin(&dir, "holdfast:tested").expect("a mount"));
     prepare(&mut kept);

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fuse::{HeldMount, ResumeError, Session};
@@ -261,7 +261,7 @@ fn kill_servers(keep: bool) {
     if !able() {
         return;
     }
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ALONE.lock();
     let (_folder, folder) = folder();
     fs::create_dir(folder.join("mount")).expect("a mount point");
     let mounted = fuse_mount::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
@@ -315,7 +315,7 @@ fn a_server_that_refuses_writes_can_be_killed_though_no_other_follows() {
     if !able() {
         return;
     }
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ALONE.lock();
     let (_folder, folder) = folder();
     let (mut running, _held) = start_both(&folder, "server", "refused");
     wait_until("writes are refused", || rounds(&folder) > 3);
@@ -328,7 +328,7 @@ fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
     if !able() {
         return;
     }
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ALONE.lock();
     let (_folder, folder) = folder();
     let (mut running, device) = start_both(&folder, "stuck", "mkdir");
     drop(device);
@@ -347,7 +347,7 @@ fn a_mount_is_not_resumed_as_something_else() {
     if !able() {
         return;
     }
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ALONE.lock();
     let (_folder, dir) = folder();
     let NewMount { device, place, agreed } = fuse_mount::begin(&dir, "holdfast:kept").expect("a mount");
     let runtime = crate::runtime();
