@@ -9,10 +9,11 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, XattrFlags};
 use rustix::io::Errno;
@@ -61,7 +62,7 @@ pub fn mark_bind_mounts(watched: Watched) {
 }
 
 fn watch(watched: Watched) -> io::Result<()> {
-    let mut running = WATCHER.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut running = WATCHER.lock();
     let watcher = match &mut *running {
         Some(watcher) => watcher,
         none => {
@@ -72,7 +73,7 @@ fn watch(watched: Watched) -> io::Result<()> {
             none.insert(watcher)
         }
     };
-    watcher.watched.lock().unwrap_or_else(PoisonError::into_inner).insert(watched);
+    watcher.watched.lock().insert(watched);
     rustix::io::write(&watcher.wake, &1_u64.to_ne_bytes())?;
     Ok(())
 }
@@ -92,7 +93,7 @@ impl Watcher {
     }
 
     fn sources(&self, table: &[Row]) -> HashSet<Source> {
-        let watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let watched = self.watched.lock();
         // After an unmount, the kernel gives the device number to the next filesystem of any type.
         let is_watched = |row: &&Row| {
             row.is_ours() && (watched.contains(&Watched::All) || watched.contains(&Watched::Device(row.dev)))
@@ -197,9 +198,9 @@ impl Source {
 mod tests {
     use std::collections::HashSet;
     use std::path::PathBuf;
-    use std::sync::Mutex;
     use std::time::Instant;
 
+    use parking_lot::Mutex;
     use rustix::event::{EventfdFlags, eventfd};
 
     use super::{Errno, Marks, RETRY_INTERVAL, Row, Source, Watched, Watcher};

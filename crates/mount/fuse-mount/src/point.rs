@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::apart::apart;
@@ -129,7 +130,7 @@ const PROBE: &str = "system.holdfast";
 /// Probes a mount. Returns `ENOTCONN` if its server is gone, and `None` on a timeout. After a timeout the probing
 /// thread stays blocked, at most until the process exits, and no second probe of that mount is started meanwhile.
 fn ask(dir: &Path) -> Option<Result<(), Errno>> {
-    let asked = || ASKED.lock().unwrap_or_else(PoisonError::into_inner);
+    let asked = || ASKED.lock();
     let until = Instant::now() + PATIENCE;
     while !asked().insert(dir.to_path_buf()) {
         if Instant::now() >= until {
