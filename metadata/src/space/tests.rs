@@ -8,7 +8,7 @@ use arena::{Arena, Owner};
 use clock::SystemClock;
 use meta_client::{CallError, MetaService, Session, SessionError, WriteBackClient, WriteBackOptions};
 use namespace::{
-    Command, Cred, Envelope, NewKind, PlacementChange, Plain, Reply, SessionInfo, SetAttr, XattrMode,
+    Command, Cred, Envelope, LeafCommand, NewKind, PlacementChange, Reply, SessionInfo, SetAttr, XattrMode,
 };
 use types::{Ino, VolumeId};
 
@@ -146,7 +146,7 @@ async fn a_read_only_service_takes_sessions_deletions_and_placement_changes() {
     assert_eq!(session.call(set_xattr(file.ino, 0)).await, Ok(Reply::Done));
     bench.fill().await;
     let (session, ino) = (bench.session(2).await, file.ino);
-    let of_request = |command| Command::ForRequest { request: 2, command: Plain(Box::new(command)) };
+    let of_request = |command| Command::ForRequest { request: 2, command: LeafCommand(Box::new(command)) };
     for command in [create("g"), of_request(create("g")), set_xattr(ino, 1)] {
         assert!(is_refused(&session.call(command).await));
     }

@@ -187,7 +187,7 @@ impl MetaService for LeaseServer {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let is_of_inode = |key: &Vec<u8>| matches!(namespace::home(key), namespace::Home::Inode(_));
+        let is_of_inode = |key: &Vec<u8>| matches!(namespace::home(key), namespace::RowOwner::Inode(_));
         let is_of_files = match &query {
             Query::Rows { from, .. } => is_of_inode(from),
             Query::RowsAt { keys } => keys.first().is_some_and(is_of_inode),

@@ -321,7 +321,7 @@ impl WriteBackClient {
                 (None, None) => Look::Missing(Missing::Foreign),
             };
             match found {
-                Look::Found((_, reply)) if namespace::is_for_space(&reply) && !has_drained => {
+                Look::Found((_, reply)) if namespace::is_space_error(&reply) && !has_drained => {
                     // Reclaim may have given space back since the rows came here.
                     Box::pin(self.queue.wait(self.queue.last())).await?;
                     state.cache.forget_shared(self.queue.acked());

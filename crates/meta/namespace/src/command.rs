@@ -538,7 +538,7 @@ pub enum Command {
         /// The kernel's number of the request.
         request: u64,
         /// The command.
-        command: Plain,
+        command: LeafCommand,
     },
     /// A range of a file is locked (fcntl(2), flock(2)): [`Reply::Done`], or [`Reply::Blocked`] while another owner's lock
     /// excludes it. What the owner had locked there is replaced. `ENOLCK` if a file has too many locks.
@@ -581,4 +581,4 @@ pub enum Command {
 
 /// A command of a mount that holds no other command.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plain(pub Box<Command>);
+pub struct LeafCommand(pub Box<Command>);

@@ -7,7 +7,7 @@ use core::hash::Hasher;
 use siphasher::sip::SipHasher24;
 
 use crate::command::{
-    Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, NewKind, Plain, RenameMode, Reply,
+    Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, LeafCommand, NewKind, RenameMode, Reply,
     Segment, SetAttr, SetTime, SlotRef, XattrMode,
 };
 use crate::journal::Journaled;
@@ -392,18 +392,18 @@ wire_enum!(Command {
     60 => Rewrite { ino, from, extents, to },
 });
 
-impl Wire for Plain {
+impl Wire for LeafCommand {
     fn write(&self, out: &mut Vec<u8>) {
         self.0.write(out);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Plain, DecodeError> {
+    fn read(from: &mut Reader<'_>) -> Result<LeafCommand, DecodeError> {
         // Before it is read: commands in commands would end in the stack's end.
         match from.peek() {
             Some(tag) if STANDS_ALONE.contains(&tag) => {
                 Err(DecodeError::Tag { what: "a request's command", tag })
             }
-            _ => Ok(Plain(Box::new(Wire::read(from)?))),
+            _ => Ok(LeafCommand(Box::new(Wire::read(from)?))),
         }
     }
 }

@@ -73,18 +73,18 @@ impl Expected {
 
 /// The reply to one command of a journal, which is not a journal's.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Single(pub Box<Reply>);
+pub struct LeafReply(pub Box<Reply>);
 
-impl Wire for Single {
+impl Wire for LeafReply {
     fn write(&self, out: &mut Vec<u8>) {
         self.0.write(out);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Single, DecodeError> {
+    fn read(from: &mut Reader<'_>) -> Result<LeafReply, DecodeError> {
         if from.peek() == Some(encoding::JOURNALED) {
             return Err(DecodeError::Tag { what: "a journaled reply", tag: encoding::JOURNALED });
         }
-        Ok(Single(Box::new(Wire::read(from)?)))
+        Ok(LeafReply(Box::new(Wire::read(from)?)))
     }
 }
 
@@ -134,11 +134,11 @@ pub(crate) fn run(over: &mut Overlay<'_>, slot: SlotRef, commands: &[Journaled])
         }
         over.set_savepoint();
         if differs {
-            let differs = Some((at as u32, Single(Box::new(reply))));
+            let differs = Some((at as u32, LeafReply(Box::new(reply))));
             return Ok(Reply::Journaled { replies, differs });
         }
         if !answered {
-            replies.push(Single(Box::new(reply)));
+            replies.push(LeafReply(Box::new(reply)));
         }
     }
     Ok(Reply::Journaled { replies, differs: None })
@@ -217,7 +217,7 @@ fn predict_with(
 
 /// What a row belongs to: a mount that keeps rows has to know which of them only its own commands change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Home {
+pub enum RowOwner {
     /// An inode: the row itself, names in it, its names, inline bytes, attributes, target, writer and pins.
     Inode(Ino),
     /// The map of an inode, which reclaim changes too.
@@ -231,8 +231,8 @@ pub enum Home {
 }
 
 /// What the row under a key belongs to.
-pub fn home(key: &[u8]) -> Home {
-    let Some((_, kind, mut rest)) = KeyReader::open(key) else { return Home::Shared };
+pub fn home(key: &[u8]) -> RowOwner {
+    let Some((_, kind, mut rest)) = KeyReader::open(key) else { return RowOwner::Shared };
     match kind {
         kind::INODE
         | kind::DENTRY
@@ -241,11 +241,11 @@ pub fn home(key: &[u8]) -> Home {
         | kind::XATTR
         | kind::SYMLINK
         | kind::WRITER
-        | kind::PINNED => rest.u64().map_or(Home::Shared, |ino| Home::Inode(Ino(ino))),
-        kind::MAP => rest.u64().map_or(Home::Shared, |ino| Home::Map(Ino(ino))),
-        kind::EXTENT => rest.extent().map_or(Home::Shared, Home::Extent),
-        kind::RECLAIM => Home::Reclaim,
-        _ => Home::Shared,
+        | kind::PINNED => rest.u64().map_or(RowOwner::Shared, |ino| RowOwner::Inode(Ino(ino))),
+        kind::MAP => rest.u64().map_or(RowOwner::Shared, |ino| RowOwner::Map(Ino(ino))),
+        kind::EXTENT => rest.extent().map_or(RowOwner::Shared, RowOwner::Extent),
+        kind::RECLAIM => RowOwner::Reclaim,
+        _ => RowOwner::Shared,
     }
 }
 
@@ -298,6 +298,6 @@ pub fn any_slot(volume: VolumeId, session: SessionId) -> SlotRef {
 }
 
 /// Whether a refusal can be owed to space that others gave back meanwhile.
-pub fn is_for_space(reply: &Reply) -> bool {
+pub fn is_space_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Failed(Errno::ENOSPC | Errno::EDQUOT))
 }

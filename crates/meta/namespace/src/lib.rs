@@ -141,7 +141,7 @@ pub use changed::{ChangeLog, ChangeMark, Changed, VolumeChanges};
 pub use check::{Fault, PROBLEMS_MAX, Problem, check, extents};
 pub use cluster::{VOLUME_NAME_MAX, is_volume_name};
 pub use command::{
-    Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, NewKind, Plain, RenameMode, Reply,
+    Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, LeafCommand, NewKind, RenameMode, Reply,
     Segment, SetAttr, SetTime, SlotRef, XattrMode,
 };
 pub use deletion::holds_data;
@@ -168,8 +168,9 @@ pub use intent::{
 };
 pub use inventory::Inventory;
 pub use journal::{
-    Expected, Home, JOURNAL_COMMANDS_MAX, Journaled, Single, any_slot, ends_among_siblings, entries_of,
-    has_no_map, home, inode_key, is_for_space, is_inode_row, is_quota_row, predict, predict_shared, siblings,
+    Expected, JOURNAL_COMMANDS_MAX, Journaled, LeafReply, RowOwner, any_slot, ends_among_siblings,
+    entries_of, has_no_map, home, inode_key, is_inode_row, is_quota_row, is_space_error, predict,
+    predict_shared, siblings,
 };
 pub use keys::{NAMESPACE_TABLE, RAFT_TABLE, is_of_disks, volume_of_range};
 pub use lease::{
@@ -210,8 +211,8 @@ pub use placement::{
 };
 pub use policy::PolicyChange;
 pub use query::{
-    Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, Found, GroupRow, GroupSlot, MapSegment, Query,
-    QuotaInfo, QuotaState, Scattered, SessionInfo, SlotState, VolumeInfo,
+    Answer, Attr, DirEntry, DiskRow, ExtentRow, FileKind, Found, FragmentedWindow, GroupRow, GroupSlot,
+    MapSegment, Query, QuotaInfo, QuotaState, SessionInfo, SlotState, VolumeInfo,
 };
 pub use reclaim::needs_reclaim;
 pub use row::account::{Account, Headroom, Usage};

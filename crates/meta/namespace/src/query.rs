@@ -237,7 +237,7 @@ pub struct QuotaInfo {
 
 /// What the map rows that start in 1 MiB of a file take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Scattered {
+pub struct FragmentedWindow {
     /// Which file.
     pub ino: Ino,
     /// First byte of the first of them.
@@ -455,7 +455,7 @@ pub enum Query {
         /// Listed by an agent *before* this is asked.
         ids: Vec<ExtentId>,
     },
-    /// `Scattered`: what the map rows from `(ino, start)` on take beside the bytes that they stand for, for compaction.
+    /// `FragmentedWindow`: what the map rows from `(ino, start)` on take beside the bytes that they stand for, for compaction.
     Scattered {
         /// Which volume.
         volume: VolumeId,
@@ -569,7 +569,7 @@ pub enum Answer {
     /// What map rows take.
     Scattered {
         /// Windows of files, in order.
-        windows: Vec<Scattered>,
+        windows: Vec<FragmentedWindow>,
         /// Where to go on, unless this was the end.
         next: Option<(Ino, u64)>,
     },

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use types::{Errno, Grant, GroupId, Ino, VolumeId};
 
-use crate::journal::Single;
+use crate::journal::LeafReply;
 use crate::query::{Attr, SessionInfo};
 
 /// The answer to one command.
@@ -72,9 +72,9 @@ pub enum Reply {
     /// What came of a batch (`Journal`).
     Journaled {
         /// Replies of those commands that were not answered yet, in their order.
-        replies: Vec<Single>,
+        replies: Vec<LeafReply>,
         /// The index of the first command that came to something else than was answered, and to what; it and what
         /// follows it was not applied.
-        differs: Option<(u32, Single)>,
+        differs: Option<(u32, LeafReply)>,
     },
 }

@@ -7,7 +7,7 @@ use types::{BLOCK, EXTENT_MAX, ExtentId, Ino, VolumeId};
 use crate::backups::{self, holds::may_name, rows::Totals};
 use crate::keys::{self, kind};
 use crate::map;
-use crate::query::{Answer, Scattered};
+use crate::query::{Answer, FragmentedWindow};
 use crate::replication::stored;
 use crate::row;
 use crate::row::data::{Extent, Map, MapData};
@@ -89,7 +89,7 @@ fn weigh(
     lineage: Option<&Lineage>,
     backups: &Totals,
     window: &[(Ino, u64, Map)],
-) -> Result<Option<Scattered>, RowsError> {
+) -> Result<Option<FragmentedWindow>, RowsError> {
     let Some((ino, ..)) = window.first() else { return Ok(None) };
     let Some(inode) = live_inode(rows, volume, *ino)? else { return Ok(None) };
     let tail = map::tail(rows, volume, *ino, &inode)?;
@@ -140,7 +140,7 @@ fn weigh(
             frees += u64::from(extent.plain_len).next_multiple_of(BLOCK) + BLOCK;
         }
     }
-    Ok(Some(Scattered {
+    Ok(Some(FragmentedWindow {
         ino: *ino,
         start,
         end,

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use device::IoBuf;
 use extents::SealError;
-use namespace::{ExtentRow, Scattered};
+use namespace::{ExtentRow, FragmentedWindow};
 use tokio::sync::Notify;
 use types::{Errno, Ino};
 
@@ -64,7 +64,7 @@ enum Need {
 }
 
 impl Need {
-    fn wants(self, window: &Scattered) -> bool {
+    fn wants(self, window: &FragmentedWindow) -> bool {
         let part = match self {
             Need::Little => 2,
             Need::Some => 8,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use meta_client::protocol::Refusal::{self, NotAllowed, NotYours};
 use namespace::replication::{Action, ReplicationChange};
 use namespace::{
-    Command, Commit, Content, DecodeError, Envelope, Expected, FallocateMode, Intent, Journaled, Lock,
-    LockKind, LockOwner, LockRange, NewKind, Plain, Query, RenameMode, SetAttr, SlotRef, XattrMode,
+    Command, Commit, Content, DecodeError, Envelope, Expected, FallocateMode, Intent, Journaled, LeafCommand,
+    Lock, LockKind, LockOwner, LockRange, NewKind, Query, RenameMode, SetAttr, SlotRef, XattrMode,
 };
 use types::{Dseq, Epoch, ExtentId, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
@@ -141,7 +141,7 @@ fn with_slot() -> Vec<Command> {
             waits: false,
         },
         Command::Unlock { ino, owner: OWNER, start: 0, last: 1 },
-        Command::ForRequest { request: 1, command: Plain(Box::new(Command::Unpin { ino })) },
+        Command::ForRequest { request: 1, command: LeafCommand(Box::new(Command::Unpin { ino })) },
         Command::ResumeFrom { fenced: SESSION, locks: vec![(ino, OWNER)] },
         Command::ReserveInodes,
         Command::SetSessionKind(namespace::SessionKind::Locks),

@@ -23,7 +23,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use budget::Share;
-use namespace::{Batch, Command, Home, Write};
+use namespace::{Batch, Command, RowOwner, Write};
 use planted_bugs::Bug;
 use rustc_hash::FxHashMap;
 use types::Ino;
@@ -148,8 +148,8 @@ impl Cache {
     pub(super) fn change(&mut self, seq: Seq, batch: Batch) {
         for (key, write) in batch {
             match namespace::home(&key) {
-                Home::Inode(ino) => self.change_inode(seq, ino, key, write),
-                Home::Shared => match write {
+                RowOwner::Inode(ino) => self.change_inode(seq, ino, key, write),
+                RowOwner::Shared => match write {
                     Write::Put(value) => {
                         self.shared.insert(key, (value, seq));
                     }
@@ -158,7 +158,7 @@ impl Cache {
                     }
                 },
                 // These rows are never cached, because the service's background reclaim changes them too.
-                Home::Map(_) | Home::Extent(_) | Home::Reclaim => {}
+                RowOwner::Map(_) | RowOwner::Extent(_) | RowOwner::Reclaim => {}
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use namespace::{Answer, Attr, Batch, ExtentRow, Home, Query};
+use namespace::{Answer, Attr, Batch, ExtentRow, Query, RowOwner};
 use types::{BLOCK, EXTENT_MAX, Ino};
 
 use super::maps::{MapRange, Prefetch};
@@ -126,7 +126,7 @@ impl WriteBackClient {
     /// The files with cached maps whose rows a predicted command changes.
     pub(super) fn mapped_files_in(&self, batch: &Batch) -> Vec<Ino> {
         let mapped = |key: &[u8]| match namespace::home(key) {
-            Home::Inode(ino) if self.maps.contains(ino) => Some(ino),
+            RowOwner::Inode(ino) if self.maps.contains(ino) => Some(ino),
             _ => None,
         };
         batch.iter().filter_map(|(key, _)| mapped(key)).collect()

@@ -153,7 +153,7 @@ impl Shared {
             match look(view, found)? {
                 _ if self.moves_directory(state, queue, slot, command) => {}
                 // The cached usage of the volume lacks what other mounts have freed.
-                Look::Found((_, reply)) if namespace::is_for_space(&reply) => {
+                Look::Found((_, reply)) if namespace::is_space_error(&reply) => {
                     state.cache.forget_shared(queue.acked())
                 }
                 Look::Found((_, Reply::Attr(_))) if creates && state.reserved.is_empty() => {

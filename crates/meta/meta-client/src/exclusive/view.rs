@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 
-use namespace::{Home, Rows, RowsError};
+use namespace::{RowOwner, Rows, RowsError};
 use types::{ExtentId, Ino, VolumeId};
 
 use super::cache::{Cache, Group, Seq};
@@ -86,7 +86,7 @@ impl<'a> View<'a> {
 impl Rows for View<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
         match namespace::home(key) {
-            Home::Inode(ino) => {
+            RowOwner::Inode(ino) => {
                 let group = self.group(ino)?;
                 match group.filter(|group| group.knows(key)) {
                     Some(group) => Ok(group.rows.get(key).cloned()),
@@ -98,17 +98,17 @@ impl Rows for View<'_> {
                 }
             }
             // No lease covers a quota.
-            Home::Shared if self.is_leased.is_some() && namespace::is_quota_row(key) => {
+            RowOwner::Shared if self.is_leased.is_some() && namespace::is_quota_row(key) => {
                 self.fail(Missing::Foreign)
             }
-            Home::Shared => match self.cache.shared(key) {
+            RowOwner::Shared => match self.cache.shared(key) {
                 Some(value) => Ok(Some(value.clone())),
                 None if self.absent.iter().any(|absent| absent == key) => Ok(None),
                 None => self.fail(Missing::Shared(key.to_vec())),
             },
-            Home::Map(ino) => self.check_no_map(ino).map(|()| None),
-            Home::Extent(id) if self.fresh.contains(&id) => Ok(None),
-            Home::Extent(_) | Home::Reclaim => self.fail(Missing::Foreign),
+            RowOwner::Map(ino) => self.check_no_map(ino).map(|()| None),
+            RowOwner::Extent(id) if self.fresh.contains(&id) => Ok(None),
+            RowOwner::Extent(_) | RowOwner::Reclaim => self.fail(Missing::Foreign),
         }
     }
 
@@ -123,8 +123,8 @@ impl Rows for View<'_> {
             return Ok(());
         }
         let ino = match namespace::home(from) {
-            Home::Inode(ino) => ino,
-            Home::Map(ino) => return self.check_no_map(ino),
+            RowOwner::Inode(ino) => ino,
+            RowOwner::Map(ino) => return self.check_no_map(ino),
             // No command or query of a mount scans rows of the other kinds.
             _ => return self.fail(Missing::Foreign),
         };

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use clock::SystemClock;
-use namespace::{Answer, Command, Envelope, Plain, Query, Reply, SlotUse, slots_of, used_slots};
+use namespace::{Answer, Command, Envelope, LeafCommand, Query, Reply, SlotUse, slots_of, used_slots};
 use parking_lot::Mutex;
 use types::{Errno, SessionId, VolumeId};
 
@@ -112,7 +112,7 @@ impl SharedSession {
         if request == 0 {
             return self.session.call(command).await;
         }
-        let command = Command::ForRequest { request, command: Plain(Box::new(command)) };
+        let command = Command::ForRequest { request, command: LeafCommand(Box::new(command)) };
         let (reply, slot) = self.session.call_and_keep(command, took_effect, false).await?;
         if took_effect(&reply)
             && let Some(older) = self.requests.lock().slots.insert(request, slot)

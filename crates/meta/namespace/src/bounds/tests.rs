@@ -7,9 +7,9 @@ use crate::groups::{DISKS_MAX, GROUPS_MAX, SLOTS_MAX};
 use crate::locks::{QUEUE_MAX, RANGES_MAX};
 use crate::tests::World;
 use crate::{
-    Answer, Attr, Command, Cred, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, GroupSlot, LockInfo,
-    LockKind, LockRange, MapSegment, Query, QuotaInfo, QuotaState, Reply, Scattered, SlotState, VolumeInfo,
-    encode_answer, encode_query,
+    Answer, Attr, Command, Cred, DirEntry, DiskRow, ExtentRow, FileKind, FragmentedWindow, GroupRow,
+    GroupSlot, LockInfo, LockKind, LockRange, MapSegment, Query, QuotaInfo, QuotaState, Reply, SlotState,
+    VolumeInfo, encode_answer, encode_query,
 };
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -59,7 +59,8 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
         inodes: 0,
         state: QuotaState::Set,
     };
-    let scattered = Scattered { ino: INO, start: 0, end: 0, bytes: 0, needless_rows: 0, waste: 0, frees: 0 };
+    let scattered =
+        FragmentedWindow { ino: INO, start: 0, end: 0, bytes: 0, needless_rows: 0, waste: 0, frees: 0 };
     let info = VolumeInfo {
         id: volume,
         // As a deleted one is called.

@@ -6,7 +6,7 @@ use types::VolumeOptions;
 
 use super::{VERSION, first_version, versioned_bytes};
 use crate::lease::{LeaseRequest, LeaseResponse};
-use crate::query::{Answer, DirEntry, DiskRow, MapSegment, Query, QuotaInfo, Scattered, VolumeInfo};
+use crate::query::{Answer, DirEntry, DiskRow, FragmentedWindow, MapSegment, Query, QuotaInfo, VolumeInfo};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 /// The bytes of a query.
@@ -66,7 +66,7 @@ wire_struct!(MapSegment { start, len, data });
 
 wire_struct!(DiskRow { disk, bytes, retired });
 wire_struct!(QuotaInfo { dir, outer, limit_bytes, limit_inodes, used_bytes, inodes, state });
-wire_struct!(Scattered { ino, start, end, bytes, needless_rows, waste, frees });
+wire_struct!(FragmentedWindow { ino, start, end, bytes, needless_rows, waste, frees });
 
 impl Wire for VolumeInfo {
     fn write(&self, out: &mut Vec<u8>) {

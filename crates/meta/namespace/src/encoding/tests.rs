@@ -12,8 +12,8 @@ use super::{decode_entry, decode_envelope, digest, encode_entry, encode_envelope
 use crate::wire::{DecodeError, Reader, Wire};
 use crate::{
     Attr, Command, Commit, Content, Cred, Entry, Envelope, Expected, ExtentRow, FallocateMode, FileKind,
-    Journaled, Lock, LockKind, LockOwner, LockRange, NewKind, Plain, RenameMode, Reply, Segment, SessionInfo,
-    SetAttr, SetTime, Single, SlotRef, XattrMode,
+    Journaled, LeafCommand, LeafReply, Lock, LockKind, LockOwner, LockRange, NewKind, RenameMode, Reply,
+    Segment, SessionInfo, SetAttr, SetTime, SlotRef, XattrMode,
 };
 
 const CRED: Cred = Cred { uid: 1000, gid: 100 };
@@ -112,7 +112,7 @@ fn commands() -> Vec<Command> {
         Command::UnpinAll { inos: vec![ino, parent] },
         Command::Lock { ino, lock: lock(), request: 6, waits: true },
         Command::Unlock { ino, owner: lock().owner, start: 7, last: u64::MAX },
-        Command::ForRequest { request: 6, command: Plain(Box::new(Command::Unpin { ino })) },
+        Command::ForRequest { request: 6, command: LeafCommand(Box::new(Command::Unpin { ino })) },
         Command::SetQuota { dir: ino, bytes: Some(1 << 30), inodes: None },
         Command::RemoveQuota { dir: ino },
         Command::CountQuota { steps: 1000 },
@@ -262,8 +262,11 @@ fn replies_survive_their_bytes() {
         Reply::Fenced,
         Reply::Gone,
         Reply::Blocked,
-        Reply::Journaled { replies: vec![Single(Box::new(Reply::Done)); 3], differs: None },
-        Reply::Journaled { replies: vec![], differs: Some((2, Single(Box::new(Reply::Failed(Errno::EIO))))) },
+        Reply::Journaled { replies: vec![LeafReply(Box::new(Reply::Done)); 3], differs: None },
+        Reply::Journaled {
+            replies: vec![],
+            differs: Some((2, LeafReply(Box::new(Reply::Failed(Errno::EIO))))),
+        },
         Reply::Copied { attr: attr(), bytes: 1 << 33 },
         Reply::Written { attr: attr(), bytes: 1 << 20 },
     ];
@@ -404,7 +407,7 @@ fn version_4_as_it_was_written() {
         ),
         (Command::UnpinAll { inos: vec![ino] }, "33 01000000 0900000000000000"),
         (
-            Command::ForRequest { request: 8, command: Plain(Box::new(Command::Unpin { ino })) },
+            Command::ForRequest { request: 8, command: LeafCommand(Box::new(Command::Unpin { ino })) },
             "34 0800000000000000 25 0900000000000000",
         ),
     ];
@@ -541,7 +544,7 @@ fn a_journal_holds_no_journal() {
     let refused = DecodeError::Tag { what: "a journaled command", tag: super::JOURNAL };
     assert_eq!(decode_envelope(&encode_envelope(&outer)), Err(refused));
     // Nor does a request's command hold another one, or a journal one of a request.
-    let of_request = |command| Command::ForRequest { request: 6, command: Plain(Box::new(command)) };
+    let of_request = |command| Command::ForRequest { request: 6, command: LeafCommand(Box::new(command)) };
     let unpin = Command::Unpin { ino: Ino(1) };
     for (command, what, tag) in [
         (of_request(of_request(unpin.clone())), "a request's command", super::FOR_REQUEST),
@@ -564,7 +567,7 @@ fn a_journal_holds_no_journal() {
     }
     let mut bytes = Vec::new();
     let reply = Reply::Journaled { replies: vec![], differs: None };
-    Reply::Journaled { replies: vec![Single(Box::new(reply))], differs: None }.write(&mut bytes);
+    Reply::Journaled { replies: vec![LeafReply(Box::new(reply))], differs: None }.write(&mut bytes);
     let refused = DecodeError::Tag { what: "a journaled reply", tag: super::JOURNALED };
     assert_eq!(Reader::new(&bytes).whole::<Reply>(), Err(refused));
 }

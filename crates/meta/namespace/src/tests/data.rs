@@ -6,7 +6,7 @@ use types::{Errno, ExtentId, Ino, VolumeId};
 
 use super::{ROOT, World, done};
 use crate::keys::kind;
-use crate::{Answer, Command, Content, FallocateMode, Home, Query, Reply, Segment, SetAttr, home};
+use crate::{Answer, Command, Content, FallocateMode, Query, Reply, RowOwner, Segment, SetAttr, home};
 
 fn truncate(world: &mut World, ino: Ino, size: u64) -> Result<(), Errno> {
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
@@ -83,7 +83,13 @@ fn rows_of_a_file_are_told_from_those_that_reclaim_changes() {
     let homes = [kind::INODE, kind::WRITER, kind::MAP, kind::EXTENT, kind::VOLUME].map(last);
     assert_eq!(
         homes,
-        [Home::Inode(ino), Home::Inode(ino), Home::Map(ino), Home::Extent(extent), Home::Shared]
+        [
+            RowOwner::Inode(ino),
+            RowOwner::Inode(ino),
+            RowOwner::Map(ino),
+            RowOwner::Extent(extent),
+            RowOwner::Shared
+        ]
     );
 }
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use types::{Errno, ExtentId, Ino, VolumeId};
 
 use super::{ROOT, World, done};
-use crate::{Answer, Command, ExtentRow, FallocateMode, Query, Reply, Scattered, Segment, SetAttr};
+use crate::{Answer, Command, ExtentRow, FallocateMode, FragmentedWindow, Query, Reply, Segment, SetAttr};
 
 const MIB: u64 = 1 << 20;
 
@@ -32,7 +32,7 @@ impl World {
         self.run(Command::Rewrite { ino, from: from.to_vec(), extents: vec![extent], to: vec![to] })
     }
 
-    fn scattered(&self, from: (Ino, u64), look: u32) -> (Vec<Scattered>, Option<(Ino, u64)>) {
+    fn scattered(&self, from: (Ino, u64), look: u32) -> (Vec<FragmentedWindow>, Option<(Ino, u64)>) {
         match self.ask(Query::Scattered { volume: VolumeId(1), ino: from.0, start: from.1, look }) {
             Answer::Scattered { windows, next } => (windows, next),
             other => panic!("{other:?}"),
@@ -185,7 +185,7 @@ fn windows_tell_what_compaction_would_give_back() {
     assert_eq!(next, None);
     let waste = 64 * 2 * 4096;
     let frees = MIB + 4096 + 64 * 2 * 4096;
-    let want = Scattered { ino: a, start: 0, end: MIB, bytes: MIB, needless_rows: 127, waste, frees };
+    let want = FragmentedWindow { ino: a, start: 0, end: MIB, bytes: MIB, needless_rows: 127, waste, frees };
     assert_eq!(windows[0], want);
     assert_eq!((windows[1].start, windows[1].waste), (MIB, 0));
 

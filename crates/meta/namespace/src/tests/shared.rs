@@ -10,7 +10,7 @@ use types::{Epoch, Errno, Ino, SessionId, VolumeId};
 use super::{ROOT, World, done, plain};
 use crate::slots::{slots_of, used_slots};
 use crate::{
-    Answer, Command, Envelope, ExtentRow, FallocateMode, Plain, Query, RenameMode, Reply, SessionInfo,
+    Answer, Command, Envelope, ExtentRow, FallocateMode, LeafCommand, Query, RenameMode, Reply, SessionInfo,
     SetAttr, SlotRef, SlotUse,
 };
 
@@ -159,8 +159,12 @@ fn only_a_fenced_session_leaves_a_record_and_a_node_keeps_four() {
         fenced.run(&mut world, Command::Lock { ino: file.ino, lock, request: 0, waits: false }),
         Reply::Done
     );
-    let command =
-        Plain(Box::new(Command::Unlink { parent: Ino::ROOT, name: b"x".to_vec(), pinned: true, cred: ROOT }));
+    let command = LeafCommand(Box::new(Command::Unlink {
+        parent: Ino::ROOT,
+        name: b"x".to_vec(),
+        pinned: true,
+        cred: ROOT,
+    }));
     let reply = fenced.run(&mut world, Command::ForRequest { request: 44, command });
 
     world.service(Command::CloseSession { volume: VOLUME, session: evicted.session.session });
@@ -186,7 +190,7 @@ fn only_a_fenced_session_leaves_a_record_and_a_node_keeps_four() {
 fn a_slot_keeps_the_number_of_its_request() {
     let (mut world, [mut one, mut other]) = two();
     let touch = Command::Touch { ino: Ino::ROOT, at: types::Nanos(0) };
-    let asked = Command::ForRequest { request: 44, command: Plain(Box::new(touch.clone())) };
+    let asked = Command::ForRequest { request: 44, command: LeafCommand(Box::new(touch.clone())) };
     let reply = one.run(&mut world, asked);
     assert!(matches!(reply, Reply::Attr(_)), "it is the command's");
     other.run(&mut world, touch);
@@ -198,7 +202,7 @@ fn a_slot_keeps_the_number_of_its_request() {
     assert_eq!(used(&world, &other)[0].request, None);
     let nested = Command::ForRequest {
         request: 2,
-        command: Plain(Box::new(Command::DeleteVolume { volume: VOLUME })),
+        command: LeafCommand(Box::new(Command::DeleteVolume { volume: VOLUME })),
     };
     assert_eq!(one.run(&mut world, nested), Reply::Failed(Errno::EINVAL), "only what is a mount's");
     world.assert_sound();

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use namespace::{Answer, Command, ExtentRow, Query, Reply, Scattered, Segment};
+use namespace::{Answer, Command, ExtentRow, FragmentedWindow, Query, Reply, Segment};
 use types::Errno;
 
 use super::Compaction;
@@ -18,7 +18,7 @@ const PIECE_MIN: usize = 128 << 10;
 
 impl Compaction {
     /// Writes what lies in a window into new extents; `false` if it was changed meanwhile, or cannot be read or written.
-    pub(super) async fn rewrite(&self, window: &Scattered) -> Result<bool, Errno> {
+    pub(super) async fn rewrite(&self, window: &FragmentedWindow) -> Result<bool, Errno> {
         let ino = window.ino;
         let query =
             Query::Map { volume: self.volume.id(), ino, start: window.start, end: window.end, max: ROWS };

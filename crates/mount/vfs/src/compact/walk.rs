@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use namespace::{Answer, Query, Scattered};
+use namespace::{Answer, FragmentedWindow, Query};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use super::{Compaction, NEEDLESS_ROWS, Need};
@@ -89,7 +89,7 @@ enum Route {
 /// Where a walk is.
 struct Walk {
     route: Route,
-    found: VecDeque<Scattered>,
+    found: VecDeque<FragmentedWindow>,
     /// How long it has looked and rewritten; waiting for others is no work.
     worked: Duration,
     /// The least need of any of its steps.

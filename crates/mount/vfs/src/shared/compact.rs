@@ -9,7 +9,7 @@ mod rewrite;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use namespace::{Answer, Attr, Query, Scattered};
+use namespace::{Answer, Attr, FragmentedWindow, Query};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use crate::errno;
@@ -99,7 +99,7 @@ fn window_at(ino: Ino, offset: u64) -> Window {
     (ino, offset / EXTENT_MAX * EXTENT_MAX)
 }
 
-fn is_worth_it(window: &Scattered, is_busy: bool) -> bool {
+fn is_worth_it(window: &FragmentedWindow, is_busy: bool) -> bool {
     let (rows, part) = if is_busy { (NEEDLESS_ROWS_BUSY, 1) } else { (NEEDLESS_ROWS, 2) };
     window.needless_rows > rows || window.waste >= BLOCK && part * window.waste >= window.bytes
 }
@@ -144,7 +144,7 @@ impl Vfs {
     async fn scattered(
         &self,
         (ino, start): (Ino, u64),
-    ) -> Result<(Vec<Scattered>, Option<(Ino, u64)>), Errno> {
+    ) -> Result<(Vec<FragmentedWindow>, Option<(Ino, u64)>), Errno> {
         match self.ask(Query::Scattered { volume: self.volume.id(), ino, start, look: LOOK }).await? {
             Answer::Scattered { windows, next } => Ok((windows, next)),
             other => Err(errno::of_wrong_answer(&other)),

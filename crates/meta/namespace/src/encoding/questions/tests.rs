@@ -10,8 +10,8 @@ use types::{
 
 use super::{decode_answer, decode_query, encode_answer, encode_query};
 use crate::{
-    Answer, Attr, DecodeError, DirEntry, DiskRow, ExtentRow, FileKind, GroupRow, GroupSlot, LockInfo,
-    LockKind, LockOwner, LockRange, MapSegment, Query, QuotaInfo, QuotaState, Scattered, SessionInfo,
+    Answer, Attr, DecodeError, DirEntry, DiskRow, ExtentRow, FileKind, FragmentedWindow, GroupRow, GroupSlot,
+    LockInfo, LockKind, LockOwner, LockRange, MapSegment, Query, QuotaInfo, QuotaState, SessionInfo,
     SlotState, VolumeInfo,
 };
 
@@ -164,7 +164,7 @@ impl Parts {
             state,
         };
         let scattered =
-            Scattered { ino, start: 1, end: self.n, bytes: 2, needless_rows: 3, waste: 4, frees: 5 };
+            FragmentedWindow { ino, start: 1, end: self.n, bytes: 2, needless_rows: 3, waste: 4, frees: 5 };
         let entry = |attr| DirEntry { cookie: self.n, ino, kind: FileKind::Fifo, name: bytes.clone(), attr };
         let info =
             SessionInfo { volume: self.volume(), session: self.session(), epoch: Epoch(3), node: self.n };
