@@ -6,10 +6,10 @@
 //!
 //! The first lookup may be answered from the kernel's cache. The engine then goes by the names that it has let the kernel cache.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{Attr, FileKind};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 use types::Errno;
 use vfs::{Call, Ctx, Op};
@@ -50,7 +50,7 @@ impl Default for LastLookups {
 
 impl LastLookups {
     fn slot(&self, pid: u32) -> MutexGuard<'_, (u32, Last)> {
-        self.0[pid as usize % CALLERS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.0[pid as usize % CALLERS].lock()
     }
 
     pub(crate) fn note(&self, pid: u32, place: Place, id: NodeId) {

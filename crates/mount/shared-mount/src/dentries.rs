@@ -4,10 +4,10 @@
 //! request. It is removed when this mount removes the name, or when the kernel forgets the inode.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::WHOLE_VOLUME;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use types::Ino;
 
@@ -56,7 +56,7 @@ impl Node {
 
 impl Dentries {
     fn nodes(&self) -> MutexGuard<'_, HashMap<NodeId, Node>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a name that was looked up after `stamp`, before the kernel gets it.

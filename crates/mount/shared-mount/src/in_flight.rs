@@ -1,8 +1,8 @@
 //! Operations in flight, and the wait for those that have begun by now.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The operations of one kind.
@@ -20,7 +20,7 @@ pub(crate) struct Flight<'a> {
 
 impl InFlight {
     fn running(&self) -> MutexGuard<'_, (u64, BTreeSet<u64>)> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     pub(crate) fn begin(&self) -> Flight<'_> {

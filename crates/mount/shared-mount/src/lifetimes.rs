@@ -16,11 +16,12 @@ mod lockers;
 mod wakeups;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{Attr, FileKind, Lease};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Op, Outcome, Threads, without_set_id};
@@ -99,10 +100,6 @@ fn end_of(given: Instant) -> Instant {
     given + LIFETIME + WAKE_MAX
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl GivenName {
     fn new(place: &Place, wakeup: Arc<Wakeup>) -> Arc<GivenName> {
         Arc::new(GivenName { place: place.clone(), wakeup, is_expired: AtomicBool::new(false) })
@@ -139,7 +136,7 @@ impl Lifetimes {
     /// Makes sure that the next engine waits for a lifetime that begins now. Returns whether it will.
     fn record_expiry(&self, now: Instant) -> bool {
         let Some(expiry) = &self.expiry else { return true };
-        let mut expiry = lock(expiry);
+        let mut expiry = expiry.lock();
         let is_gated = || self.gates.is_any_closed() || self.inherited_gate.is_some_and(|until| now < until);
         end_of(now) <= expiry.at() || expiry.set(end_of(now) + EXPIRY_STEP, is_gated()).is_ok()
     }
@@ -148,11 +145,11 @@ impl Lifetimes {
     fn record_gate(&self) -> bool {
         self.expiry
             .as_ref()
-            .is_none_or(|expiry| lock(expiry).set(end_of(Instant::now()) + EXPIRY_STEP, true).is_ok())
+            .is_none_or(|expiry| expiry.lock().set(end_of(Instant::now()) + EXPIRY_STEP, true).is_ok())
     }
 
     fn given(&self) -> MutexGuard<'_, HashMap<Ino, Given>> {
-        lock(&self.given)
+        self.given.lock()
     }
 
     fn names_at(&self, ino: Ino, place: &Place) -> Vec<Arc<GivenName>> {

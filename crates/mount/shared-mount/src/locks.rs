@@ -7,14 +7,15 @@
 //! run, and takes no command slot for as long as it waits.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{
     Answer, Command, Lock, LockKind, LockOwner, LockRange, LockedFile, LostLock, Query, Reply,
     granted_requests, granted_to, locked_by, locked_files,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OnceCell, RwLock};
 use types::{Errno, Ino, SessionId};
 use vfs::{Ctx, Handle, Outcome, errno};
@@ -88,11 +89,11 @@ impl Drop for Entry<'_> {
 
 impl Locks {
     fn owned(&self) -> MutexGuard<'_, BTreeMap<(Ino, LockOwner), Owned>> {
-        self.owned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.owned.lock()
     }
 
     fn waiting(&self) -> MutexGuard<'_, HashMap<u64, Arc<Waiting>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     pub(crate) fn count(&self) -> (usize, usize) {

@@ -11,11 +11,12 @@ mod recall;
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::Leases;
 use namespace::{Answer, Attr, Lease, WHOLE_VOLUME};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -136,7 +137,7 @@ impl Pages {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Notes the handle of a file that was just created.

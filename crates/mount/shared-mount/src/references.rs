@@ -6,10 +6,10 @@
 //! after one that was not seen to succeed. Otherwise the directory gets an alias for its new parent, which needs no move.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{Attr, FileKind};
+use parking_lot::{Mutex, MutexGuard};
 use types::Ino;
 use vfs::Op;
 
@@ -206,7 +206,7 @@ impl Table {
 
 impl References {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -20,11 +20,12 @@ mod stale_pages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::SessionError;
 use namespace::Answer;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Loss, Op, OpFuture, Outcome};
@@ -89,7 +90,7 @@ struct Pause<'a>(&'a Resumable, u64);
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
-        self.0.paused().calls.remove(&self.1);
+        self.0.paused.lock().calls.remove(&self.1);
     }
 }
 
@@ -105,7 +106,7 @@ impl Resumable {
     /// For an engine that finds the session of its predecessor fenced. Calls wait until [`Resumable::resume`].
     pub fn without_session() -> Resumable {
         let resumable = Resumable::default();
-        resumable.paused().awaits_resends = true;
+        resumable.paused.lock().awaits_resends = true;
         resumable
     }
 
@@ -122,7 +123,7 @@ impl Resumable {
 
     /// How many calls wait for the next mount.
     pub fn paused_calls(&self) -> usize {
-        self.paused().calls.len()
+        self.paused.lock().calls.len()
     }
 
     /// Resolves when the present session is over. Cancel safe.
@@ -144,7 +145,7 @@ impl Resumable {
         self.lost_locks.inherit(&mount.vfs);
         self.lost_locks.add(&mount.vfs, std::mem::take(&mut loss.locks));
         {
-            let mut paused = self.paused();
+            let mut paused = self.paused.lock();
             loss.accepted.append(&mut paused.accepted);
             loss.accepted.sort_unstable();
             paused.accepted = loss.accepted;
@@ -168,7 +169,7 @@ impl Resumable {
             match (self.current(), self.calls.try_read().ok()) {
                 (Current { mount: Some(mount), is_last }, running) if is_last || !mount.is_over() => {
                     let was_accepted =
-                        ctx.resent && self.paused().accepted.binary_search(&ctx.unique).is_ok();
+                        ctx.resent && self.paused.lock().accepted.binary_search(&ctx.unique).is_ok();
                     if pause.take().is_some_and(|pause: Pause<'_>| pause.is_cancelled()) {
                         return Err(Errno::EINTR);
                     }
@@ -183,7 +184,7 @@ impl Resumable {
                         () = draining => None,
                     };
                     let is_interrupted =
-                        op.is_non_idempotent() && self.paused().interrupted.remove(&ctx.unique);
+                        op.is_non_idempotent() && self.paused.lock().interrupted.remove(&ctx.unique);
                     match outcome {
                         Some(outcome) if is_last || outcome.is_ok() && !is_close || !mount.is_over() => {
                             return outcome;
@@ -206,7 +207,7 @@ impl Resumable {
 
     /// Lets a call wait for the next mount, or fails it.
     fn pause(&self, op: &Op, ctx: Ctx) -> Result<Pause<'_>, Errno> {
-        let mut paused = self.paused();
+        let mut paused = self.paused.lock();
         let fill = stale_pages::admit(op, &mut paused)?;
         let key = paused.next_key;
         paused.next_key += 1;
@@ -219,26 +220,22 @@ impl Resumable {
     }
 
     fn current(&self) -> Current {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     fn change(&self, change: impl FnOnce(&mut Current)) {
-        change(&mut self.current.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.current.write());
         self.changed.notify_waiters();
-    }
-
-    fn paused(&self) -> MutexGuard<'_, Paused> {
-        self.paused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Pause<'_> {
     fn is_refused(&self) -> bool {
-        self.0.paused().calls.get(&self.1).is_some_and(|call| call.is_refused)
+        self.0.paused.lock().calls.get(&self.1).is_some_and(|call| call.is_refused)
     }
 
     fn is_cancelled(&self) -> bool {
-        self.0.paused().calls.remove(&self.1).is_some_and(|call| call.is_cancelled)
+        self.0.paused.lock().calls.remove(&self.1).is_some_and(|call| call.is_cancelled)
     }
 }
 
@@ -314,7 +311,7 @@ impl Filesystem for Resumable {
 
     fn resends_ended(&self, running: &[u64]) {
         {
-            let mut paused = self.paused();
+            let mut paused = self.paused.lock();
             paused.awaits_resends = false;
             paused.accepted.retain(|unique| running.contains(unique));
         }
@@ -322,7 +319,7 @@ impl Filesystem for Resumable {
     }
 
     fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
-        let mut paused = self.paused();
+        let mut paused = self.paused.lock();
         if let Some(call) = paused.calls.values_mut().find(|call| call.ctx.unique == unique) {
             // One that was attempted may have had its effect.
             call.is_cancelled |= is_killed && !call.ctx.resent;

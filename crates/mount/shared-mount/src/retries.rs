@@ -9,9 +9,9 @@
 //! be refused a second time for the names that the earlier engine may have left.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use namespace::FileKind;
+use parking_lot::{Mutex, MutexGuard};
 use types::Errno;
 use vfs::{Ctx, Op, Outcome};
 
@@ -137,7 +137,7 @@ impl Retries {
     }
 
     fn state(&self) -> MutexGuard<'_, (HashMap<u32, Retry>, u64)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether a thread may be making its second attempt.

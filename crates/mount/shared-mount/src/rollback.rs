@@ -5,9 +5,9 @@
 //! refused: what others have appended would go, while a failed write leaves no more behind than a part of its own bytes.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use namespace::SetAttr;
+use parking_lot::Mutex;
 use types::Ino;
 use vfs::Ctx;
 
@@ -24,7 +24,7 @@ pub(crate) struct Rollbacks(Mutex<VecDeque<(Ino, u32)>>);
 impl Rollbacks {
     /// Notes that a write has failed, or was cut short, which fails an asynchronous one.
     pub(crate) fn expect(&self, ino: Ino, ctx: Ctx) {
-        let mut failed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.0.lock();
         if failed.len() == FAILED_MAX {
             failed.pop_front();
         }
@@ -33,7 +33,7 @@ impl Rollbacks {
 
     /// Whether a write of this caller has failed since the last call.
     fn take(&self, ino: Ino, ctx: Ctx) -> bool {
-        let mut failed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.0.lock();
         let before = failed.len();
         failed.retain(|noted| *noted != (ino, ctx.pid));
         failed.len() < before

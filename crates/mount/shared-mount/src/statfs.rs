@@ -4,10 +4,10 @@
 //! that this mount has released counts as free at once, and a write that needs its space waits for it.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use namespace::{Answer, Query, bytes_kept, rows_of_orphans};
+use parking_lot::Mutex;
 use types::{Errno, Ino};
 use vfs::{Outcome, errno};
 
@@ -25,14 +25,14 @@ pub(crate) struct Released(Mutex<VecDeque<(Ino, Duration)>>);
 
 impl Released {
     pub(crate) fn note(&self, inos: &[Ino], now: Duration) {
-        let mut released = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut released = self.0.lock();
         released.extend(inos.iter().map(|ino| (*ino, now)));
         let excess = released.len().saturating_sub(RELEASED_MAX);
         released.drain(..excess);
     }
 
     fn recent(&self, now: Duration) -> Vec<Ino> {
-        let mut released = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut released = self.0.lock();
         released.retain(|(_, at)| now.saturating_sub(*at) < RELEASE_TIME);
         let mut inos: Vec<Ino> = released.iter().map(|(ino, _)| *ino).collect();
         // Two callers may have released the same file.

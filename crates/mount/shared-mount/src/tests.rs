@@ -19,8 +19,8 @@ mod watchers;
 
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arena::{Arena, Owner};
@@ -30,6 +30,7 @@ use extents::{Extents, FixedPlacement, Group, MetadataFeatures};
 use lease_server::LeaseServer;
 use meta_client::{CallError, MetaFuture, MetaService, SharedSession, WriteBackClient, WriteBackOptions};
 use namespace::{Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKind, Query, Reply};
+use parking_lot::Mutex;
 use types::{Consistency, Errno, GroupId, Ino, Nanos, VolumeId};
 use vfs::{Ctx, Filesystem, Handle, Op, OpenFlags, Outcome, ReadFlags, Vfs, WriteFlags};
 
@@ -64,7 +65,7 @@ struct Service {
 
 impl Service {
     fn apply(&self, envelope: Envelope) -> Reply {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.1 += 1_000;
         let entry = Entry { time: Nanos(state.1), commands: vec![envelope] };
         let (batch, mut replies) = namespace::apply(&state.0, &entry).expect("sound rows");
@@ -88,7 +89,7 @@ impl MetaService for Service {
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
         self.lookups.fetch_add(matches!(query, Query::Lookup { .. }).into(), Ordering::Relaxed);
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         let answer =
             namespace::query(&state.0, &query).map_err(|error| CallError::Stopped(error.to_string()));
         Box::pin(async move {
@@ -211,7 +212,7 @@ impl World {
         let before = left.is_some().then(|| kernel(|_| Vec::new()));
         let pruned = Arc::clone(&self.pruned);
         let prune_kernel: PruneKernel = Arc::new(move |some| {
-            pruned.lock().unwrap_or_else(PoisonError::into_inner).extend(some);
+            pruned.lock().extend(some);
             Box::pin(std::future::ready(()))
         });
         let owner = Owner { volume: info.volume, session: info.session, epoch: info.epoch };
@@ -238,9 +239,9 @@ impl World {
             Vfs::start(parts).await
         };
         let vfs = Arc::new(vfs.expect("a filesystem"));
-        let page_cache = self.page_cache.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let page_cache = self.page_cache.lock().take();
         let open_files = page_cache.is_some().then(|| {
-            let memory = self.open_files.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let memory = self.open_files.lock().take();
             let memory = memory.unwrap_or_else(|| tempfile::tempfile().expect("a file"));
             OpenFiles::open(memory, Duration::ZERO).expect("a table")
         });
@@ -271,7 +272,7 @@ impl World {
     fn check(&self) {
         let reclaim = Command::Reclaim { volume: self.volume, steps: 1_000 };
         while self.service.order(reclaim.clone()) != Reply::Left(0) {}
-        let state = self.service.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.service.state.lock();
         assert_eq!(namespace::check(&state.0, self.volume, &mut |_| {}), Ok(vec![]));
     }
 }

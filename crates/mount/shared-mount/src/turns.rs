@@ -6,10 +6,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{Downgrade, Lease, WHOLE_VOLUME};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 use types::Ino;
 use vfs::Op;
@@ -75,7 +75,7 @@ impl Drop for Handover<'_> {
 
 impl Turns {
     fn files(&self) -> MutexGuard<'_, HashMap<Ino, Turn>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     /// Forgets the files that have not been recalled lately. Call it about once a second.

@@ -9,15 +9,16 @@
 //! gets `ESTALE` instead of a long wait. It then drops the lock and starts again, and waits at the gate without it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 use types::Errno;
 use vfs::{Call, Ctx};
 
-use super::{PATIENCE, lock};
+use super::PATIENCE;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
@@ -36,7 +37,7 @@ pub(super) struct Closed(Arc<Gates>, Vec<NodeId>);
 
 impl Drop for Closed {
     fn drop(&mut self) {
-        let mut closed = lock(&self.0.closed);
+        let mut closed = self.0.closed.lock();
         for dir in &self.1 {
             match closed.get_mut(dir) {
                 Some(reasons) if *reasons > 1 => *reasons -= 1,
@@ -50,17 +51,17 @@ impl Drop for Closed {
 impl Gates {
     /// The caller must invalidate the directories' attributes next.
     pub(super) fn close(self: &Arc<Self>, dirs: Vec<NodeId>) -> Closed {
-        let mut closed = lock(&self.closed);
+        let mut closed = self.closed.lock();
         dirs.iter().for_each(|dir| *closed.entry(*dir).or_default() += 1);
         Closed(Arc::clone(self), dirs)
     }
 
     pub(super) fn is_closed(&self, dir: NodeId) -> bool {
-        lock(&self.closed).contains_key(&dir)
+        self.closed.lock().contains_key(&dir)
     }
 
     pub(super) fn is_any_closed(&self) -> bool {
-        !lock(&self.closed).is_empty()
+        !self.closed.lock().is_empty()
     }
 
     async fn wait(&self, dir: NodeId) {

@@ -5,15 +5,16 @@
 //! a slow request may have that lock. If the request outlasts the names, they simply run out.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 use types::Ino;
 use vfs::{Notice, Op};
 
-use super::{PATIENCE, lock};
+use super::PATIENCE;
 use crate::mount::Notify;
 use crate::nodeid::NodeId;
 
@@ -51,7 +52,7 @@ impl Default for Lockers {
 
 impl Drop for Locker<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.of.state);
+        let mut state = self.of.state.lock();
         self.dirs.iter().for_each(|dir| _ = state.began.remove(&(*dir, self.number)));
     }
 }
@@ -69,7 +70,7 @@ impl Lockers {
             Op::Link { parent, .. } => [parent; 2],
             _ => return None,
         };
-        let (now, mut state) = (Instant::now(), lock(&self.state));
+        let (now, mut state) = (Instant::now(), self.state.lock());
         state.last += 1;
         let number = state.last;
         state.began.extend(dirs.map(|dir| ((dir, number), now)));
@@ -78,7 +79,7 @@ impl Lockers {
 
     /// Whether a slow request may have the lock that one of these notices needs.
     fn is_any_slow(&self, notices: &[Notice]) -> bool {
-        let (now, state) = (Instant::now(), lock(&self.state));
+        let (now, state) = (Instant::now(), self.state.lock());
         notices.iter().any(|notice| {
             let Notice::Name(dir, _) = notice else { return false };
             let oldest = state.began.range((*dir, 0)..=(*dir, u64::MAX)).next();

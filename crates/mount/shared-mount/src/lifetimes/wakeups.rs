@@ -6,14 +6,15 @@
 //! instructions need. /proc shows that, and is read only for a thread's last reply.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use planted_bugs::Bug;
 use tokio::time::Instant;
 use vfs::{Ctx, Op, Threads};
 
-use super::{LIFETIME, WAKE_MAX, lock};
+use super::{LIFETIME, WAKE_MAX};
 
 /// A thread that has used this much processor time since its reply has started its lifetimes.
 const PROGRESS: Duration = Duration::from_millis(2);
@@ -48,7 +49,7 @@ pub(crate) struct Wakeups {
 impl Wakeup {
     /// The time by which the caller is known to wake.
     pub(super) fn woken(&self) -> Option<Instant> {
-        match *lock(&self.stage) {
+        match *self.stage.lock() {
             Stage::Woken(at) => Some(at),
             _ => None,
         }
@@ -70,7 +71,7 @@ impl Wakeup {
     }
 
     fn advance(&self, next: Stage) {
-        let mut stage = lock(&self.stage);
+        let mut stage = self.stage.lock();
         if !matches!(*stage, Stage::Woken(_)) {
             *stage = next;
         }
@@ -84,7 +85,7 @@ impl Wakeups {
 
     /// The wakeup after the reply to a request that is being served.
     pub(super) fn of(&self, ctx: Ctx) -> Arc<Wakeup> {
-        let known = match lock(&self.last).get(&ctx.pid) {
+        let known = match self.last.lock().get(&ctx.pid) {
             Some(last) if last.unique == ctx.unique && last.is_observed => return Arc::clone(last),
             last => last.map(|last| last.is_observed),
         };
@@ -96,7 +97,7 @@ impl Wakeups {
         let stage = Mutex::new(if is_observed { Stage::Unanswered } else { Stage::Woken(began + WAKE_MAX) });
         let wakeup = Arc::new(Wakeup { tid: ctx.pid, unique: ctx.unique, began, is_observed, stage });
         if threads.is_some() {
-            lock(&self.last).insert(ctx.pid, Arc::clone(&wakeup));
+            self.last.lock().insert(ctx.pid, Arc::clone(&wakeup));
         }
         wakeup
     }
@@ -107,21 +108,21 @@ impl Wakeups {
         if matches!(op, Op::Read { .. } | Op::Write { .. } | Op::Release { .. } | Op::ReleaseDir { .. }) {
             return;
         }
-        if let Some(last) = lock(&self.last).get(&ctx.pid).filter(|last| last.unique != ctx.unique) {
+        if let Some(last) = self.last.lock().get(&ctx.pid).filter(|last| last.unique != ctx.unique) {
             last.advance(Stage::Woken(Instant::now()));
         }
     }
 
     /// Notes that a reply has been written. Until then its caller sleeps without having seen it.
     pub(crate) fn note_reply(&self, ctx: Ctx) {
-        if let Some(last) = lock(&self.last).get(&ctx.pid).filter(|last| last.unique == ctx.unique) {
+        if let Some(last) = self.last.lock().get(&ctx.pid).filter(|last| last.unique == ctx.unique) {
             last.advance(Stage::Answered(Duration::ZERO));
         }
     }
 
     /// As [`Wakeup::woken`], after a look at the thread.
     pub(super) fn look(&self, wakeup: &Wakeup) -> Option<Instant> {
-        let first = match *lock(&wakeup.stage) {
+        let first = match *wakeup.stage.lock() {
             Stage::Woken(at) => return Some(at),
             _ if planted_bugs::is(Bug::WakeUpAssumed) => return Some(Instant::now()),
             Stage::Unanswered => None,
@@ -141,7 +142,7 @@ impl Wakeups {
     pub(super) fn trim(&self) {
         let now = Instant::now();
         let silent: Vec<_> = {
-            let mut last = lock(&self.last);
+            let mut last = self.last.lock();
             last.retain(|_, wakeup| !wakeup.is_over(now));
             last.values().filter(|wakeup| wakeup.woken().is_none()).cloned().collect()
         };

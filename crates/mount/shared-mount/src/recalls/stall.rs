@@ -7,11 +7,10 @@
 //! Returning the lease earns the mount a new term, and a call that then needs a file with intents would wait for all of that too.
 //! So a mount with intents does not begin to discard, and is fenced at the first deadline.
 
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use meta_client::SessionError;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use types::{Dseq, Ino};
 
@@ -46,7 +45,7 @@ struct State {
 
 impl Stall {
     fn with<T>(&self, action: impl FnOnce(&mut State) -> T) -> T {
-        action(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        action(&mut self.0.lock())
     }
 }
 

@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use namespace::{LockKind, LockOwner, LostLock, clear_lock_range};
+use parking_lot::Mutex;
 use types::Ino;
 use vfs::{Ctx, Handle, LockLoss, Loss, Op, Vfs};
 
@@ -22,7 +22,7 @@ impl Resumable {
     /// Gets those locks back that can be restored, and has the fence record deleted. The holder must have the arena of `mount`, in
     /// which all locks are marked as lost: if the engine dies now, they stay lost.
     pub async fn restore_locks(&self, mount: &SharedMount, loss: &mut Loss) {
-        let unwritten = std::mem::take(&mut self.paused().unwritten);
+        let unwritten = std::mem::take(&mut self.paused.lock().unwritten);
         // The owner of a lock may cache its file, and would continue from changes that no longer exist.
         let intact =
             loss.locks.iter().filter(|lock| loss.is_intact(lock.ino) && !unwritten.contains(&lock.ino));
@@ -51,13 +51,9 @@ struct LockedFile {
 }
 
 impl LostLocks {
-    fn files(&self) -> MutexGuard<'_, BTreeMap<Ino, LockedFile>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds the files that an earlier engine has marked.
     pub(super) fn inherit(&self, vfs: &Vfs) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         for ino in vfs.files_with_lost_locks() {
             files.entry(ino).or_insert_with(|| LockedFile { loss: vfs.lock_loss(ino), owners: Vec::new() });
         }
@@ -65,7 +61,7 @@ impl LostLocks {
     }
 
     pub(super) fn add(&self, vfs: &Vfs, locks: Vec<LostLock>) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         for lock in locks {
             let loss = vfs.lock_loss(lock.ino);
             let file = files.entry(lock.ino).or_insert_with(|| LockedFile { loss, owners: Vec::new() });
@@ -81,7 +77,7 @@ impl LostLocks {
             return false;
         }
         let is_stale = |id: Ino, handle: Handle| {
-            self.files().get(&NodeId(id).ino()).is_some_and(|file| file.loss.concerns(handle))
+            self.files.lock().get(&NodeId(id).ino()).is_some_and(|file| file.loss.concerns(handle))
         };
         let uses_stale_handle = match *op {
             Op::Read { ino, handle, .. }
@@ -102,7 +98,7 @@ impl LostLocks {
 
     fn note_release(&self, vfs: &Vfs, op: &Op) {
         let (Op::Unlock { ino, .. } | Op::Flush { ino, .. } | Op::Release { ino, .. }) = *op else { return };
-        let (ino, mut files) = (NodeId(ino).ino(), self.files());
+        let (ino, mut files) = (NodeId(ino).ino(), self.files.lock());
         let Some(file) = files.get_mut(&ino).filter(|file| !file.owners.is_empty()) else { return };
         file.owners.retain_mut(|lock| match *op {
             Op::Unlock { owner, start, last, .. } if owner == lock.owner => {
@@ -123,7 +119,7 @@ impl LostLocks {
     /// Whether the caller belongs to a process that has lost an exclusive lock, or has inherited one.
     fn has_lost_exclusive_lock(&self, ctx: Ctx) -> bool {
         let mut processes: Vec<(u32, LockKind)> = {
-            let files = self.files();
+            let files = self.files.lock();
             let locks = files.values().flat_map(|file| &file.owners);
             locks
                 .filter(|lock| lock.ranges.iter().any(|range| range.exclusive))

@@ -82,7 +82,7 @@ impl Resumable {
 
     fn refuse_truncations(&self, id: NodeId) {
         let mut is_any_refused = false;
-        for call in self.paused().calls.values_mut().filter(|call| call.truncates == Some(id)) {
+        for call in self.paused.lock().calls.values_mut().filter(|call| call.truncates == Some(id)) {
             call.is_refused = true;
             is_any_refused = true;
         }
@@ -93,7 +93,7 @@ impl Resumable {
 
     /// The parts of a file for which no fill is waiting.
     fn outside_fills(&self, id: NodeId) -> Vec<Range<u64>> {
-        let paused = self.paused();
+        let paused = self.paused.lock();
         let fills = paused.calls.values().filter_map(|call| call.fill.clone()).filter(|(of, _)| *of == id);
         let mut fills: Vec<Range<u64>> = fills.map(|(_, range)| range).collect();
         fills.sort_unstable_by_key(|range| range.start);

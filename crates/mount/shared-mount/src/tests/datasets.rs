@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use types::{Consistency, Errno, Ino};
 use vfs::{Ctx, Handle, Notice, Op, OpenFlags, Outcome, ReadFlags, WriteFlags};
@@ -27,10 +28,6 @@ struct Kernel {
 }
 
 impl Kernel {
-    fn pages(&self) -> MutexGuard<'_, BTreeMap<u64, (Vec<u8>, bool)>> {
-        self.pages.lock().expect("no panic")
-    }
-
     async fn serve(&self, op: impl FnOnce(Ino, Handle) -> Op) -> Result<Outcome, Errno> {
         let (mount, ino, handle) = self.file.get().expect("it is open");
         let (mount, unique) =
@@ -43,25 +40,25 @@ impl Kernel {
 
     async fn load(&self, at: u64) -> u8 {
         let offset = at / PAGE * PAGE;
-        if !self.pages().contains_key(&offset) {
+        if !self.pages.lock().contains_key(&offset) {
             let flags = ReadFlags { fills_pages: true, ..ReadFlags::default() };
             let filled =
                 self.serve(|ino, handle| Op::Read { ino, handle, offset, len: PAGE as u32, flags }).await;
             let Ok(Outcome::Bytes(bytes)) = filled else { panic!("{filled:?}") };
-            self.pages().insert(offset, (bytes, false));
+            self.pages.lock().insert(offset, (bytes, false));
         }
-        self.pages()[&offset].0[(at - offset) as usize]
+        self.pages.lock()[&offset].0[(at - offset) as usize]
     }
 
     async fn store(&self, at: u64, byte: u8) {
         self.load(at).await;
-        let mut pages = self.pages();
+        let mut pages = self.pages.lock();
         let (bytes, is_dirty) = pages.get_mut(&(at / PAGE * PAGE)).expect("it was just filled");
         (bytes[(at % PAGE) as usize], *is_dirty) = (byte, true);
     }
 
     async fn drop_pages(&self) {
-        let pages = std::mem::take(&mut *self.pages());
+        let pages = std::mem::take(&mut *self.pages.lock());
         self.handovers.fetch_add(1, Ordering::Relaxed);
         for (offset, (data, _)) in pages.into_iter().filter(|(_, (_, is_dirty))| *is_dirty) {
             let flags = WriteFlags { write_back: true, ..WriteFlags::default() };
@@ -79,7 +76,7 @@ async fn workers(world: &World, count: usize, size: u64) -> Vec<(Mount, Arc<Kern
     for consistency in [Consistency::Cached, Consistency::Strict].into_iter().cycle().take(count) {
         let kernel = Arc::<Kernel>::default();
         let notified = Arc::clone(&kernel);
-        *world.page_cache.lock().expect("no panic") = Some(Arc::new(move |notices| {
+        *world.page_cache.lock() = Some(Arc::new(move |notices| {
             let kernel = Arc::clone(&notified);
             Box::pin(async move {
                 if notices.iter().any(|notice| matches!(notice, Notice::Pages(..))) {

@@ -102,7 +102,7 @@ async fn a_file_without_a_name_may_get_one() {
 async fn the_kernel_is_told_to_drop_what_others_have_removed() {
     let world = World::new();
     let [one, other] = [world.mount().await, world.mount().await];
-    let pruned = || std::mem::take(&mut *world.pruned.lock().expect("no test panics with it"));
+    let pruned = || std::mem::take(&mut *world.pruned.lock());
     let (ino, _) = one.create("f").await;
     one.forget(ino).await;
     other.lookup(Ino::ROOT, "f").await.expect("there");

@@ -72,7 +72,7 @@ async fn each_small_sync_is_one_command() {
     let _other = world.mount().await;
     let ino = writer.logged_file("file", &pattern(8_192, 1)).await;
     // The service's clock advances by a microsecond for each command.
-    let commands = || world.service.state.lock().expect("no panic").1 / 1_000;
+    let commands = || world.service.state.lock().1 / 1_000;
     let before = commands();
     for round in 0..20 {
         let flags = WriteFlags { sync: round % 2 == 0, ..WriteFlags::default() };
@@ -144,8 +144,7 @@ async fn a_blocked_file_can_be_listed_renamed_and_removed() {
 #[tokio::test(start_paused = true)]
 async fn the_use_of_a_blocked_file_fails_when_its_replay_is_overdue() {
     let (world, writer) = World::with_intents().await;
-    *world.page_cache.lock().expect("no panic") =
-        Some(Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
+    *world.page_cache.lock() = Some(Arc::new(|_| Box::pin(std::future::ready(Vec::new()))));
     let (other, data) = (world.mount_as(Consistency::Cached).await, pattern(9_000, 1));
     let ino = writer.logged_file("file", &data).await;
     world.store.set_broken(true);

@@ -1,11 +1,12 @@
 //! Names in the kernel's cache, with callers that wake up late and directories that stay locked.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::SharedSession;
 use namespace::{ACCESS_ACL, NewKind, SetAttr};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, Ino};
@@ -34,25 +35,25 @@ struct Kernel {
 
 impl Threads for Kernel {
     fn state(&self, tid: u32) -> Option<ThreadState> {
-        self.states.lock().expect("not poisoned").get(&tid).copied().unwrap_or(Some(ASLEEP))
+        self.states.lock().get(&tid).copied().unwrap_or(Some(ASLEEP))
     }
 
     fn call(&self, tid: u32) -> Option<Call> {
-        Some(self.calls.lock().expect("not poisoned").get(&tid).copied().unwrap_or(Call::Other))
+        Some(self.calls.lock().get(&tid).copied().unwrap_or(Call::Other))
     }
 }
 
 impl Kernel {
     fn set_state(&self, tid: u32, state: Option<ThreadState>) {
-        self.states.lock().expect("not poisoned").insert(tid, state);
+        self.states.lock().insert(tid, state);
     }
 
     fn set_call(&self, tid: u32, call: Call) {
-        self.calls.lock().expect("not poisoned").insert(tid, call);
+        self.calls.lock().insert(tid, call);
     }
 
     fn has_obeyed(&self, notice: &Notice) -> bool {
-        self.notices.lock().expect("not poisoned").contains(notice)
+        self.notices.lock().contains(notice)
     }
 
     fn has_expired(&self, dir: Ino, name: &str) -> bool {
@@ -64,7 +65,7 @@ impl Kernel {
             if matches!(notice, Notice::Name(..)) {
                 self.is_locked.subscribe().wait_for(|is_locked| !is_locked).await.expect("it has a sender");
             }
-            self.notices.lock().expect("not poisoned").push(notice);
+            self.notices.lock().push(notice);
         }
         Vec::new()
     }
@@ -101,11 +102,11 @@ fn rename(parent: Ino, name: &str, new_parent: Ino, new_name: &str) -> Op {
 /// Connects the world's next mount to a kernel and a table of open files.
 fn connect(world: &World, kernel: &Arc<Kernel>, table: &std::fs::File) {
     let kernel = Arc::clone(kernel);
-    *world.page_cache.lock().expect("not poisoned") = Some(Arc::new(move |notices| {
+    *world.page_cache.lock() = Some(Arc::new(move |notices| {
         let obeyed = tokio::spawn(Arc::clone(&kernel).obey(notices));
         Box::pin(async move { obeyed.await.expect("no panic") })
     }));
-    *world.open_files.lock().expect("not poisoned") = Some(table.try_clone().expect("a descriptor"));
+    *world.open_files.lock() = Some(table.try_clone().expect("a descriptor"));
 }
 
 fn observing(mount: Mount, kernel: &Arc<Kernel>) -> Mount {
@@ -365,7 +366,7 @@ async fn the_kernel_keeps_no_acl_with_a_name_that_outlives_the_read_lease() {
     assert!(!scene.kernel.has_obeyed(&Notice::Attributes(file)), "a lease covers it");
     let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
     scene.elsewhere(Op::SetAttr { ino: file, set, kill_priv: false, by_path: false }).await;
-    scene.kernel.notices.lock().expect("not poisoned").clear();
+    scene.kernel.notices.lock().clear();
     assert_eq!(get_acl().await, Err(Errno::ENODATA));
     assert!(scene.kernel.has_obeyed(&Notice::Attributes(file)) && !scene.kernel.has_expired(scene.dir, "a"));
 }

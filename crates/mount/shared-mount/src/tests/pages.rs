@@ -23,7 +23,7 @@ impl Caching {
     async fn new(world: &World) -> Caching {
         let page_locks = Arc::new(RwLock::new(()));
         let locks = Arc::clone(&page_locks);
-        *world.page_cache.lock().expect("no test panics with it") = Some(Arc::new(move |notices| {
+        *world.page_cache.lock() = Some(Arc::new(move |notices| {
             let locks = Arc::clone(&locks);
             Box::pin(async move {
                 // No writer queues up, because it would keep new fills from locking their pages.

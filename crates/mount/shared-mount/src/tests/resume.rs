@@ -3,12 +3,13 @@
 mod locks;
 
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use meta_client::{MetaService, SharedSession, find_fence_record};
 use namespace::{Command, Envelope, Lease, Lock, LockKind, LockOwner, LockRange, Reply, SetAttr};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use types::{Consistency, Errno, FILE_SIZE_MAX, Ino};
 use vfs::{Ctx, Filesystem, Handle, Loss, Notice, Op, OpenFlags, Outcome, ReadFlags, WriteFlags};
@@ -449,7 +450,7 @@ async fn pages_are_dropped_around_waiting_fills_and_dirty_ones_are_refused() {
             {
                 std::future::pending::<()>().await;
             }
-            seen.lock().expect("no panic").extend(notices);
+            seen.lock().extend(notices);
             Vec::new()
         })
     });
@@ -461,10 +462,7 @@ async fn pages_are_dropped_around_waiting_fills_and_dirty_ones_are_refused() {
         filling.serve(Op::Read { ino, handle, offset: 4_096, len: 4_096, flags }, ctx(2)).await
     });
     timeout(LONG, front.drop_pages(&mut open(), &notify)).await.expect("no deadlock");
-    assert_eq!(
-        *dropped.lock().expect("no panic"),
-        [Notice::Pages(ino, 0..4_096), Notice::Pages(ino, 8_192..FILE_SIZE_MAX)]
-    );
+    assert_eq!(*dropped.lock(), [Notice::Pages(ino, 0..4_096), Notice::Pages(ino, 8_192..FILE_SIZE_MAX)]);
     let facts: Vec<Fact> = open().take_found().into_iter().map(|(.., fact)| fact).collect();
     assert_eq!(facts, [Fact::Open(handle)]);
     let write_back = write((ino, handle), b"stale", WriteFlags { write_back: true, ..WriteFlags::default() });

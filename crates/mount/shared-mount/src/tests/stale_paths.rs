@@ -239,8 +239,8 @@ async fn a_caller_that_is_not_visible_leaves_no_name_in_the_cache() {
 async fn a_failover_neither_admits_a_stale_name_nor_refuses_a_call_twice() {
     let (world, table) = (World::new(), tempfile::tempfile().expect("a file"));
     let pass_table = || {
-        *world.page_cache.lock().expect("not poisoned") = Some(Arc::new(|_| Box::pin(ready(Vec::new()))));
-        *world.open_files.lock().expect("not poisoned") = Some(table.try_clone().expect("a descriptor"));
+        *world.page_cache.lock() = Some(Arc::new(|_| Box::pin(ready(Vec::new()))));
+        *world.open_files.lock() = Some(table.try_clone().expect("a descriptor"));
     };
     let other = world.mount().await;
     let (file, _) = other.create("file").await;
@@ -270,8 +270,8 @@ async fn a_second_attempt_that_misses_a_name_and_then_finds_it_is_not_refused_fo
     for fails_over in ["before", "after the miss", "after the find", "after the open"] {
         let (world, table) = (World::new(), tempfile::tempfile().expect("a file"));
         let pass_table = || {
-            *world.page_cache.lock().expect("not poisoned") = Some(Arc::new(|_| Box::pin(ready(Vec::new()))));
-            *world.open_files.lock().expect("not poisoned") = Some(table.try_clone().expect("a descriptor"));
+            *world.page_cache.lock() = Some(Arc::new(|_| Box::pin(ready(Vec::new()))));
+            *world.open_files.lock() = Some(table.try_clone().expect("a descriptor"));
         };
         let fail_over = async |mount: Mount, when: &str| {
             if when != "before" && when != fails_over {
