@@ -23,7 +23,7 @@ use daemon::tuning::Tuning;
 use lease_server::LeaseServer;
 use meta_client::MetaService;
 use placement::check::Monitoring;
-use placement::{Background, Driver, Pace, Providing, Scrubbing};
+use placement::{Background, Driver, GroupProvisioner, Pace, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use volumes::{Keeper, Meter, Site};
@@ -120,7 +120,7 @@ impl Backend {
     pub async fn service_for_mounts(&self) -> anyhow::Result<Arc<dyn MetaService>> {
         let volumes = self.service.volumes().context("cannot list the volumes")?;
         let (service, driver) = (self.service.clone(), self.driver.clone());
-        Ok(Providing::start(service, driver, &volumes).await)
+        Ok(GroupProvisioner::start(service, driver, &volumes).await)
     }
 
     /// Stops everything in order. All that was accepted is stored before.

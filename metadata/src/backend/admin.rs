@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meta_client::MetaService;
 use namespace::VolumeInfo;
-use placement::{Driver, Providing, ScrubControl};
+use placement::{Driver, GroupProvisioner, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::volume::VolumeRequest;
 use volumes::{Site, SnapshotAdmin, VolumeAdmin};
@@ -72,7 +72,7 @@ impl Admin {
     async fn service(&self) -> Arc<dyn MetaService> {
         match self.leases.clone() {
             Some(leases) => leases,
-            None => Providing::start(self.service.clone(), Arc::clone(&self.driver), &[]).await,
+            None => GroupProvisioner::start(self.service.clone(), Arc::clone(&self.driver), &[]).await,
         }
     }
 

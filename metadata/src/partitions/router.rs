@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 
 use meta_client::{Affinity, MetaFuture, MetaService};
 use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Partitions, Query, Reply};
-use placement::{Driver, Providing};
+use placement::{Driver, GroupProvisioner};
 use types::VolumeId;
 
 use super::link::Link;
@@ -134,7 +134,7 @@ impl Router {
         let other = |link: &Arc<Link>| {
             let service = link.service(access == Access::Fenced);
             match driver {
-                Some(driver) => Arc::new(Providing::new(service, Arc::clone(driver))),
+                Some(driver) => Arc::new(GroupProvisioner::new(service, Arc::clone(driver))),
                 None => service,
             }
         };
@@ -169,7 +169,7 @@ impl MetaService for Router {
     }
 
     fn lease(&self, request: LeaseRequest) -> MetaFuture<LeaseResponse> {
-        // Not through `Providing`, which belongs below a lease server.
+        // Not through `GroupProvisioner`, which belongs below a lease server.
         match self.routes.link(self.partition_of(request.volume)) {
             Some(link) => link.service(self.access == Access::Fenced).lease(request),
             None => self.of(0).lease(request),

@@ -11,9 +11,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::audit::Audit;
+use crate::backfill::{Backfill, BackfillStep};
 use crate::driver::Driver;
 use crate::figures::{Figures, add};
-use crate::fill::{Fill, FillStep};
 use crate::jobs::{Jobs, JobsStep};
 use crate::reclaim::Reclaim;
 use crate::recovery::Recovery;
@@ -81,7 +81,7 @@ impl Background {
         let strays = StrayFragments::new(Arc::clone(&driver), Arc::clone(&figures));
         let jobs = Jobs::new(Arc::clone(&driver), Arc::clone(&figures));
         let recovery = Recovery::new(Arc::clone(&driver), Arc::clone(&figures));
-        let fill = Fill::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&figures));
+        let fill = Backfill::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&figures));
         let repair = Repair::new(Arc::clone(&driver), service, Arc::clone(&figures));
         let loops = vec![
             tokio::spawn(loops.clone().reclaim(reclaim)),
@@ -182,16 +182,16 @@ impl Loops {
         }
     }
 
-    async fn fill(mut self, mut fill: Fill, driver: Arc<Driver>) {
+    async fn fill(mut self, mut fill: Backfill, driver: Arc<Driver>) {
         let mut trouble = None;
         loop {
             let (began, served) = (self.clock.elapsed(), driver.served());
             let is_unpaced = fill.is_unpaced();
             let stepped = if is_unpaced { fill.advance(&self.pace).await } else { fill.step().await };
             let outcome = stepped.map(|step| match step {
-                FillStep::Nothing => self.pace.watch_every,
-                FillStep::More | FillStep::Filled if is_unpaced => Duration::ZERO,
-                FillStep::More | FillStep::Filled => self.yielding(&driver, began, served),
+                BackfillStep::Nothing => self.pace.watch_every,
+                BackfillStep::More | BackfillStep::Filled if is_unpaced => Duration::ZERO,
+                BackfillStep::More | BackfillStep::Filled => self.yielding(&driver, began, served),
             });
             let pause = self.judge("re-replication", outcome, &mut trouble);
             if self.pause(pause).await {

@@ -1,6 +1,6 @@
 //! Runs the jobs that move data, one bounded step of each at a time, and starts those that the cluster needs.
 //!
-//! Slots are moved by `plan` and `fill`; here such jobs are only watched. Extents are relocated from here.
+//! Slots are moved by `plan` and `backfill`; here such jobs are only watched. Extents are relocated from here.
 
 mod drain;
 mod emptying;

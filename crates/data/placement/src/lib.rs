@@ -12,8 +12,8 @@
 //! | `plan` | the decisions: groups, rebuilds, moves, node drains, balance and tiers |
 //! | `paths`, `family` | the policies of directories and files; the redundancy of data that clones share |
 //! | `offload`, `temperature` | the border to the bucket sync; the temperature of extents |
-//! | `providing` | groups for the redundancy of new volumes |
-//! | `fill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
+//! | `provisioner` | groups for the redundancy of new volumes |
+//! | `backfill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
@@ -23,6 +23,7 @@
 
 mod admin;
 mod audit;
+mod backfill;
 mod background;
 pub mod check;
 mod cleanup;
@@ -30,13 +31,12 @@ mod copies;
 mod driver;
 mod family;
 mod figures;
-mod fill;
 mod jobs;
 mod offload;
 mod paths;
 mod plan;
 mod presence;
-mod providing;
+mod provisioner;
 mod reclaim;
 mod records;
 mod recovery;
@@ -51,14 +51,14 @@ mod tests;
 pub mod verify;
 mod view;
 
+pub use backfill::{Backfill, BackfillError, BackfillStep};
 pub use background::{Background, Pace};
 pub use cleanup::SweepError;
 pub use driver::{Driver, DriverError};
 pub use figures::{Counts, Figures};
-pub use fill::{Fill, FillError, FillStep};
 pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
-pub use providing::Providing;
+pub use provisioner::GroupProvisioner;
 pub use reclaim::{Reclaim, ReclaimError};
 pub use repair::{Repair, RepairError, Repaired};
 pub use scrub::{Scrub, ScrubControl, ScrubError, ScrubState, Scrubbed, Scrubbing};

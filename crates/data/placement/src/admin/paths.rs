@@ -9,7 +9,7 @@ use types::{Compression, Ino, PathPolicy, Redundancy};
 use super::{Answered, Refusal};
 use crate::driver::Driver;
 use crate::paths::Paths;
-use crate::providing::options_blocker;
+use crate::provisioner::options_blocker;
 use crate::records::Goal;
 
 /// Mounts buffer new names, so a missing path is looked up so many times, at this interval.

@@ -6,7 +6,7 @@ use types::{Redundancy, Tier, VolumeOptions};
 
 use super::{Answered, Refusal};
 use crate::driver::Driver;
-use crate::providing::options_blocker;
+use crate::provisioner::options_blocker;
 use crate::records::Goal;
 
 impl Driver {

@@ -19,7 +19,9 @@ use tokio::sync::mpsc;
 use types::{Nanos, VolumeOptions};
 
 use super::{Cluster, LEN, Mount, row};
-use crate::{AbsenceTimeouts, Driver, DriverError, Figures, Fill, FillError, FillStep, StrayFragments};
+use crate::{
+    AbsenceTimeouts, Backfill, BackfillError, BackfillStep, Driver, DriverError, Figures, StrayFragments,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -95,13 +97,13 @@ impl Nodes {
         Mount { session, extents }
     }
 
-    fn filler(&self) -> Fill {
-        Fill::new(Arc::clone(&self.driver), self.cluster.service(), Arc::default())
+    fn filler(&self) -> Backfill {
+        Backfill::new(Arc::clone(&self.driver), self.cluster.service(), Arc::default())
     }
 
     async fn fill(&self) {
         let mut fill = self.filler();
-        while fill.step().await.expect("filled") != FillStep::Nothing {}
+        while fill.step().await.expect("filled") != BackfillStep::Nothing {}
     }
 
     fn is_whole(&self) -> bool {
@@ -491,7 +493,7 @@ async fn a_slot_lacks_copies_until_the_disk_answers_that_has_them() {
     nodes.disks[&10].fail_reads(Some(device::IoError::Gone));
     let mut fill = nodes.filler();
     for _ in 0..4 {
-        assert_eq!(fill.step().await, Err(FillError::Away(id(10))));
+        assert_eq!(fill.step().await, Err(BackfillError::Away(id(10))));
     }
     assert_eq!(nodes.state(20), [Filling]);
     nodes.disks[&10].fail_reads(None);

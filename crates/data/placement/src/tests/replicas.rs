@@ -15,8 +15,8 @@ use types::SessionId;
 use super::{Cluster, LEN, Mount, row};
 use crate::verify::{self, Problem};
 use crate::{
-    Driver, DriverError, Figures, Fill, FillStep, Reclaim, Repair, Repaired, Scrub, ScrubState, Scrubbed,
-    Sweep,
+    Backfill, BackfillStep, Driver, DriverError, Figures, Reclaim, Repair, Repaired, Scrub, ScrubState,
+    Scrubbed, Sweep,
 };
 
 /// Metadata, and disks that outlive a driver.
@@ -79,11 +79,11 @@ impl Bench {
 
     async fn fill(&self) {
         let mut fill = self.filler();
-        while fill.step().await.expect("filled") != FillStep::Nothing {}
+        while fill.step().await.expect("filled") != BackfillStep::Nothing {}
     }
 
-    fn filler(&self) -> Fill {
-        Fill::new(Arc::clone(&self.driver), self.cluster.service(), Arc::clone(&self.figures))
+    fn filler(&self) -> Backfill {
+        Backfill::new(Arc::clone(&self.driver), self.cluster.service(), Arc::clone(&self.figures))
     }
 
     async fn sweep(&self) {
@@ -224,7 +224,7 @@ async fn before_a_slot_is_filled_writers_that_do_not_know_it_are_fenced() {
         bench.disks[&before.slots[index].disk].put(put, data).await
     };
     assert!(late(0).await.is_ok(), "it need not be noticed yet, or this test shows nothing");
-    assert_eq!(bench.filler().step().await, Ok(FillStep::More));
+    assert_eq!(bench.filler().step().await, Ok(BackfillStep::More));
     for index in 0..2 {
         let refused = late(index).await;
         assert!(matches!(refused, Err(PutError::StaleEpoch { .. })), "slot {index}: {refused:?}");

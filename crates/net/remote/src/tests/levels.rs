@@ -9,7 +9,7 @@ use identity::Role;
 use meta_client::MetaService;
 use meta_client::memory::MemoryService;
 use namespace::{Command, Cred, Envelope, FEATURE_LEVEL, Reply};
-use placement::{AbsenceTimeouts, Driver, Providing};
+use placement::{AbsenceTimeouts, Driver, GroupProvisioner};
 use prost::Message as _;
 use rpc::{Limits, Link, Message, Repeat};
 use store::{DiskId, FragmentStore};
@@ -84,7 +84,7 @@ async fn a_consistency_is_not_logged_below_level_1_or_while_an_old_client_is_ali
     let (service, clock) = (Arc::new(MemoryService::new()), Arc::new(clock::SystemClock::new()));
     let driver = Driver::without_disks(service.clone(), clock, AbsenceTimeouts::default(), 2).await;
     let (driver, _bad) = driver.expect("a driver");
-    let providing = Providing::start(service.clone(), Arc::clone(&driver), &[]).await;
+    let providing = GroupProvisioner::start(service.clone(), Arc::clone(&driver), &[]).await;
     let create = async |name: &[u8], mode| {
         let options = VolumeOptions { consistency: Some(mode), ..VolumeOptions::with_copies(Some(2)) };
         let (name, hash_key, cred) = (name.to_vec(), [1; 16], Cred { uid: 0, gid: 0 });

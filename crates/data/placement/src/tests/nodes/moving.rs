@@ -22,7 +22,7 @@ use crate::audit::Audit;
 use crate::jobs::{Jobs, JobsStep};
 use crate::records::uuid;
 use crate::recovery::Recovery;
-use crate::{FillStep, StrayFragments, Sweep, copies};
+use crate::{BackfillStep, StrayFragments, Sweep, copies};
 
 impl Nodes {
     /// A cluster at level 1 with files `f0` and so on, of one extent each.
@@ -53,7 +53,7 @@ impl Nodes {
             self.driver.measure().await;
             self.pass(SECOND).await;
             let mut fill = self.filler();
-            while fill.step().await.is_ok_and(|step| step != FillStep::Nothing) {}
+            while fill.step().await.is_ok_and(|step| step != BackfillStep::Nothing) {}
             while !audit.step().await.expect("audited") {}
             strays.round().await.expect("cleaned");
             self.driver.measure().await;

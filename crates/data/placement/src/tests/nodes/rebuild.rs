@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use types::{Epoch, FragmentId, GroupId};
 
 use super::{Nodes, SECOND, id};
-use crate::{Fill, FillStep, Pace};
+use crate::{Backfill, BackfillStep, Pace};
 
 const LEN: usize = 256 << 10;
 const EXTENTS: usize = 80;
@@ -127,9 +127,9 @@ async fn returned<const N: usize>(disks: &[u8], away: [u8; N]) -> (Nodes, [Arc<G
 }
 
 /// Gives the fill enough turns to do all that it can.
-async fn run(fill: &mut Fill) {
+async fn run(fill: &mut Backfill) {
     for _ in 0..200 {
-        if fill.advance(&PACE).await.expect("no disk fails") == FillStep::Nothing {
+        if fill.advance(&PACE).await.expect("no disk fails") == BackfillStep::Nothing {
             return;
         }
     }

@@ -3,7 +3,7 @@
 use namespace::SlotState;
 
 use super::{Nodes, SECOND, id};
-use crate::FillStep;
+use crate::BackfillStep;
 
 #[tokio::test]
 async fn no_slot_is_filled_while_a_member_of_its_group_cannot_be_fenced() {
@@ -14,7 +14,7 @@ async fn no_slot_is_filled_while_a_member_of_its_group_cannot_be_fenced() {
     nodes.driver.left(id(20));
     let all = |disk, state| nodes.state(disk).iter().all(|is| *is == state);
     assert!(all(20, SlotState::In) && all(30, SlotState::Filling), "{:?}", nodes.groups());
-    assert_eq!(nodes.filler().step().await, Ok(FillStep::Nothing));
+    assert_eq!(nodes.filler().step().await, Ok(BackfillStep::Nothing));
     nodes.arrive(20).await;
     nodes.fill().await;
     assert!(nodes.is_whole(), "{:?}", nodes.groups());

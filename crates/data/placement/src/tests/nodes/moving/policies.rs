@@ -15,7 +15,7 @@ use types::{Ino, PathPolicy, Redundancy, VolumeId, VolumeOptions};
 use super::super::{Mount, Nodes, SECOND, id};
 use crate::jobs::{Jobs, JobsStep};
 use crate::records::uuid;
-use crate::{Providing, copies};
+use crate::{GroupProvisioner, copies};
 
 fn set(volume: &str, redundancy: &str) -> AdminRequest {
     AdminRequest::SetRedundancy { volume: volume.into(), redundancy: redundancy.into() }
@@ -233,7 +233,7 @@ async fn data_that_a_rollback_brings_back_gets_the_redundancy_of_its_path() {
     run().await;
     assert_eq!(nodes.copies_of(&rows).await, [1, 1]);
     let command = Command::Snapshot(SnapshotChange::Rollback { to, saved_as: "before".into() });
-    let service = Providing::new(nodes.cluster.service(), Arc::clone(&nodes.driver));
+    let service = GroupProvisioner::new(nodes.cluster.service(), Arc::clone(&nodes.driver));
     assert_eq!(service.call(Envelope { slot: None, command }).await, Ok(Reply::Done));
     nodes.reclaim(nodes.cluster.volume);
     run().await;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::flow::Flow;
-use super::{Ended, Fill, FillError, FillStep, Task};
+use super::{Backfill, BackfillError, BackfillStep, Ended, Task};
 use crate::background::Pace;
 use crate::view::View;
 
@@ -15,27 +15,27 @@ const WITH_IO_CLASSES: u32 = 2;
 /// Clients count as active for this long after their last I/O in this process.
 const RECENT: Duration = Duration::from_secs(1);
 
-impl Fill {
-    /// Whether to call [`Fill::advance`] instead of [`Fill::step`]. Feature levels only rise.
+impl Backfill {
+    /// Whether to call [`Backfill::advance`] instead of [`Backfill::step`]. Feature levels only rise.
     pub(crate) fn is_unpaced(&self) -> bool {
         self.driver.level() >= WITH_IO_CLASSES
     }
 
     /// Starts a step on each idle disk that lacks copies, and returns when some step has ended, or it is time to look for new
     /// work. The other steps continue meanwhile. Fails only if the caller should back off.
-    pub(crate) async fn advance(&mut self, pace: &Pace) -> Result<FillStep, FillError> {
+    pub(crate) async fn advance(&mut self, pace: &Pace) -> Result<BackfillStep, BackfillError> {
         self.start_steps(pace.after_failure);
         if self.running.is_empty() {
-            return Ok(FillStep::Nothing);
+            return Ok(BackfillStep::Nothing);
         }
         let mut ended = Vec::new();
         self.collect(&mut ended, 1, pace.watch_every).await;
         // Planning reads all groups, so disks that end at nearly the same time share it.
         self.collect(&mut ended, usize::MAX, pace.between_steps).await;
         match self.settle(ended).await {
-            Err(error) if self.running.is_empty() || matches!(error, FillError::Driver(_)) => Err(error),
+            Err(error) if self.running.is_empty() || matches!(error, BackfillError::Driver(_)) => Err(error),
             // The slot that failed waits by itself.
-            Ok(FillStep::Nothing) | Err(_) => Ok(FillStep::More),
+            Ok(BackfillStep::Nothing) | Err(_) => Ok(BackfillStep::More),
             step => step,
         }
     }

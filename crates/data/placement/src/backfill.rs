@@ -33,7 +33,7 @@ const READERS_MAX: usize = 4;
 
 /// Why a step failed. It can be retried; what was copied stays.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FillError {
+pub enum BackfillError {
     /// A store did not list its fragments.
     #[error("cannot list fragments")]
     List(#[from] ListError),
@@ -61,7 +61,7 @@ pub enum FillError {
 
 /// What a step did.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum FillStep {
+pub enum BackfillStep {
     /// There is nothing to fill, or no complete slot to copy from.
     Nothing,
     /// There is more to copy.
@@ -71,7 +71,7 @@ pub enum FillStep {
 }
 
 /// Fills many slots at a time, those of the groups with the fewest copies first.
-pub struct Fill {
+pub struct Backfill {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
     figures: Arc<Figures>,
@@ -80,7 +80,7 @@ pub struct Fill {
     failed: BTreeMap<(GroupId, DiskId), Failed>,
     /// How often steps were planned.
     steps: u64,
-    /// The steps that [`Fill::advance`] has started, and for the target disk of each, the disks that it reads.
+    /// The steps that [`Backfill::advance`] has started, and for the target disk of each, the disks that it reads.
     running: JoinSet<Ended>,
     sources: BTreeMap<DiskId, Vec<DiskId>>,
     /// The driver's count of client I/O as last seen, and until when clients count as active.
@@ -102,7 +102,7 @@ struct Ended {
     epoch: Epoch,
     is_move: bool,
     /// `None` once the slot has everything.
-    outcome: Result<Option<Cursor>, FillError>,
+    outcome: Result<Option<Cursor>, BackfillError>,
 }
 
 /// A slot to be filled.
@@ -115,10 +115,10 @@ struct Task<'a> {
     moves: Option<Reason>,
 }
 
-impl Fill {
+impl Backfill {
     /// Fills the slots that are in state Filling, and the successors of slots.
-    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Fill {
-        Fill {
+    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Backfill {
+        Backfill {
             served: driver.served(),
             driver,
             service,
@@ -133,7 +133,7 @@ impl Fill {
     }
 
     /// Copies about 4 MiB to each disk that lacks some, and waits for all of them. Fails only if no slot made progress.
-    pub async fn step(&mut self) -> Result<FillStep, FillError> {
+    pub async fn step(&mut self) -> Result<BackfillStep, BackfillError> {
         let view = self.driver.view();
         let mut tasks = self.runnable(&view);
         // A slot that keeps failing would slow down every step.
@@ -166,28 +166,28 @@ impl Fill {
     }
 
     /// Takes the results of steps. Fails if one failed and none made progress.
-    async fn settle(&mut self, ended: Vec<Ended>) -> Result<FillStep, FillError> {
+    async fn settle(&mut self, ended: Vec<Ended>) -> Result<BackfillStep, BackfillError> {
         let (mut outcomes, mut complete) = (Vec::new(), Vec::new());
         for step in ended {
             self.cursors.remove(&step.key);
             match step.outcome {
                 Ok(Some(cursor)) => {
                     self.cursors.insert(step.key, cursor);
-                    outcomes.push((step.key, Ok(FillStep::More)));
+                    outcomes.push((step.key, Ok(BackfillStep::More)));
                 }
                 Ok(None) => complete.push(step),
                 // Another slot of the group has fenced it meanwhile. This one starts over with the new epoch.
-                Err(FillError::Put { source: PutError::StaleEpoch { current, .. }, .. })
+                Err(BackfillError::Put { source: PutError::StaleEpoch { current, .. }, .. })
                     if self.driver.group(step.key.0).is_some_and(|group| group.epoch >= current) =>
                 {
-                    outcomes.push((step.key, Ok(FillStep::More)));
+                    outcomes.push((step.key, Ok(BackfillStep::More)));
                 }
                 Err(error) => outcomes.push((step.key, Err(error))),
             }
         }
         let finished = self.finish(&complete).await?;
         outcomes.extend(complete.iter().map(|step| step.key).zip(finished));
-        let (mut best, mut failure) = (FillStep::Nothing, None);
+        let (mut best, mut failure) = (BackfillStep::Nothing, None);
         for (key, outcome) in outcomes {
             match outcome {
                 Ok(step) => {
@@ -196,7 +196,7 @@ impl Fill {
                 }
                 Err(error) => {
                     let at = self.driver.elapsed();
-                    if let FillError::Put { disk, source: PutError::NoSpace(_) } = error {
+                    if let BackfillError::Put { disk, source: PutError::NoSpace(_) } = error {
                         self.driver.presence().set_full(disk, at);
                     }
                     if self.failed.insert(key, Failed { step: self.steps, at }).is_none() {
@@ -206,11 +206,11 @@ impl Fill {
                 }
             }
         }
-        failure.filter(|_| best == FillStep::Nothing).map_or(Ok(best), Err)
+        failure.filter(|_| best == BackfillStep::Nothing).map_or(Ok(best), Err)
     }
 
     /// Marks these slots as complete, except in groups that have changed. Doing so one by one would read all groups for each.
-    async fn finish(&self, tasks: &[Ended]) -> Result<Vec<Result<FillStep, FillError>>, DriverError> {
+    async fn finish(&self, tasks: &[Ended]) -> Result<Vec<Result<BackfillStep, BackfillError>>, DriverError> {
         if tasks.is_empty() {
             return Ok(Vec::new());
         }
@@ -232,7 +232,7 @@ impl Fill {
             filled.insert(task.key.0);
         }
         self.driver.encode_after(|group| filled.contains(&group.id));
-        let step = |is_done| if is_done { FillStep::Filled } else { FillStep::More };
+        let step = |is_done| if is_done { BackfillStep::Filled } else { BackfillStep::More };
         Ok(outcomes.into_iter().map(|outcome| Ok(step(outcome?))).collect())
     }
 

@@ -12,29 +12,29 @@ use types::{Errno, Redundancy};
 use crate::Driver;
 
 /// A metadata service at which a new volume has groups of its redundancy, so that it can be written at once.
-pub struct Providing {
+pub struct GroupProvisioner {
     service: Arc<dyn MetaService>,
     driver: Arc<Driver>,
 }
 
-impl Providing {
+impl GroupProvisioner {
     /// Wraps `service`. `volumes` are the existing ones.
     pub async fn start(
         service: Arc<dyn MetaService>,
         driver: Arc<Driver>,
         volumes: &[VolumeInfo],
-    ) -> Arc<Providing> {
+    ) -> Arc<GroupProvisioner> {
         let schemes: BTreeSet<Redundancy> =
             volumes.iter().flat_map(|volume| volume.options.redundancies().flatten()).collect();
         for redundancy in schemes {
             provide(&driver, redundancy).await;
         }
-        Arc::new(Providing::new(service, driver))
+        Arc::new(GroupProvisioner::new(service, driver))
     }
 
     /// Wraps a service whose existing volumes have their groups.
-    pub fn new(service: Arc<dyn MetaService>, driver: Arc<Driver>) -> Providing {
-        Providing { service, driver }
+    pub fn new(service: Arc<dyn MetaService>, driver: Arc<Driver>) -> GroupProvisioner {
+        GroupProvisioner { service, driver }
     }
 
     /// Whether the command would create a volume with a tier, although there is no bucket.
@@ -104,7 +104,7 @@ pub(crate) async fn options_blocker(driver: &Driver) -> Option<String> {
     (!old_clients.is_empty()).then(|| format!("the clients on {old_clients} run an older release"))
 }
 
-impl MetaService for Providing {
+impl MetaService for GroupProvisioner {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         if self.lacks_bucket(&envelope.command) {
             return Box::pin(std::future::ready(Ok(Reply::Failed(Errno::ENODEV))));

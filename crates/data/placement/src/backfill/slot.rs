@@ -17,7 +17,7 @@ use namespace::{ExtentRow, SlotState};
 use store::{DiskId, Fetch, FetchError, FragmentInfo, FragmentStore, ListError, ReadError, Recode};
 use types::{Epoch, ExtentId, FragmentId};
 
-use super::FillError;
+use super::BackfillError;
 use super::flow::{Flow, Length};
 use crate::cleanup::{self, SweepError};
 use crate::copies;
@@ -57,7 +57,7 @@ pub(super) struct SlotFill {
 
 impl SlotFill {
     /// Copies as much as the flow allows. Returns `None` once the slot has everything.
-    pub(super) async fn step(self, cursor: Option<Cursor>) -> Result<Option<Cursor>, FillError> {
+    pub(super) async fn step(self, cursor: Option<Cursor>) -> Result<Option<Cursor>, BackfillError> {
         let to = self.store.as_ref().ok_or(IoError::Gone)?;
         let mut cursor = match cursor.filter(|cursor| cursor.epoch == self.group.epoch) {
             Some(cursor) => cursor,
@@ -90,7 +90,7 @@ impl SlotFill {
         &self,
         to: &Arc<dyn FragmentStore>,
         cursor: Cursor,
-    ) -> Result<Option<Cursor>, FillError> {
+    ) -> Result<Option<Cursor>, BackfillError> {
         let Some((source, from)) = self.sources().find(|(index, _)| *index >= cursor.source) else {
             return Ok(None);
         };
@@ -107,7 +107,7 @@ impl SlotFill {
     }
 
     /// Fences the group, and measures what the slot lacks.
-    async fn begin(&self, to: &dyn FragmentStore) -> Result<Cursor, FillError> {
+    async fn begin(&self, to: &dyn FragmentStore) -> Result<Cursor, BackfillError> {
         let group = &self.group;
         let stores = group.present().filter_map(|(_, slot)| slot.store.as_deref());
         let skips = self.moves.is_some() && planted_bugs::is(planted_bugs::Bug::MoveWithoutFence);
@@ -135,7 +135,7 @@ impl SlotFill {
         &self,
         to: &Arc<dyn FragmentStore>,
         fragments: &'a [FragmentInfo],
-    ) -> Result<&'a [FragmentInfo], FillError> {
+    ) -> Result<&'a [FragmentInfo], BackfillError> {
         if fragments.is_empty() {
             return Ok(fragments);
         }
@@ -177,7 +177,7 @@ impl SlotFill {
 
     /// Copies a fragment from the first complete slot that can be read. If there is none, a disk that does not count for the
     /// group may still have a good copy.
-    async fn copy(&self, to: &Arc<dyn FragmentStore>, fragment: &FragmentInfo) -> Result<(), FillError> {
+    async fn copy(&self, to: &Arc<dyn FragmentStore>, fragment: &FragmentInfo) -> Result<(), BackfillError> {
         let extent = fragment.id.extent;
         let mut sources: Vec<(usize, &Slot)> = self.sources().collect();
         let first = extent.counter % sources.len().max(1) as u64;
@@ -208,7 +208,7 @@ impl SlotFill {
             }
         }
         if let Some(disk) = away {
-            return Err(FillError::Away(disk));
+            return Err(BackfillError::Away(disk));
         }
         add(&self.figures.unfillable, 1);
         tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
@@ -222,7 +222,7 @@ impl SlotFill {
         to: &Arc<dyn FragmentStore>,
         sibling: &FragmentInfo,
         rows: &BTreeMap<ExtentId, ExtentRow>,
-    ) -> Result<(), FillError> {
+    ) -> Result<(), BackfillError> {
         let (group, id) = (&self.group, self.name(sibling, self.index));
         // After a restore, a disk may still hold fragments of a forgotten group that had this ID.
         if sibling.id.kind != types::FragmentKind::needing(group.needed) {
@@ -256,7 +256,7 @@ impl SlotFill {
         let away =
             self.sources().find(|(_, slot)| slot.store.as_ref().is_none_or(|store| store.has_failed()));
         match (away, error) {
-            (Some((_, slot)), _) => return Err(FillError::Away(slot.disk)),
+            (Some((_, slot)), _) => return Err(BackfillError::Away(slot.disk)),
             (None, FetchError::Read(ReadError::Io(error @ IoError::Gone))) => return Err(error.into()),
             (None, _) => {}
         }
@@ -281,7 +281,7 @@ impl SlotFill {
         fragment: &FragmentInfo,
         store: &Arc<dyn FragmentStore>,
         from: FragmentId,
-    ) -> Result<Result<(), FetchError>, FillError> {
+    ) -> Result<Result<(), FetchError>, BackfillError> {
         let (id, stored_len) = (self.name(fragment, self.index), fragment.stored_len);
         let fetch =
             Fetch { id, epoch: self.group.epoch, from, stored_len, content_crc: None, replaces: false };
@@ -293,7 +293,7 @@ impl SlotFill {
         &self,
         fragment: &FragmentInfo,
         fetched: Result<(), FetchError>,
-    ) -> Result<Result<(), FetchError>, FillError> {
+    ) -> Result<Result<(), FetchError>, BackfillError> {
         let bytes = u64::from(fragment.stored_len);
         match fetched {
             Ok(()) if self.moves.is_some() => add(&self.figures.moved_bytes, bytes),
@@ -302,7 +302,7 @@ impl SlotFill {
                 add(&self.figures.filled_bytes, bytes);
                 add(&self.figures.fill_done, bytes);
             }
-            Err(FetchError::Put(source)) => return Err(FillError::Put { disk: self.target, source }),
+            Err(FetchError::Put(source)) => return Err(BackfillError::Put { disk: self.target, source }),
             Err(_) => {}
         }
         Ok(fetched)
