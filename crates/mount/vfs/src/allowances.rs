@@ -4,11 +4,12 @@
 //! another, so the mount need not track what its commits add. When an allowance runs out, the account is read again.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::Clock;
 use namespace::{Answer, Attr, Headroom, Owner};
+use parking_lot::{Mutex, MutexGuard};
 use types::{Accounting, Errno};
 
 use crate::errno;
@@ -59,7 +60,7 @@ impl Allowances {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether the volume may have user or group quotas.

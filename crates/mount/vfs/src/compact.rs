@@ -15,13 +15,14 @@ mod walk;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use device::IoBuf;
 use extents::SealError;
 use namespace::{ExtentRow, FragmentedWindow};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use types::{Errno, Ino};
 
@@ -122,7 +123,7 @@ impl Compaction {
     }
 
     fn written(&self) -> MutexGuard<'_, BTreeSet<(Ino, u64)>> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock()
     }
 
     /// Walks that have ended.

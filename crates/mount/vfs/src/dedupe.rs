@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use extents::CurrentRow;
 use namespace::{Answer, Command, ExtentRow, Fingerprint, PolicyChange, Query, Reply, Segment};
+use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, ExtentId, Ino, PathPolicy};
 
 use crate::follow::current_row;
@@ -45,7 +45,7 @@ pub(crate) struct Duplicates(Mutex<VecDeque<Written>>);
 
 impl Duplicates {
     fn waiting(&self) -> MutexGuard<'_, VecDeque<Written>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Notes an extent that is about to be committed to a file from `start` on. Does nothing unless its policy asks for deduplication.

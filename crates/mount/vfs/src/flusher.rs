@@ -7,13 +7,14 @@ mod tests;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arena::Summary;
 use futures_util::StreamExt;
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
 
 use self::running::Running;
@@ -97,22 +98,18 @@ pub(crate) struct Flusher {
 
 impl Flusher {
     fn closed(&self) -> MutexGuard<'_, Closed> {
-        lock(&self.closed)
+        self.closed.lock()
     }
 
     /// Inodes whose atime is to be stored.
     pub(crate) fn touched(&self) -> MutexGuard<'_, BTreeSet<Ino>> {
-        lock(&self.touched)
+        self.touched.lock()
     }
 
     /// The error of the last background flushes, if none of them succeeded.
     pub(crate) fn stuck(&self) -> Option<Errno> {
-        *lock(&self.stuck)
+        *self.stuck.lock()
     }
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Not everything that was accepted is durable.

@@ -5,12 +5,12 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arena::{Arena, Record, Summary};
 use meta_client::LogPosition;
 use namespace::{Answer, Command, INTENT_MAX, Intent, LOGGED_WRITE_OVERHEAD, LoggedWrite};
+use parking_lot::{Mutex, MutexGuard};
 use planted_bugs::Bug;
 use rustc_hash::FxHashMap;
 use types::{Dseq, Errno, Ino};
@@ -60,7 +60,7 @@ struct LoggedFile {
 
 impl Intents {
     fn logged(&self) -> MutexGuard<'_, Logged> {
-        self.logged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.logged.lock()
     }
 
     /// Intents sent since the engine started, and the bytes of those that are left.
@@ -182,14 +182,14 @@ impl Vfs {
     /// files without their logged writes.
     async fn may_be_two_way(&self) -> bool {
         let now = self.volume.clock.elapsed();
-        let known = *self.intents.two_way.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.intents.two_way.lock();
         if let Some((_, is_two_way)) = known.filter(|(asked, _)| now < *asked + TWO_WAY_TTL) {
             return is_two_way;
         }
         let query = namespace::two_way::row_of_state(self.volume.id());
         let answer = self.volume.session.session().read(query).await;
         let is_two_way = !matches!(answer, Ok(Answer::Rows(rows)) if rows.is_empty());
-        *self.intents.two_way.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, is_two_way));
+        *self.intents.two_way.lock() = Some((now, is_two_way));
         is_two_way
     }
 

@@ -5,8 +5,8 @@
 //! and later requests for the inode do.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use types::{Dseq, Errno, Ino};
 
 use crate::op::Outcome;
@@ -36,7 +36,7 @@ pub(crate) struct Changes(Mutex<BTreeMap<u64, Change>>);
 
 impl Changes {
     fn map(&self) -> MutexGuard<'_, BTreeMap<u64, Change>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// A request is there that will change something. It is known until what this answers is dropped.

@@ -1,9 +1,10 @@
 //! The memory budgets that all mounts of a process share, so that their number does not multiply it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use arena::Arena;
 use budget::{Budget, MemoryPlan, Share};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use types::EXTENT_MAX;
 
@@ -84,7 +85,7 @@ impl SealBudget {
     }
 
     fn share(&self) -> MutexGuard<'_, Share> {
-        self.share.lock().unwrap_or_else(PoisonError::into_inner)
+        self.share.lock()
     }
 }
 

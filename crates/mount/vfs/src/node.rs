@@ -1,11 +1,11 @@
 //! A cached inode: what the mount remembers of it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arena::Summary;
 use meta_client::LogPosition;
 use namespace::{Attr, FileKind};
+use parking_lot::{Mutex, MutexGuard};
 use types::{BLOCK, Dseq, Errno, Grant, Ino, Nanos};
 
 use crate::op::{Handle, OpenFlags};
@@ -115,7 +115,7 @@ impl Node {
 
     /// Never held across an await.
     pub(crate) fn state(&self) -> MutexGuard<'_, NodeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -5,10 +5,10 @@
 //! for space, and by the flusher what is left.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{Attr, Command, Reply};
+use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
 
 use crate::node::Node;
@@ -38,7 +38,7 @@ struct Waiting {
 
 impl Orphans {
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// After which time they are to end, if there are any.

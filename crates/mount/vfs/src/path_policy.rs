@@ -1,10 +1,11 @@
 //! The storage policy of a file: its own and those of the directories above it, the nearest first.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::{Answer, PathPolicies, Query};
+use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino, PathPolicy};
 
 use crate::errno;
@@ -35,7 +36,7 @@ pub(crate) struct PolicyCache(Mutex<Known>);
 
 impl PolicyCache {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,10 +5,10 @@
 //! and space that was charged and is used now.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use meta_client::LogPosition;
 use namespace::Attr;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use types::{Errno, ExtentId, Ino};
 
@@ -94,7 +94,7 @@ impl PendingCommits {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<LogPosition, Vec<PendingCommit>>> {
-        self.by_place.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_place.lock()
     }
 }
 

@@ -5,10 +5,10 @@
 //! close look asks them.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::{Answer, Command, Query, QuotaInfo, Reply};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use types::{Errno, Ino};
 
@@ -105,16 +105,12 @@ impl Quotas {
         Quotas { known: Mutex::new(known), change: tokio::sync::Mutex::new(()), to_count: Notify::new() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Charges `growth` bytes to a label if `new` bytes, which are not stored yet, fit for sure.
     pub(crate) fn charge(&self, label: Ino, growth: u64, new: u64) -> bool {
         if label == NONE {
             return true;
         }
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let fits = known.has_room(label, new);
         if fits {
             *known.charged.entry(label).or_default() += growth;
@@ -128,7 +124,7 @@ impl Quotas {
         if label == NONE || growth == 0 {
             return;
         }
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let charged = known.charged.get_mut(&label).expect("what is given back was charged");
         *charged = charged.checked_sub(growth).expect("more of a quota was given back than charged");
         if *charged == 0 {
@@ -141,7 +137,7 @@ impl Quotas {
     pub(crate) fn recharge(&self, from: Ino, to: Ino, growth: u64) {
         self.release(from, growth);
         if to != NONE && growth > 0 {
-            let mut known = self.known();
+            let mut known = self.known.lock();
             *known.charged.entry(to).or_default() += growth;
             known.each(to, |project| project.charged += growth);
         }
@@ -149,7 +145,7 @@ impl Quotas {
 
     /// Whether labels change behind the mount just now.
     pub(crate) fn is_counting(&self) -> bool {
-        self.known().counting
+        self.known.lock().counting
     }
 
     /// A file with this label took `before` bytes and takes `after` now.
@@ -157,32 +153,32 @@ impl Quotas {
         if label == NONE {
             return;
         }
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.moves += 1;
         known.each(label, |project| project.used = (project.used + after).saturating_sub(before));
     }
 
     /// Whether a write of `new` bytes would fit, as far as is known.
     pub(crate) fn has_room(&self, label: Ino, new: u64) -> bool {
-        label == NONE || self.known().has_room(label, new)
+        label == NONE || self.known.lock().has_room(label, new)
     }
 
     /// What accepted writes may add to what counts for this quota.
     pub(crate) fn charged(&self, dir: Ino) -> u64 {
-        self.known().projects.get(&dir).map_or(0, |project| project.charged)
+        self.known.lock().projects.get(&dir).map_or(0, |project| project.charged)
     }
 
     /// Asks the rows for the quotas around an inode, the innermost first.
     pub(crate) async fn refresh(&self, volume: &Volume, ino: Ino) -> Result<Vec<QuotaInfo>, Errno> {
         let mut looks = 0;
         loop {
-            let moves = self.known().moves;
+            let moves = self.known.lock().moves;
             let quotas = match volume.ask(Query::QuotasOf { volume: volume.id(), ino }).await? {
                 Answer::Quotas(quotas) => quotas,
                 other => return Err(errno::of_wrong_answer(&other)),
             };
             looks += 1;
-            if self.known().moves == moves || looks == LOOKS {
+            if self.known.lock().moves == moves || looks == LOOKS {
                 self.learn(&quotas, moves);
                 return Ok(quotas);
             }
@@ -190,7 +186,7 @@ impl Quotas {
     }
 
     fn learn(&self, quotas: &[QuotaInfo], moves: u64) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let current = known.moves == moves;
         for quota in quotas {
             let before = known.projects.get(&quota.dir);
@@ -207,7 +203,7 @@ impl Quotas {
 
     /// From now on, or no longer, labels change by themselves. What was known of quotas is asked for anew.
     fn set_counting(&self, counting: bool) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.counting = counting;
         known.projects.clear();
     }

@@ -16,12 +16,13 @@ mod readers;
 mod stream;
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use budget::Budget;
 use extents::{Access, bucket_span};
 use namespace::{Answer, Query};
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle as Runtime;
 use types::Ino;
@@ -113,7 +114,7 @@ impl ReadAhead {
     pub(crate) fn trim(&self) {
         let is_memory_short = self.pool.is_short();
         for shard in &self.shards {
-            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = shard.lock();
             shard.retain(|_, readers| readers.tick(is_memory_short));
             if shard.is_empty() {
                 shard.shrink_to_fit();
@@ -206,7 +207,7 @@ impl ReadAhead {
     }
 
     fn shard(&self, ino: Ino) -> MutexGuard<'_, FxHashMap<Ino, Readers>> {
-        self.shards[ino.0 as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[ino.0 as usize % SHARDS].lock()
     }
 }
 

@@ -5,11 +5,12 @@
 //! the map is asked what the write really adds.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use extents::margin_of;
 use namespace::{Answer, Query, VolumeInfo};
+use parking_lot::{Mutex, MutexGuard};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use crate::allowances::Owners;
@@ -45,7 +46,7 @@ struct Shared {
 
 impl DiskReservations {
     fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets bytes of the disks aside, unless others have them or they are kept for the unforeseen.
@@ -235,7 +236,7 @@ impl Space {
 
     /// Whether the volume is known to be a read-only clone.
     pub(crate) fn is_read_only(&self) -> bool {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.last.lock();
         last.as_ref().is_some_and(|volume| volume.options.is_read_only)
     }
 
@@ -263,7 +264,7 @@ impl Space {
             } else {
                 info.limit
             };
-            *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(info.clone());
+            *self.last.lock() = Some(info.clone());
             return Ok(info);
         }
     }
@@ -275,7 +276,7 @@ impl Space {
 
     /// The result of the last [`Space::refresh`], with this mount's flushes since then.
     pub(crate) fn last_known(&self) -> Option<VolumeInfo> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let last = self.last.lock().clone()?;
         Some(VolumeInfo { used: self.known().used, ..last })
     }
 
@@ -318,7 +319,7 @@ impl Space {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

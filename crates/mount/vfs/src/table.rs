@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use namespace::Attr;
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use types::{Dseq, Ino};
 
@@ -73,7 +74,7 @@ impl Table {
 
     /// There was an engine before this one: the kernel may refer to any inode.
     pub(crate) fn was_before(&self) {
-        self.shards.iter().for_each(|shard| lock(shard).dropped = true);
+        self.shards.iter().for_each(|shard| shard.lock().dropped = true);
     }
 
     /// The node of an inode; a new one if it was not remembered.
@@ -142,7 +143,7 @@ impl Table {
     /// What is remembered of attributes is no longer true of some node.
     pub(crate) fn forget_attrs(&self) {
         for shard in &self.shards {
-            let shard = lock(shard);
+            let shard = shard.lock();
             // As at the end of a change: what was asked before now may be old.
             let now = self.next_moment();
             self.forgotten.fetch_max(now.0, Ordering::SeqCst);
@@ -185,7 +186,7 @@ impl Table {
     /// Those that are remembered and are such.
     pub(crate) fn inodes_that(&self, are: impl Fn(&NodeState) -> bool) -> Vec<Ino> {
         let of = |shard| -> Vec<Ino> {
-            let shard = lock(shard);
+            let shard = shard.lock();
             let found = shard.nodes.iter().filter(|(_, found)| are(&found.node.state()));
             found.map(|(ino, _)| *ino).collect()
         };
@@ -194,11 +195,11 @@ impl Table {
 
     /// How many nodes are remembered.
     pub(crate) fn len(&self) -> usize {
-        self.shards.iter().map(|shard| lock(shard).nodes.len()).sum()
+        self.shards.iter().map(|shard| shard.lock().nodes.len()).sum()
     }
 
     fn shard(&self, ino: Ino) -> MutexGuard<'_, Shard> {
-        lock(&self.shards[ino.0 as usize % SHARDS])
+        self.shards[ino.0 as usize % SHARDS].lock()
     }
 }
 
@@ -252,10 +253,6 @@ impl Drop for NodeRef<'_> {
             self.table.end_use(node);
         }
     }
-}
-
-fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,14 +2,15 @@
 
 use std::collections::HashSet;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use arena::Arena;
 use clock::Clock;
 use extents::Extents;
 use meta_client::WriteBackClient;
 use namespace::{Command, Reply};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use types::{Errno, Ino};
 
 use crate::compact::{Compaction, CompactionFigures};
@@ -256,7 +257,7 @@ impl Vfs {
     /// From now on every write is refused with `EIO`: what [`Vfs::flush_everything`] stores after this is all that was
     /// ever accepted. For the end of a mount that is still in use.
     pub fn end_writes(&self) {
-        *self.writes_ended.write().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.writes_ended.write() = true;
     }
 
     /// Rewrites scattered data in the background until `stop` resolves. Dropping the future leaves at most an extent
@@ -287,11 +288,11 @@ impl Vfs {
     }
 
     pub(crate) fn found_nameless(&self) -> MutexGuard<'_, Vec<Ino>> {
-        self.found_nameless.lock().unwrap_or_else(PoisonError::into_inner)
+        self.found_nameless.lock()
     }
 
     pub(crate) fn reparented(&self) -> MutexGuard<'_, HashSet<Ino>> {
-        self.reparented.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reparented.lock()
     }
 
     pub(crate) fn next_serial(&self) -> u32 {

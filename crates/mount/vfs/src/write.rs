@@ -1,7 +1,6 @@
 //! Writes: accepted into the arena, from where they are written back. While it is full they wait (backpressure).
 
 use std::ops::Range;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use arena::{AcceptError, RECORD_MAX};
@@ -194,7 +193,7 @@ impl Vfs {
         piece: &Piece<'_>,
         charged: &mut Option<Charge>,
     ) -> Result<(), Refused> {
-        let ended = self.writes_ended.read().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.writes_ended.read();
         if *ended {
             return Err(Refused::Failed(Errno::EIO));
         }

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use types::{Errno, Ino};
 
-use super::{files_at_once, lock};
+use super::files_at_once;
 use crate::vfs::Vfs;
 
 /// Files that are being flushed, or wait for their turn. They make progress only while a method of this is awaited.
@@ -60,11 +60,11 @@ impl<'a> Running<'a> {
         self.has_succeeded |= result.is_ok();
         self.error = result.err().or(self.error);
         if result.is_ok() {
-            *lock(&self.vfs.flusher.stuck) = None;
+            *self.vfs.flusher.stuck.lock() = None;
         }
         if self.files.is_empty() {
             let (error, has_succeeded) = (self.error.take(), std::mem::take(&mut self.has_succeeded));
-            *lock(&self.vfs.flusher.stuck) = error.filter(|_| !has_succeeded);
+            *self.vfs.flusher.stuck.lock() = error.filter(|_| !has_succeeded);
         }
         self.vfs.volume.freed.notify_waiters();
     }

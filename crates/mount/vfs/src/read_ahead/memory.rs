@@ -1,9 +1,10 @@
 //! The memory of a mount's read-ahead, and each stream's share of it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use budget::{Budget, Share};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The smallest share of a stream, in bytes. If there are too many streams for that, the first ones get it.
 const SHARE_MIN: u64 = 512 << 10;
@@ -70,7 +71,7 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

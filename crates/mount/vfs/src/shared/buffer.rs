@@ -4,8 +4,6 @@
 //! never refuses the commit of a buffered write, so the credit bounds how far a mount can take the volume beyond its size.
 //! The same holds for the quotas of users and groups.
 
-use std::sync::PoisonError;
-
 use namespace::{Answer, INTENT_MAX, LOGGED_WRITE_OVERHEAD, Query, WHOLE_VOLUME};
 use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino};
 
@@ -178,7 +176,7 @@ impl Vfs {
     /// Commits the buffered writes of files whose leases are being returned, or of all files for [`WHOLE_VOLUME`].
     pub async fn flush_for_recall(&self, inos: &[Ino]) -> Result<(), Errno> {
         // A write that saw the lease before its return began is in the arena after this.
-        drop(self.writes_ended.write().unwrap_or_else(PoisonError::into_inner));
+        drop(self.writes_ended.write());
         match inos.contains(&WHOLE_VOLUME) {
             true => {
                 // A quota may be about to change.

@@ -7,9 +7,9 @@
 mod rewrite;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use namespace::{Answer, Attr, FragmentedWindow, Query};
+use parking_lot::{Mutex, MutexGuard};
 use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use crate::errno;
@@ -58,7 +58,7 @@ struct Noted {
 
 impl Pieces {
     fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Notes a write to a file that now has these attributes. `starts` are the offsets of its short pieces.

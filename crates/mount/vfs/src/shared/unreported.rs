@@ -1,8 +1,8 @@
 //! Losses that no call has returned yet. As on Linux, the next sync returns them even if its file was opened afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
 
 /// Beyond this many files, the one with the lowest number is forgotten. Handles that were open still report its loss.
@@ -22,7 +22,7 @@ struct State {
 
 impl Unreported {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn add(&self, ino: Ino) {

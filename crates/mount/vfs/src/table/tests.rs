@@ -54,7 +54,7 @@ fn what_comes_and_goes_leaves_nothing_behind() {
         drop(table.node(Ino(ino)));
     }
     assert_eq!(table.len(), 1);
-    let order: usize = table.shards.iter().map(|shard| super::lock(shard).order.len()).sum();
+    let order: usize = table.shards.iter().map(|shard| shard.lock().order.len()).sum();
     assert!(order <= SHARDS * (LOOKS + 2), "{order}");
 }
 

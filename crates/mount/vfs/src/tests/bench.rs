@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arena::{Arena, Options, Owner, Recovery};
@@ -14,6 +14,7 @@ use meta_client::{CallError, MetaFuture, MetaService, Session, WriteBackClient, 
 use namespace::{
     Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKind, Query, Reply, RowsError, SetAttr,
 };
+use parking_lot::Mutex;
 use types::{Errno, GroupId, Ino, Nanos, VolumeId};
 
 use crate::{Ctx, Handle, Op, OpenFlags, Outcome, Parts, ReadFlags, Vfs, WriteFlags};
@@ -63,12 +64,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    fn rigging(&self) -> MutexGuard<'_, Rigging> {
-        self.rigging.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn apply(&self, envelope: Envelope) -> Result<Reply, CallError> {
-        let mut rigging = self.rigging();
+        let mut rigging = self.rigging.lock();
         if let Some(error) = rigging.refuse.clone() {
             rigging.refused += 1;
             return Err(error);
@@ -90,26 +87,26 @@ impl Service {
 
     /// From now on commands meet this error, or none; of questions only the answers can be lost.
     pub(crate) fn refuse(&self, error: Option<CallError>) {
-        self.rigging().refuse = error;
+        self.rigging.lock().refuse = error;
     }
 
     /// How many commands and questions were refused so far.
     pub(crate) fn refused(&self) -> u64 {
-        self.rigging().refused
+        self.rigging.lock().refused
     }
 
     /// How many commands of a kind were applied, failed ones included.
     pub(crate) fn calls(&self, kind: &str) -> u64 {
-        self.rigging().calls.get(kind).copied().unwrap_or(0)
+        self.rigging.lock().calls.get(kind).copied().unwrap_or(0)
     }
 
     pub(crate) fn query(&self, query: &Query) -> Answer {
-        namespace::query(&self.rigging().rows, query).expect("sound rows")
+        namespace::query(&self.rigging.lock().rows, query).expect("sound rows")
     }
 
     /// The rows are sound.
     pub(crate) fn check(&self, volume: VolumeId) {
-        let problems = namespace::check(&self.rigging().rows, volume, &mut |_| {}).expect("sound rows");
+        let problems = namespace::check(&self.rigging.lock().rows, volume, &mut |_| {}).expect("sound rows");
         assert_eq!(problems, []);
     }
 
@@ -155,7 +152,7 @@ impl MetaService for Service {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let mut rigging = self.rigging();
+        let mut rigging = self.rigging.lock();
         let answer = match rigging.refuse.clone() {
             Some(error @ CallError::Lost(_)) => {
                 rigging.refused += 1;
@@ -214,7 +211,7 @@ impl Bench {
     pub(crate) async fn with_intents() -> Bench {
         let mut bench = Bench::new().await;
         bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 1 }));
-        *bench.service.features.lock().expect("no panic") =
+        *bench.service.features.lock() =
             MetadataFeatures { level: 1, intents: true, extended_intents: false };
         bench.power_cut().await;
         bench
@@ -224,8 +221,7 @@ impl Bench {
     pub(crate) async fn encrypted(extended_intents: bool) -> Bench {
         let mut bench = Bench::new().await;
         bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 2 }));
-        *bench.service.features.lock().expect("no panic") =
-            MetadataFeatures { level: 2, intents: true, extended_intents };
+        *bench.service.features.lock() = MetadataFeatures { level: 2, intents: true, extended_intents };
         let options = types::VolumeOptions { encryption: types::Encryption::Aes256Gcm, ..Default::default() };
         let (name, limit, cred) = (b"secret".to_vec(), bench.sizes.limit, Cred { uid: 0, gid: 0 });
         let create =
@@ -501,7 +497,7 @@ fn parts(
 ) -> Parts {
     let (info, group) = (session.info(), Group::numbered(group, vec![Arc::clone(store) as Arc<_>]));
     let first = 1 + (arena.engines_before() << 32);
-    let placement = FixedPlacement::with_features(vec![group], *service.features.lock().expect("no panic"));
+    let placement = FixedPlacement::with_features(vec![group], *service.features.lock());
     let extents = Extents::new(info.volume, info.session, first, placement, None);
     if let Answer::Volume(volume) = service.query(&Query::Volume { volume: info.volume })
         && volume.options.is_encrypted()

@@ -1,8 +1,9 @@
 //! Files with an extent of which no copy is left.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use namespace::{Answer, Query};
+use parking_lot::Mutex;
 use store::FragmentStore;
 use types::{EXTENT_MAX, Errno, FragmentId, Ino};
 
@@ -76,12 +77,12 @@ async fn a_read_drops_its_other_parts_while_it_retries_one() {
     let (calls, store) = (Arc::new(Mutex::new(Vec::new())), Arc::downgrade(&bench.store));
     let noted = Arc::clone(&calls);
     bench.store.before_reads(move |bytes| {
-        let mut calls = noted.lock().expect("no panic");
+        let mut calls = noted.lock();
         calls.push(bytes);
         store.upgrade().filter(|_| calls.len() == 1).inspect(|store| store.rot(id, last));
         Box::pin(std::future::ready(()))
     });
     let read = bench.read(ino, handle, EXTENT_MAX - PART, 2 * PART as u32).await;
     assert!(read == Ok([[1; PART as usize], [2; PART as usize]].concat()));
-    assert_eq!(*calls.lock().expect("no panic"), [2 * PART, PART, PART]);
+    assert_eq!(*calls.lock(), [2 * PART, PART, PART]);
 }
