@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -264,7 +265,7 @@ impl Credentials {
     }
 
     fn newest(&self) -> MutexGuard<'_, Current> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if current.looked.elapsed() >= LOOK_EVERY {
             self.look(&mut current);
         }
@@ -300,7 +301,7 @@ impl Credentials {
 
     /// Reads the files at once, instead of within two seconds.
     pub fn reload(&self) {
-        self.look(&mut self.current.lock().unwrap_or_else(PoisonError::into_inner));
+        self.look(&mut self.current.lock());
     }
 }
 

@@ -1,9 +1,9 @@
 //! Handshakes that failed because of a certificate: their explanations, and a record of the recent ones.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error};
 
@@ -62,7 +62,7 @@ impl Failures {
     }
 
     fn recent(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, String)>> {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         recent.retain(|_, (at, _)| at.elapsed() < KEPT);
         recent
     }
