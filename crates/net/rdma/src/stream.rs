@@ -3,9 +3,10 @@
 use std::io::{self, IoSlice};
 use std::os::fd::RawFd;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker, ready};
 
+use parking_lot::Mutex;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::runtime::Handle;
@@ -42,7 +43,7 @@ const WRITER: usize = 1;
 
 impl Wake for Waiters {
     fn wake(self: Arc<Self>) {
-        let wakers = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let wakers = std::mem::take(&mut *self.0.lock());
         wakers.into_iter().flatten().for_each(Waker::wake);
     }
 }
@@ -117,7 +118,7 @@ impl Stream {
                 self.waiters.wake_by_ref();
                 return Poll::Ready(Err(io::Error::new(kind, why)));
             }
-            self.waiters.0.lock().unwrap_or_else(PoisonError::into_inner)[waiter] = Some(cx.waker().clone());
+            self.waiters.0.lock()[waiter] = Some(cx.waker().clone());
             let both = Waker::from(self.waiters.clone());
             let advanced = ready!(self.connection().poll_advance(&mut Context::from_waker(&both)));
             self.connection().note(advanced);
