@@ -1,10 +1,11 @@
 //! The engine of one replication at one site.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::Reply;
 use namespace::replication::{Action, RECORDS_MAX, Role};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::group::{Group, Ran, explain};
 use crate::protocol::{Peer, Request, Response};
@@ -122,7 +123,7 @@ impl Replicator {
     }
 
     pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     pub(crate) async fn group(&self) -> Result<Group, Error> {

@@ -5,10 +5,10 @@ mod moves;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use namespace::replication::{Action, Import, PAYLOAD_MAX, RECORDS_MAX, Record};
 use namespace::{Command, Envelope, ExtentRow, Reply, VolumeInfo};
+use parking_lot::{Mutex, MutexGuard};
 use types::Errno;
 
 use self::chunks::{Chunks, Recent};
@@ -30,7 +30,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! The path policies of a receiving volume.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use meta_client::MetaService;
 use namespace::{Answer, PathPolicies, Query};
+use parking_lot::Mutex;
 use types::{Ino, PathPolicy, VolumeId, VolumeOptions};
 
 use crate::{Error, Site};
@@ -66,7 +67,7 @@ impl Paths {
     pub async fn policy(&self, mut ino: Ino) -> Result<PathPolicy, Error> {
         let mut chain = Vec::new();
         let mut policy = loop {
-            let known = self.resolved().get(&ino).copied();
+            let known = self.resolved.lock().get(&ino).copied();
             if known.is_some() || self.is_empty() || ino == Ino::ROOT || chain.len() == DEPTH_MAX {
                 break known.unwrap_or_default();
             }
@@ -75,7 +76,7 @@ impl Paths {
         };
         for ino in chain.into_iter().rev() {
             policy = self.own.get(&ino).map_or(policy, |own| own.or(policy));
-            self.resolved().insert(ino, policy);
+            self.resolved.lock().insert(ino, policy);
         }
         Ok(policy)
     }
@@ -94,9 +95,5 @@ impl Paths {
     pub(crate) async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Option<Ino>, Error> {
         let query = Query::Lookup { volume: self.volume, parent, name: name.to_vec() };
         Ok(if let Answer::Attr(attr) = self.service.read(query).await? { Some(attr.ino) } else { None })
-    }
-
-    fn resolved(&self) -> MutexGuard<'_, BTreeMap<Ino, PathPolicy>> {
-        self.resolved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

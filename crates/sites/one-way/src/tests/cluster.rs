@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::future::{pending, ready};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use clock::Clock;
@@ -14,6 +14,7 @@ use namespace::{
     Answer, Command, Cred, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, Rows, RowsError,
     SessionInfo, SlotRef, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotQuery, VolumeInfo,
 };
+use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 use store::DiskId;
 use types::{Nanos, SessionId, VolumeId, VolumeOptions};
@@ -143,7 +144,7 @@ impl Cluster {
     }
 
     pub(super) fn metadata(&self) -> MutexGuard<'_, Metadata> {
-        self.metadata.lock().unwrap()
+        self.metadata.lock()
     }
 
     pub(super) fn create_volume(&self, name: &str, options: VolumeOptions) -> VolumeId {
@@ -193,7 +194,7 @@ impl Cluster {
 
     fn apply(&self, envelope: Envelope) -> Result<Reply, String> {
         self.faults.pass("before a command")?;
-        let (mut metadata, mut random) = (self.metadata(), self.random.lock().unwrap());
+        let (mut metadata, mut random) = (self.metadata(), self.random.lock());
         let reply = metadata.send(envelope.slot, envelope.command);
         if random.percent(20) {
             metadata.reclaim(random.pick(&[1, 10, 1_000]));
@@ -230,7 +231,7 @@ impl Clock for Cluster {
     }
 
     fn elapsed(&self) -> Duration {
-        *self.slept.lock().unwrap()
+        *self.slept.lock()
     }
 
     /// A pause lets the background work run, and a timeout never expires.
@@ -238,7 +239,7 @@ impl Clock for Cluster {
         if span > Duration::from_secs(1) {
             return Box::pin(pending());
         }
-        *self.slept.lock().unwrap() += span;
+        *self.slept.lock() += span;
         self.metadata().reclaim(100);
         Box::pin(ready(()))
     }

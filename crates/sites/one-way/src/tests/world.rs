@@ -1,10 +1,11 @@
 //! Two clusters, their replicators, and a link that reorders and loses messages.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use namespace::SnapshotId;
 use namespace::replication::{Action, RECORDS_MAX};
+use parking_lot::Mutex;
 use random::Random;
 use types::{VolumeId, VolumeOptions};
 
@@ -30,7 +31,7 @@ struct Plan {
 
 impl Faults {
     pub(super) fn pass(&self, place: &'static str) -> Result<(), String> {
-        let mut plan = self.0.lock().unwrap();
+        let mut plan = self.0.lock();
         plan.step += 1;
         if plan.failing.contains(&(plan.step - 1)) {
             Err(format!("died {}", plan.first_hit.get_or_insert(place)))
@@ -41,13 +42,13 @@ impl Faults {
 
     /// Fails one step, or with `is_crash` all from there on.
     pub(super) fn arm(&self, step: u64, is_crash: bool) {
-        *self.0.lock().unwrap() =
+        *self.0.lock() =
             Plan { step: 0, failing: step..if is_crash { u64::MAX } else { step + 1 }, first_hit: None };
     }
 
     /// Returns where the fault happened, if it did.
     pub(super) fn disarm(&self) -> Option<&'static str> {
-        std::mem::take(&mut *self.0.lock().unwrap()).first_hit
+        std::mem::take(&mut *self.0.lock()).first_hit
     }
 }
 
@@ -59,7 +60,7 @@ struct Wire {
 
 impl Link for Wire {
     fn call(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
-        let delay = self.random.lock().unwrap().below(4);
+        let delay = self.random.lock().below(4);
         Box::pin(async move {
             for _ in 0..delay {
                 tokio::task::yield_now().await;
