@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use admin_api::{Call, Failure, Reply, forward, routes};
 use identity::{Credentials, Role};
-use rpc::{CallError, Limits, Link, Message, RefusedCode, Repeat};
+use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -255,7 +255,7 @@ impl MetadataClient {
         let link = Arc::clone(&self.link);
         let exchange = move |head| {
             let message = Message { kind: message_kinds::FORWARD, head, ..Message::default() };
-            let answer = link.call(message, Repeat::Within(FORWARD_TIMEOUT));
+            let answer = link.call(message, RetryPolicy::Within(FORWARD_TIMEOUT));
             async move { answer.await.map(|answer| answer.head).map_err(|error| unavailable(&error)) }
         };
         forward::send(call, exchange).await
@@ -268,6 +268,6 @@ impl MetadataClient {
 
     async fn call(&self, kind: u16, head: Vec<u8>) -> Result<Vec<u8>, CallError> {
         let call = Message { kind, head, ..Message::default() };
-        Ok(self.link.call(call, Repeat::Within(TIMEOUT)).await?.head)
+        Ok(self.link.call(call, RetryPolicy::Within(TIMEOUT)).await?.head)
     }
 }

@@ -13,7 +13,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use identity::Newcomer;
+use identity::PendingEnrollment;
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ServiceAccount};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
@@ -254,7 +254,7 @@ impl Tunnel {
         let (authorities, listed) = tokio::join!(trusted(&client, namespace, "ca.crt"), pods.list(&running));
         let authorities =
             authorities?.with_context(|| format!("namespace {namespace} has no running Cluster yet"))?;
-        let tls = TlsConnector::from(Newcomer::new(authorities)?.client()?);
+        let tls = TlsConnector::from(PendingEnrollment::new(authorities)?.client()?);
         let mut listed = listed.map_err(|why| ApiError::new::<Pod>("list", "objects", why))?.items;
         // The oldest pod has the longest history.
         listed.sort_by_key(|pod| (!is_ready(pod), pod.metadata.creation_timestamp.clone()));

@@ -14,7 +14,7 @@ use identity::{Credentials, Name};
 use meta_client::protocol::Response;
 use namespace::Partitions;
 use remote::{Channel, PartitionCall, Replicas};
-use rpc::{Later, Limits, Refused, RefusedCode};
+use rpc::{BoxFuture, Limits, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 use types::ByteSize;
 
@@ -81,7 +81,7 @@ impl Host {
         peer: &Arc<Name>,
         connected: Instant,
         call: PartitionCall,
-    ) -> Later<Result<Vec<u8>, Refused>> {
+    ) -> BoxFuture<Result<Vec<u8>, Refused>> {
         let replica = self.main.siblings().get(call.partition);
         if call.channel == Channel::Raft {
             return Box::pin(async move {

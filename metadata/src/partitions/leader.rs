@@ -11,7 +11,7 @@ use meta_client::MetaService;
 use meta_client::protocol::{Request, Response};
 use namespace::Partitions;
 use remote::{Channel, PartitionCall, node_number};
-use rpc::{Later, Refused, RefusedCode};
+use rpc::{BoxFuture, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 
 use super::exchange::{Briefing, Standing};
@@ -137,7 +137,7 @@ impl PartitionLeader {
         self: Arc<Self>,
         peer: &Name,
         call: PartitionCall,
-    ) -> Later<Result<Vec<u8>, Refused>> {
+    ) -> BoxFuture<Result<Vec<u8>, Refused>> {
         let (served, role) = match call.channel {
             Channel::Exchange { term } => {
                 return Box::pin(async move { self.exchange(term, &call.body).await });

@@ -15,7 +15,7 @@ use identity::Name;
 use meta_client::MetaService;
 use placement::Driver;
 use remote::{Metadata, node_number};
-use rpc::{Later, Rejection};
+use rpc::{BoxFuture, Rejection};
 use tokio::runtime::Handle;
 use types::{ExtentId, VolumeId};
 use volume_api::{Answer, Handler, Kind, Refusal, Request};
@@ -121,11 +121,11 @@ impl RpcHandlers {
 }
 
 impl Metadata for RpcHandlers {
-    fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> Later<Vec<u8>> {
+    fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> BoxFuture<Vec<u8>> {
         Box::pin(self.served.answer(&Caller { role: Role::of(peer.role), node: node_number(peer) }, &request))
     }
 
-    fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+    fn volume_request(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>> {
         let volume_handler = Arc::clone(&self.volume_handler);
         // It waits for the metadata service on a thread that may block.
         let done = tokio::task::spawn_blocking(move || match serde_json::from_slice(&document) {
@@ -138,12 +138,12 @@ impl Metadata for RpcHandlers {
         })
     }
 
-    fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+    fn admin(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>> {
         let pages = self.pages.get().and_then(Weak::upgrade);
         Box::pin(async move { daemon::admin::answer(pages.as_deref(), &document).await.into_bytes() })
     }
 
-    fn forward(&self, message: Vec<u8>) -> Later<Vec<u8>> {
+    fn forward(&self, message: Vec<u8>) -> BoxFuture<Vec<u8>> {
         let (pages, forwarded) = (self.pages.get().and_then(Weak::upgrade), Arc::clone(&self.forwarded));
         let serve = |call| async move {
             match pages {
@@ -162,7 +162,7 @@ impl Metadata for RpcHandlers {
             .expect("an assignment serializes to JSON"))
     }
 
-    fn report(&self) -> Later<Vec<u8>> {
+    fn report(&self) -> BoxFuture<Vec<u8>> {
         let pages = self.pages.get().and_then(Weak::upgrade);
         Box::pin(async move {
             let live = match &pages {
@@ -173,7 +173,7 @@ impl Metadata for RpcHandlers {
         })
     }
 
-    fn leave(&self, replicas: Vec<String>) -> Later<Result<(), String>> {
+    fn leave(&self, replicas: Vec<String>) -> BoxFuture<Result<(), String>> {
         let pages = self.pages.get().and_then(Weak::upgrade);
         Box::pin(async move {
             match &pages {
@@ -183,7 +183,7 @@ impl Metadata for RpcHandlers {
         })
     }
 
-    fn garbage(&self, ids: Vec<ExtentId>) -> Later<Vec<ExtentId>> {
+    fn garbage(&self, ids: Vec<ExtentId>) -> BoxFuture<Vec<ExtentId>> {
         let leading = self.volume_handler.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Box::pin(async move {
             let Some(LeaderServices { service, .. }) = leading else { return Vec::new() };
@@ -194,7 +194,7 @@ impl Metadata for RpcHandlers {
         })
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, remote::Use)>) -> Later<Option<Vec<Option<bool>>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, remote::Use)>) -> BoxFuture<Option<Vec<Option<bool>>>> {
         Box::pin(self.served.has_sessions(nodes))
     }
 

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use enroll::join::{Call, Grant, Refusal, Registrar, serve};
 use identity::Name;
 use remote::Replicas;
-use rpc::{Later, Limits};
+use rpc::{BoxFuture, Limits};
 use status::admin::{AdminAnswer, AdminCall};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
@@ -79,7 +79,7 @@ impl MetadataPages {
 }
 
 impl Registrar for MetadataPages {
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> Later<Result<Grant, Refusal>> {
+    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<Result<Grant, Refusal>> {
         Box::pin(async move {
             match self.issuer_and_leader().await {
                 (Some(issuer), _) => issuer.answer(peer, call).await,

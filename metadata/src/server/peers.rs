@@ -11,7 +11,7 @@ use daemon::rejections::Refusals;
 use daemon::tuning::Tuning;
 use identity::{Credentials, Name};
 use remote::{PartitionCall, Replicas};
-use rpc::{Later, Limits, Refused, Rejection};
+use rpc::{BoxFuture, Limits, Refused, Rejection};
 
 use crate::partitions::Host;
 use crate::server::{ServerOptions, superseded};
@@ -139,7 +139,7 @@ pub struct PeerHandlers {
 }
 
 impl remote::Replica for PeerHandlers {
-    fn answer(&self, request: Vec<u8>) -> Later<Option<Vec<u8>>> {
+    fn answer(&self, request: Vec<u8>) -> BoxFuture<Option<Vec<u8>>> {
         if request == superseded::QUESTION {
             return Box::pin(std::future::ready(superseded::answer(&self.replica)));
         }
@@ -152,7 +152,7 @@ impl remote::Replica for PeerHandlers {
         peer: &Arc<Name>,
         connected: Instant,
         call: PartitionCall,
-    ) -> Later<Result<Vec<u8>, Refused>> {
+    ) -> BoxFuture<Result<Vec<u8>, Refused>> {
         self.host.answer(peer, connected, call)
     }
 

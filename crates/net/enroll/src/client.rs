@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use identity::{Credentials, Newcomer, bundle, is_good, replace_file};
+use identity::{Credentials, PendingEnrollment, bundle, is_good, replace_file};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -122,10 +122,10 @@ impl Enrollment {
                 .map_err(|why| EnrollError::Files { doing: format!("read {}", path.display()), why })
         };
         let (authorities, token) = (read_proof("ca.crt")?, read_proof("token")?);
-        let newcomer = Newcomer::new(authorities).map_err(|why| EnrollError::Identity(why.into()))?;
-        let request = Request { token, public_key: newcomer.public_key().to_vec() };
+        let pending = PendingEnrollment::new(authorities).map_err(|why| EnrollError::Identity(why.into()))?;
+        let request = Request { token, public_key: pending.public_key().to_vec() };
         let silent = |why: String| EnrollError::Silent { at: self.operator.clone(), why };
-        let answer = match timeout(EXCHANGE_MAX, self.ask(&newcomer, &request)).await {
+        let answer = match timeout(EXCHANGE_MAX, self.ask(&pending, &request)).await {
             Err(_) => return Err(silent(format!("timed out after {} s", EXCHANGE_MAX.as_secs()))),
             Ok(answer) => answer.map_err(|why| silent(why.to_string()))?,
         };
@@ -137,17 +137,17 @@ impl Enrollment {
                     .create(&self.certs);
                 let doing = || format!("create {}", self.certs.display());
                 made.map_err(|why| EnrollError::Files { doing: doing(), why })?;
-                newcomer.with(certificate).save(&self.certs).map_err(|why| EnrollError::Identity(why.into()))
+                pending.with(certificate).save(&self.certs).map_err(|why| EnrollError::Identity(why.into()))
             }
         }
     }
 
     async fn ask(
         &self,
-        newcomer: &Newcomer,
+        pending: &PendingEnrollment,
         request: &Request,
     ) -> Result<Answer, Box<dyn std::error::Error + Send + Sync>> {
-        let connector = TlsConnector::from(newcomer.client()?);
+        let connector = TlsConnector::from(pending.client()?);
         let stream = TcpStream::connect(&self.operator).await?;
         // The operator is verified by the name in its certificate, not by this server name.
         let mut stream = connector.connect(ServerName::try_from("operator")?, stream).await?;

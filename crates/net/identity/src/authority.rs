@@ -188,7 +188,7 @@ impl Authority {
         Ok(Issued { certificate, key: key.serialize_pem(), authority: self.certificate.clone() })
     }
 
-    /// The certificate (PEM) of a process that has made its key itself, as [`Newcomer`](crate::Newcomer) does, valid from now on.
+    /// The certificate (PEM) of a process that has made its key itself, as [`PendingEnrollment`](crate::Newcomer) does, valid from now on.
     pub fn certify(&self, name: &Name, public_key: &[u8], valid: Duration) -> Result<String, AuthorityError> {
         // SEC 1, 2.3.3: an uncompressed point of P-256.
         if public_key.len() != 65 || public_key[0] != 4 {

@@ -9,7 +9,7 @@
 //! | module | has |
 //! |---|---|
 //! | `name` | the name of a process |
-//! | `authority`, `newcomer` | the CA; the key of a process that enrolls or renews |
+//! | `authority`, `pending` | the CA; the key of a process that enrolls or renews |
 //! | `bundle` | trust bundles and the fingerprints of CAs |
 //! | `credentials`, `files` | a process's TLS credentials and their rotation; the files that hold them |
 //! | `cipher` | the choice of TLS ciphers |
@@ -25,8 +25,8 @@ mod files;
 mod foreign;
 mod health;
 mod name;
-mod newcomer;
 mod peer;
+mod pending;
 mod validity;
 
 pub use authority::{Authority, AuthorityError, Issued};
@@ -36,8 +36,8 @@ pub use files::{FileError, replace as replace_file};
 pub use foreign::{BundleError, ForeignTrust};
 pub use health::Health;
 pub use name::{GATEWAY_SUFFIX, Name, NameError, Role, check_node};
-pub use newcomer::{Newcomer, client_without_certificate, is_good};
 pub use peer::{PeerError, name_of};
+pub use pending::{PendingEnrollment, client_without_certificate, is_good};
 
 #[cfg(test)]
 mod tests;

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use uuid::Uuid;
 
 use crate::{
-    Authority, AuthorityError, BundleError, Credentials, CredentialsError, ForeignTrust, Name, Newcomer,
-    Role, is_good, name_of,
+    Authority, AuthorityError, BundleError, Credentials, CredentialsError, ForeignTrust, Name,
+    PendingEnrollment, Role, is_good, name_of,
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -259,10 +259,10 @@ fn a_newcomer_gets_a_certificate_for_a_key_that_stays_with_it() {
     let (authority, other) =
         (Authority::new(Uuid::new_v4()).unwrap(), Authority::new(Uuid::new_v4()).unwrap());
     let who = name(authority.cluster(), Role::Client);
-    let newcomer = Newcomer::new(authority.certificate().to_owned()).unwrap();
-    let certificate = authority.certify(&who, newcomer.public_key(), 30 * DAY).unwrap();
+    let pending = PendingEnrollment::new(authority.certificate().to_owned()).unwrap();
+    let certificate = authority.certify(&who, pending.public_key(), 30 * DAY).unwrap();
     let dir = folder();
-    newcomer.with(certificate).save(dir.path()).unwrap();
+    pending.with(certificate).save(dir.path()).unwrap();
     assert_eq!(*Credentials::load(dir.path()).unwrap().name(), who);
     assert!(is_good(dir.path(), authority.certificate(), 29 * DAY));
     assert!(!is_good(dir.path(), authority.certificate(), 31 * DAY), "it ends before");
@@ -276,10 +276,10 @@ fn a_newcomer_gets_a_certificate_for_a_key_that_stays_with_it() {
 #[test]
 fn a_newcomer_speaks_with_the_operator_of_its_cluster_alone() {
     let authority = Authority::new(Uuid::new_v4()).unwrap();
-    let newcomer = Newcomer::new(authority.certificate().to_owned()).unwrap();
+    let pending = PendingEnrollment::new(authority.certificate().to_owned()).unwrap();
     let meet = |by: &Authority, role| {
         let (_dir, server) = issued(by, role);
-        let (client, server) = (newcomer.client().unwrap(), server.server_for_newcomers().unwrap());
+        let (client, server) = (pending.client().unwrap(), server.server_for_newcomers().unwrap());
         let mut client = ClientConnection::new(client, ServerName::try_from("holdfast").unwrap()).unwrap();
         let mut server = ServerConnection::new(server).unwrap();
         let (mut there, mut back) = (Vec::new(), Vec::new());

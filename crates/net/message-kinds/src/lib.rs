@@ -5,7 +5,7 @@
 /// To the metadata service: an encoded command or query.
 pub const METADATA: u16 = 1;
 /// The heartbeat of an agent, with its disks.
-pub const HERE: u16 = 2;
+pub const AGENT_HEARTBEAT: u16 = 2;
 /// Long poll for the cluster map: placement groups and disks.
 pub const MAP: u16 = 3;
 /// A client reports disks that failed a put.
@@ -84,7 +84,7 @@ pub const FAILED: u16 = 0xffff;
 pub fn name(kind: u16) -> &'static str {
     match kind {
         METADATA => "metadata",
-        HERE => "here",
+        AGENT_HEARTBEAT => "here",
         MAP => "map",
         LOST => "lost",
         BAD_COPY => "bad-copy",

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use identity::{Credentials, Role};
-use rpc::{CallError, Later, Limits, Link, Message, Repeat, Share};
+use rpc::{BoxFuture, CallError, Limits, Link, Message, RetryPolicy, Share};
 use store::DiskId;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -99,7 +99,7 @@ impl AgentLink {
     }
 
     /// Sends an idempotent call, and repeats it for as long as the agent is heard. `is_large`: whether a large answer is expected.
-    pub(crate) fn call(&self, call: Message, is_large: bool) -> Later<Result<Message, CallError>> {
+    pub(crate) fn call(&self, call: Message, is_large: bool) -> BoxFuture<Result<Message, CallError>> {
         self.transfer(call, if is_large { LARGE } else { 0 }, None)
     }
 
@@ -108,7 +108,7 @@ impl AgentLink {
         &self,
         call: Message,
         answer_bytes: usize,
-    ) -> Later<Result<Message, CallError>> {
+    ) -> BoxFuture<Result<Message, CallError>> {
         self.transfer(call, answer_bytes.max(LARGE), Some(Arc::clone(&self.bucket)))
     }
 
@@ -135,11 +135,11 @@ impl AgentLink {
         call: Message,
         answer_bytes: usize,
         share: Option<Arc<Share>>,
-    ) -> Later<Result<Message, CallError>> {
+    ) -> BoxFuture<Result<Message, CallError>> {
         let Some(link) = self.connect() else {
             return Box::pin(std::future::ready(Err(CallError::TimedOut)));
         };
-        let answer = link.transfer(call, Repeat::WhileHeard(SILENCE), answer_bytes, share);
+        let answer = link.transfer(call, RetryPolicy::WhileHeard(SILENCE), answer_bytes, share);
         Box::pin(async move {
             let _in_flight = link;
             answer.await

@@ -11,7 +11,7 @@ use device::{IoError, IoVec};
 use identity::{Credentials, Name, Role};
 use prost::Message as _;
 use request_id::{RequestId, warn_limited};
-use rpc::{Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
+use rpc::{BoxFuture, Limits, Message, Refused, RefusedCode, Rejection, Serve};
 use store::{BucketMover, DiskId, FetchError, FragmentInfo, FragmentStore, PutAck, PutError};
 use types::{Epoch, Errno, GroupId, VolumeId};
 
@@ -127,7 +127,7 @@ impl AgentServer {
         &self,
         peer: &Arc<Name>,
         call: Message,
-    ) -> Result<Later<Result<Done, Refused>>, Refused> {
+    ) -> Result<BoxFuture<Result<Done, Refused>>, Refused> {
         let kind = call.kind;
         if !may(peer.role, kind) {
             let why = format!("{peer} is not authorized to send request kind {kind} to an agent");
@@ -187,7 +187,7 @@ impl AgentServer {
     }
 
     /// Starts a call other than READ.
-    fn begin(&self, call: Message) -> Result<Later<Done>, Refused> {
+    fn begin(&self, call: Message) -> Result<BoxFuture<Done>, Refused> {
         let Message { kind, head, bulk } = call;
         Ok(match kind {
             kind::PUT | kind::REPLACE => {
@@ -366,7 +366,7 @@ fn claim(peer: &Arc<Name>, kind: u16, volume: Option<VolumeId>) -> Option<Claim>
 }
 
 impl Serve for AgentServer {
-    fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let kind = call.kind;
         if matches!(peer.role, Role::Client | Role::Operator) && kind != kind::USAGE {
             self.served.fetch_add(1, Ordering::Relaxed);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use device::IoVec;
 use namespace::FEATURE_LEVEL;
 use prost::Message as _;
-use rpc::{Link, Message, Repeat};
+use rpc::{Link, Message, RetryPolicy};
 
 use crate::agent_server::AgentServer;
 use crate::kind;
@@ -41,8 +41,8 @@ async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, 
             life,
             position: stores.grants().position(),
         };
-        let call = Message { kind: kind::HERE, head: here.encode_to_vec(), bulk: IoVec::new() };
-        let heard = metadata.call(call, Repeat::Within(BEAT)).await;
+        let call = Message { kind: kind::AGENT_HEARTBEAT, head: here.encode_to_vec(), bulk: IoVec::new() };
+        let heard = metadata.call(call, RetryPolicy::Within(BEAT)).await;
         match &heard {
             Ok(_) if !was_heard => tracing::info!("heartbeats are reaching the metadata service again"),
             Err(error) if was_heard => {

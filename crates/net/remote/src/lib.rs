@@ -63,7 +63,7 @@ pub use announce::announce;
 pub use map::Map;
 pub use members::Members;
 pub use metadata_server::{Metadata, MetadataServer, send_away};
-pub use nodes::standings::Standings;
+pub use nodes::liveness::ClientLiveness;
 pub use nodes::{NodeStatus, Nodes};
 pub use partition_calls::{Channel, PartitionCall, PartitionLinks};
 pub use places::{changing_places, places};

@@ -11,7 +11,7 @@ use extents::{BadCopy, CopySelector, Discarded, Group, MetadataFeatures, Placeme
 use identity::Credentials;
 use namespace::FEATURE_LEVEL;
 use prost::Message as _;
-use rpc::{CallError, ExtraLanes, Limits, Link, Message, Repeat};
+use rpc::{CallError, ExtraLanes, Limits, Link, Message, RetryPolicy};
 use store::{DiskId, FragmentStore, StoreFuture};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -91,7 +91,7 @@ impl Map {
                     bulk: IoVec::new(),
                 };
                 // Not retried: the next read finds it again.
-                let _ = metadata.call(call, Repeat::Once).await;
+                let _ = metadata.call(call, RetryPolicy::Once).await;
             }
         });
         Ok(map)
@@ -138,7 +138,7 @@ impl Map {
         let seen = self.known().version;
         let call = MapCall { uplink: Some(self.uplink.take_call()), ..self.call(seen) };
         let call = Message { kind: kind::MAP, head: call.encode_to_vec(), bulk: IoVec::new() };
-        let answer = self.metadata.call(call, Repeat::UntilAnswered).await?;
+        let answer = self.metadata.call(call, RetryPolicy::UntilAnswered).await?;
         self.take(&answer.head);
         self.note_zone(&answer.head);
         self.uplink.note(&answer.head);
@@ -169,7 +169,7 @@ impl Map {
             // No leader has life 0, so its map counts as new and is sent at once.
             let head = self.call(MapVersion::default()).encode_to_vec();
             let call = Message { kind: kind::MAP, head, bulk: IoVec::new() };
-            match self.metadata.call(call, Repeat::UntilAnswered).await {
+            match self.metadata.call(call, RetryPolicy::UntilAnswered).await {
                 Ok(answer) if self.take(&answer.head) => break *refreshed = Some(began),
                 Ok(_) => {}
                 Err(error) => break tracing::error!(%error, "cannot fetch the cluster map"),
@@ -247,7 +247,7 @@ impl Placement for Map {
             known: self.known().base(),
         };
         let call = Message { kind: kind::LOST, head: call.encode_to_vec(), bulk: IoVec::new() };
-        let (asked, me) = (self.metadata.call(call, Repeat::UntilAnswered), Weak::clone(&self.me));
+        let (asked, me) = (self.metadata.call(call, RetryPolicy::UntilAnswered), Weak::clone(&self.me));
         Box::pin(async move {
             match (asked.await, me.upgrade()) {
                 // The answer has the map after the decision.
@@ -271,7 +271,7 @@ impl Placement for Map {
 
     fn discard(&self, extents: Vec<Discarded>) {
         let call = Message { kind: kind::DISCARD, head: discard::encode(&extents), bulk: IoVec::new() };
-        let sent = self.metadata.call(call, Repeat::Once);
+        let sent = self.metadata.call(call, RetryPolicy::Once);
         tokio::spawn(async move {
             // Release 0.1 refuses the call.
             if let Err(error) = sent.await {

@@ -8,7 +8,7 @@ use extents::BadCopy;
 use identity::{Name, Role};
 use namespace::ExtentRow;
 use prost::Message as _;
-use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
+use rpc::{BoxFuture, Message, Refused, RefusedCode, Rejection, Serve};
 use types::{ExtentId, GroupId, LayoutId, VolumeId};
 
 use crate::agent_server::unknown;
@@ -31,32 +31,32 @@ const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 /// The metadata service behind the server.
 pub trait Metadata: Send + Sync + 'static {
     /// Answers an encoded command or query.
-    fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> Later<Vec<u8>>;
+    fn answer(&self, peer: &Arc<Name>, request: Vec<u8>) -> BoxFuture<Vec<u8>>;
 
     /// Handles an operator's request. Request and answer are JSON documents of the crate `volume-api`.
-    fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>>;
+    fn volume_request(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>>;
 
     /// Carries out an operator's `AdminCall` and returns the `AdminAnswer`, both JSON documents of the crate `status`.
-    fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>>;
+    fn admin(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>>;
 
     /// Answers a message of `admin_api::forward`.
-    fn forward(&self, message: Vec<u8>) -> Later<Vec<u8>>;
+    fn forward(&self, message: Vec<u8>) -> BoxFuture<Vec<u8>>;
 
     /// Answers the `CheckIn` of a replicator with its `Assignment`, both JSON documents of the crate `sites`.
     fn replicator(&self, peer: &Name, document: &[u8]) -> Result<Vec<u8>, String>;
 
     /// The status report: the document of `holdfast status --json`.
-    fn report(&self) -> Later<Vec<u8>>;
+    fn report(&self) -> BoxFuture<Vec<u8>>;
 
     /// Removes replicas from the metadata's group, by their numbers there. An error says why not, in a sentence.
-    fn leave(&self, replicas: Vec<String>) -> Later<Result<(), String>>;
+    fn leave(&self, replicas: Vec<String>) -> BoxFuture<Result<(), String>>;
 
     /// Those of these extents that no row names and no session can commit any more; none if that cannot be checked now.
-    fn garbage(&self, extents: Vec<ExtentId>) -> Later<Vec<ExtentId>>;
+    fn garbage(&self, extents: Vec<ExtentId>) -> BoxFuture<Vec<ExtentId>>;
 
     /// Whether each node, by its number, may use the volume in this way.
     /// The answer is linearizable; `None` if there is none now, for all nodes or for one.
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, access::Use)>) -> Later<Option<Vec<Option<bool>>>>;
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, access::Use)>) -> BoxFuture<Option<Vec<Option<bool>>>>;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);
@@ -84,14 +84,14 @@ impl MetadataServer {
         peer: &Arc<Name>,
         kind: u16,
         head: Vec<u8>,
-    ) -> Result<Later<Result<Vec<u8>, Refused>>, Refused> {
+    ) -> Result<BoxFuture<Result<Vec<u8>, Refused>>, Refused> {
         let nodes = Arc::clone(&self.nodes);
         Ok(match kind {
             kind::METADATA => {
                 let answer = self.metadata.answer(peer, head);
                 Box::pin(async move { Ok(answer.await) })
             }
-            kind::HERE => {
+            kind::AGENT_HEARTBEAT => {
                 let (call, peer): (HereCall, _) = (decode(&head)?, Arc::clone(peer));
                 Box::pin(async move {
                     nodes.members().note(&peer, call.level, &call.figures);
@@ -220,7 +220,7 @@ fn may(role: Role, kind: u16) -> bool {
             )
         }
         Role::Replicator => kind == kind::REPLICATOR || may(Role::Client, kind),
-        Role::Agent => matches!(kind, kind::HERE | kind::ACCESS),
+        Role::Agent => matches!(kind, kind::AGENT_HEARTBEAT | kind::ACCESS),
         Role::Metadata => kind == kind::ADMIN,
     }
 }
@@ -241,7 +241,7 @@ pub async fn send_away() -> Refused {
 }
 
 impl Serve for MetadataServer {
-    fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let Message { kind, head, .. } = call;
         // Before the node counts as heard, so that others can take its volumes.
         if let Some(why) = self.nodes.removed().refusal(peer) {

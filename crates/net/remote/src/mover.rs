@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use device::{Bytes, IoBuf, IoVec};
 use prost::Message;
-use rpc::{CallError, Later};
+use rpc::{BoxFuture, CallError};
 use store::{
     BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader, STORED_MAX, Source, StoreAddress,
     StoreFuture,
@@ -168,9 +168,9 @@ pub(crate) fn serve(
     others: &PeerAgents,
     kind: u16,
     head: &[u8],
-) -> Result<Later<(Vec<u8>, IoVec)>, Malformed> {
+) -> Result<BoxFuture<(Vec<u8>, IoVec)>, Malformed> {
     let ids = |ids: Vec<ExtentId>| ids.iter().map(|id| id.to_bytes().to_vec()).collect();
-    let done: Later<Result<(Done, IoVec), BucketError>> = match (mover, kind) {
+    let done: BoxFuture<Result<(Done, IoVec), BucketError>> = match (mover, kind) {
         (None, _) => Box::pin(async {
             tokio::time::sleep(PAUSE).await;
             Err(BucketError::Unavailable(NO_BUCKET.into()))
@@ -240,7 +240,7 @@ impl RemoteMover {
     /// Decodes the answer to a call of this kind.
     fn answer(
         kind: u16,
-        asked: Later<Result<rpc::Message, CallError>>,
+        asked: BoxFuture<Result<rpc::Message, CallError>>,
     ) -> StoreFuture<Result<(Done, IoVec), BucketError>> {
         Box::pin(async move {
             let answer = asked.await.ok().filter(|answer| answer.kind == kind);

@@ -1,11 +1,11 @@
 //! Membership: the live nodes, as the metadata service knows them by heartbeats. It is in memory only.
 
 mod devices;
+pub(crate) mod liveness;
 mod outage;
 mod own_disks;
 mod publishing;
 mod restarts;
-pub(crate) mod standings;
 mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@ use device::IoVec;
 use identity::{Credentials, Role};
 use meta_client::WireFuture;
 use namespace::PARTITIONS_MAX;
-use rpc::{CallError, Later, Limits, Link, Message, Repeat};
+use rpc::{BoxFuture, CallError, Limits, Link, Message, RetryPolicy};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -108,8 +108,12 @@ impl PartitionLinks {
     }
 
     /// Sends a call until the partition's leader answers, or the timeout has passed.
-    pub fn ask_within(&self, call: PartitionCall, timeout: Duration) -> Later<Result<Vec<u8>, CallError>> {
-        let asked = self.link(call.partition).call(call.into_message(), Repeat::Within(timeout));
+    pub fn ask_within(
+        &self,
+        call: PartitionCall,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Vec<u8>, CallError>> {
+        let asked = self.link(call.partition).call(call.into_message(), RetryPolicy::Within(timeout));
         Box::pin(async move { Ok(asked.await?.head) })
     }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use device::IoVec;
 use identity::{Name, Role};
-use rpc::{Later, Message, Refused, RefusedCode, Rejection, Serve};
+use rpc::{BoxFuture, Message, Refused, RefusedCode, Rejection, Serve};
 
 use crate::agent_server::unknown;
 use crate::kind;
@@ -15,7 +15,7 @@ use crate::partition_calls::PartitionCall;
 /// The replica behind the entry.
 pub trait Replica: Send + Sync + 'static {
     /// Answers a Raft message of another replica; `None` once this one has stopped.
-    fn answer(&self, request: Vec<u8>) -> Later<Option<Vec<u8>>>;
+    fn answer(&self, request: Vec<u8>) -> BoxFuture<Option<Vec<u8>>>;
 
     /// Answers a call to another partition, which came over a connection that began at `connected`.
     fn partition(
@@ -23,7 +23,7 @@ pub trait Replica: Send + Sync + 'static {
         peer: &Arc<Name>,
         connected: Instant,
         call: PartitionCall,
-    ) -> Later<Result<Vec<u8>, Refused>>;
+    ) -> BoxFuture<Result<Vec<u8>, Refused>>;
 
     /// The address of the leader as `HOST:PORT`, if it is known.
     fn leader(&self) -> Option<String>;
@@ -60,7 +60,7 @@ impl Redirect {
     }
 
     /// Passes a Raft message on.
-    fn replica(&self, call: Message) -> Later<Result<Message, Refused>> {
+    fn replica(&self, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let answer = self.replica.answer(call.head);
         Box::pin(async move {
             match answer.await {
@@ -78,7 +78,7 @@ impl Serve for Redirect {
         Some(Arc::new(Connection { redirect, server, began: Instant::now() }))
     }
 
-    fn call(&self, _: &Arc<Name>, _: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, _: &Arc<Name>, _: Message) -> BoxFuture<Result<Message, Refused>> {
         // Each connection has a server of its own, see `begins`.
         let refused = self.elsewhere();
         Box::pin(std::future::ready(Err(refused)))
@@ -98,7 +98,11 @@ struct Connection {
 }
 
 impl Connection {
-    fn partition(&self, peer: &Arc<Name>, head: Vec<u8>) -> Result<Later<Result<Message, Refused>>, Refused> {
+    fn partition(
+        &self,
+        peer: &Arc<Name>,
+        head: Vec<u8>,
+    ) -> Result<BoxFuture<Result<Message, Refused>>, Refused> {
         let call = PartitionCall::parse(head)?;
         if !call.is_allowed(peer.role) {
             let why = format!("{peer} is not authorized to send this call to a metadata partition");
@@ -112,7 +116,7 @@ impl Connection {
 }
 
 impl Serve for Connection {
-    fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         if call.kind == kind::PARTITION {
             return self
                 .partition(peer, call.head)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use device::IoVec;
 use identity::{Credentials, Role};
 use meta_raft::{PeerFuture, Peers, Unreachable};
-use rpc::{Limits, Link, Message, Repeat};
+use rpc::{Limits, Link, Message, RetryPolicy};
 use status::members::MemberFigures;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -43,13 +43,13 @@ impl Replicas {
     pub async fn report(&self, address: &str, figures: MemberFigures) {
         let call = Message { kind: kind::MEMBER, head: stamped(figures), bulk: IoVec::new() };
         // The next report replaces one that is lost.
-        let _ = self.link(address).call(call, Repeat::Within(Duration::from_secs(1))).await;
+        let _ = self.link(address).call(call, RetryPolicy::Within(Duration::from_secs(1))).await;
     }
 
     /// Passes an encoded `AdminCall` to the leader at `address`, once, and returns its encoded answer.
     pub async fn admin(&self, address: &str, document: Vec<u8>) -> Result<Vec<u8>, rpc::CallError> {
         let call = Message { kind: kind::ADMIN, head: document, bulk: IoVec::new() };
-        Ok(self.link(address).call(call, Repeat::Once).await?.head)
+        Ok(self.link(address).call(call, RetryPolicy::Once).await?.head)
     }
 
     fn link(&self, address: &str) -> Arc<Link> {
@@ -74,7 +74,7 @@ impl Peers for Replicas {
             partition => PartitionCall { partition, channel: Channel::Raft, body: request }.into_message(),
         };
         // Raft itself decides what to repeat.
-        let asked = self.link(address).call(call, Repeat::Once);
+        let asked = self.link(address).call(call, RetryPolicy::Once);
         Box::pin(async move {
             let answer = asked.await.map_err(|error| Unreachable(error.to_string()))?;
             Ok(answer.head)

@@ -23,7 +23,7 @@ use extents::{Extents, Placement};
 use identity::{Authority, Credentials, Name, Role};
 use meta_client::memory::MemoryService;
 use placement::{AbsenceTimeouts, Driver};
-use rpc::{Later, Limits, Link, Rejection};
+use rpc::{BoxFuture, Limits, Link, Rejection};
 use store::{DeleteError, FragmentStore, Put, PutAck};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -81,23 +81,23 @@ impl Counts {
 }
 
 impl Metadata for Counts {
-    fn answer(&self, _: &Arc<Name>, request: Vec<u8>) -> Later<Vec<u8>> {
+    fn answer(&self, _: &Arc<Name>, request: Vec<u8>) -> BoxFuture<Vec<u8>> {
         Box::pin(std::future::ready(request))
     }
 
-    fn forward(&self, message: Vec<u8>) -> Later<Vec<u8>> {
+    fn forward(&self, message: Vec<u8>) -> BoxFuture<Vec<u8>> {
         Box::pin(std::future::ready(message))
     }
 
-    fn volume_request(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+    fn volume_request(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>> {
         Box::pin(std::future::ready(document))
     }
 
-    fn admin(&self, document: Vec<u8>) -> Later<Vec<u8>> {
+    fn admin(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>> {
         Box::pin(std::future::ready(document))
     }
 
-    fn report(&self) -> Later<Vec<u8>> {
+    fn report(&self) -> BoxFuture<Vec<u8>> {
         Box::pin(std::future::ready(b"null".to_vec()))
     }
 
@@ -105,17 +105,17 @@ impl Metadata for Counts {
         Ok(document.to_vec())
     }
 
-    fn leave(&self, _: Vec<String>) -> Later<Result<(), String>> {
+    fn leave(&self, _: Vec<String>) -> BoxFuture<Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Extents with an even counter.
-    fn garbage(&self, mut extents: Vec<ExtentId>) -> Later<Vec<ExtentId>> {
+    fn garbage(&self, mut extents: Vec<ExtentId>) -> BoxFuture<Vec<ExtentId>> {
         extents.retain(|extent| extent.counter.is_multiple_of(2));
         Box::pin(std::future::ready(extents))
     }
 
-    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> Later<Option<Vec<Option<bool>>>> {
+    fn has_sessions(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> BoxFuture<Option<Vec<Option<bool>>>> {
         let closed = self.closed.lock().expect("volumes");
         Box::pin(std::future::ready(Some(
             nodes.iter().map(|(volume, ..)| Some(!closed.contains(volume))).collect(),

@@ -8,7 +8,7 @@ use device::IoVec;
 use identity::Name;
 use meta_client::{Wire, WireError, WireFuture};
 use prost::Message as _;
-use rpc::{CallError, Link, Message, Repeat};
+use rpc::{CallError, Link, Message, RetryPolicy};
 use siphasher::sip::SipHasher24;
 
 use crate::kind;
@@ -35,7 +35,7 @@ impl Wire for MetadataWire {
 }
 
 pub(crate) fn until_answered(link: &Link, call: Message) -> WireFuture {
-    let asked = link.call(call, Repeat::UntilAnswered);
+    let asked = link.call(call, RetryPolicy::UntilAnswered);
     Box::pin(async move {
         match asked.await {
             Ok(answer) => Ok(answer.head),
@@ -49,7 +49,7 @@ pub(crate) fn until_answered(link: &Link, call: Message) -> WireFuture {
 pub async fn node_name(metadata: &Link, node: u64) -> Option<String> {
     let head = NodeNameCall { node }.encode_to_vec();
     let call = Message { kind: kind::NODE_NAME, head, bulk: IoVec::new() };
-    let answer = metadata.call(call, Repeat::Within(NAMED_WITHIN)).await.ok()?;
+    let answer = metadata.call(call, RetryPolicy::Within(NAMED_WITHIN)).await.ok()?;
     let NodeNameDone { name } = decode(&answer.head).ok()?;
     Some(name).filter(|name| !name.is_empty())
 }

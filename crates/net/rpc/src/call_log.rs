@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use identity::Name;
-use message_kinds::{HERE, MAP, REPLICA, SITE_CALL, name};
+use message_kinds::{AGENT_HEARTBEAT, MAP, REPLICA, SITE_CALL, name};
 use request_id::{RequestId, SLOW, warn_limited};
 
 use crate::lane::Lane;
@@ -67,7 +67,7 @@ impl Sent<'_> {
         let CallLog { request_id, kind, began } = self.log;
         let (call, took, peer) = (name(kind), began.elapsed(), self.lane as &dyn Display);
         // Heartbeats fail for as long as a peer is down, which the lane has logged. They would use up the rate limit.
-        let is_noise = || matches!(kind, HERE | REPLICA) && !*self.lane.connected().borrow();
+        let is_noise = || matches!(kind, AGENT_HEARTBEAT | REPLICA) && !*self.lane.connected().borrow();
         match error {
             Some(error) if is_noise() => {
                 tracing::debug!(%request_id, call, %peer, ?took, %error, "a call failed")

@@ -7,7 +7,7 @@ use request_id::RequestId;
 use tokio::sync::oneshot;
 
 use crate::lane::Load;
-use crate::message::{CallError, Message, Refused, Repeat};
+use crate::message::{CallError, Message, Refused, RetryPolicy};
 use crate::share::Admitted;
 use crate::transports::Transport;
 
@@ -37,7 +37,7 @@ pub(crate) struct Charge {
 struct Call {
     message: Arc<Message>,
     request_id: RequestId,
-    repeat: Repeat,
+    repeat: RetryPolicy,
     /// The transport that has carried it, or will.
     transport: Transport,
     /// Some connection has carried it, or a part of it.
@@ -52,7 +52,7 @@ impl Calls {
         &mut self,
         message: Arc<Message>,
         request_id: RequestId,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         charge: Charge,
     ) -> Result<(u64, Transport, oneshot::Receiver<Answer>), CallError> {
         if self.ended {
@@ -162,7 +162,7 @@ impl Calls {
 
     /// The calls that may be sent once, and were or were not.
     fn once(&self, sent: bool) -> Vec<u64> {
-        let once = self.open.iter().filter(|(_, call)| call.repeat == Repeat::Once && call.sent == sent);
+        let once = self.open.iter().filter(|(_, call)| call.repeat == RetryPolicy::Once && call.sent == sent);
         once.map(|(number, _)| *number).collect()
     }
 
@@ -186,7 +186,7 @@ mod tests {
     use request_id::RequestId;
 
     use super::{Calls, Charge};
-    use crate::message::Repeat::{Once, UntilAnswered, WhileHeard, Within};
+    use crate::message::RetryPolicy::{Once, UntilAnswered, WhileHeard, Within};
     use crate::message::{CallError, Message};
     use crate::transports::Transport::{Rdma, Tcp};
 

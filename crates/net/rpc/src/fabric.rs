@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rdma::{Offer, Window};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::message::Later;
+use crate::message::BoxFuture;
 use crate::transports::{Fallback, Reason};
 
 static IS_DISABLED: AtomicBool = AtomicBool::new(false);
@@ -23,18 +23,18 @@ pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
 /// A connection that is being established.
-pub(crate) type Connecting = Later<Result<Box<dyn Duplex>, Fallback>>;
+pub(crate) type Connecting = BoxFuture<Result<Box<dyn Duplex>, Fallback>>;
 
 /// See the functions of the crate `rdma`.
 pub(crate) trait Fabric: Send + Sync {
-    fn probe(&self, window: Window) -> Later<Result<(), Fallback>>;
+    fn probe(&self, window: Window) -> BoxFuture<Result<(), Fallback>>;
 
     /// Returns the offer, and the wait for its connection.
     fn listen(
         &self,
         window: Window,
         preferred: Option<IpAddr>,
-    ) -> Later<Result<(Offer, Connecting), Fallback>>;
+    ) -> BoxFuture<Result<(Offer, Connecting), Fallback>>;
 
     fn connect(&self, offer: Offer, window: Window) -> Connecting;
 }
@@ -54,7 +54,7 @@ fn check_enabled() -> Result<(), Fallback> {
 }
 
 impl Fabric for Devices {
-    fn probe(&self, window: Window) -> Later<Result<(), Fallback>> {
+    fn probe(&self, window: Window) -> BoxFuture<Result<(), Fallback>> {
         Box::pin(async move {
             check_enabled()?;
             Ok(rdma::probe(window).await?)
@@ -65,7 +65,7 @@ impl Fabric for Devices {
         &self,
         window: Window,
         preferred: Option<IpAddr>,
-    ) -> Later<Result<(Offer, Connecting), Fallback>> {
+    ) -> BoxFuture<Result<(Offer, Connecting), Fallback>> {
         Box::pin(async move {
             check_enabled()?;
             let listener = rdma::Listener::new(window, preferred).await?;

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::calls::{Calls, Charge};
 use crate::liveness::Liveness;
-use crate::message::{CallError, Message, Repeat};
+use crate::message::{CallError, Message, RetryPolicy};
 use crate::peer::{CONNECT_WITHIN, ConnectError, Peer, find};
 use crate::share::Admitted;
 use crate::transports::{Counters, LaneState, Transport};
@@ -182,7 +182,7 @@ impl Lane {
         &self,
         message: Arc<Message>,
         request_id: RequestId,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         load: Option<Load>,
         admitted: Option<Arc<Admitted>>,
     ) -> Result<Message, CallError> {

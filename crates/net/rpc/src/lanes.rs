@@ -17,7 +17,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::lane::{Kind, Lane, Load};
-use crate::message::{CallError, Message, Repeat, SMALL_MAX};
+use crate::message::{CallError, Message, RetryPolicy, SMALL_MAX};
 use crate::patience::Task;
 use crate::peer::Peer;
 use crate::share::{Admitted, Share};
@@ -118,7 +118,7 @@ impl Lanes {
         self: Arc<Self>,
         message: Arc<Message>,
         request_id: RequestId,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         bytes: usize,
         share: Option<Arc<Share>>,
     ) -> Result<Message, CallError> {
@@ -144,7 +144,7 @@ impl Lanes {
         &self,
         message: Arc<Message>,
         request_id: RequestId,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         bytes: usize,
         admitted: Option<Arc<Admitted>>,
     ) -> Result<Message, CallError> {

@@ -62,7 +62,7 @@ pub use limits::Limits;
 pub use link::Link;
 pub use listen::{all_addresses, listen};
 pub use message::{
-    BULK_MAX, CallError, HEAD_MAX, Later, Message, Refused, RefusedCode, Repeat, Serve, TooLarge,
+    BULK_MAX, BoxFuture, CallError, HEAD_MAX, Message, Refused, RefusedCode, RetryPolicy, Serve, TooLarge,
 };
 pub use rejected::Rejection;
 pub use server::{ENROLLMENT_PREFACE, serve, serve_with_enrollment};

@@ -13,7 +13,7 @@ use crate::call_log::CallLog;
 use crate::fabric;
 use crate::lanes::Lanes;
 use crate::limits::Limits;
-use crate::message::{BULK_MAX, CallError, HEAD_MAX, Later, Message, Repeat, SMALL_MAX};
+use crate::message::{BULK_MAX, BoxFuture, CallError, HEAD_MAX, Message, RetryPolicy, SMALL_MAX};
 use crate::patience::Timers;
 use crate::peer::Peer;
 use crate::seek::Seek;
@@ -70,13 +70,13 @@ impl Link {
     /// connection; others wait for their turn.
     ///
     /// The call carries the request ID that is current when this function is called, or a new one.
-    pub fn call(&self, call: Message, repeat: Repeat) -> Later<Result<Message, CallError>> {
+    pub fn call(&self, call: Message, repeat: RetryPolicy) -> BoxFuture<Result<Message, CallError>> {
         self.transfer(call, repeat, 0, None)
     }
 
     /// As [`Link::call`], of a call whose answer is large: it goes with the large ones, so that small answers do not wait for
     /// it.
-    pub fn fetch(&self, call: Message, repeat: Repeat) -> Later<Result<Message, CallError>> {
+    pub fn fetch(&self, call: Message, repeat: RetryPolicy) -> BoxFuture<Result<Message, CallError>> {
         self.transfer(call, repeat, SMALL_MAX + 1, None)
     }
 
@@ -84,10 +84,10 @@ impl Link {
     pub fn transfer(
         &self,
         call: Message,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         answer_bytes: usize,
         share: Option<Arc<Share>>,
-    ) -> Later<Result<Message, CallError>> {
+    ) -> BoxFuture<Result<Message, CallError>> {
         let bytes = match call.lengths() {
             Ok((head, bulk)) => answer_bytes.min(HEAD_MAX + BULK_MAX).max(head + bulk),
             Err(why) => return Box::pin(async move { Err(why.into()) }),

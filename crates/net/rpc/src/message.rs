@@ -20,7 +20,7 @@ pub const BULK_MAX: usize = (1 << 20) + (64 << 10);
 pub(crate) const SMALL_MAX: usize = 64 << 10;
 
 /// A future that can be kept and polled anywhere.
-pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A call, or its answer.
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ impl Message {
 pub trait Serve: Send + Sync + 'static {
     /// Answers a call of `peer`, whose name is proven. What it may ask for has to be checked here. Each call runs in
     /// a task of its own and to its end, even if its caller has gone.
-    fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>>;
+    fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>>;
 
     /// The service for a connection of `peer` that begins now, for as long as it lives; `None`: this one.
     fn begins(&self, _peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
@@ -105,7 +105,7 @@ pub enum RefusedCode {
 
 /// The retry policy of a call whose connection is lost before the answer, or that has none yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Repeat {
+pub enum RetryPolicy {
     /// It is sent again over each new connection, however long that takes. The peer may see it several times.
     UntilAnswered,
     /// As long, but for no longer than this; then [`CallError::TimedOut`].
@@ -117,11 +117,11 @@ pub enum Repeat {
     Once,
 }
 
-impl Repeat {
+impl RetryPolicy {
     /// Whether the call survives the loss of a connection and the delay of a retry. Only such a call uses RDMA or an extra lane,
     /// so their failure never fails a call. Raft messages and heartbeats therefore stay on TCP.
     pub(crate) fn survives_loss(self) -> bool {
-        matches!(self, Repeat::UntilAnswered | Repeat::WhileHeard(_))
+        matches!(self, RetryPolicy::UntilAnswered | RetryPolicy::WhileHeard(_))
     }
 }
 

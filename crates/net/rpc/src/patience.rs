@@ -7,7 +7,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
 use crate::lanes::Lanes;
-use crate::message::Repeat;
+use crate::message::RetryPolicy;
 
 /// The timers of a link's calls. They run as tasks, because a timer needs its runtime and a caller's thread may have none.
 pub(crate) struct Timers {
@@ -37,15 +37,15 @@ impl Timers {
     }
 
     /// Returns when a call that began at `began` has timed out.
-    pub(crate) async fn expire(&self, repeat: Repeat, began: Instant) {
+    pub(crate) async fn expire(&self, repeat: RetryPolicy, began: Instant) {
         match repeat {
-            Repeat::Within(span) => match began.checked_add(span) {
+            RetryPolicy::Within(span) => match began.checked_add(span) {
                 Some(deadline) => {
                     self.run(async move { tokio::time::sleep_until(deadline.into()).await }).await
                 }
                 None => std::future::pending().await,
             },
-            Repeat::WhileHeard(silence) => match self.shared(silence) {
+            RetryPolicy::WhileHeard(silence) => match self.shared(silence) {
                 Some(mut has_ended) => {
                     if has_ended.wait_for(|has_ended| *has_ended).await.is_err() {
                         // The runtime has stopped, which ends the call too.
@@ -54,7 +54,7 @@ impl Timers {
                 }
                 None => self.run(is_silent(self.lanes.clone(), silence, began)).await,
             },
-            Repeat::UntilAnswered | Repeat::Once => std::future::pending().await,
+            RetryPolicy::UntilAnswered | RetryPolicy::Once => std::future::pending().await,
         }
     }
 

@@ -30,7 +30,7 @@ use uuid::Uuid;
 use crate::fabric::{self, Fabric};
 use crate::peer::Peer;
 use crate::server::serve_over;
-use crate::{Later, Limits, Link, Message, Refused, RefusedCode, Rejection, Serve};
+use crate::{BoxFuture, Limits, Link, Message, Refused, RefusedCode, Rejection, Serve};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -154,7 +154,7 @@ impl Service {
 struct Shown(Arc<Service>);
 
 impl Serve for Shown {
-    fn call(&self, peer: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         if call.kind == WARM_UP {
             return Box::pin(async { Ok(call) });
         }

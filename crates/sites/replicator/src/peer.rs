@@ -8,7 +8,7 @@ use identity::bundle::fingerprints;
 use identity::{BundleError, Credentials, ForeignTrust, Role};
 use message_kinds::{SITE_CALL, SITE_HELLO};
 use one_way::BoxFuture;
-use rpc::{CallError, Link, Repeat};
+use rpc::{CallError, Link, RetryPolicy};
 use sites::protocol::Record;
 use status::replication::{CLOCK_SKEW_MAX_SECONDS, LinkReport, ReplicationSpec, SiteIdentity, SiteSpec};
 use status::text::span;
@@ -107,8 +107,11 @@ impl Peer {
             self.link.meet().await?;
         }
         let sent = wall_time();
-        let answer =
-            self.link.call(wire::message(SITE_HELLO, Vec::new()), Repeat::Once).await.map_err(explain)?;
+        let answer = self
+            .link
+            .call(wire::message(SITE_HELLO, Vec::new()), RetryPolicy::Once)
+            .await
+            .map_err(explain)?;
         let hello = serde_json::from_slice::<Hello>(&answer.head).ok();
         let hello = hello
             .filter(|hello| identity::check_node(&hello.your_name).is_ok())
@@ -206,7 +209,7 @@ impl one_way::Link for Channel {
             wire::put_name(&mut request, &self.replication);
             // `fetch` leaves the link's other connection to the heartbeat.
             let answer =
-                link.fetch(wire::message(SITE_CALL, request), Repeat::Once).await.map_err(explain)?;
+                link.fetch(wire::message(SITE_CALL, request), RetryPolicy::Once).await.map_err(explain)?;
             incoming.pass(answer.head.len()).await;
             Ok(answer.head)
         })

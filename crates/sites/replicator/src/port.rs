@@ -7,7 +7,7 @@ use daemon::member::Member;
 use daemon::rejections::Refusals;
 use identity::{Credentials, Name};
 use message_kinds::{SITE_CALL, SITE_HELLO};
-use rpc::{Later, Link, Message, Refused, RefusedCode, Rejection, Serve};
+use rpc::{BoxFuture, Link, Message, Refused, RefusedCode, Rejection, Serve};
 use sites::protocol::Record;
 use tokio::sync::watch;
 
@@ -46,7 +46,7 @@ impl Port {
         &self,
         caller: &Name,
         Message { kind, mut head, .. }: Message,
-    ) -> Result<Later<Vec<u8>>, Refused> {
+    ) -> Result<BoxFuture<Vec<u8>>, Refused> {
         let refused = |code, why: &str| Refused { code, why: why.to_owned() };
         let routes = self.routes.borrow();
         let peer = routes.peers.iter().find(|peer| peer.identity.cluster == caller.cluster);
@@ -94,7 +94,7 @@ impl Port {
 }
 
 impl Serve for Port {
-    fn call(&self, caller: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, caller: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let (kind, begun) = (call.kind, self.begin(caller, call));
         Box::pin(async move { Ok(wire::message(kind, begun?.await)) })
     }

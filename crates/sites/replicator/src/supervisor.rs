@@ -10,7 +10,7 @@ use extents::Placement;
 use identity::ForeignTrust;
 use message_kinds::REPLICATOR;
 use one_way::Site;
-use rpc::Repeat;
+use rpc::RetryPolicy;
 use sites::protocol::{Assignment, CheckIn, Task};
 use status::replication::{SiteIdentity, SiteSpec};
 
@@ -71,7 +71,7 @@ impl Supervisor {
             progress: self.workers.iter().map(|(id, (worker, _))| (*id, worker.progress())).collect(),
         };
         let call = wire::message(REPLICATOR, serde_json::to_vec(&report)?);
-        let answer = self.port.metadata.call(call, Repeat::UntilAnswered).await;
+        let answer = self.port.metadata.call(call, RetryPolicy::UntilAnswered).await;
         let answer = answer.context("cannot check in with the metadata leader")?;
         let Assignment { standby_for, sites, tasks } = serde_json::from_slice(&answer.head)?;
         self.connect(&sites)?;

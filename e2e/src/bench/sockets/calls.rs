@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use device::IoBuf;
 use identity::{Authority, Credentials, Name, Role};
-use rpc::{Later, Limits, Link, Message, Refused, Repeat, Serve};
+use rpc::{BoxFuture, Limits, Link, Message, Refused, RetryPolicy, Serve};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -16,7 +16,7 @@ use crate::harness::scratch;
 struct Answers;
 
 impl Serve for Answers {
-    fn call(&self, _: &Arc<Name>, _: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, _: &Arc<Name>, _: Message) -> BoxFuture<Result<Message, Refused>> {
         Box::pin(std::future::ready(Ok(Message { head: vec![1; ANSWER_BYTES], ..Message::default() })))
     }
 }
@@ -40,7 +40,7 @@ pub(super) fn measure(traffic: Traffic) -> anyhow::Result<Times> {
         links.push(client.block_on(async {
             let link =
                 Link::new(watch::channel(Some(at)).1, Role::Agent, Arc::clone(&who), Limits::default());
-            link.call(call(), Repeat::Once).await.map(|_| link)
+            link.call(call(), RetryPolicy::Once).await.map(|_| link)
         })?);
     }
     let calling = async {
@@ -49,7 +49,7 @@ pub(super) fn measure(traffic: Traffic) -> anyhow::Result<Times> {
             let (link, call) = (Arc::clone(link), call.clone());
             tasks.spawn(async move {
                 for _ in 0..traffic.calls {
-                    link.call(call(), Repeat::Once).await?;
+                    link.call(call(), RetryPolicy::Once).await?;
                 }
                 anyhow::Ok(())
             });

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use identity::{Credentials, ForeignTrust, Role};
 use message_kinds::{ADMIN, METADATA, READ, REPLICATOR, SITE_CALL};
-use rpc::{CallError, HEAD_MAX, Limits, Link, Message, RefusedCode, Repeat};
+use rpc::{CallError, HEAD_MAX, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::replication::{REPLICATOR_PORT, ReplicationState};
 use tooling::tree;
 
@@ -211,7 +211,7 @@ fn call(from: Site<'_>, kind: u16, head: Vec<u8>) -> anyhow::Result<Result<Messa
     from.machine.in_network(|| {
         Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let link = Link::new(address, Role::Replicator, who, Limits::default());
-            link.call(Message { kind, head, ..Message::default() }, Repeat::Once).await
+            link.call(Message { kind, head, ..Message::default() }, RetryPolicy::Once).await
         }))
     })
 }

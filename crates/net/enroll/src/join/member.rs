@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use identity::{Authority, Credentials, Name, Newcomer, Role, bundle};
+use identity::{Authority, Credentials, Name, PendingEnrollment, Role, bundle};
 use status::CertificateReport;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -35,7 +35,7 @@ impl Membership {
         node: &str,
         cluster: Option<Uuid>,
     ) -> Result<(), JoinError> {
-        let key = Newcomer::new(String::new())?;
+        let key = PendingEnrollment::new(String::new())?;
         let join = Join {
             token: token.id.clone(),
             proof: token.secret.clone(),
@@ -114,7 +114,7 @@ impl Membership {
         who: Option<&Credentials>,
         first: &[String],
     ) -> Result<(String, Grant), JoinError> {
-        let (state, key) = (self.read_or_create()?, Newcomer::new(String::new())?);
+        let (state, key) = (self.read_or_create()?, PendingEnrollment::new(String::new())?);
         let mut certificate =
             CertificateReport { identity: name.to_string(), ..CertificateReport::default() };
         if let Some(health) = who.map(Credentials::health) {

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use identity::{Authority, Issued, Name, Newcomer, is_good, replace_file};
+use identity::{Authority, Issued, Name, PendingEnrollment, is_good, replace_file};
 use serde::{Deserialize, Serialize};
 use status::token::Secret;
 
@@ -90,7 +90,12 @@ impl Membership {
     }
 
     /// Stores the leader's answer for `key`, durably. `token` is the ID of the token, if the call had one.
-    pub(super) fn store(&self, grant: &Grant, key: &Newcomer, token: Option<&str>) -> Result<(), JoinError> {
+    pub(super) fn store(
+        &self,
+        grant: &Grant,
+        key: &PendingEnrollment,
+        token: Option<&str>,
+    ) -> Result<(), JoinError> {
         let _lock = self.lock()?;
         // First: the leader takes a replica's new certificate as proof that it has the keys.
         if let Some(keys) = &grant.keys {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use identity::{Authority, Credentials, Name, Role, bundle, is_good};
-use rpc::Later;
+use rpc::BoxFuture;
 use status::ca::{CaPhase, CaState};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -25,7 +25,7 @@ fn name(authority: &Authority, role: Role) -> Name {
 }
 
 impl Registrar for Leader {
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> Later<Result<Grant, Refusal>> {
+    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<Result<Grant, Refusal>> {
         self.calls.lock().unwrap().push((peer, call.clone()));
         let key = match call {
             Call::Join(join) => join.public_key,

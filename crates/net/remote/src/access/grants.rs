@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use device::IoVec;
 use prost::Message as _;
-use rpc::{CallError, Link, Message, RefusedCode, Repeat};
+use rpc::{CallError, Link, Message, RefusedCode, RetryPolicy};
 use tokio::sync::{Notify, oneshot};
 
 use super::messages::{AccessCall, AccessDone, ClaimHead, Position};
@@ -123,7 +123,7 @@ impl Grants {
         let claims = question.claims.iter().map(|(claim, _)| ClaimHead::new(claim)).collect();
         let head = AccessCall { claims }.encode_to_vec();
         let call = Message { kind: kind::ACCESS, head, bulk: IoVec::new() };
-        match metadata.call(call, Repeat::Within(VERDICT_WITHIN)).await {
+        match metadata.call(call, RetryPolicy::Within(VERDICT_WITHIN)).await {
             Ok(answer) => decode::<AccessDone>(&answer.head).ok()?.read(question.claims.len()),
             // Only release 0.1 forbids this call to agents.
             Err(CallError::Refused(refused)) if refused.code == RefusedCode::NotAllowed => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use device::{IoBuf, IoError, IoVec};
 use identity::{Name, Role};
-use rpc::{CallError, Later, Limits, Link, Message, Refused, RefusedCode, Rejection, Repeat, Serve};
+use rpc::{BoxFuture, CallError, Limits, Link, Message, Refused, RefusedCode, Rejection, RetryPolicy, Serve};
 use status::access::AccessRequest;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
 use store::{DiskId, FragmentStore, Put, PutError, ReadError};
@@ -127,7 +127,7 @@ async fn a_removed_node_is_refused_until_it_returns() {
     read(&operator, 1).await.expect("the operator belongs to no Node");
     let link = cluster.link(metadata, Role::Metadata, Role::Client);
     let call =
-        |kind| link.call(Message { kind, head: Vec::new(), bulk: IoVec::new() }, Repeat::UntilAnswered);
+        |kind| link.call(Message { kind, head: Vec::new(), bulk: IoVec::new() }, RetryPolicy::UntilAnswered);
     let Err(CallError::Refused(refused)) = call(kind::MAP).await else { panic!("the map was sent") };
     assert!(refused.why.contains("node other was deleted"), "{refused}");
     let mut command = tokio::spawn(call(kind::METADATA));
@@ -186,9 +186,9 @@ async fn a_deleted_agent_is_accepted_only_during_its_drain_and_a_revoked_one_nev
 struct OldLeader;
 
 impl Serve for OldLeader {
-    fn call(&self, _: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, _: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         Box::pin(std::future::ready(match call.kind {
-            kind::HERE => Ok(Message { head: Vec::new(), ..call }),
+            kind::AGENT_HEARTBEAT => Ok(Message { head: Vec::new(), ..call }),
             _ => Err(Refused { code: RefusedCode::NotAllowed, why: String::new() }),
         }))
     }

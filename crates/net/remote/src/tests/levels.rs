@@ -11,7 +11,7 @@ use meta_client::memory::MemoryService;
 use namespace::{Command, Cred, Envelope, FEATURE_LEVEL, Reply};
 use placement::{AbsenceTimeouts, Driver, GroupProvisioner};
 use prost::Message as _;
-use rpc::{Limits, Link, Message, Repeat};
+use rpc::{Limits, Link, Message, RetryPolicy};
 use store::{DiskId, FragmentStore};
 use tokio::task::JoinHandle;
 use types::{Consistency, Errno, SessionId, VolumeId, VolumeOptions};
@@ -23,7 +23,7 @@ use crate::{AgentServer, Map, kind};
 
 async fn send(link: &Link, kind: u16, head: Vec<u8>) {
     let call = Message { kind, head, bulk: IoVec::new() };
-    link.call(call, Repeat::Within(Duration::from_secs(20))).await.expect("an answer");
+    link.call(call, RetryPolicy::Within(Duration::from_secs(20))).await.expect("an answer");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -31,7 +31,7 @@ async fn the_leader_learns_the_levels_of_agents_and_clients_and_the_usage_of_dis
     let cluster = Cluster::new();
     let (nodes, at) = metadata(&cluster).await;
     let old = HereCall { at: "127.0.0.1:1".into(), ..HereCall::default() };
-    send(&cluster.link(at, Role::Metadata, Role::Agent), kind::HERE, old.encode_to_vec()).await;
+    send(&cluster.link(at, Role::Metadata, Role::Agent), kind::AGENT_HEARTBEAT, old.encode_to_vec()).await;
     let _agents = [agent(&cluster, "a", at).await, agent(&cluster, "b", at).await];
     until("three agents", || nodes.agents().len() == 3).await;
     let levels: Vec<u32> = nodes.agents().iter().map(|agent| agent.level).collect();
@@ -129,7 +129,8 @@ async fn a_silent_agent_is_forgotten_only_without_disks_in_use() {
     let names = || nodes.agents().into_iter().map(|agent| agent.name).collect::<Vec<_>>();
     let tasks = agent(&cluster, "a", at).await;
     let diskless = HereCall { at: "127.0.0.1:1".into(), ..HereCall::default() };
-    send(&cluster.link(at, Role::Metadata, Role::Agent), kind::HERE, diskless.encode_to_vec()).await;
+    send(&cluster.link(at, Role::Metadata, Role::Agent), kind::AGENT_HEARTBEAT, diskless.encode_to_vec())
+        .await;
     let has_joined = async {
         while nodes.driver().disk_nodes().await.expect("the disks").is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -8,7 +8,7 @@ use extents::{Extents, Group, Placement};
 use identity::{Name, Role};
 use namespace::SlotState;
 use prost::Message as _;
-use rpc::{CallError, Later, Limits, Message, Refused, Repeat, Serve};
+use rpc::{BoxFuture, CallError, Limits, Message, Refused, RetryPolicy, Serve};
 use store::DiskId;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -36,7 +36,7 @@ impl Serve for Gated {
         None
     }
 
-    fn call(&self, _: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, _: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let permits = Arc::clone(&self.permits);
         Box::pin(async move {
             permits.acquire().await.expect("it is never closed").forget();
@@ -95,7 +95,8 @@ async fn a_client_connects_only_to_the_agents_that_it_uses_and_old_clients_get_w
 
     let ask = async |known| {
         let head = MapCall { known, ..MapCall::default() }.encode_to_vec();
-        let answer = link.call(Message { kind: kind::MAP, head, bulk: Vec::new() }, Repeat::UntilAnswered);
+        let answer =
+            link.call(Message { kind: kind::MAP, head, bulk: Vec::new() }, RetryPolicy::UntilAnswered);
         decode::<MapDone>(&answer.await.expect("an answer").head).expect("a map")
     };
     let old = ask(None).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use device::IoVec;
 use identity::Role;
-use rpc::{CallError, Limits, Link, Message, RefusedCode, Rejection, Repeat};
+use rpc::{CallError, Limits, Link, Message, RefusedCode, Rejection, RetryPolicy};
 
 use super::{Cluster, Counts, listener, metadata_with};
 use crate::{AgentServer, Metadata, kind};
@@ -13,7 +13,7 @@ use crate::{AgentServer, Metadata, kind};
 /// How a call with this head ends.
 async fn ask(link: &Link, kind: u16, head: &[u8]) -> Option<RefusedCode> {
     let call = Message { kind, head: head.to_vec(), bulk: IoVec::new() };
-    match link.call(call, Repeat::Within(Duration::from_secs(20))).await {
+    match link.call(call, RetryPolicy::Within(Duration::from_secs(20))).await {
         Ok(_) => None,
         Err(CallError::Refused(refused)) => Some(refused.code),
         Err(error) => panic!("{error}"),
@@ -30,7 +30,7 @@ async fn the_metadata_service_counts_what_it_refuses() {
     for kind in [kind::METADATA, kind::MAP, kind::LOST, kind::BAD_COPY, kind::DISCARD] {
         assert_eq!(ask(&agent, kind, &[]).await, Some(RefusedCode::NotAllowed), "{kind}");
     }
-    assert_eq!(ask(&client, kind::HERE, &[]).await, Some(RefusedCode::NotAllowed));
+    assert_eq!(ask(&client, kind::AGENT_HEARTBEAT, &[]).await, Some(RefusedCode::NotAllowed));
     assert_eq!(ask(&client, kind::MAP, &[0xff; 9]).await, Some(RefusedCode::Malformed));
     assert_eq!(counts.take(), [(Rejection::NotAllowed, 6), (Rejection::Malformed, 1)]);
 }

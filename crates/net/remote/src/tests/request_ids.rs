@@ -7,7 +7,7 @@ use extents::{Extents, Placement};
 use identity::Role;
 use meta_client::Wire;
 use request_id::RequestId;
-use rpc::{Limits, Message, Repeat};
+use rpc::{Limits, Message, RetryPolicy};
 use tracing::Level;
 use types::{SessionId, VolumeId};
 
@@ -40,7 +40,7 @@ async fn the_puts_and_the_commit_of_a_request_are_logged_with_its_id_on_both_sid
         let partitions = crate::PartitionLinks::new(nowhere, cluster.credentials(Role::Operator, "other"));
         MetadataWire(Arc::clone(&link), partitions).ask(b"commit".to_vec()).await.expect("an answer");
         let malformed = Message { kind: kind::LOST, head: vec![0xff], bulk: Vec::new() };
-        link.call(malformed, Repeat::UntilAnswered).await.expect_err("a refusal");
+        link.call(malformed, RetryPolicy::UntilAnswered).await.expect_err("a refusal");
     }))
     .await;
 

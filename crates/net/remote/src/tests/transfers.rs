@@ -9,7 +9,7 @@ use device::{IoBuf, IoError, IoVec};
 use extents::memory::MemoryStore;
 use identity::{Name, Role};
 use prost::Message as _;
-use rpc::{CallError, ExtraLanes, Later, Limits, Message, Refused, RefusedCode, Rejection, Serve};
+use rpc::{BoxFuture, CallError, ExtraLanes, Limits, Message, Refused, RefusedCode, Rejection, Serve};
 use store::{DiskId, FragmentStore, Put, ReadError, Verified};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -59,7 +59,7 @@ struct Agent {
 }
 
 impl Serve for Agent {
-    fn call(&self, peer: &Arc<Name>, mut call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, peer: &Arc<Name>, mut call: Message) -> BoxFuture<Result<Message, Refused>> {
         self.calls.fetch_add(1, Ordering::Relaxed);
         if call.kind == kind::READ && self.is_old.load(Ordering::Relaxed) {
             call.head = ReadCall { more: Vec::new(), ..decode(&call.head).expect("a read") }.encode_to_vec();

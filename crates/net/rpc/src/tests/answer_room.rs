@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use super::{Cluster, ECHO, GATED, LARGE, message, soon, until};
-use crate::{Later, Limits, Message, Refused, Repeat, Serve, with_answer_room};
+use crate::{BoxFuture, Limits, Message, Refused, RetryPolicy, Serve, with_answer_room};
 
 const MIB: usize = 1 << 20;
 
@@ -24,7 +24,7 @@ struct Disk {
 }
 
 impl Serve for Arc<Disk> {
-    fn call(&self, _: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, _: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let disk = Arc::clone(self);
         Box::pin(async move {
             if call.kind == ECHO {
@@ -67,11 +67,12 @@ async fn answers_are_not_produced_beyond_the_room_for_them() {
         let cluster = Cluster::new();
         let (disk, address) = start(&cluster, limits).await;
         let link = cluster.link(address, Limits::default());
-        let filler = tokio::spawn(link.call(message(ECHO, &vec![0; 3 * MIB]), Repeat::UntilAnswered));
+        let filler = tokio::spawn(link.call(message(ECHO, &vec![0; 3 * MIB]), RetryPolicy::UntilAnswered));
         until("the room is full", || disk.echoes.load(SeqCst) == 1).await;
-        let reads: Vec<_> =
-            (0..20).map(|_| tokio::spawn(link.fetch(message(LARGE, &[]), Repeat::UntilAnswered))).collect();
-        let behind = tokio::spawn(link.fetch(message(ECHO, &[]), Repeat::UntilAnswered));
+        let reads: Vec<_> = (0..20)
+            .map(|_| tokio::spawn(link.fetch(message(LARGE, &[]), RetryPolicy::UntilAnswered)))
+            .collect();
+        let behind = tokio::spawn(link.fetch(message(ECHO, &[]), RetryPolicy::UntilAnswered));
         until("all have arrived", || disk.echoes.load(SeqCst) == 2).await;
         assert_eq!(disk.produced.load(SeqCst), expected);
         disk.gate.close();
@@ -88,8 +89,8 @@ async fn work_that_never_ends_keeps_no_room_from_other_answers() {
         start(&cluster, Limits { bytes: 4 * MIB, bytes_of_all: 4 * MIB, ..Limits::default() }).await;
     let link = cluster.link(address, Limits::default());
     for _ in 0..6 {
-        tokio::spawn(link.fetch(message(GATED, &[]), Repeat::UntilAnswered));
+        tokio::spawn(link.fetch(message(GATED, &[]), RetryPolicy::UntilAnswered));
     }
     until("the room is taken", || disk.stuck.load(SeqCst) >= 3).await;
-    soon(link.fetch(message(LARGE, &[]), Repeat::UntilAnswered)).await.unwrap();
+    soon(link.fetch(message(LARGE, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
 }

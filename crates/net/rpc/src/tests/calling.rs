@@ -13,7 +13,9 @@ use tokio::sync::watch;
 
 use super::over_rdma::plain;
 use super::{Cluster, ECHO, GATED, LARGE, REFUSED, Service, large, message, soon, until};
-use crate::{BULK_MAX, CallError, HEAD_MAX, Limits, Link, Message, Refused, RefusedCode, Repeat, TooLarge};
+use crate::{
+    BULK_MAX, CallError, HEAD_MAX, Limits, Link, Message, Refused, RefusedCode, RetryPolicy, TooLarge,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_come_in_any_order() {
@@ -64,7 +66,7 @@ async fn a_refusal_is_told() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits::default()).await;
     let link = cluster.ready_link(served.address, Limits::default()).await;
-    let got = soon(link.call(message(REFUSED, &[]), Repeat::UntilAnswered)).await.unwrap_err();
+    let got = soon(link.call(message(REFUSED, &[]), RetryPolicy::UntilAnswered)).await.unwrap_err();
     assert_eq!(got, CallError::Refused(Refused { code: RefusedCode::Busy, why: "ask later".into() }));
 }
 
@@ -75,7 +77,7 @@ async fn a_small_call_passes_large_ones_that_wait() {
     let served = cluster.serve(&service, limits).await;
     let link = cluster.ready_link(served.address, Limits::default()).await;
     let waiting: Vec<_> =
-        (0..20).map(|_| tokio::spawn(link.call(large(GATED), Repeat::UntilAnswered))).collect();
+        (0..20).map(|_| tokio::spawn(link.call(large(GATED), RetryPolicy::UntilAnswered))).collect();
     // Six fit into the three quarters that are for large ones.
     until("its memory is full", || service.begun() == 6).await;
     for number in 0..20 {
@@ -153,10 +155,10 @@ fn threads_without_a_runtime_can_call() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = runtime.block_on(cluster.serve(&service, Limits::default()));
     let link = runtime.block_on(async { cluster.link(served.address, Limits::default()) });
-    assert_eq!(wait(link.call(message(ECHO, b"x"), Repeat::UntilAnswered)).unwrap().head, b"x");
-    let within = Repeat::Within(Duration::from_millis(50));
+    assert_eq!(wait(link.call(message(ECHO, b"x"), RetryPolicy::UntilAnswered)).unwrap().head, b"x");
+    let within = RetryPolicy::Within(Duration::from_millis(50));
     assert_eq!(wait(link.call(message(GATED, b"x"), within)).unwrap_err(), CallError::TimedOut);
-    let left = link.call(message(GATED, b"x"), Repeat::UntilAnswered);
+    let left = link.call(message(GATED, b"x"), RetryPolicy::UntilAnswered);
     let ending = std::thread::spawn(move || wait(left));
     while service.begun() < 3 {
         std::thread::yield_now();
@@ -171,15 +173,15 @@ async fn a_link_without_an_address_waits_for_one() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let (address, to) = watch::channel(None);
     let link = Link::new(to, Role::Agent, cluster.credentials(Role::Client), Limits::default());
-    let once = soon(link.call(message(ECHO, &[]), Repeat::Once)).await;
+    let once = soon(link.call(message(ECHO, &[]), RetryPolicy::Once)).await;
     assert_eq!(once.unwrap_err(), CallError::NotSent);
     assert_eq!(link.heard(), None);
-    let waits = tokio::spawn(link.call(message(ECHO, &[]), Repeat::UntilAnswered));
+    let waits = tokio::spawn(link.call(message(ECHO, &[]), RetryPolicy::UntilAnswered));
     let served = cluster.serve(&service, Limits::default()).await;
     address.send_replace(Some(served.address));
     soon(waits).await.unwrap().unwrap();
     assert!(link.heard().is_some() && *link.connected().borrow());
-    let left = link.call(message(GATED, &[]), Repeat::UntilAnswered);
+    let left = link.call(message(GATED, &[]), RetryPolicy::UntilAnswered);
     let left = tokio::spawn(left);
     until("it was heard", || service.begun() == 2).await;
     drop(link);

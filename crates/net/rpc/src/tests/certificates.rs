@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::{Cluster, DAY, ECHO, Service, Shown, message, quick, soon, until};
-use crate::{Link, Repeat, serve};
+use crate::{Link, RetryPolicy, serve};
 
 /// Gives the process with `role` a certificate of one day that starts at `from`, signed by another CA if `is_foreign`.
 /// That process must then report `own`, and its peer `seen`.
@@ -26,7 +26,7 @@ async fn check(role: Role, from: SystemTime, is_foreign: bool, own: &str, seen: 
     let to = watch::channel(listener.local_addr().ok()).1;
     tokio::spawn(serve(listener, Arc::clone(&agent), quick(), Arc::new(Shown(Service::new()))));
     let link = Link::new(to, Role::Agent, Arc::clone(&client), quick());
-    let waiting = tokio::spawn(link.call(message(ECHO, b"waits"), Repeat::UntilAnswered));
+    let waiting = tokio::spawn(link.call(message(ECHO, b"waits"), RetryPolicy::UntilAnswered));
 
     let (bad, good) = if role == Role::Agent { (&agent, &client) } else { (&client, &agent) };
     let reports = |who: &Credentials, text: &str| who.health().handshake_failures.concat().contains(text);

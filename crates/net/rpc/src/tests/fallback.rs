@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 use super::over_rdma::warm_up;
 use super::{Cluster, DAY, ECHO, GATED, Served, Service, large, message, soon, until};
 use crate::fabric::{Connecting, Fabric};
-use crate::{Fallback, Later, Limits, Link, Reason, Repeat, Transport};
+use crate::{BoxFuture, Fallback, Limits, Link, Reason, RetryPolicy, Transport};
 
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 enum Condition {
@@ -41,14 +41,18 @@ impl Simulated {
 }
 
 impl Fabric for Simulated {
-    fn probe(&self, _: Window) -> Later<Result<(), Fallback>> {
+    fn probe(&self, _: Window) -> BoxFuture<Result<(), Fallback>> {
         Box::pin(std::future::ready(match *self.condition.borrow() {
             Condition::ClientLacks(reason) => Err(Fallback::new(reason, "the client lacks it")),
             _ => Ok(()),
         }))
     }
 
-    fn listen(&self, _: Window, preferred: Option<IpAddr>) -> Later<Result<(Offer, Connecting), Fallback>> {
+    fn listen(
+        &self,
+        _: Window,
+        preferred: Option<IpAddr>,
+    ) -> BoxFuture<Result<(Offer, Connecting), Fallback>> {
         if let Condition::ServerLacks(reason) = *self.condition.borrow() {
             return Box::pin(async move { Err(Fallback::new(reason, "the server lacks it")) });
         }
@@ -122,7 +126,12 @@ async fn calls_survive(failure: Condition) {
     let (mut connected, [tcp, rdma]) = (bench.link.connected(), bench.sent());
     connected.borrow_and_update();
     let silence = Limits::default().silence;
-    let policies = [Repeat::UntilAnswered, Repeat::WhileHeard(silence), Repeat::Once, Repeat::Within(DAY)];
+    let policies = [
+        RetryPolicy::UntilAnswered,
+        RetryPolicy::WhileHeard(silence),
+        RetryPolicy::Once,
+        RetryPolicy::Within(DAY),
+    ];
     let calls =
         policies.into_iter().flat_map(|repeat| [(message(GATED, b"x"), repeat), (large(GATED), repeat)]);
     let calls: Vec<_> = calls.map(|(call, repeat)| tokio::spawn(bench.link.call(call, repeat))).collect();
@@ -172,9 +181,9 @@ async fn a_link_reports_why_it_uses_tcp() {
     ] {
         let bench = Bench::new().await;
         bench.fabric.condition.send_replace(condition);
-        soon(bench.link.call(message(ECHO, b"x"), Repeat::UntilAnswered)).await.unwrap();
+        soon(bench.link.call(message(ECHO, b"x"), RetryPolicy::UntilAnswered)).await.unwrap();
         assert_eq!(bench.until_reason(reason).await, why);
-        soon(bench.link.call(message(ECHO, b"x"), Repeat::UntilAnswered)).await.unwrap();
+        soon(bench.link.call(message(ECHO, b"x"), RetryPolicy::UntilAnswered)).await.unwrap();
         assert_eq!(bench.sent(), [2, 0]);
     }
 }
@@ -182,7 +191,7 @@ async fn a_link_reports_why_it_uses_tcp() {
 #[tokio::test]
 async fn a_link_that_carries_only_raft_and_heartbeats_asks_for_no_rdma() {
     let bench = Bench::new().await;
-    for repeat in [Repeat::Once, Repeat::Within(DAY)].repeat(10) {
+    for repeat in [RetryPolicy::Once, RetryPolicy::Within(DAY)].repeat(10) {
         soon(bench.link.call(message(ECHO, b"x"), repeat)).await.unwrap();
     }
     bench.until_reason(Reason::NotNeeded).await;

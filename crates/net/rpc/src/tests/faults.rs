@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::{Cluster, DAY, ECHO, GATED, Service, message, quick, soon, until};
-use crate::{CallError, Limits, Link, Rejection, Repeat};
+use crate::{CallError, Limits, Link, Rejection, RetryPolicy};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_outlive_their_server() {
@@ -19,9 +19,12 @@ async fn calls_outlive_their_server() {
     let mut waiting = Vec::new();
     for round in 1..=5 {
         for number in 0..10u8 {
-            waiting.push((number, tokio::spawn(link.call(message(GATED, &[number]), Repeat::UntilAnswered))));
+            waiting.push((
+                number,
+                tokio::spawn(link.call(message(GATED, &[number]), RetryPolicy::UntilAnswered)),
+            ));
         }
-        let once = tokio::spawn(link.call(message(GATED, &[]), Repeat::Once));
+        let once = tokio::spawn(link.call(message(GATED, &[]), RetryPolicy::Once));
         let before = service.begun();
         until("all were heard by this server", || service.begun() > before.max(round * 10)).await;
         let ended = served.address;
@@ -77,16 +80,17 @@ async fn a_frozen_peer_is_given_up_on_both_sides() {
     let (freeze, frozen) = watch::channel(false);
     let relay = tokio::spawn(relay(listener, served.address, frozen));
     let link = Link::new(to, Role::Agent, cluster.credentials(Role::Client), quick());
-    soon(link.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
+    soon(link.call(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
     // An idle connection whose peer lives is kept.
     let mut connected = link.connected();
     connected.borrow_and_update();
     assert!(tokio::time::timeout(quick().silence * 3, connected.changed()).await.is_err());
     assert!(link.heard().unwrap() < quick().silence);
 
-    let once = tokio::spawn(link.call(message(GATED, &[]), Repeat::Once));
-    let again = tokio::spawn(link.fetch(message(GATED, &[]), Repeat::UntilAnswered));
-    let mut heard = tokio::spawn(link.call(message(GATED, &[]), Repeat::WhileHeard(quick().silence / 2)));
+    let once = tokio::spawn(link.call(message(GATED, &[]), RetryPolicy::Once));
+    let again = tokio::spawn(link.fetch(message(GATED, &[]), RetryPolicy::UntilAnswered));
+    let mut heard =
+        tokio::spawn(link.call(message(GATED, &[]), RetryPolicy::WhileHeard(quick().silence / 2)));
     until("all were heard", || service.begun() == 4).await;
     assert!(tokio::time::timeout(quick().silence * 2, &mut heard).await.is_err(), "it is slow, and speaks");
     freeze.send_replace(true);
@@ -104,7 +108,7 @@ async fn certificates_are_exchanged_under_a_running_server() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits::default()).await;
     let old = cluster.link(served.address, Limits::default());
-    soon(old.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
+    soon(old.call(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
 
     // A client of the next authority: not known here yet.
     let next = Authority::new(cluster.authority.cluster()).unwrap();
@@ -115,11 +119,11 @@ async fn certificates_are_exchanged_under_a_running_server() {
     let who: Arc<Credentials> = Credentials::load(dir.path()).unwrap();
     let to = watch::channel(Some(served.address)).1;
     let new = Link::new(to, Role::Agent, who, Limits::default());
-    let waits = tokio::spawn(new.call(message(ECHO, &[]), Repeat::UntilAnswered));
+    let waits = tokio::spawn(new.call(message(ECHO, &[]), RetryPolicy::UntilAnswered));
     until("it is turned away", || service.rejected(Rejection::ForeignAuthority) > 0).await;
     assert!(!waits.is_finished());
 
     std::fs::write(cluster.dir.path().join("agent/ca.crt"), &both).unwrap();
     soon(waits).await.unwrap().unwrap();
-    soon(old.call(message(ECHO, &[]), Repeat::Once)).await.unwrap();
+    soon(old.call(message(ECHO, &[]), RetryPolicy::Once)).await.unwrap();
 }

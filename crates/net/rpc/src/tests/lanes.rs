@@ -18,7 +18,7 @@ use super::{Cluster, ECHO, GATED, Service, message, soon, until};
 use crate::frame::What;
 use crate::liveness::Liveness;
 use crate::wire::{Reader, Writer};
-use crate::{CallError, ExtraLanes, Limits, Link, Message, Rejection, Repeat, Share, Transport};
+use crate::{CallError, ExtraLanes, Limits, Link, Message, Rejection, RetryPolicy, Share, Transport};
 
 type Call = JoinHandle<Result<Message, CallError>>;
 
@@ -30,7 +30,7 @@ fn with_extra(count: usize) -> Limits {
 
 /// Starts a call that waits at the gate and claims an answer of `bytes`.
 fn gated(link: &Link, bytes: usize, share: Option<&Arc<Share>>) -> Call {
-    tokio::spawn(link.transfer(message(GATED, b"x"), Repeat::UntilAnswered, bytes, share.cloned()))
+    tokio::spawn(link.transfer(message(GATED, b"x"), RetryPolicy::UntilAnswered, bytes, share.cloned()))
 }
 
 /// Adds large calls until `is_enough`, each after the one before it has arrived.
@@ -60,7 +60,7 @@ async fn lanes_open_only_under_a_backlog_up_to_the_limit_and_close_when_idle() {
     let served = cluster.serve(&service, Limits::default()).await;
     let link = cluster.link(served.address, with_extra(3));
     for _ in 0..20 {
-        soon(link.transfer(message(ECHO, &[]), Repeat::UntilAnswered, MIB, None)).await.unwrap();
+        soon(link.transfer(message(ECHO, &[]), RetryPolicy::UntilAnswered, MIB, None)).await.unwrap();
     }
     soon(link.meet()).await.unwrap();
     assert_eq!(link.connections(), 2, "one call at a time is no backlog");
@@ -153,7 +153,7 @@ async fn a_slow_disk_holds_only_its_share_even_after_its_callers_have_gone() {
         let link = cluster.link(served.address, Limits::default());
         let [slow, other] = [(); 2].map(|()| Arc::new(Share::default()));
         let call_other =
-            || link.transfer(message(ECHO, &[]), Repeat::UntilAnswered, bytes, Some(other.clone()));
+            || link.transfer(message(ECHO, &[]), RetryPolicy::UntilAnswered, bytes, Some(other.clone()));
 
         let first: Vec<_> = (0..500).map(|_| gated(&link, bytes, Some(&slow))).collect();
         until("the share is full", || service.begun() >= admitted).await;
@@ -167,7 +167,8 @@ async fn a_slow_disk_holds_only_its_share_even_after_its_callers_have_gone() {
         }
         assert_eq!(service.begun(), admitted + 3, "the server still works on the abandoned calls");
         if bytes == MIB {
-            let small = link.transfer(message(ECHO, &[]), Repeat::UntilAnswered, 4096, Some(slow.clone()));
+            let small =
+                link.transfer(message(ECHO, &[]), RetryPolicy::UntilAnswered, 4096, Some(slow.clone()));
             soon(small).await.expect("a small call does not wait for bytes");
         }
         answer_all(&service, second).await;
@@ -195,7 +196,8 @@ async fn calls_that_are_not_polled_keep_nothing_of_a_share() {
         let (cluster, service) = (Cluster::new(), Service::new());
         let served = cluster.serve(&service, Limits::default()).await;
         let (link, share) = (cluster.link(served.address, Limits::default()), Arc::new(Share::default()));
-        let call = || link.transfer(message(ECHO, &[]), Repeat::UntilAnswered, bytes, Some(share.clone()));
+        let call =
+            || link.transfer(message(ECHO, &[]), RetryPolicy::UntilAnswered, bytes, Some(share.clone()));
         let mut neglected: Vec<_> = (0..3 * Share::CALLS).map(|_| call()).collect();
         // Polled outside the test's task, whose budget would end the polls early.
         std::thread::scope(|scope| {

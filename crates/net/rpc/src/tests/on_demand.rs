@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::{Cluster, ECHO, GATED, Service, large, message, soon, until};
-use crate::{CallError, Limits, Link, Repeat};
+use crate::{CallError, Limits, Link, RetryPolicy};
 
 #[tokio::test]
 async fn the_large_connection_opens_for_a_call_outlasts_it_and_closes_alone() {
@@ -36,10 +36,10 @@ async fn the_large_connection_opens_for_a_call_outlasts_it_and_closes_alone() {
     let limits = Limits { idle: Some(idle), ..Limits::default() };
     let (_addresses, among) = watch::channel(vec![relay]);
     let link = Link::among(among, Role::Agent, cluster.credentials(Role::Client), limits);
-    soon(link.call(message(ECHO, &[]), Repeat::Once)).await.unwrap();
+    soon(link.call(message(ECHO, &[]), RetryPolicy::Once)).await.unwrap();
     assert_eq!(opened_and_closed(), [1, 0]);
     for round in 1..=2 {
-        let call = tokio::spawn(link.call(large(GATED), Repeat::Once));
+        let call = tokio::spawn(link.call(large(GATED), RetryPolicy::Once));
         until("the call has arrived", || service.begun() == 1 + round).await;
         tokio::time::sleep(idle * 5).await;
         service.gate.add_permits(1);
@@ -57,7 +57,7 @@ async fn a_peer_that_accepts_no_new_connection_does_not_keep_large_calls_waiting
     let (on_demand, always) =
         (link(), cluster.link(served.address, Limits { idle: None, ..Limits::default() }));
     soon(on_demand.meet()).await.unwrap();
-    soon(always.call(large(ECHO), Repeat::UntilAnswered)).await.unwrap();
+    soon(always.call(large(ECHO), RetryPolicy::UntilAnswered)).await.unwrap();
 
     let other = Authority::new(cluster.authority.cluster()).unwrap();
     other
@@ -71,7 +71,7 @@ async fn a_peer_that_accepts_no_new_connection_does_not_keep_large_calls_waiting
         }
     })
     .await;
-    let answer = soon(on_demand.call(large(ECHO), Repeat::WhileHeard(Duration::from_secs(2)))).await;
+    let answer = soon(on_demand.call(large(ECHO), RetryPolicy::WhileHeard(Duration::from_secs(2)))).await;
     assert_eq!(answer.unwrap_err(), CallError::TimedOut);
-    soon(always.call(large(ECHO), Repeat::UntilAnswered)).await.unwrap();
+    soon(always.call(large(ECHO), RetryPolicy::UntilAnswered)).await.unwrap();
 }

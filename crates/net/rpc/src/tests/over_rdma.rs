@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Cluster, WARM_UP, message, soon};
-use crate::{Limits, Link, Repeat, Transport};
+use crate::{Limits, Link, RetryPolicy, Transport};
 
 fn is_required() -> bool {
     std::env::var_os("HOLDFAST_TEST_RDMA").is_some()
 }
 
 /// The policy of a call that must succeed at the first attempt. Over RDMA, [`ReadyLink`] checks that instead.
-pub(super) fn plain() -> Repeat {
-    if is_required() { Repeat::UntilAnswered } else { Repeat::Once }
+pub(super) fn plain() -> RetryPolicy {
+    if is_required() { RetryPolicy::UntilAnswered } else { RetryPolicy::Once }
 }
 
 /// Calls until both connections of the link use RDMA.
@@ -24,7 +24,7 @@ pub(super) async fn warm_up(link: &Link) {
         let before = received();
         let calling = async {
             while received() == before {
-                call(link, message(WARM_UP, b"?"), Repeat::UntilAnswered).await.unwrap();
+                call(link, message(WARM_UP, b"?"), RetryPolicy::UntilAnswered).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };

@@ -10,7 +10,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::fallback::Simulated;
 use super::{Cluster, ECHO, REQUEST_ID, Service, large, message, soon, until};
 use crate::frame::{HEADER_BYTES, Header, What};
-use crate::{Limits, Reason, Repeat};
+use crate::{Limits, Reason, RetryPolicy};
 
 /// Reads the next frame other than a ping, and fails on what release 0.1 rejects.
 async fn read_as_released(stream: &mut (impl AsyncRead + Unpin)) -> (Header, Vec<u8>) {
@@ -36,7 +36,7 @@ async fn the_handler_sees_the_id_of_the_caller() {
     let link = cluster.ready_link(served.address, Limits::default()).await;
     for call in [message(REQUEST_ID, &[]), large(REQUEST_ID), message(REQUEST_ID, &[])] {
         let id = RequestId::generate();
-        let answer = soon(id.during(|| link.call(call, Repeat::UntilAnswered))).await.unwrap();
+        let answer = soon(id.during(|| link.call(call, RetryPolicy::UntilAnswered))).await.unwrap();
         assert_eq!(answer.head, id.to_string().as_bytes());
     }
 }
@@ -47,8 +47,8 @@ async fn a_released_server_gets_no_ids() {
     let link = cluster.link(listener.local_addr().unwrap(), Limits::default());
     let acceptor = TlsAcceptor::from(cluster.credentials(Role::Agent).server());
     // One call for each of the link's connections.
-    tokio::spawn(link.call(message(ECHO, b"call"), Repeat::UntilAnswered));
-    tokio::spawn(link.fetch(message(ECHO, b"call"), Repeat::UntilAnswered));
+    tokio::spawn(link.call(message(ECHO, b"call"), RetryPolicy::UntilAnswered));
+    tokio::spawn(link.fetch(message(ECHO, b"call"), RetryPolicy::UntilAnswered));
     let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
     stream.write_all(&Header::bare(What::Hello, 1).write(&[])).await.unwrap();
     assert_eq!(read_as_released(&mut stream).await.0.what, What::Hello);
@@ -60,16 +60,16 @@ async fn a_released_server_gets_no_request_for_rdma() {
     let (cluster, listener) = (Simulated::cluster().0, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let link = cluster.link(listener.local_addr().unwrap(), Limits::default());
     let acceptor = TlsAcceptor::from(cluster.credentials(Role::Agent).server());
-    tokio::spawn(link.call(message(ECHO, b"call"), Repeat::UntilAnswered));
-    tokio::spawn(link.fetch(message(ECHO, b"call"), Repeat::UntilAnswered));
+    tokio::spawn(link.call(message(ECHO, b"call"), RetryPolicy::UntilAnswered));
+    tokio::spawn(link.fetch(message(ECHO, b"call"), RetryPolicy::UntilAnswered));
     let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
     stream.write_all(&Header::bare(What::Hello, 1).write(&[])).await.unwrap();
     read_as_released(&mut stream).await;
     let call = read_as_released(&mut stream).await.0.call;
     stream.write_all(&Header { call, ..Header::bare(What::Answer, ECHO) }.write(&[])).await.unwrap();
     until("it gives up", || link.state().fallback.is_some_and(|it| it.reason == Reason::Peer)).await;
-    tokio::spawn(link.call(message(ECHO, b"next"), Repeat::UntilAnswered));
-    tokio::spawn(link.fetch(message(ECHO, b"next"), Repeat::UntilAnswered));
+    tokio::spawn(link.call(message(ECHO, b"next"), RetryPolicy::UntilAnswered));
+    tokio::spawn(link.fetch(message(ECHO, b"next"), RetryPolicy::UntilAnswered));
     assert_eq!(read_as_released(&mut stream).await.1, b"next");
 }
 

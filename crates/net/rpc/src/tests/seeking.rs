@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::faults::relay;
 use super::{Cluster, PATIENCE};
-use crate::{Later, Limits, Link, Message, Refused, RefusedCode, Repeat, Serve, serve};
+use crate::{BoxFuture, Limits, Link, Message, Refused, RefusedCode, RetryPolicy, Serve, serve};
 
 /// Answers with its number while it is the one that serves, and else says where that one is.
 struct One {
@@ -18,7 +18,7 @@ struct One {
 }
 
 impl Serve for One {
-    fn call(&self, _: &Arc<Name>, call: Message) -> Later<Result<Message, Refused>> {
+    fn call(&self, _: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let serving = *self.serving.lock().unwrap();
         let answer = match serving {
             Some(at) if at.port() == self.port => {
@@ -48,7 +48,7 @@ async fn a_link_among_several_follows_the_one_that_serves() {
     // The link has the addresses of two of them; the third one is found by their answers.
     let (_tell, among) = watch::channel(all[..2].to_vec());
     let link = Link::among(among, Role::Agent, cluster.credentials(Role::Client), Limits::default());
-    let mut waiting = link.call(Message::default(), Repeat::UntilAnswered);
+    let mut waiting = link.call(Message::default(), RetryPolicy::UntilAnswered);
     let is_over = tokio::time::timeout(std::time::Duration::from_millis(100), &mut waiting).await;
     assert!(is_over.is_err(), "no process serves yet");
     *serving.lock().unwrap() = Some(all[1]);
@@ -57,13 +57,14 @@ async fn a_link_among_several_follows_the_one_that_serves() {
     assert_eq!(answered(answer), all[1].port());
     for next in [2, 0, 1] {
         *serving.lock().unwrap() = Some(all[next]);
-        let answer = tokio::time::timeout(PATIENCE, link.call(Message::default(), Repeat::UntilAnswered));
+        let answer =
+            tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));
         assert_eq!(answered(answer.await.unwrap().unwrap()), all[next].port());
     }
     // It is gone without a word, and another one serves.
     tasks[1].abort();
     *serving.lock().unwrap() = Some(all[0]);
-    let answer = tokio::time::timeout(PATIENCE, link.call(Message::default(), Repeat::UntilAnswered));
+    let answer = tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));
     assert_eq!(answered(answer.await.unwrap().unwrap()), all[0].port());
 }
 
@@ -85,7 +86,7 @@ async fn a_frozen_one_is_left_long_before_others_would_give_it_up() {
     let relay = tokio::spawn(relay(listener, all[0], frozen));
     *serving.lock().unwrap() = Some(all[0]);
     let link = Link::among(among, Role::Agent, cluster.credentials(Role::Client), Limits::default());
-    let call = || tokio::time::timeout(PATIENCE, link.call(Message::default(), Repeat::UntilAnswered));
+    let call = || tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));
     call().await.unwrap().unwrap();
     freeze.send_replace(true);
     let began = std::time::Instant::now();

@@ -14,17 +14,17 @@ use tokio_rustls::client::TlsStream;
 
 use super::{Cluster, DAY, ECHO, Service, message, quick, soon, until};
 use crate::frame::{Header, VERSION, What};
-use crate::{Limits, Rejection, Repeat};
+use crate::{Limits, Rejection, RetryPolicy};
 
 /// A server, a good client of it, and what strangers do to it.
 async fn check<F: Future<Output = ()>>(why: Rejection, stranger: impl FnOnce(Arc<Cluster>, SocketAddr) -> F) {
     let (cluster, service) = (Arc::new(Cluster::new()), Service::new());
     let served = cluster.serve(&service, quick()).await;
     let good = cluster.link(served.address, quick());
-    soon(good.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
+    soon(good.call(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
     soon(stranger(cluster.clone(), served.address)).await;
     until(why.as_str(), || service.rejected(why) > 0).await;
-    soon(good.call(message(ECHO, &[]), Repeat::Once)).await.unwrap();
+    soon(good.call(message(ECHO, &[]), RetryPolicy::Once)).await.unwrap();
     let counts = service.counts.lock().unwrap();
     assert_eq!(counts.rejected.keys().collect::<Vec<_>>(), [&why]);
     assert_eq!(counts.begun, 2, "a stranger was served");
@@ -185,8 +185,8 @@ async fn a_thousand_idle_connections_do_not_block_a_peer() {
     let patient = Limits { handshake: DAY, silence: DAY, ..Limits::default() };
     let served = cluster.serve(&service, patient.clone()).await;
     let old = cluster.link(served.address, patient.clone());
-    soon(old.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
-    soon(old.fetch(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
+    soon(old.call(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
+    soon(old.fetch(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
     let mut connected = old.connected();
     connected.borrow_and_update();
     let mut idle = Vec::new();
@@ -199,9 +199,9 @@ async fn a_thousand_idle_connections_do_not_block_a_peer() {
     assert_eq!((closed(), service.rejected(Rejection::TooMany)), (872, 872));
 
     let new = cluster.link(served.address, patient);
-    soon(new.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
-    soon(new.fetch(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
-    soon(old.call(message(ECHO, &[]), Repeat::Once)).await.unwrap();
+    soon(new.call(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
+    soon(new.fetch(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
+    soon(old.call(message(ECHO, &[]), RetryPolicy::Once)).await.unwrap();
     assert!(!connected.has_changed().unwrap(), "the old peer lost its connection");
     until("only idle ones have made room", || closed() == service.rejected(Rejection::TooMany)).await;
     assert!(closed() > 872, "the new peer took no place");
@@ -238,12 +238,12 @@ async fn no_more_connections_than_there_may_be() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits { connections: 2, ..Limits::default() }).await;
     let first = cluster.link(served.address, Limits::default());
-    soon(first.call(message(ECHO, &[]), Repeat::UntilAnswered)).await.unwrap();
-    soon(first.call(super::large(ECHO), Repeat::UntilAnswered)).await.unwrap();
+    soon(first.call(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
+    soon(first.call(super::large(ECHO), RetryPolicy::UntilAnswered)).await.unwrap();
     let second = cluster.link(served.address, Limits::default());
     until("it is turned away", || service.rejected(Rejection::TooMany) >= 2).await;
-    let waits = tokio::spawn(second.call(message(ECHO, &[]), Repeat::UntilAnswered));
-    soon(first.call(message(ECHO, &[]), Repeat::Once)).await.unwrap();
+    let waits = tokio::spawn(second.call(message(ECHO, &[]), RetryPolicy::UntilAnswered));
+    soon(first.call(message(ECHO, &[]), RetryPolicy::Once)).await.unwrap();
     drop(first);
     soon(waits).await.unwrap().unwrap();
 }

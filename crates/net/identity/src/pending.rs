@@ -19,15 +19,15 @@ use crate::peer::{ServerOf, check_chain, uri_of};
 use crate::{Credentials, files};
 
 /// A new key, and the authorities that its owner trusts.
-pub struct Newcomer {
+pub struct PendingEnrollment {
     key: KeyPair,
     authorities: String,
 }
 
-impl Newcomer {
+impl PendingEnrollment {
     /// Makes a key. `authorities` is a [trust bundle](crate::bundle).
-    pub fn new(authorities: String) -> Result<Newcomer, AuthorityError> {
-        Ok(Newcomer { key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, authorities })
+    pub fn new(authorities: String) -> Result<PendingEnrollment, AuthorityError> {
+        Ok(PendingEnrollment { key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, authorities })
     }
 
     /// What [`Authority::certify`](crate::Authority::certify) signs.

@@ -7,7 +7,7 @@ use super::{Client, Nodes, locked};
 
 /// The nodes with clients, at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Standings {
+pub struct ClientLiveness {
     /// Each node that was heard recently, by its number, with [`Nodes::silent`].
     pub heard: Vec<(u64, Duration)>,
     /// The silence of all other nodes.
@@ -18,9 +18,9 @@ pub struct Standings {
 
 impl Nodes {
     /// The silence of all nodes, and those that are refused.
-    pub fn standings(&self) -> Standings {
+    pub fn standings(&self) -> ClientLiveness {
         let heard = silences(&locked(&self.clients), Instant::now());
-        Standings { heard, others: self.began.elapsed(), refused: self.removed().refused_clients() }
+        ClientLiveness { heard, others: self.began.elapsed(), refused: self.removed().refused_clients() }
     }
 }
 
