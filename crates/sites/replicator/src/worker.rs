@@ -1,10 +1,11 @@
 //! Decides when the rounds of one replication run, and keeps track of their progress.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use extents::Placement;
 use one_way::{Error, ErrorKind, Site};
+use parking_lot::{Mutex, MutexGuard};
 use sites::protocol::{Progress, Task};
 use status::replication::Verification;
 use tokio::sync::watch;
@@ -272,6 +273,6 @@ impl Worker {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
