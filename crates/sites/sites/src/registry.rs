@@ -1,12 +1,13 @@
 //! The replicated records of sites and replications, and the requests that change them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
 use identity::Credentials;
 use meta_client::MetaService;
 use one_way::{Error, ErrorKind, Role, control};
+use parking_lot::{Mutex, MutexGuard};
 use placement::Driver;
 use status::admin::AdminAnswer;
 use status::replication::{
@@ -285,6 +286,6 @@ impl Registry {
     }
 
     pub(crate) fn live(&self) -> MutexGuard<'_, Live> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+        self.live.lock()
     }
 }
