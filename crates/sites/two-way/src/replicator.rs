@@ -3,11 +3,12 @@
 mod inquiry;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::wire_enum;
 use one_way::{Error, ErrorKind, Link, Site, frame};
+use parking_lot::Mutex;
 use types::VolumeId;
 
 use self::inquiry::Checked;
@@ -60,10 +61,6 @@ pub struct Replicator {
     current: Mutex<Option<Arc<Local>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Replicator {
     /// The volumes pair with the peer's by position.
     pub fn new(site: Site, volumes: Vec<VolumeId>, link: Arc<dyn Link>, names: SiteNames) -> Replicator {
@@ -89,7 +86,7 @@ impl Replicator {
                 Err(error) => problem = problem.or(Some(public(error))),
             }
         }
-        let mut status = lock(&self.status);
+        let mut status = self.status.lock();
         status.rounds += u64::from(total.is_some());
         status.problem.clone_from(&problem);
         problem.map_or(Ok(total), Err)
@@ -98,7 +95,7 @@ impl Replicator {
     async fn take_turn(&self, position: usize) -> Result<Option<Round>, algorithm::Error> {
         self.close().await;
         let local = Arc::new(Local::open(&self.site, self.volumes[position]).await?);
-        *lock(&self.current) = Some(Arc::clone(&local));
+        *self.current.lock() = Some(Arc::clone(&local));
         let remote = Remote { replicator: self, position: position as u32 };
         let peer = Checked::new(self, position as u32, &local, &remote);
         let outcome = match local.replay_abandoned().await {
@@ -115,8 +112,8 @@ impl Replicator {
             );
         }
         let has_ended = matches!(outcome, Ok(Some(_)));
-        lock(&self.unsent).take_if(|(at, ..)| has_ended && *at == position);
-        if has_ended || lock(&self.status).skipped.get(&position).is_none_or(|files| !files.is_empty()) {
+        self.unsent.lock().take_if(|(at, ..)| has_ended && *at == position);
+        if has_ended || self.status.lock().skipped.get(&position).is_none_or(|files| !files.is_empty()) {
             self.list_skipped(position, &local).await?;
         }
         outcome
@@ -125,16 +122,16 @@ impl Replicator {
     async fn list_skipped(&self, position: usize, local: &Local) -> Result<(), algorithm::Error> {
         let (files, volume) = (algorithm::skipped_files(local).await?, printable(&local.info.name));
         let files = files.iter().map(|why| format!("in volume {volume}, {why}")).collect();
-        lock(&self.status).skipped.insert(position, files);
+        self.status.lock().skipped.insert(position, files);
         Ok(())
     }
 
     /// Closes the session of a step that was dropped.
     pub async fn close(&self) {
-        let current = lock(&self.current).clone();
+        let current = self.current.lock().clone();
         if let Some(local) = current {
             local.close().await;
-            *lock(&self.current) = None;
+            *self.current.lock() = None;
         }
     }
 
@@ -145,7 +142,7 @@ impl Replicator {
         }
         let response =
             frame::encode(&self.respond(request).await.map_or_else(Message::Failed, Message::Response));
-        lock(&self.status).sent_bytes += response.len() as u64;
+        self.status.lock().sent_bytes += response.len() as u64;
         response
     }
 
@@ -159,7 +156,7 @@ impl Replicator {
             algorithm::Error::Unsendable(why) => {
                 let why = format!("in volume {}, {why}", printable(&local.info.name));
                 let error = Error::new(ErrorKind::Refused, why);
-                *lock(&self.unsent) = Some((position as usize, self.site.clock.elapsed(), error.clone()));
+                *self.unsent.lock() = Some((position as usize, self.site.clock.elapsed(), error.clone()));
                 error
             }
             error => public(error),
@@ -181,8 +178,8 @@ impl Replicator {
     /// What this process has seen so far.
     pub fn status(&self) -> Status {
         let unsent =
-            lock(&self.unsent).clone().filter(|(_, at, _)| self.site.clock.elapsed() < *at + UNSENT_SHOWN);
-        let status = lock(&self.status).clone();
+            self.unsent.lock().clone().filter(|(_, at, _)| self.site.clock.elapsed() < *at + UNSENT_SHOWN);
+        let status = self.status.lock().clone();
         Status { problem: status.problem.or(unsent.map(|(.., error)| error)), ..status }
     }
 }
@@ -200,7 +197,7 @@ impl Peer for Remote<'_> {
             frame::encode(&Message::Request { position, volumes: replicator.volumes.len() as u32, request });
         Box::pin(async move {
             let response = replicator.link.call(request).await.map_err(unavailable)?;
-            lock(&replicator.status).received_bytes += response.len() as u64;
+            replicator.status.lock().received_bytes += response.len() as u64;
             match frame::decode(&response) {
                 Ok(Message::Response(response)) => Ok(response),
                 Ok(Message::Failed(error)) | Err(error @ Error { kind: ErrorKind::Mismatch, .. }) => {

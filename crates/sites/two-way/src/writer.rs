@@ -3,7 +3,7 @@
 mod arrivals;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use extents::Extents;
 use meta_client::{Session, SharedSession};
@@ -11,6 +11,7 @@ use namespace::limits::UNPINNED_MAX;
 use namespace::two_way::{Source, Step, TwoWayChange};
 use namespace::{Answer, Command, ExtentRow, Query, Replay, Reply, SessionInfo, VolumeInfo};
 use one_way::{ErrorKind, Intake, Site};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use types::{ExtentId, Ino, PathPolicy};
 
@@ -39,13 +40,10 @@ impl Writer {
         Ok(Writer { session, site: site.clone(), volume: volume.clone(), intake, page, unused })
     }
 
-    fn unused(&self) -> MutexGuard<'_, BTreeMap<ExtentId, ExtentRow>> {
-        self.unused.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) async fn change(&self, change: TwoWayChange) -> Result<Reply, Error> {
         // Without a reply they may be in use, and the sweep decides when the session has ended.
-        let fresh: Vec<_> = extents_of(&change).filter_map(|id| self.unused().remove_entry(&id)).collect();
+        let fresh: Vec<_> =
+            extents_of(&change).filter_map(|id| self.unused.lock().remove_entry(&id)).collect();
         let is_placing = |step: &&Step| matches!(step, Step::Link(..) | Step::Move(..));
         let placed: Vec<Step> = steps_of(&change).iter().filter(is_placing).cloned().collect();
         let reply = self
@@ -55,7 +53,7 @@ impl Writer {
             .map_err(unavailable)?;
         match self.extents() {
             Some(extents) if reply == Reply::Done => fresh.iter().for_each(|(id, _)| extents.committed(*id)),
-            _ => self.unused().extend(fresh),
+            _ => self.unused.lock().extend(fresh),
         }
         if reply == Reply::Done {
             self.check_placed(&placed).await;
@@ -68,7 +66,7 @@ impl Writer {
         let reply = self.session.call(Command::Replay(replay)).await.map_err(unavailable)?;
         match self.extents() {
             Some(extents) if !matches!(reply, Reply::Failed(_)) => extents.committed(extent.id),
-            _ => _ = self.unused().insert(extent.id, extent),
+            _ => _ = self.unused.lock().insert(extent.id, extent),
         }
         Ok(reply)
     }
@@ -92,7 +90,7 @@ impl Writer {
                 ErrorKind::NoSpace => Error::NoSpace(error.message),
                 _ => unavailable(error),
             })?;
-        self.unused().extend(rows.iter().map(|row| (row.id, *row)));
+        self.unused.lock().extend(rows.iter().map(|row| (row.id, *row)));
         Ok(rows)
     }
 
@@ -118,7 +116,7 @@ impl Writer {
     }
 
     async fn discard_unused(&self) -> Result<(), Error> {
-        let unused = std::mem::take(&mut *self.unused());
+        let unused = std::mem::take(&mut *self.unused.lock());
         let Some(extents) = self.extents().filter(|_| !unused.is_empty()) else { return Ok(()) };
         for row in unused.values() {
             extents.discard(row).await;

@@ -27,11 +27,11 @@ mod subtree;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use namespace::NewKind;
 use namespace::two_way::{Name, Node, Step, TwoWayAnswer, TwoWayQuery};
+use parking_lot::Mutex;
 use planted_bugs::Bug;
 use types::{Ino, Nanos};
 
@@ -247,7 +247,7 @@ impl<'a> Merge<'a> {
     }
 
     async fn new_inode(&self) -> Result<Ino> {
-        let reserved = || self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let reserved = || self.reserved.lock();
         if let Some(number) = reserved().next() {
             return Ok(Ino(number));
         }

@@ -1,12 +1,13 @@
 //! Applies this site's policies to the peer's files.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use namespace::two_way::{Source, Step, TwoWayAnswer, TwoWayQuery};
 use namespace::{Answer, ExtentRow, Fingerprint, SnapshotAnswer};
 use one_way::Paths;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use types::{ExtentId, Ino, PathPolicy};
 
@@ -28,7 +29,7 @@ pub(super) struct Page {
 
 impl Writer {
     fn page(&self) -> Arc<Page> {
-        Arc::clone(&self.page.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.page.lock())
     }
 
     async fn paths<'p>(&self, page: &'p Page) -> Result<&'p Paths, Error> {
@@ -49,16 +50,14 @@ impl Writer {
         let Some(fingerprint) = intake.fingerprint(policy, bytes) else {
             return self.seal(policy, bytes).await;
         };
-        let rows = Arc::clone(
-            page.stored.lock().unwrap_or_else(PoisonError::into_inner).entry(fingerprint).or_default(),
-        );
+        let rows = Arc::clone(page.stored.lock().entry(fingerprint).or_default());
         let find_or_seal = || async {
             if let Some(older) = intake.find(&[fingerprint]).await.map_err(unavailable)?.get(&fingerprint) {
                 return Ok(vec![*older]);
             }
             let sealed = self.seal(policy, bytes).await?;
             if let [row] = sealed[..] {
-                page.unindexed.lock().unwrap_or_else(PoisonError::into_inner).push((fingerprint, row.id));
+                page.unindexed.lock().push((fingerprint, row.id));
             }
             Ok::<_, Error>(sealed)
         };
@@ -102,11 +101,11 @@ impl Writer {
 
     /// Indexes the extents that were committed, and starts a new page.
     pub(super) async fn finish_page(&self) -> Result<(), Error> {
-        let page = std::mem::take(&mut *self.page.lock().unwrap_or_else(PoisonError::into_inner));
+        let page = std::mem::take(&mut *self.page.lock());
         if page.needs_review.load(Relaxed) {
             self.intake().await?.request_review().await;
         }
-        let unindexed = std::mem::take(&mut *page.unindexed.lock().unwrap_or_else(PoisonError::into_inner));
+        let unindexed = std::mem::take(&mut *page.unindexed.lock());
         if !unindexed.is_empty() {
             let intake = self.intake().await?;
             // Otherwise, an extent that is found in the index and then freed would be taken for a new one of this session.

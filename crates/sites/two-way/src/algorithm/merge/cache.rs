@@ -1,7 +1,8 @@
 //! Remembers what a merge has found out about directories, because their files all ask the same.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A cache with this many entries is emptied.
 const ENTRIES_MAX: usize = 4_096;
@@ -14,7 +15,7 @@ impl<K: Ord, V: Clone> Cache<K, V> {
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<K, V>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn get(&self, key: &K) -> Option<V> {
