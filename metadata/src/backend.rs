@@ -26,7 +26,7 @@ use placement::check::Monitoring;
 use placement::{Background, Driver, GroupProvisioner, Pace, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use volumes::{Keeper, Meter, Site};
+use volumes::{InstallationInfo, Keeper, Meter};
 
 use crate::partitions::{Access, Coordinator};
 use crate::{OnFailure, Options, Service};
@@ -141,7 +141,7 @@ impl Backend {
     }
 
     /// The handler of administrative requests.
-    pub fn admin(&self, site: Site) -> Admin {
+    pub fn admin(&self, installation: InstallationInfo) -> Admin {
         let (service, driver) = (self.service.clone(), self.driver.clone());
         Admin {
             service,
@@ -151,7 +151,7 @@ impl Backend {
             meter: self.meter.clone(),
             readability: self.readability.monitor.clone(),
             protector: self.protector(),
-            site,
+            installation,
         }
     }
 

@@ -24,7 +24,7 @@ use node_agent::{NodeAgent, disks};
 use placement::Driver;
 use store::DiskId;
 use types::{ByteSize, Encryption, Redundancy, VolumeOptions};
-use volumes::{FixedSizes, Site, capacity_for, disk_rows, volume_named};
+use volumes::{FixedSizes, InstallationInfo, capacity_for, disk_rows, volume_named};
 
 use crate::args::UpArgs;
 use crate::serve::cluster_options;
@@ -111,7 +111,7 @@ impl Parts {
     /// The handler of administrative requests; `None` on a client of a cluster.
     pub fn admin(&self) -> Option<Admin> {
         let gateway_name = self.gateway_names();
-        Some(self.backend.as_ref()?.admin(Site {
+        Some(self.backend.as_ref()?.admin(InstallationInfo {
             fixed_sizes: Some(FixedSizes::of(self.dir.path())),
             is_kubernetes: self.is_kubernetes,
             node_name: Box::new(move |node| {

@@ -7,7 +7,7 @@ use namespace::VolumeInfo;
 use placement::{Driver, GroupProvisioner, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::volume::VolumeRequest;
-use volumes::{Site, SnapshotAdmin, VolumeAdmin};
+use volumes::{InstallationInfo, SnapshotAdmin, VolumeAdmin};
 
 use crate::Service;
 
@@ -22,7 +22,7 @@ pub struct Admin {
     pub(super) meter: Arc<volumes::Meter>,
     pub(super) protector: Option<Arc<crate::protection::Protector>>,
     pub(super) readability: Arc<placement::check::Monitor>,
-    pub(super) site: Site,
+    pub(super) installation: InstallationInfo,
 }
 
 /// Runs a request in its own task, so that it finishes even if the caller disconnects.
@@ -47,7 +47,7 @@ impl Admin {
             AdminRequest::Volume(request) => self.volume(&call.by, request).await,
             AdminRequest::Snapshot(request) => {
                 let service = self.service().await;
-                let admin = SnapshotAdmin { service: service.as_ref(), site: &self.site };
+                let admin = SnapshotAdmin { service: service.as_ref(), installation: &self.installation };
                 let mut answer = admin.handle(&call.by, request).await;
                 if let AdminAnswer::Snapshots { snapshots } = &mut answer {
                     self.readability.describe(snapshots);
@@ -82,9 +82,9 @@ impl Admin {
             Err(error) => return AdminAnswer::later(format!("cannot list the disks: {error}")),
         };
         let service = self.service().await;
-        let (site, default_copies) = (&self.site, self.driver.default_copies());
+        let (installation, default_copies) = (&self.installation, self.driver.default_copies());
         let disks = super::leases::disk_space(&self.driver);
-        VolumeAdmin { service: service.as_ref(), site, default_copies, failure_domains, disks }
+        VolumeAdmin { service: service.as_ref(), installation, default_copies, failure_domains, disks }
             .handle(by, request)
             .await
     }

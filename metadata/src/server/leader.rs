@@ -18,7 +18,7 @@ use placement::Driver;
 use remote::{MetadataServer, Nodes, node_number};
 use rpc::Limits;
 use tokio::task::JoinHandle;
-use volumes::Site;
+use volumes::InstallationInfo;
 
 use crate::backend::{Admin, Backend};
 use crate::partitions::{Access, Coordinator, Surroundings};
@@ -194,7 +194,7 @@ impl Leading {
     pub fn admin(&self, is_kubernetes: bool) -> Admin {
         let nodes = Arc::clone(&self.nodes);
         let node_name = Box::new(move |node| nodes.name_of(node));
-        self.backend.admin(Site { fixed_sizes: None, is_kubernetes, node_name })
+        self.backend.admin(InstallationInfo { fixed_sizes: None, is_kubernetes, node_name })
     }
 
     /// Ends all of it. No connection comes in any more.

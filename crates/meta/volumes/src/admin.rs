@@ -26,7 +26,7 @@ const MANAGED: &str = "Kubernetes manages these volumes; create, expand or delet
                        resource instead, or add --bypass-kubernetes for a volume that has neither";
 
 /// The kind of installation that the volumes belong to.
-pub struct Site {
+pub struct InstallationInfo {
     /// On one machine, the volumes that do not follow the size of the disks. `None` in a cluster.
     pub fixed_sizes: Option<FixedSizes>,
     /// Whether an operator or a CSI driver creates and deletes the volumes.
@@ -40,7 +40,7 @@ pub struct VolumeAdmin<'a> {
     /// The metadata service. It must not fence silent nodes: a volume that is mounted on one must not be deleted.
     pub service: &'a dyn MetaService,
     /// The installation.
-    pub site: &'a Site,
+    pub installation: &'a InstallationInfo,
     /// The number of copies of volumes that set none.
     pub default_copies: u8,
     /// The number of nodes with disks, or of disks on one machine.
@@ -56,7 +56,7 @@ impl VolumeAdmin<'_> {
             VolumeRequest::List => self.list(false).await,
             VolumeRequest::ListDeleted => self.list(true).await,
             VolumeRequest::Find { name } => self.list_named(&name).await,
-            VolumeRequest::Change { bypass_kubernetes: false, .. } if self.site.is_kubernetes => {
+            VolumeRequest::Change { bypass_kubernetes: false, .. } if self.installation.is_kubernetes => {
                 return AdminAnswer::refused(MANAGED);
             }
             VolumeRequest::Change { name, change, .. } => {
@@ -143,7 +143,11 @@ impl VolumeAdmin<'_> {
                 self.fix_size(
                     id,
                     bytes.is_some()
-                        || self.site.fixed_sizes.as_ref().is_some_and(|sizes| sizes.has(source.volume.id)),
+                        || self
+                            .installation
+                            .fixed_sizes
+                            .as_ref()
+                            .is_some_and(|sizes| sizes.has(source.volume.id)),
                 )?;
             }
             VolumeChange::Flatten => {
@@ -220,7 +224,7 @@ impl VolumeAdmin<'_> {
 
     /// The redundancy of a new volume; `None` if it is that of the data directory.
     fn redundancy(&self, wanted: Option<Redundancy>) -> anyhow::Result<Option<Redundancy>> {
-        let (domains, is_alone) = (self.failure_domains, self.site.fixed_sizes.is_some());
+        let (domains, is_alone) = (self.failure_domains, self.installation.fixed_sizes.is_some());
         let default = Redundancy::copies(if is_alone {
             self.default_copies
         } else {
@@ -305,7 +309,7 @@ impl VolumeAdmin<'_> {
     }
 
     fn fix_size(&self, volume: VolumeId, is_fixed: bool) -> anyhow::Result<()> {
-        self.site.fixed_sizes.as_ref().map_or(Ok(()), |sizes| sizes.set(volume, is_fixed))
+        self.installation.fixed_sizes.as_ref().map_or(Ok(()), |sizes| sizes.set(volume, is_fixed))
     }
 
     async fn find(&self, name: &str) -> anyhow::Result<VolumeInfo> {
@@ -316,7 +320,7 @@ impl VolumeAdmin<'_> {
     }
 
     async fn mounted_on(&self, volume: VolumeId) -> anyhow::Result<Vec<String>> {
-        let name = |node| (self.site.node_name)(node).unwrap_or_else(|| format!("{node:016x}"));
+        let name = |node| (self.installation.node_name)(node).unwrap_or_else(|| format!("{node:016x}"));
         let open = sessions::of_volume(self.service, volume).await?;
         Ok(open.iter().map(|open| name(open.info.node)).collect::<BTreeSet<_>>().into_iter().collect())
     }

@@ -29,7 +29,7 @@ mod size;
 mod snapshots;
 pub mod unmounted;
 
-pub use admin::{Site, VolumeAdmin};
+pub use admin::{InstallationInfo, VolumeAdmin};
 pub use busy::{Busy, Turn};
 pub use calls::disk_rows;
 pub use create::{find_volume, make_volume, open_volume, volume_named};

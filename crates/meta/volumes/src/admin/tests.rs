@@ -6,7 +6,7 @@ use status::volume::{VolumeReport, VolumeRequest};
 use types::{Consistency, VolumeId, VolumeOptions};
 use volume_api::{Answer, Kind, Request};
 
-use super::{FixedSizes, Site, VolumeAdmin};
+use super::{FixedSizes, InstallationInfo, VolumeAdmin};
 use crate::lifecycle::Volumes;
 
 const MIB: u64 = 1 << 20;
@@ -14,14 +14,17 @@ const MIB: u64 = 1 << 20;
 /// An installation with two disks.
 struct Bench {
     service: MemoryService,
-    site: Site,
+    installation: InstallationInfo,
 }
 
 impl Bench {
     fn new(fixed_sizes: Option<FixedSizes>) -> Bench {
-        let site =
-            Site { fixed_sizes, is_kubernetes: false, node_name: Box::new(|node| Some(format!("n{node}"))) };
-        let bench = Bench { service: MemoryService::new(), site };
+        let installation = InstallationInfo {
+            fixed_sizes,
+            is_kubernetes: false,
+            node_name: Box::new(|node| Some(format!("n{node}"))),
+        };
+        let bench = Bench { service: MemoryService::new(), installation };
         [1, 2].into_iter().for_each(|disk| bench.add_disk(disk));
         bench
     }
@@ -33,8 +36,8 @@ impl Bench {
     async fn ask(&self, request: VolumeRequest) -> AdminAnswer {
         let available = store::Space { total: 512 * MIB, free: 512 * MIB };
         let disks = crate::DiskSpace { available, has_all_disks: true, stalled: [].into() };
-        let (service, site) = (&self.service, &self.site);
-        let admin = VolumeAdmin { service, site, default_copies: 1, failure_domains: 2, disks };
+        let (service, installation) = (&self.service, &self.installation);
+        let admin = VolumeAdmin { service, installation, default_copies: 1, failure_domains: 2, disks };
         admin.handle("test", request).await
     }
 
@@ -108,7 +111,7 @@ async fn a_mounted_volume_grows_but_is_neither_shrunk_nor_deleted() {
 async fn volumes_of_kubernetes_are_changed_only_on_purpose() {
     let mut bench = Bench::new(None);
     let id = bench.volume("v", create(None, None)).await.id;
-    bench.site.is_kubernetes = true;
+    bench.installation.is_kubernetes = true;
     for change in [create(None, None), Resize { bytes: Some(MIB) }, Delete { id, purge: false }] {
         bench.refuses("v", change, "PersistentVolumeClaim").await;
     }

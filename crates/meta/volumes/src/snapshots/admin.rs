@@ -11,7 +11,7 @@ use volume_api::{Kind, Refusal};
 
 use super::catalog::Entry;
 use super::{Done, refused, taking, text, unavailable, unexpected};
-use crate::admin::Site;
+use crate::admin::InstallationInfo;
 
 /// Changed inodes that one page of a diff covers.
 const DIFF_PAGE: u32 = 256;
@@ -24,7 +24,7 @@ pub struct SnapshotAdmin<'a> {
     /// The metadata service, which must be able to flush mounts.
     pub service: &'a dyn MetaService,
     /// The installation.
-    pub site: &'a Site,
+    pub installation: &'a InstallationInfo,
 }
 
 impl SnapshotAdmin<'_> {
@@ -46,7 +46,7 @@ impl SnapshotAdmin<'_> {
         match request {
             SnapshotRequest::Delete { bypass_kubernetes: false, .. }
             | SnapshotRequest::Rollback { bypass_kubernetes: false, .. }
-                if self.site.is_kubernetes =>
+                if self.installation.is_kubernetes =>
             {
                 Err(Refusal::new(Kind::Invalid, MANAGED))
             }

@@ -9,7 +9,7 @@ use namespace::{Command, PlacementChange};
 use status::admin::AdminAnswer;
 use status::snapshot::{SnapshotReport, SnapshotRequest};
 
-use super::{Site, SnapshotAdmin};
+use super::{InstallationInfo, SnapshotAdmin};
 
 struct Bench(Arc<dyn MetaService>);
 
@@ -28,8 +28,9 @@ impl Bench {
     }
 
     async fn ask(&self, request: SnapshotRequest) -> AdminAnswer {
-        let site = Site { fixed_sizes: None, is_kubernetes: false, node_name: Box::new(|_| None) };
-        SnapshotAdmin { service: self.0.as_ref(), site: &site }.handle("test", request).await
+        let installation =
+            InstallationInfo { fixed_sizes: None, is_kubernetes: false, node_name: Box::new(|_| None) };
+        SnapshotAdmin { service: self.0.as_ref(), installation: &installation }.handle("test", request).await
     }
 
     async fn list(&self) -> Vec<SnapshotReport> {
