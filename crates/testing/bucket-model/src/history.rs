@@ -29,11 +29,11 @@ use store::DiskId;
 use tokio::time::{Instant, sleep};
 use types::{ExtentId, Ino};
 
+use crate::Counts;
 use crate::cluster::{Leader, Mount, VOLUMES, create_volumes};
 use crate::metadata::{PausedClock, Service};
 use crate::objects::Objects;
 use crate::verdict::{self, Files};
-use crate::{Counts, locked};
 
 /// The steps of a history without a theme.
 const STEPS: u32 = 240;
@@ -106,8 +106,8 @@ pub fn run(seed: u64, counts: &mut Counts) -> anyhow::Result<()> {
             world.steps(STEPS_BETWEEN).await.with_context(|| format!("after episode {number}, {theme:?}"))?;
         }
         world.finish().await.context("at the end")?;
-        world.objects.count("compactions", locked(&world.service.state).compactions);
-        let events = locked(&world.objects.0).counts.clone();
+        world.objects.count("compactions", world.service.state.lock().compactions);
+        let events = world.objects.0.lock().counts.clone();
         events.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
         anyhow::Ok(())
     };
@@ -174,10 +174,8 @@ impl World {
         let Start { service, disk, place, lost } = start;
         // Each start is later than the one before it.
         let mounts = Mount::open_all(&service, 2 + service.clock.elapsed().as_millis() as u64)?;
-        let states = vec![(
-            service.clock.now().0 as u64 / 1_000_000_000,
-            verdict::files(&locked(&service.state).rows)?,
-        )];
+        let states =
+            vec![(service.clock.now().0 as u64 / 1_000_000_000, verdict::files(&service.state.lock().rows)?)];
         let writer = Writer::seeded(place, random.draw());
         let leader = Leader::start(&service, &disk, &objects, writer).await?;
         let (deposed, snapshots, ended, loser) = Default::default();
@@ -201,11 +199,11 @@ impl World {
     }
 
     fn rows(&self) -> MemoryRows {
-        locked(&self.service.state).rows.clone()
+        self.service.state.lock().rows.clone()
     }
 
     fn note_state(&mut self) -> anyhow::Result<()> {
-        let files = verdict::files(&locked(&self.service.state).rows)?;
+        let files = verdict::files(&self.service.state.lock().rows)?;
         self.states.push(((self.service.clock.now().0 / 1_000_000_000) as u64, files));
         Ok(())
     }
@@ -217,7 +215,7 @@ impl World {
                 0 => self.lose_everything().await,
                 1 | 2 => {
                     let outage = Duration::from_secs(self.random.pick(&[3, 10, 45]));
-                    locked(&self.objects.0).away_until = Instant::now() + outage;
+                    self.objects.0.lock().away_until = Instant::now() + outage;
                     self.objects.count("outages", 1);
                     Ok(())
                 }
@@ -262,7 +260,7 @@ impl World {
 
     /// After each episode the faults pause, and recovery points must resume.
     async fn episode(&mut self, theme: Theme, variant: u64) -> anyhow::Result<()> {
-        let faults = locked(&self.objects.0).fault_percent;
+        let faults = self.objects.0.lock().fault_percent;
         self.loser = None;
         let played = match theme {
             Theme::Copy => self.start_copy(variant).await,
@@ -275,13 +273,13 @@ impl World {
         };
         self.check_names().and(played)?;
         self.await_current().await?;
-        locked(&self.objects.0).fault_percent = faults;
+        self.objects.0.lock().fault_percent = faults;
         self.check().await
     }
 
     /// Ends the random faults and an outage. Returns the share of requests that met a fault.
     fn calm(&self) -> Option<u64> {
-        let mut store = locked(&self.objects.0);
+        let mut store = self.objects.0.lock();
         store.away_until = Instant::now();
         store.fault_percent.replace(0)
     }

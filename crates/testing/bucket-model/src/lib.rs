@@ -24,13 +24,8 @@ mod tests;
 mod verdict;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use history::{Theme, run};
 
 /// How often each kind of event has happened.
 pub type Counts = BTreeMap<&'static str, u64>;
-
-fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
-}

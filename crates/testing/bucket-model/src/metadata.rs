@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -13,11 +13,10 @@ use namespace::{
     Answer, Batch, BucketChange, Command, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply,
     SlotRef, Write,
 };
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use types::Nanos;
-
-use crate::locked;
 
 /// The time of day at which a history begins, in seconds since 1970.
 const BEGIN: Duration = Duration::from_secs(1_800_000_000);
@@ -69,21 +68,21 @@ impl Service {
 
     /// The service of a copy of the data directory.
     pub(crate) fn duplicate(&self) -> Service {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         let copy = Service::new(state.rows.clone(), self.clock);
-        locked(&copy.state).journal = state.journal.clone();
+        copy.state.lock().journal = state.journal.clone();
         copy
     }
 
     /// Deposes this leader, and returns the service of the next one.
     pub(crate) fn elect(&self) -> Service {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         (state.term, state.observer) = (state.term + 1, None);
         Service { term: state.term, ..self.clone() }
     }
 
     fn apply(&self, envelope: Envelope) -> anyhow::Result<Reply> {
-        let state = &mut *locked(&self.state);
+        let state = &mut *self.state.lock();
         if let Command::Placement(PlacementChange::Bucket(BucketChange::Attach { extents, .. })) =
             &envelope.command
             && let Answer::Extents(rows) =
@@ -114,11 +113,11 @@ impl Service {
     }
 
     pub(crate) fn ask(&self, query: &Query) -> anyhow::Result<Answer> {
-        Ok(namespace::query(&locked(&self.state).rows, query)?)
+        Ok(namespace::query(&self.state.lock().rows, query)?)
     }
 
     fn check_term(&self) -> Result<(), CallError> {
-        if locked(&self.state).term == self.term { Ok(()) } else { Err(CallError::Stopped("deposed".into())) }
+        if self.state.lock().term == self.term { Ok(()) } else { Err(CallError::Stopped("deposed".into())) }
     }
 }
 
@@ -143,12 +142,12 @@ impl MetaService for Service {
 
 impl MetadataSource for Service {
     fn observe(&self, observer: Observer) {
-        locked(&self.state).observer = Some(observer);
+        self.state.lock().observer = Some(observer);
     }
 
     /// Every third leader has no journal.
     fn changed_since(&self, cut: u64) -> mpsc::Receiver<Batch> {
-        let (state, (sender, receiver)) = (locked(&self.state), mpsc::channel(2));
+        let (state, (sender, receiver)) = (self.state.lock(), mpsc::channel(2));
         let first = state.journal.iter().position(|(number, _)| *number == cut);
         if let Some(first) = first.filter(|_| self.term % 3 != 2) {
             let keys: BTreeSet<_> = state.journal[first..].iter().flat_map(|(_, keys)| keys).collect();
@@ -161,8 +160,7 @@ impl MetadataSource for Service {
     }
 
     fn backup(&self) -> mpsc::Receiver<Vec<u8>> {
-        let rows =
-            locked(&self.state).rows.0.clone().into_iter().map(|(key, value)| (key, Write::Put(value)));
+        let rows = self.state.lock().rows.0.clone().into_iter().map(|(key, value)| (key, Write::Put(value)));
         let parts = bucket::encode_rows(rows);
         let (sender, receiver) = mpsc::channel(parts.len() + 1);
         parts.into_iter().chain([Vec::new()]).for_each(|part| sender.try_send(part).expect("there is room"));

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use object::{ObjectError, ObjectFuture, ObjectStore};
+use parking_lot::Mutex;
 use random::Random;
 use tokio::time::{Instant, sleep};
 
+use crate::Counts;
 use crate::cluster::key;
-use crate::{Counts, locked};
 
 /// The latest that a request takes effect, in milliseconds.
 pub(crate) const LATE_MAX: u64 = 8_000;
@@ -115,7 +116,7 @@ impl Objects {
     pub(crate) fn frozen(&self) -> Objects {
         let frozen = Objects::new(0, None);
         {
-            let (mut to, from) = (locked(&frozen.0), locked(&self.0));
+            let (mut to, from) = (frozen.0.lock(), self.0.lock());
             (to.objects, to.held, to.excused) =
                 (from.objects.clone(), from.held.clone(), from.excused.clone());
         }
@@ -125,21 +126,21 @@ impl Objects {
     /// The same, but nothing may be missing.
     pub(crate) fn frozen_without_excuses(&self) -> Objects {
         let frozen = self.frozen();
-        locked(&frozen.0).excused.clear();
+        frozen.0.lock().excused.clear();
         frozen
     }
 
     pub(crate) fn is_excused(&self, name: &str) -> bool {
-        locked(&self.0).excused.contains(name)
+        self.0.lock().excused.contains(name)
     }
 
     pub(crate) fn count(&self, event: &'static str, times: u64) {
-        *locked(&self.0).counts.entry(event).or_default() += times;
+        *self.0.lock().counts.entry(event).or_default() += times;
     }
 
     /// How long a request takes, and whether it fails.
     fn fate(&self) -> (Duration, bool) {
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         let Some(percent) = state.fault_percent else { return (Duration::ZERO, false) };
         let longest = state.random.pick(&[20, 20, 20, 600]);
         (
@@ -153,7 +154,7 @@ impl Objects {
         let ((time, fails), name, store) = (self.fate(), name.to_owned(), self.clone());
         let bytes = bytes.map(Arc::new);
         let delay = {
-            let state = &mut *locked(&self.0);
+            let state = &mut *self.0.lock();
             if let Some((event, error)) = state.refusal(&name, bytes.as_ref().map(|bytes| bytes.len())) {
                 *state.counts.entry(event).or_default() += 1;
                 return Box::pin(async move {
@@ -176,8 +177,8 @@ impl Objects {
             tokio::spawn(async move {
                 sleep(delay).await;
                 match bytes {
-                    Some(bytes) => _ = locked(&store.0).objects.insert(name, bytes),
-                    None => locked(&store.0).remove(name),
+                    Some(bytes) => _ = store.0.lock().objects.insert(name, bytes),
+                    None => store.0.lock().remove(name),
                 }
             })
         });
@@ -194,7 +195,7 @@ impl ObjectStore for Objects {
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
-        let ((time, fails), found) = (self.fate(), locked(&self.0).objects.get(name).cloned());
+        let ((time, fails), found) = (self.fate(), self.0.lock().objects.get(name).cloned());
         Box::pin(async move {
             if !time.is_zero() {
                 sleep(time).await;

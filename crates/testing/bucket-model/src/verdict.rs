@@ -10,7 +10,6 @@ use store::{BucketMover, Reader};
 use types::{ExtentId, Ino, ObjectId, VolumeId};
 
 use crate::cluster::{VOLUMES, bucket, content, key};
-use crate::locked;
 use crate::metadata::PausedClock;
 use crate::objects::{Objects, is_numbered};
 
@@ -44,7 +43,7 @@ pub(crate) fn live_extents(rows: &dyn Rows) -> anyhow::Result<Vec<ExtentRow>> {
 pub(crate) async fn points(objects: &Objects) -> anyhow::Result<Vec<Recovery>> {
     match Recovery::find(Arc::new(objects.clone()), &key()).await {
         Ok((points, 0)) => Ok(points),
-        Ok((points, _)) if locked(&objects.0).excused.iter().any(|name| name.starts_with("root/")) => {
+        Ok((points, _)) if objects.0.lock().excused.iter().any(|name| name.starts_with("root/")) => {
             Ok(points)
         }
         Err(RecoveryError::Empty) => Ok(Vec::new()),
@@ -95,14 +94,14 @@ pub(crate) async fn check_nothing_leaks(rows: &MemoryRows, objects: &Objects) ->
     let (mut known, bucket) =
         (look_up(rows, namespace::objects_from(ObjectId(0), u32::MAX))?, bucket(objects));
     let names: BTreeSet<String> = known.iter().map(|(id, _)| bucket.name(*id)).collect();
-    known.retain(|(id, _)| !locked(&objects.0).held.contains(&bucket.name(*id)));
+    known.retain(|(id, _)| !objects.0.lock().held.contains(&bucket.name(*id)));
     if let Some(blob) =
         known.iter().find(|(_, object)| object.volume != VolumeId(0) || object.state == ObjectState::Stored)
     {
         bail!("a blob is left: {blob:?}");
     }
     let is_known = |name: &&String| names.contains(*name) || !is_numbered(name);
-    if let Some(name) = locked(&objects.0).objects.keys().find(|name| !is_known(name)) {
+    if let Some(name) = objects.0.lock().objects.keys().find(|name| !is_known(name)) {
         bail!("object {name} has leaked");
     }
     let points = points(objects).await?;

@@ -11,7 +11,7 @@ use status::bucket::BucketState;
 use super::{EXTENT, Timeline, World};
 use crate::cluster::{SETTINGS, VOLUMES, content};
 use crate::objects::Objects;
-use crate::{locked, verdict};
+use crate::verdict;
 
 /// Without faults, the bucket sync gets this long for anything that it has to do.
 pub(super) const PATIENCE: Duration = Duration::from_secs(300);
@@ -22,7 +22,7 @@ impl World {
     }
 
     pub(super) fn check_names(&self) -> anyhow::Result<()> {
-        match &locked(&self.objects.0).reused {
+        match &self.objects.0.lock().reused {
             Some(name) => bail!("two contents were written to {name}"),
             None => Ok(()),
         }
@@ -127,7 +127,7 @@ impl World {
         (0..VOLUMES.len()).try_for_each(|volume| self.empty(volume))?;
         self.delete_snapshots(0)?;
         self.await_no_garbage().await?;
-        if !std::mem::take(&mut locked(&self.objects.0).held).is_empty() {
+        if !std::mem::take(&mut self.objects.0.lock().held).is_empty() {
             self.await_no_garbage().await.context("after the holds have ended")?;
         }
         self.check().await

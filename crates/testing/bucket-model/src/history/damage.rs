@@ -12,7 +12,7 @@ use super::checks::PATIENCE;
 use super::{EXTENT, World};
 use crate::cluster::{SETTINGS, VOLUMES, bucket};
 use crate::objects::{LATE_MAX, Quota, is_numbered};
-use crate::{locked, verdict};
+use crate::verdict;
 
 impl World {
     /// Waits for a recovery point, and for all late requests, which could bring an object back.
@@ -30,7 +30,7 @@ impl World {
 
     /// Deletes an object, or cuts it short.
     fn destroy(&mut self, name: &str) {
-        let store = &mut *locked(&self.objects.0);
+        let store = &mut *self.objects.0.lock();
         store.excused.insert(name.to_owned());
         if let Some(bytes) = store.objects.remove(name).filter(|_| self.random.percent(30)) {
             store.objects.insert(name.to_owned(), Arc::new(bytes[..bytes.len().min(4)].to_vec()));
@@ -43,12 +43,8 @@ impl World {
         match variant {
             1 => self.lose_blob().await,
             2 => {
-                let fixed: Vec<String> = locked(&self.objects.0)
-                    .objects
-                    .keys()
-                    .filter(|name| !is_numbered(name))
-                    .cloned()
-                    .collect();
+                let fixed: Vec<String> =
+                    self.objects.0.lock().objects.keys().filter(|name| !is_numbered(name)).cloned().collect();
                 let name = &fixed[self.random.below(fixed.len() as u64) as usize];
                 self.lose_one(name).await.with_context(|| format!("after the loss of {name}"))
             }
@@ -82,7 +78,7 @@ impl World {
         self.destroy(name);
         self.objects.count("lost metadata", 1);
         let objects = self.objects.frozen();
-        locked(&objects.0).excused.retain(|name| !is_numbered(name));
+        objects.0.lock().excused.retain(|name| !is_numbered(name));
         ensure!(self.check_newest(&objects).await?, "the newest recovery point is gone");
         self.perhaps_work().await?;
         for _ in 0..PATIENCE.as_secs() / SETTINGS.rpo.as_secs() {
@@ -94,7 +90,7 @@ impl World {
                 _ if is_numbered(name) => newest.root().objects().any(|object| self.name(object) == name),
                 _ => name.starts_with("root/"),
             };
-            if !is_needed || locked(&objects.0).objects.get(name).is_some_and(|bytes| bytes.len() > 4) {
+            if !is_needed || objects.0.lock().objects.get(name).is_some_and(|bytes| bytes.len() > 4) {
                 return Ok(());
             }
         }
@@ -137,7 +133,7 @@ impl World {
     pub(super) async fn hold_objects(&mut self) -> anyhow::Result<()> {
         let percent = self.random.pick(&[5, 50]);
         {
-            let store = &mut *locked(&self.objects.0);
+            let store = &mut *self.objects.0.lock();
             let mut names = store.objects.keys().filter(|name| is_numbered(name));
             store.held.extend(names.next().cloned());
             store.held.extend(names.filter(|_| self.random.percent(percent)).cloned());
@@ -159,7 +155,7 @@ impl World {
             self.pass(3 * SETTINGS.grace).await?;
         }
         {
-            let store = &mut *locked(&self.objects.0);
+            let store = &mut *self.objects.0.lock();
             let bytes = store.usage() + self.random.pick(&[0, 0, EXTENT as usize / 2]);
             store.quota = Some(Quota { bytes, is_strict: variant % 2 == 1, is_reached: false });
         }
@@ -173,7 +169,7 @@ impl World {
         }
         (1..VOLUMES.len()).try_for_each(|volume| self.empty(volume))?;
         let resumed = self.await_current().await;
-        let quota = locked(&self.objects.0).quota.take();
+        let quota = self.objects.0.lock().quota.take();
         resumed.with_context(|| format!("deletions make no room under {quota:?}"))
     }
 }

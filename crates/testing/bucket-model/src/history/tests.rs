@@ -19,7 +19,7 @@ use super::{World, new_disk};
 use crate::cluster::{SETTINGS, VOLUMES, bucket, content};
 use crate::metadata::Service;
 use crate::objects::Objects;
-use crate::{locked, verdict};
+use crate::verdict;
 
 /// Indexes of [`VOLUMES`].
 const MIRROR: usize = 0;
@@ -30,7 +30,7 @@ fn with_world(test: impl AsyncFnOnce(&mut World) -> anyhow::Result<()>) -> anyho
     let _turn = crate::tests::with_bug(None);
     tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
         let mut world = World::new(1).await?;
-        locked(&world.objects.0).fault_percent = Some(0);
+        world.objects.0.lock().fault_percent = Some(0);
         world.settle().await?;
         test(&mut world).await
     })
@@ -85,7 +85,7 @@ async fn restore_after_offload(world: &mut World, meanwhile: fn(&mut [u8])) -> a
 }
 
 fn change_blobs(world: &World, change: fn(&mut [u8])) -> anyhow::Result<()> {
-    let objects = &mut locked(&world.objects.0).objects;
+    let objects = &mut world.objects.0.lock().objects;
     let blobs: Vec<_> = objects.values_mut().filter(|bytes| bytes.starts_with(b"HFBLOB")).collect();
     ensure!(!blobs.is_empty(), "the bucket has no blob");
     blobs.into_iter().for_each(|bytes| change(Arc::make_mut(bytes).as_mut_slice()));
@@ -142,7 +142,7 @@ fn a_mirrored_clone_uploads_only_what_it_shares() -> anyhow::Result<()> {
             world.set_tier(MIRROR, first_tier, None).await?;
             world.settle().await?;
             // The uploads of a mirrored source are still waiting when it becomes local.
-            locked(&world.objects.0).away_until = Instant::now() + SETTINGS.grace;
+            world.objects.0.lock().away_until = Instant::now() + SETTINGS.grace;
             world.fill(MIRROR).await?;
             let shared: Vec<_> = verdict::live_extents(&world.rows())?.iter().map(|row| row.id).collect();
             world.take_snapshot(MIRROR)?;
@@ -162,7 +162,7 @@ fn a_mirrored_clone_uploads_only_what_it_shares() -> anyhow::Result<()> {
                 match event {
                     "a change of the leader" => world.change_leader().await?,
                     "the loss of all blobs" => {
-                        locked(&world.objects.0).objects.retain(|_, bytes| !bytes.starts_with(b"HFBLOB"))
+                        world.objects.0.lock().objects.retain(|_, bytes| !bytes.starts_with(b"HFBLOB"))
                     }
                     _ => {}
                 }
@@ -207,7 +207,7 @@ fn an_upload_to_the_wrong_prefix_leaves_the_data_on_the_disks() -> anyhow::Resul
         let right = world.leader.driver.offload().mover.replace(wrong);
         world.fill(S3_ONLY).await?;
         world.settle().await?;
-        ensure!(!locked(&elsewhere.0).objects.is_empty(), "nothing was uploaded");
+        ensure!(!elsewhere.0.lock().objects.is_empty(), "nothing was uploaded");
         world.expect(S3_ONLY, "only on the disk", |row| row.blob.is_none()).await?;
         world.leader.driver.offload().mover = right;
         world.settle().await?;
@@ -239,7 +239,7 @@ fn a_stream_is_cached_only_when_it_is_repeated() -> anyhow::Result<()> {
 fn a_leader_that_starts_during_an_outage_lets_writers_wait() -> anyhow::Result<()> {
     with_world(async |world| {
         ensure!(!world.leader.driver.is_offloading(), "nothing waits for its upload");
-        locked(&world.objects.0).away_until = Instant::now() + Duration::from_secs(3_600);
+        world.objects.0.lock().away_until = Instant::now() + Duration::from_secs(3_600);
         world.fill(S3_ONLY).await?;
         world.change_leader().await?;
         world.settle().await?;

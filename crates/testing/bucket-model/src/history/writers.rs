@@ -22,7 +22,7 @@ use super::{Disk, Start, World, new_disk};
 use crate::cluster::{SETTINGS, key};
 use crate::metadata::Service;
 use crate::objects::LATE_MAX;
-use crate::{locked, verdict};
+use crate::verdict;
 
 /// An episode goes back to a state of the metadata only if it is younger than this. The rest of the grace period is for late requests.
 const RETURN_WITHIN: Duration = Duration::from_secs(SETTINGS.grace.as_secs() * 3 / 4);
@@ -37,7 +37,7 @@ impl World {
 
     /// Stops another installation for good. Its requests may still arrive.
     fn end(&mut self, other: World) {
-        self.objects.count("compactions", locked(&other.service.elect().state).compactions);
+        self.objects.count("compactions", other.service.elect().state.lock().compactions);
         self.ended.extend(other.ended);
         self.ended.push((other.states, other.lost));
     }
@@ -101,7 +101,7 @@ impl World {
 
     /// Gives the prefix to a rebuild, and repeats the requests that fail.
     async fn hand_over(&self, to: &Start) -> anyhow::Result<()> {
-        let (generation, began) = (namespace::generation(&locked(&to.service.state).rows)?.0, Instant::now());
+        let (generation, began) = (namespace::generation(&to.service.state.lock().rows)?.0, Instant::now());
         loop {
             let taken = async {
                 let (points, _) = Recovery::find(Arc::new(self.objects.clone()), &key()).await?;
@@ -162,12 +162,12 @@ impl World {
 
     /// Starts a copy of the data directory, or a clone of the machine, at once or later.
     pub(super) async fn start_copy(&mut self, variant: u64) -> anyhow::Result<()> {
-        let faults = locked(&self.objects.0).fault_percent;
+        let faults = self.objects.0.lock().fault_percent;
         let is_settled = variant == 0 || self.random.percent(50);
         if is_settled {
             self.await_current().await?;
             self.pass(SETTINGS.rpo * 2).await?;
-            locked(&self.objects.0).fault_percent = faults;
+            self.objects.0.lock().fault_percent = faults;
         }
         let place = if variant % 2 == 1 { self.place } else { self.random.draw() };
         let (service, disk, lost) = (self.service.duplicate(), self.duplicate_disk(), self.lost.clone());
@@ -218,7 +218,7 @@ impl World {
     /// Rebuilds beside the running installation, which must yield. It may then take the prefix back.
     pub(super) async fn rebuild_beside(&mut self, variant: u64) -> anyhow::Result<()> {
         // The command reads a recent root, and takes the prefix within seconds.
-        locked(&self.objects.0).away_until = Instant::now();
+        self.objects.0.lock().away_until = Instant::now();
         let Some(start) = self.rebuild().await? else { return Ok(()) };
         let began = Instant::now();
         self.hand_over(&start).await?;
