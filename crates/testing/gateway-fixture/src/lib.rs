@@ -10,8 +10,8 @@ mod hung;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arena::{Arena, Owner};
@@ -25,6 +25,7 @@ pub use namespace::Lease;
 use namespace::{
     Answer, Command, Cred, Entry, Envelope, GATEWAY_INCARNATION, MemoryRows, PlacementChange, Query, Reply,
 };
+use parking_lot::Mutex;
 use shared_mount::SharedMount;
 use types::{Consistency, Ino, PathPolicy, VolumeId};
 use vfs::Vfs;
@@ -213,7 +214,7 @@ struct Service(Mutex<MemoryRows>, Arc<Scans>);
 
 impl Service {
     fn apply(&self, envelope: Envelope) -> Reply {
-        let mut rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.0.lock();
         let entry = Entry { time: SystemClock::new().now(), commands: vec![envelope] };
         let (batch, mut replies) = namespace::apply(&*rows, &entry).expect("sound rows");
         rows.commit(&batch);
@@ -227,7 +228,7 @@ impl MetaService for Service {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
-        let rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.0.lock();
         let answer = namespace::query(&*rows, &query).expect("sound rows");
         let (Query::ReadDir { attrs: false, .. }, Answer::Entries(entries)) = (&query, &answer) else {
             return after_yield(answer);
