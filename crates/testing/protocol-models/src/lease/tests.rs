@@ -1,8 +1,8 @@
 //! Every state of small scopes, and every planted bug.
 
 use std::collections::BTreeSet;
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use planted_bugs::Bug;
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -30,7 +30,7 @@ const PAUSE: Faults = Faults { pauses: 1, ..NONE };
 
 /// Explores every state of each of the scripts with these faults.
 fn all_hold(faults: Faults, all: &[Scripts]) {
-    let _unplanted = PLANTING.read().unwrap_or_else(PoisonError::into_inner);
+    let _unplanted = PLANTING.read();
     for scripts in all.iter().copied() {
         let scope = Scope { scripts, faults };
         let checker = Protocol(scope).checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
@@ -81,7 +81,7 @@ const SHOWN: &[(Bug, Scripts, Faults, &str)] = &[
 
 #[test]
 fn each_planted_bug_shows() {
-    let _alone = PLANTING.write().unwrap_or_else(PoisonError::into_inner);
+    let _alone = PLANTING.write();
     for bug in Bug::ALL.into_iter().filter(|bug| bug.is_in_lease_protocol()) {
         assert!(SHOWN.iter().any(|shown| shown.0 == bug), "{bug:?} has no scope");
     }
