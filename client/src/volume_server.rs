@@ -10,7 +10,7 @@ use fuse_mount::{MountMethod, MountPoint, NewMount};
 use tokio::runtime::Handle;
 use tokio::sync::RwLockReadGuard;
 use types::VolumeId;
-use volume_api::{Answer, Handler, Kind, Refusal, Request};
+use volume_api::{Answer, ErrorCode, Handler, Refusal, Request};
 use volumes::{Busy, SOCKET, failed};
 
 use crate::mounted::Mounted;
@@ -70,7 +70,7 @@ impl<E: Engine> VolumeHandler<E> {
         let guard = self.engine.mounts().await;
         let guard = guard.ok_or_else(|| {
             Refusal::new(
-                Kind::Later,
+                ErrorCode::Later,
                 "the engine is shutting down; try again when the next engine has started",
             )
         })?;
@@ -79,7 +79,10 @@ impl<E: Engine> VolumeHandler<E> {
             Request::Attach { volume, dir, dev, mount }
             | Request::AttachShared { volume, dir, dev, mount } => {
                 let device = device.ok_or_else(|| {
-                    Refusal::new(Kind::Invalid, "the attach request did not include a FUSE file descriptor")
+                    Refusal::new(
+                        ErrorCode::Invalid,
+                        "the attach request did not include a FUSE file descriptor",
+                    )
                 })?;
                 let place = MountPoint { dir, way: MountMethod::Privileged, dev, id: mount };
                 attach(guard, VolumeId(volume), place, device, is_shared).await
@@ -89,7 +92,7 @@ impl<E: Engine> VolumeHandler<E> {
                     keys.0.iter().map(|(version, key)| (version.as_str(), key.as_str())),
                 );
                 let master = master.map_err(|error| {
-                    Refusal::new(Kind::Invalid, format!("the volume's Secret is invalid: {error}"))
+                    Refusal::new(ErrorCode::Invalid, format!("the volume's Secret is invalid: {error}"))
                 })?;
                 guard.offer_keys(VolumeId(volume), master);
                 Ok(Answer::Done)
@@ -113,7 +116,9 @@ impl<E: Engine> VolumeHandler<E> {
                 if let Some(Answer::Volume(volume)) = &mut done {
                     volume.is_fenced = guard.of(VolumeId(volume.id)).is_some_and(|one| one.mount.is_over());
                 }
-                done.ok_or_else(|| Refusal::new(Kind::Invalid, "this engine does not support the request"))
+                done.ok_or_else(|| {
+                    Refusal::new(ErrorCode::Invalid, "this engine does not support the request")
+                })
             }
         }
     }
@@ -126,7 +131,7 @@ async fn read_in_time<T>(read: impl Future<Output = Result<T, Refusal>>) -> Resu
              that this node can reach them",
             READ_WITHIN.as_secs()
         );
-        Err(Refusal::new(Kind::Later, why))
+        Err(Refusal::new(ErrorCode::Later, why))
     })
 }
 
@@ -156,9 +161,9 @@ async fn attach(
     let name = String::from_utf8_lossy(&info.name).into_owned();
     match mounts.attach(volume, &name, begun).await {
         Ok(()) => Ok(Answer::Done),
-        Err(error) if error.is::<MountedElsewhere>() => Err(Refusal::new(Kind::InUse, error)),
+        Err(error) if error.is::<MountedElsewhere>() => Err(Refusal::new(ErrorCode::InUse, error)),
         Err(error) if matches!(error.downcast_ref(), Some(crate::StartError::Locked { .. })) => {
-            Err(Refusal::new(Kind::Invalid, format!("{error:#}")))
+            Err(Refusal::new(ErrorCode::Invalid, format!("{error:#}")))
         }
         Err(error) => Err(failed(error)),
     }
@@ -192,7 +197,7 @@ async fn flush(guard: MountsGuard<'_>, volume: VolumeId) -> Result<Answer, Refus
         one.name
     );
     tracing::warn!("{why}");
-    Err(Refusal::new(Kind::Later, why))
+    Err(Refusal::new(ErrorCode::Later, why))
 }
 
 /// Waits until an unmounted volume's buffered writes are flushed and its session is closed.
@@ -219,18 +224,18 @@ async fn released(mounts: &Mounts, one: &Mounted, limit: Duration) -> Result<(),
         );
         // Kubelet creates no event for a failed unstage.
         tracing::warn!("{why}");
-        return Err(Refusal::new(Kind::InUse, why));
+        return Err(Refusal::new(ErrorCode::InUse, why));
     }
     tokio::time::timeout(limit, mounts.gone(one.number)).await.map_err(|_| {
         let why = format!(
             "volume {} is unmounted, but this node has not yet flushed and closed it; check the status of the cluster",
             one.name
         );
-        Refusal::new(Kind::Later, why)
+        Refusal::new(ErrorCode::Later, why)
     })
 }
 
 fn in_use(one: &Mounted) -> Refusal {
     let why = format!("volume {} is mounted on {}; unmount it first", one.name, one.mount.dir().display());
-    Refusal::new(Kind::InUse, why)
+    Refusal::new(ErrorCode::InUse, why)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tonic::Status;
 use uuid::Uuid;
-use volume_api::{Answer, AskError, Client, Kind, Request, Volume};
+use volume_api::{Answer, AskError, Client, ErrorCode, Request, Volume};
 
 use crate::handle::Handle;
 
@@ -98,13 +98,13 @@ pub fn status(error: AskError) -> Status {
         }
     };
     let code = match refusal.kind {
-        Kind::NotFound => tonic::Code::NotFound,
-        Kind::Exists => tonic::Code::AlreadyExists,
-        Kind::InUse => tonic::Code::FailedPrecondition,
-        Kind::Invalid => tonic::Code::InvalidArgument,
-        Kind::Full => tonic::Code::ResourceExhausted,
-        Kind::Later => tonic::Code::Unavailable,
-        Kind::Failed => tonic::Code::Internal,
+        ErrorCode::NotFound => tonic::Code::NotFound,
+        ErrorCode::Exists => tonic::Code::AlreadyExists,
+        ErrorCode::InUse => tonic::Code::FailedPrecondition,
+        ErrorCode::Invalid => tonic::Code::InvalidArgument,
+        ErrorCode::Full => tonic::Code::ResourceExhausted,
+        ErrorCode::Later => tonic::Code::Unavailable,
+        ErrorCode::Failed => tonic::Code::Internal,
     };
     Status::new(code, refusal.why)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use types::VolumeOptions;
-use volume_api::{Answer, Handler, Kind, Refusal, Request, Snapshot, Volume};
+use volume_api::{Answer, ErrorCode, Handler, Refusal, Request, Snapshot, Volume};
 
 use crate::engine::Engine;
 use crate::handle::Handle;
@@ -104,7 +104,7 @@ fn ends(device: &OwnedFd) -> bool {
 }
 
 fn known(volumes: &mut BTreeMap<u32, Volume>, id: u32) -> Result<&mut Volume, Refusal> {
-    volumes.get_mut(&id).ok_or_else(|| Refusal::new(Kind::NotFound, format!("there is no volume {id}")))
+    volumes.get_mut(&id).ok_or_else(|| Refusal::new(ErrorCode::NotFound, format!("there is no volume {id}")))
 }
 
 fn take_snapshot(
@@ -117,7 +117,7 @@ fn take_snapshot(
         return Ok((*same).clone());
     }
     if earlier.len() >= SNAPSHOTS_MAX {
-        return Err(Refusal::new(Kind::Full, "it has too many snapshots"));
+        return Err(Refusal::new(ErrorCode::Full, "it has too many snapshots"));
     }
     let (volume, number) = (of.id, earlier.last().map_or(1, |last| last.number + 1));
     let (name, created) = (name.to_owned(), 7_000_000_005);
@@ -140,11 +140,14 @@ impl Handler for Fake {
         match request {
             Request::Cluster => return Ok(Answer::Cluster { id: CLUSTER.to_string() }),
             Request::Undelete { .. } | Request::Rollback { .. } => {
-                return Err(Refusal::new(Kind::Invalid, "only the operator sends this request"));
+                return Err(Refusal::new(ErrorCode::Invalid, "only the operator sends this request"));
             }
             Request::TakeSnapshot { name, volumes: ids } => {
                 if snapshots.values().any(|other| other.name == name && !ids.contains(&other.volume)) {
-                    return Err(Refusal::new(Kind::Exists, "another volume has a snapshot of this name"));
+                    return Err(Refusal::new(
+                        ErrorCode::Exists,
+                        "another volume has a snapshot of this name",
+                    ));
                 }
                 let taken = ids.iter().map(|id| take_snapshot(snapshots, &name, known(volumes, *id)?));
                 return Ok(Answer::Snapshots { snapshots: taken.collect::<Result<_, _>>()? });
@@ -176,7 +179,7 @@ impl Handler for Fake {
                 };
                 let there = volumes.values().find(|volume| volume.name == name);
                 if there.is_some_and(|there| there.bytes != bytes) {
-                    return Err(Refusal::new(Kind::Exists, "there is one of another size"));
+                    return Err(Refusal::new(ErrorCode::Exists, "there is one of another size"));
                 }
                 let volume = there.cloned().unwrap_or(made);
                 volumes.insert(volume.id, volume.clone());
@@ -184,7 +187,7 @@ impl Handler for Fake {
             }
             Request::Delete { volume } => {
                 if known(volumes, volume)?.dir.is_some() {
-                    return Err(Refusal::new(Kind::InUse, "it is mounted"));
+                    return Err(Refusal::new(ErrorCode::InUse, "it is mounted"));
                 }
                 volumes.remove(&volume);
             }
@@ -203,12 +206,13 @@ impl Handler for Fake {
             }
             Request::Attach { .. } | Request::AttachShared { .. } if *elsewhere > 0 => {
                 *elsewhere -= 1;
-                return Err(Refusal::new(Kind::InUse, "it is mounted on another node"));
+                return Err(Refusal::new(ErrorCode::InUse, "it is mounted on another node"));
             }
             Request::Attach { volume, dir, .. } | Request::AttachShared { volume, dir, .. } => {
-                let device = device.ok_or_else(|| Refusal::new(Kind::Invalid, "no device"))?;
+                let device = device.ok_or_else(|| Refusal::new(ErrorCode::Invalid, "no device"))?;
                 // What they agree on does not matter here: no request is answered.
-                fuse_mount::shake_hands(device.as_fd()).map_err(|error| Refusal::new(Kind::Failed, error))?;
+                fuse_mount::shake_hands(device.as_fd())
+                    .map_err(|error| Refusal::new(ErrorCode::Failed, error))?;
                 let served = known(volumes, volume)?;
                 (served.dir, served.is_fenced) = (Some(dir), false);
                 devices.insert(volume, device);
@@ -217,12 +221,14 @@ impl Handler for Fake {
             Request::Flush { .. } => return flush_refusal.clone().map_or(Ok(Answer::Done), Err),
             Request::Detach { volume } => {
                 if *checks_mounts && devices.get(&volume).is_some_and(|device| !ends(device)) {
-                    return Err(Refusal::new(Kind::InUse, "the mount is still in use"));
+                    return Err(Refusal::new(ErrorCode::InUse, "the mount is still in use"));
                 }
                 known(volumes, volume)?.dir = None;
                 devices.remove(&volume);
             }
-            Request::Fence { .. } => return Err(Refusal::new(Kind::Invalid, "there are no other nodes")),
+            Request::Fence { .. } => {
+                return Err(Refusal::new(ErrorCode::Invalid, "there are no other nodes"));
+            }
         }
         Ok(Answer::Done)
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use fuse_mount::{Row, is_dead, mount_of};
 use rustix::mount::MountAttrFlags;
 use tonic::Status;
-use volume_api::{Answer, AskError, Kind, Request};
+use volume_api::{Answer, AskError, ErrorCode, Request};
 
 use crate::access::Access;
 use crate::engine::{Engine, status};
@@ -187,7 +187,7 @@ pub fn flush(engine: &Engine, handle: Handle) -> Result<(), Status> {
     }
     match engine.client().ask_within(&Request::Flush { volume: handle.volume }, FLUSH_WITHIN) {
         // An engine of release 0.1 flushes when the volume is unstaged.
-        Err(AskError::Refused(refusal)) if refusal.kind == Kind::Invalid => Ok(()),
+        Err(AskError::Refused(refusal)) if refusal.kind == ErrorCode::Invalid => Ok(()),
         flushed => flushed.map(drop).map_err(status),
     }
 }

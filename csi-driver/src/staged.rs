@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fuse_mount::{MountError, MountMethod, Row, is_dead};
 use tonic::{Code, Status};
-use volume_api::{AskError, Kind, Request};
+use volume_api::{AskError, ErrorCode, Request};
 
 use crate::engine::{Engine, status};
 use crate::handle::Handle;
@@ -73,7 +73,7 @@ pub fn stage(
             Err(error) => {
                 mounted.place.give_up();
                 let is_elsewhere =
-                    matches!(&error, AskError::Refused(refusal) if refusal.kind == Kind::InUse);
+                    matches!(&error, AskError::Refused(refusal) if refusal.kind == ErrorCode::InUse);
                 if left == 0 || !is_elsewhere {
                     return Err(status(error));
                 }

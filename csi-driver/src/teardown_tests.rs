@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use tonic::Code;
-use volume_api::{Kind, Refusal};
+use volume_api::{ErrorCode, Refusal};
 
 use super::{Kubelet, can_mount, writer};
 use crate::fake::dir_of;
@@ -174,13 +174,13 @@ async fn a_pod_terminates_while_the_engine_is_stopped() {
 async fn a_pod_does_not_terminate_before_its_writes_are_durable() {
     let Some(used) = Used::start().await else { return };
     let refuse = |refusal| used.kubelet.fake.state().flush_refusal = refusal;
-    refuse(Some(Refusal::new(Kind::Later, "it has buffered writes")));
+    refuse(Some(Refusal::new(ErrorCode::Later, "it has buffered writes")));
     for _ in 0..2 {
         let refused = used.unpublish().await.expect_err("nothing is flushed");
         assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "it has buffered writes"));
     }
     refuse(None);
     used.unpublish().await.expect("flushed");
-    refuse(Some(Refusal::new(Kind::Invalid, "cannot read the request")));
+    refuse(Some(Refusal::new(ErrorCode::Invalid, "cannot read the request")));
     used.unpublish().await.expect("an engine of release 0.1 does not know the request");
 }

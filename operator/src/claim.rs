@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
 };
 use kube::{Api, ResourceExt};
-use volume_api::{Answer, Kind, Request};
+use volume_api::{Answer, ErrorCode, Request};
 
 use crate::api::get;
 use crate::metadata_client::{MetadataError, VolumeService};
@@ -61,7 +61,9 @@ pub async fn find(
     match service.request(&Request::Volume { volume: id }).await {
         Ok(Answer::Volume(volume)) => Ok(Bound { id, volume: volume.name, spec, csi }),
         Ok(_) => Err(MetadataError::unexpected().into()),
-        Err(error) if error.kind() == Some(Kind::NotFound) => Err(unusable("is bound to a deleted volume")),
+        Err(error) if error.kind() == Some(ErrorCode::NotFound) => {
+            Err(unusable("is bound to a deleted volume"))
+        }
         Err(error) => Err(error.into()),
     }
 }

@@ -1,6 +1,6 @@
 //! The handles by which resources refer to a volume, `v1.CLUSTER.VOLUME`, or to a snapshot, `s1.CLUSTER.VOLUME.NUMBER`.
 
-use volume_api::{Kind, Refusal};
+use volume_api::{ErrorCode, Refusal};
 
 /// The handle of a volume, or of its snapshot with this number.
 pub fn format(cluster: &str, volume: u32, snapshot: Option<u64>) -> String {
@@ -25,7 +25,7 @@ pub fn parse(cluster: &str, handle: &str) -> Result<(u32, Option<u64>), Refusal>
         Some(_) => format!("{handle} belongs to another cluster (this is {cluster})"),
         None => format!("invalid handle {handle:?}; use v1.CLUSTER.VOLUME or s1.CLUSTER.VOLUME.NUMBER"),
     };
-    Err(Refusal::new(Kind::Invalid, why))
+    Err(Refusal::new(ErrorCode::Invalid, why))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
 use uuid::Uuid;
-use volume_api::{Answer, Kind, Refusal, Request, Snapshot, Volume};
+use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot, Volume};
 
 use crate::api::MANAGER;
 use crate::cluster::Report;
@@ -67,7 +67,7 @@ impl MetadataError {
     }
 
     /// The kind of refusal, if the service answered.
-    pub fn kind(&self) -> Option<Kind> {
+    pub fn kind(&self) -> Option<ErrorCode> {
         match self {
             MetadataError::Refused(refusal) => Some(refusal.kind),
             MetadataError::Unavailable(_) => None,
@@ -76,7 +76,7 @@ impl MetadataError {
 
     /// Whether the same request may succeed without anyone's help, or may have taken effect.
     pub fn is_temporary(&self) -> bool {
-        matches!(self.kind(), None | Some(Kind::Later | Kind::Failed))
+        matches!(self.kind(), None | Some(ErrorCode::Later | ErrorCode::Failed))
     }
 
     /// The reason for a condition. The provisioner reads the kind of a refusal from it.
@@ -126,11 +126,11 @@ impl VolumeService for MetadataClient {
     async fn request(&self, request: &Request) -> Result<Answer, MetadataError> {
         let answer = self.send(request).await;
         // A leader of release 0.1 calls a request invalid that it does not know.
-        if answer.as_ref().is_err_and(|error| error.kind() == Some(Kind::Invalid))
+        if answer.as_ref().is_err_and(|error| error.kind() == Some(ErrorCode::Invalid))
             && self.feature_level().await? == 0
         {
             let why = "snapshots, clones and the trash need feature level 1; they become available when the upgrade has finished";
-            return Err(Refusal::new(Kind::Later, why).into());
+            return Err(Refusal::new(ErrorCode::Later, why).into());
         }
         answer
     }

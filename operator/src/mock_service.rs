@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard};
 
-use volume_api::{Answer, Kind, Refusal, Request, Snapshot};
+use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot};
 
 use crate::metadata_client::{MetadataError, VolumeService};
 
@@ -16,7 +16,7 @@ pub struct State {
     /// In the order of their volumes and numbers.
     pub snapshots: Vec<Snapshot>,
     /// How changes are refused, if they are.
-    pub refusal: Option<Kind>,
+    pub refusal: Option<ErrorCode>,
     changes: Vec<Request>,
 }
 

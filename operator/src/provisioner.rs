@@ -24,7 +24,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::runtime::Handle;
-use volume_api::{Answer, Handler, Kind, Refusal, Request, Settings};
+use volume_api::{Answer, ErrorCode, Handler, Refusal, Request, Settings};
 
 use crate::api::reason;
 use crate::cache::{Cache, list};
@@ -110,7 +110,7 @@ Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).a
                     None => self.list_snapshots(volume, name.as_deref(), after, most).await,
                 },
                 Request::Undelete { .. } | Request::Rollback { .. } => Err(Refusal::new(
-                    Kind::Invalid,
+                    ErrorCode::Invalid,
                     "the provisioner cannot recover or roll back volumes; set spec.volumeID or spec.rollbackTo of a Volume",
                 )),
                 Request::Attach { .. }
@@ -119,7 +119,7 @@ Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).a
 | Request::Keys { .. }
                 | Request::Detach { .. }
                 | Request::Fence { .. } => Err(Refusal::new(
-                    Kind::Invalid,
+                    ErrorCode::Invalid,
                     "the provisioner cannot attach, flush, detach or fence volumes; send this request to the \
                      client on the node",
                 )),
@@ -146,7 +146,7 @@ impl Provisioner {
         id.ok_or_else(|| {
             let why = all.iter().find_map(|cluster| cluster.status.as_ref()?.message.clone());
             let why = why.unwrap_or_else(|| format!("no Cluster exists in namespace {}", self.namespace));
-            Refusal::new(Kind::Later, format!("the cluster cannot create volumes yet: {why}"))
+            Refusal::new(ErrorCode::Later, format!("the cluster cannot create volumes yet: {why}"))
         })
     }
 
@@ -160,7 +160,7 @@ impl Provisioner {
             Ok(_) => true,
             Err(kube::Error::Api(status)) if status.code == 409 => false,
             Err(kube::Error::Api(status)) if status.code == 422 => {
-                return Err(Refusal::new(Kind::Invalid, status.message));
+                return Err(Refusal::new(ErrorCode::Invalid, status.message));
             }
             Err(error) => return Err(api_failure(error)),
         };
@@ -174,7 +174,10 @@ impl Provisioner {
         };
         let volume = self.wait(name, is_final).await?;
         let Some(volume) = volume else {
-            return Err(Refusal::new(Kind::Later, format!("Volume {name} was deleted during provisioning")));
+            return Err(Refusal::new(
+                ErrorCode::Later,
+                format!("Volume {name} was deleted during provisioning"),
+            ));
         };
         if let Some(refusal) = refused(&volume)
             .filter(|_| volume.status.as_ref().is_some_and(|status| status.volume_id.is_none()))
@@ -191,7 +194,7 @@ impl Provisioner {
             let why = format!(
                 "Volume {name} already exists with other content; delete the claim and create it again"
             );
-            return Err(Refusal::new(Kind::Exists, why));
+            return Err(Refusal::new(ErrorCode::Exists, why));
         }
         if volume.spec.capacity.bytes() != Some(bytes) || volume.spec.options() != spec.options() {
             let why = format!(
@@ -199,7 +202,7 @@ impl Provisioner {
                  requested {})",
                 volume.spec.capacity, spec.capacity
             );
-            return Err(Refusal::new(Kind::Exists, why));
+            return Err(Refusal::new(ErrorCode::Exists, why));
         }
         Ok(Answer::Volume(api_volume(&volume)?))
     }
@@ -301,7 +304,7 @@ impl Provisioner {
                         .to_owned()
                 });
                 Err(Refusal::new(
-                    Kind::Later,
+                    ErrorCode::Later,
                     format!("timed out waiting for {} {name}: {why}", K::kind(&())),
                 ))
             }
@@ -340,7 +343,8 @@ fn refused(volume: &Volume) -> Option<Refusal> {
 /// The permanent error in the condition of the type `aspect`.
 fn refusal_in(conditions: &[Condition], aspect: &str) -> Option<Refusal> {
     let failed = conditions.iter().find(|one| one.r#type == aspect && one.status == "False")?;
-    let kinds = [Kind::Invalid, Kind::Exists, Kind::InUse, Kind::Full, Kind::NotFound];
+    let kinds =
+        [ErrorCode::Invalid, ErrorCode::Exists, ErrorCode::InUse, ErrorCode::Full, ErrorCode::NotFound];
     let kind = kinds.into_iter().find(|kind| format!("{kind:?}") == failed.reason)?;
     Some(Refusal::new(kind, &failed.message))
 }
@@ -364,23 +368,23 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
             is_fenced: false,
             consistency: status.and_then(|status| status.consistency.clone()),
         }),
-        None => Err(Refusal::new(Kind::Later, format!("Volume {name} has not been provisioned yet"))),
+        None => Err(Refusal::new(ErrorCode::Later, format!("Volume {name} has not been provisioned yet"))),
     }
 }
 
 fn outdated() -> Refusal {
     let why = "the installed Volume CRD is outdated; run: kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml";
-    Refusal::new(Kind::Later, why)
+    Refusal::new(ErrorCode::Later, why)
 }
 
 fn missing(number: u32) -> Refusal {
-    Refusal::new(Kind::NotFound, format!("volume {number} does not exist"))
+    Refusal::new(ErrorCode::NotFound, format!("volume {number} does not exist"))
 }
 
 /// Parses Kubernetes access mode names.
 fn modes(names: &[String]) -> Result<Vec<AccessMode>, Refusal> {
     serde_json::from_value(json!(names))
-        .map_err(|error| Refusal::new(Kind::Invalid, format!("unsupported access mode: {error}")))
+        .map_err(|error| Refusal::new(ErrorCode::Invalid, format!("unsupported access mode: {error}")))
 }
 
 /// A retryable error: the API server is unreachable or rejected the request.
@@ -389,7 +393,7 @@ fn api_failure(error: kube::Error) -> Refusal {
 }
 
 fn unavailable(why: impl std::fmt::Display) -> Refusal {
-    Refusal::new(Kind::Later, format!("Kubernetes API request failed: {why}"))
+    Refusal::new(ErrorCode::Later, format!("Kubernetes API request failed: {why}"))
 }
 
 /// Maps a volume name to a valid resource name. Volume names allow `_`, uppercase letters and a leading or trailing
@@ -417,7 +421,7 @@ mod tests {
     use super::{is_of_claim, modes, quantity, refused, resource_name};
     use k8s_api::{AccessMode, Volume, VolumeSpec};
     use serde_json::json;
-    use volume_api::Kind;
+    use volume_api::ErrorCode;
 
     #[test]
     fn sizes_are_written_as_people_write_them() {
@@ -433,7 +437,7 @@ mod tests {
     fn access_modes_are_known_by_their_names() {
         let of = |name: &str| modes(&[name.to_owned()]);
         assert_eq!(of("ReadWriteMany").expect("known"), [AccessMode::ReadWriteMany]);
-        assert_eq!(of("ReadWriteAll").expect_err("refused").kind, Kind::Invalid);
+        assert_eq!(of("ReadWriteAll").expect_err("refused").kind, ErrorCode::Invalid);
     }
 
     #[test]
@@ -470,7 +474,7 @@ mod tests {
             }))
             .expect("a volume")
         };
-        assert_eq!(refused(&volume(2, "Invalid")).expect("refused").kind, Kind::Invalid);
+        assert_eq!(refused(&volume(2, "Invalid")).expect("refused").kind, ErrorCode::Invalid);
         assert!(refused(&volume(1, "Invalid")).is_none());
         assert!(refused(&volume(2, "Waiting")).is_none());
     }

@@ -10,7 +10,7 @@ use kube::api::{Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use volume_api::{Kind, Refusal, Request};
+use volume_api::{ErrorCode, Refusal, Request};
 
 use crate::api::{ApiError, delete, get, holds, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
@@ -174,7 +174,8 @@ fn status(snapshot: &Snapshot, done: &Result<Members, MetadataError>, cluster: &
         }
         Ok(None) => {
             status.phase = SnapshotPhase::Missing;
-            let missing = Refusal::new(Kind::NotFound, "the snapshot does not exist; delete this resource");
+            let missing =
+                Refusal::new(ErrorCode::NotFound, "the snapshot does not exist; delete this resource");
             Some((format!("{:?}", missing.kind), missing.why))
         }
         Err(error) => {

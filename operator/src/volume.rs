@@ -18,7 +18,7 @@ use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use types::{ByteSize, Consistency, Redundancy, VolumeOptions, copies};
-use volume_api::{Answer, Kind, Refusal, Request};
+use volume_api::{Answer, ErrorCode, Refusal, Request};
 
 use crate::api::{ApiError, get, reason, set, set_ready, set_status};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService};
@@ -133,7 +133,7 @@ async fn provision(
     service: &MetadataClient,
     operator: &Operator,
 ) -> Result<volume_api::Volume, MetadataError> {
-    let invalid = |why: String| MetadataError::Refused(Refusal::new(Kind::Invalid, why));
+    let invalid = |why: String| MetadataError::Refused(Refusal::new(ErrorCode::Invalid, why));
     let wanted = volume.spec.capacity.bytes();
     let bytes = wanted.ok_or_else(|| {
         invalid(format!(
@@ -184,7 +184,7 @@ async fn create(
     let request = Request::Create { name: name.clone(), bytes, options, claim, access_modes, partition };
     match service.send(&request).await {
         // A volume with this name outlived its resource, so adopt it.
-        Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::Exists => {
+        Err(MetadataError::Refused(refusal)) if refusal.kind == ErrorCode::Exists => {
             Ok(find(service, &name).await?.ok_or(refusal)?)
         }
         made => volume_in(made?),
@@ -199,7 +199,7 @@ async fn adopt(
     operator: &Operator,
 ) -> Result<volume_api::Volume, MetadataError> {
     let found = service.send(&Request::Volume { volume: id }).await;
-    let is_missing = found.as_ref().is_err_and(|error| error.kind() == Some(Kind::NotFound));
+    let is_missing = found.as_ref().is_err_and(|error| error.kind() == Some(ErrorCode::NotFound));
     if !is_missing || !is_new(volume) || service.feature_level().await? == 0 {
         return volume_in(found?);
     }
@@ -220,7 +220,7 @@ fn is_new(volume: &Volume) -> bool {
 fn require_level(level: u32) -> Result<(), Refusal> {
     let why = "cannot create a volume with these options yet: the cluster is at feature level 0; the \
                volume will be created when the upgrade has finished";
-    if level >= 1 { Ok(()) } else { Err(Refusal::new(Kind::Later, why)) }
+    if level >= 1 { Ok(()) } else { Err(Refusal::new(ErrorCode::Later, why)) }
 }
 
 /// The default number of copies in the cluster with this ID. While it is unknown no volume can be created, because the
@@ -360,15 +360,17 @@ fn record_source(status: &mut VolumeStatus, volume: &Volume) {
     }
 }
 
-fn next_action(kind: Kind) -> Option<&'static str> {
+fn next_action(kind: ErrorCode) -> Option<&'static str> {
     match kind {
-        Kind::InUse => Some("delete the pods that mount this volume, or end its replication"),
-        Kind::Invalid => Some("correct the problem in the message and create a new Volume"),
-        Kind::NotFound => Some(
+        ErrorCode::InUse => Some("delete the pods that mount this volume, or end its replication"),
+        ErrorCode::Invalid => Some("correct the problem in the message and create a new Volume"),
+        ErrorCode::NotFound => Some(
             "delete this resource, and create it again without spec.volumeID or with another spec.source",
         ),
-        Kind::Full => Some("add nodes or disks, or create a new Volume with a lower redundancy or capacity"),
-        Kind::Exists | Kind::Later | Kind::Failed => None,
+        ErrorCode::Full => {
+            Some("add nodes or disks, or create a new Volume with a lower redundancy or capacity")
+        }
+        ErrorCode::Exists | ErrorCode::Later | ErrorCode::Failed => None,
     }
 }
 
@@ -379,7 +381,7 @@ mod tests {
     use crate::mock_api::MockApi;
     use k8s_api::{Volume, VolumePhase};
     use serde_json::json;
-    use volume_api::{Kind, Refusal};
+    use volume_api::{ErrorCode, Refusal};
 
     fn actual() -> volume_api::Volume {
         let (name, bytes) = ("a".to_owned(), 10 << 30);
@@ -459,7 +461,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_its_kind() {
-        let refused = Err(MetadataError::Refused(Refusal::new(Kind::Invalid, "3 copies need 3 nodes")));
+        let refused = Err(MetadataError::Refused(Refusal::new(ErrorCode::Invalid, "3 copies need 3 nodes")));
         let status = status(&Volume::default(), &refused, None, None);
         assert_eq!((status.phase, status.conditions[0].reason.as_str()), (VolumePhase::Pending, "Invalid"));
         assert_eq!(status.message.as_deref(), Some("3 copies need 3 nodes"));
@@ -492,7 +494,7 @@ mod tests {
 
     #[test]
     fn a_consistency_waits_for_feature_level_1() {
-        assert_eq!(require_level(0).map_err(|refusal| refusal.kind), Err(Kind::Later));
+        assert_eq!(require_level(0).map_err(|refusal| refusal.kind), Err(ErrorCode::Later));
         assert_eq!(require_level(1), Ok(()));
     }
 }

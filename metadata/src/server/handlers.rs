@@ -18,7 +18,7 @@ use remote::{Metadata, node_number};
 use rpc::{BoxFuture, Rejection};
 use tokio::runtime::Handle;
 use types::{ExtentId, VolumeId};
-use volume_api::{Answer, Handler, Kind, Refusal, Request};
+use volume_api::{Answer, ErrorCode, Handler, Refusal, Request};
 use volumes::{Busy, SOCKET, Volumes, failed};
 
 use crate::{Caller, FenceError, Fencing, MetaRpcService, Role};
@@ -68,7 +68,7 @@ impl VolumeHandler {
         match self.runtime.block_on(fencing.fence(VolumeId(volume), number)) {
             Ok(()) => Ok(Answer::Done),
             Err(error @ FenceError::Heard(_)) => {
-                Err(Refusal::new(Kind::InUse, format!("cannot fence {node}: {error}")))
+                Err(Refusal::new(ErrorCode::InUse, format!("cannot fence {node}: {error}")))
             }
             Err(error) => Err(failed(error)),
         }
@@ -79,8 +79,8 @@ impl Handler for VolumeHandler {
     fn handle(&self, request: Request, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
         let _turn = self.busy.take(&request)?;
         let leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let LeaderServices { service, driver, fencing } =
-            leading.ok_or_else(|| Refusal::new(Kind::Later, "this metadata replica is not the leader"))?;
+        let LeaderServices { service, driver, fencing } = leading
+            .ok_or_else(|| Refusal::new(ErrorCode::Later, "this metadata replica is not the leader"))?;
         if let Request::Fence { volume, node } = &request {
             return self.fence(*volume, node, &fencing);
         }
@@ -90,7 +90,7 @@ impl Handler for VolumeHandler {
         let done = self.runtime.block_on(volumes.handle(&request))?;
         done.ok_or_else(|| {
             Refusal::new(
-                Kind::Invalid,
+                ErrorCode::Invalid,
                 "the metadata server does not mount volumes; send the request to `holdfast up` on the node",
             )
         })
@@ -130,10 +130,13 @@ impl Metadata for RpcHandlers {
         // It waits for the metadata service on a thread that may block.
         let done = tokio::task::spawn_blocking(move || match serde_json::from_slice(&document) {
             Ok(request) => volume_handler.handle(request, None).unwrap_or_else(Answer::Refused),
-            Err(error) => Answer::Refused(Refusal::new(Kind::Invalid, format!("invalid request: {error}"))),
+            Err(error) => {
+                Answer::Refused(Refusal::new(ErrorCode::Invalid, format!("invalid request: {error}")))
+            }
         });
         Box::pin(async move {
-            let answer = done.await.unwrap_or_else(|error| Answer::Refused(Refusal::new(Kind::Later, error)));
+            let answer =
+                done.await.unwrap_or_else(|error| Answer::Refused(Refusal::new(ErrorCode::Later, error)));
             serde_json::to_vec(&answer).expect("a response serializes to JSON")
         })
     }

@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::{Api, ResourceExt};
-use volume_api::{Kind, Request};
+use volume_api::{ErrorCode, Request};
 
 use super::pods::{self, SkipReason};
 use super::{INTERVAL, is_still_lost, taint};
@@ -167,7 +167,7 @@ impl Rounds {
     ) -> Result<bool, MetadataError> {
         for volume in volumes {
             match service.send(&Request::Fence { volume, node: node.to_owned() }).await {
-                Err(MetadataError::Refused(refusal)) if refusal.kind == Kind::InUse => {
+                Err(MetadataError::Refused(refusal)) if refusal.kind == ErrorCode::InUse => {
                     if self.reported.insert(node.to_owned()) {
                         tracing::warn!(node, %refusal, "skipping pod failover: the node stopped renewing its Lease, but its mounts are still active");
                     }

@@ -7,7 +7,7 @@ use k8s_api::{Volume, VolumeSpec};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use volume_api::{Answer, Kind, Refusal};
+use volume_api::{Answer, ErrorCode, Refusal};
 
 use super::{Provisioner, Reconciled, api_failure, quantity, unavailable};
 use crate::handle;
@@ -37,7 +37,7 @@ impl Provisioner {
         match self.references.find(&self.persistent_volumes, &handle).await.map_err(unavailable)? {
             None => Ok(()),
             Some(other) => Err(Refusal::new(
-                Kind::InUse,
+                ErrorCode::InUse,
                 format!("PersistentVolume {other} uses the same volume; delete that PersistentVolume first"),
             )),
         }
@@ -59,7 +59,7 @@ impl Provisioner {
                         "cannot delete volume {number}: it has no Volume, and the Volume {name} belongs to other \
                          data; create a Volume with spec.volumeID {number}"
                     );
-                    return Err(Refusal::new(Kind::Later, why));
+                    return Err(Refusal::new(ErrorCode::Later, why));
                 }
             }
             made => drop(made.map_err(api_failure)?),
@@ -86,7 +86,7 @@ impl Provisioner {
         let Some(resource) = self.wait(name, is_final).await? else { return Ok(()) };
         Err(resource.refusal().filter(|_| resource.is_erasing()).unwrap_or_else(|| {
             let why = format!("the deletion of {} {name} was withdrawn; its events say why", K::kind(&()));
-            Refusal::new(Kind::Later, why)
+            Refusal::new(ErrorCode::Later, why)
         }))
     }
 
@@ -104,7 +104,7 @@ impl Provisioner {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use volume_api::Kind;
+    use volume_api::ErrorCode;
 
     use super::Provisioner;
     use crate::mock_api::MockApi;
@@ -140,9 +140,9 @@ mod tests {
             api.reply(&format!("PATCH {resource}/a"), refused("a"));
         }
         let set_and_removed = [json!({"erase": true}), json!({"erase": null})];
-        assert_eq!(provisioner.delete(7).await.expect_err("refused").kind, Kind::InUse);
+        assert_eq!(provisioner.delete(7).await.expect_err("refused").kind, ErrorCode::InUse);
         assert_eq!(erase_values(&api), set_and_removed);
-        assert_eq!(provisioner.delete_snapshot(7, 1).await.expect_err("refused").kind, Kind::InUse);
+        assert_eq!(provisioner.delete_snapshot(7, 1).await.expect_err("refused").kind, ErrorCode::InUse);
         assert_eq!(erase_values(&api), set_and_removed);
     }
 

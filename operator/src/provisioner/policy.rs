@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Map, Value, json};
 use types::VolumeOptions;
-use volume_api::{Answer, Kind, Refusal};
+use volume_api::{Answer, ErrorCode, Refusal};
 
 use super::{Provisioner, api_failure, missing};
 use crate::redundancy;
@@ -21,7 +21,7 @@ impl Provisioner {
     ) -> Result<Answer, Refusal> {
         let mut wanted = VolumeOptions::default();
         for (name, value) in changes {
-            wanted.set(name, value).map_err(|error| Refusal::new(Kind::Invalid, error))?;
+            wanted.set(name, value).map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
         }
         let before = self.find(number).await?.ok_or_else(|| missing(number))?;
         let name = before.name_any();
@@ -40,7 +40,7 @@ impl Provisioner {
                     before.spec.redundancy.as_ref()
                 };
                 self.edit(&name, json!({"redundancy": undone})).await?;
-                return Err(Refusal::new(Kind::Invalid, why));
+                return Err(Refusal::new(ErrorCode::Invalid, why));
             }
         }
         let reduction = [

@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use volume_api::{Answer, Kind, Refusal, SIZE_STEP};
+use volume_api::{Answer, ErrorCode, Refusal, SIZE_STEP};
 
 use super::deletion::Origin;
 use super::{Provisioner, Reconciled, api_failure, refusal_in, resource_name};
@@ -80,7 +80,7 @@ impl Provisioner {
             None => {
                 let (name, spec) = self.adoption(volume, number).await?;
                 match self.realize(&name, spec).await {
-                    Err(refusal) if refusal.kind == Kind::NotFound => Vec::new(),
+                    Err(refusal) if refusal.kind == ErrorCode::NotFound => Vec::new(),
                     found => found?,
                 }
             }
@@ -139,11 +139,11 @@ impl Provisioner {
             one.is_none_or(|one| one.spec != spec || !members(one).is_empty() || refused(one).is_some())
         };
         let Some(snapshot) = self.wait(name, is_final).await?.filter(|snapshot| !snapshot.spec.erase) else {
-            return Err(Refusal::new(Kind::Later, format!("Snapshot {name} is being deleted")));
+            return Err(Refusal::new(ErrorCode::Later, format!("Snapshot {name} is being deleted")));
         };
         if snapshot.spec != spec {
             return Err(Refusal::new(
-                Kind::Exists,
+                ErrorCode::Exists,
                 format!("Snapshot {name} already exists for other volumes"),
             ));
         }
@@ -177,7 +177,7 @@ impl Provisioner {
         match self.snapshots().create(&PostParams::default(), &Snapshot::new(name, spec)).await {
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 422 => {
-                Err(Refusal::new(Kind::Invalid, status.message))
+                Err(Refusal::new(ErrorCode::Invalid, status.message))
             }
             made => made.map(drop).map_err(api_failure),
         }

@@ -8,7 +8,7 @@ use k8s_api::{Volume, VolumePhase};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
-use volume_api::{Kind, Request};
+use volume_api::{ErrorCode, Request};
 
 use crate::api::{ApiError, delete, patch_observed};
 use crate::gateway::samba::is_alias;
@@ -43,7 +43,7 @@ pub async fn run(
                 let last = pvs.iter().map(Arc::as_ref).find(|pv| !is_alias(pv) && claim_of(pv).is_some());
                 trash::record(volume, id, last, operator).await?;
             }
-            Err(error) if error.kind() == Some(Kind::NotFound) => {}
+            Err(error) if error.kind() == Some(ErrorCode::NotFound) => {}
             Err(error) => return Ok(Outcome::Failed(error)),
         }
     }

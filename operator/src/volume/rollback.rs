@@ -6,7 +6,7 @@ use k8s_api::{RollbackPhase, RollbackStatus, Snapshot, SnapshotSpec, Volume, Vol
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use kube::api::PostParams;
-use volume_api::{Kind, Refusal, Request};
+use volume_api::{ErrorCode, Refusal, Request};
 
 use crate::api::ApiError;
 use crate::metadata_client::{MetadataError, VolumeService};
@@ -35,7 +35,9 @@ pub async fn sync(
         rollback.phase = match &done {
             Ok(()) => RollbackPhase::Succeeded,
             Err(error) if error.is_temporary() => RollbackPhase::Running,
-            Err(error) if error.kind() == Some(Kind::InUse) && since < UNMOUNT_WAIT => RollbackPhase::Running,
+            Err(error) if error.kind() == Some(ErrorCode::InUse) && since < UNMOUNT_WAIT => {
+                RollbackPhase::Running
+            }
             Err(_) => RollbackPhase::Failed,
         };
         rollback.message = done.err().map(|error| error.to_string());
@@ -83,8 +85,9 @@ async fn request(
         None => service.snapshot_named(id, &rollback.saved_as).await?.map(|snapshot| snapshot.number),
         found => found,
     };
-    let missing =
-        || Refusal::new(Kind::NotFound, format!("cannot roll back: {to} is not a snapshot of this volume"));
+    let missing = || {
+        Refusal::new(ErrorCode::NotFound, format!("cannot roll back: {to} is not a snapshot of this volume"))
+    };
     let (number, saved_as) = (number.ok_or_else(missing)?, rollback.saved_as.clone());
     service.request(&Request::Rollback { volume: id, number, saved_as }).await.map(drop)
 }
@@ -108,7 +111,7 @@ mod tests {
     use k8s_api::RollbackPhase::{self, Failed, Running, Succeeded};
     use k8s_api::{Volume, VolumeStatus};
     use k8s_openapi::jiff::Timestamp;
-    use volume_api::{Kind, Request};
+    use volume_api::{ErrorCode, Request};
 
     use super::sync;
     use crate::mock_service::MockService;
@@ -129,7 +132,7 @@ mod tests {
     #[tokio::test]
     async fn a_rollback_runs_once_under_one_name() {
         let (service, mut volume) = (MockService::with_snapshots(&[(7, 3, "daily")]), edited("daily"));
-        service.state().refusal = Some(Kind::Later);
+        service.state().refusal = Some(ErrorCode::Later);
         assert_eq!(step(&mut volume, &service, 0).await, Running);
         (service.state().refusal, volume.metadata.generation) = (None, Some(3));
         for _ in 0..2 {
@@ -142,7 +145,7 @@ mod tests {
     #[tokio::test]
     async fn a_mounted_volume_is_not_rolled_back_at_a_later_unmount() {
         let (service, mut volume) = (MockService::default(), edited("s1.c.7.3"));
-        service.state().refusal = Some(Kind::InUse);
+        service.state().refusal = Some(ErrorCode::InUse);
         for (second, phase) in [(0, Running), (29, Running), (30, Failed)] {
             assert_eq!(step(&mut volume, &service, second).await, phase);
         }

@@ -64,7 +64,7 @@ pub async fn sync(volume: &Volume, id: u32, service: &impl VolumeService, status
 #[cfg(test)]
 mod tests {
     use k8s_api::{Volume, VolumeStatus};
-    use volume_api::{Kind, Request, Settings};
+    use volume_api::{ErrorCode, Request, Settings};
 
     use super::sync;
     use crate::mock_service::MockService;
@@ -80,7 +80,7 @@ mod tests {
         assert!(!sync(&volume, 7, &service, &mut status).await);
         assert_eq!((service.changes(), &status), (vec![], &VolumeStatus::default()));
         volume.spec.trash_retention = Some("7d".to_owned());
-        service.state().refusal = Some(Kind::Later);
+        service.state().refusal = Some(ErrorCode::Later);
         assert!(sync(&volume, 7, &service, &mut status).await);
         assert_eq!((&status.trash_retention, status.conditions[0].status.as_str()), (&None, "False"));
         service.state().refusal = None;

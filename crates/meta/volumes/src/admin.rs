@@ -8,7 +8,7 @@ use namespace::{VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
 use types::{ByteSize, COPIES_MAX, Redundancy, VolumeId, VolumeOptions};
-use volume_api::{Kind, Refusal, Settings};
+use volume_api::{ErrorCode, Refusal, Settings};
 
 use crate::create::{UpgradePending, make_volume, volume_named};
 use crate::sessions;
@@ -67,7 +67,7 @@ impl VolumeAdmin<'_> {
         answer.unwrap_or_else(|error| AdminAnswer::Refused {
             temporary: error.is::<CallError>()
                 || error.is::<UpgradePending>()
-                || error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.kind == Kind::Later),
+                || error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.kind == ErrorCode::Later),
             why: format!("{error:#}"),
         })
     }
@@ -299,11 +299,13 @@ impl VolumeAdmin<'_> {
                     Ok(())
                 }
             }
-            Err(refusal) if refusal.kind == Kind::InUse && !self.mounted_on(id).await?.is_empty() => bail!(
-                "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session \
+            Err(refusal) if refusal.kind == ErrorCode::InUse && !self.mounted_on(id).await?.is_empty() => {
+                bail!(
+                    "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session \
                  evict` if that node is gone",
-                self.mounted_on(id).await?.join(", ")
-            ),
+                    self.mounted_on(id).await?.join(", ")
+                )
+            }
             Err(refusal) => Err(refusal.into()),
         }
     }

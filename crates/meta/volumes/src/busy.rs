@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 use types::VolumeId;
-use volume_api::{Kind, Refusal, Request};
+use volume_api::{ErrorCode, Refusal, Request};
 
 /// Volumes that are being attached, detached or deleted.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Busy {
         match self.0.lock().insert(volume) {
             true => Ok(Some(Turn(self, volume))),
             false => Err(Refusal::new(
-                Kind::Later,
+                ErrorCode::Later,
                 format!("volume {volume} is busy with another request; try again"),
             )),
         }

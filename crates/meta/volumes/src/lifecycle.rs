@@ -7,7 +7,7 @@ use meta_client::{Affinity, MetaService};
 use namespace::{Query, SnapshotId, VolumeInfo, is_volume_name};
 use placement::Driver;
 use types::{ByteSize, Errno, VolumeId, VolumeOptions};
-use volume_api::{Answer, Kind, PartitionChoice, Refusal, Request, Volume};
+use volume_api::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Volume};
 
 use crate::calls::disk_rows;
 use crate::create::{UpgradePending, make_volume};
@@ -71,7 +71,7 @@ impl Volumes<'_> {
             }
             Request::SetPolicy { .. } => {
                 return Err(Refusal::new(
-                    Kind::Invalid,
+                    ErrorCode::Invalid,
                     "without the operator, change a policy with `holdfast policy set`",
                 ));
             }
@@ -127,12 +127,12 @@ impl Volumes<'_> {
     ) -> Result<Answer, Refusal> {
         if options.is_read_only {
             return Err(Refusal::new(
-                Kind::Invalid,
+                ErrorCode::Invalid,
                 "only a clone can be read-only; a new volume would stay empty",
             ));
         }
         if !is_volume_name(name.as_bytes()) {
-            return Err(Refusal::new(Kind::Invalid, format!("{name:?} is not a valid volume name")));
+            return Err(Refusal::new(ErrorCode::Invalid, format!("{name:?} is not a valid volume name")));
         }
         let room = self.room_for_copies().await.map_err(failed)?;
         if let Some(redundancy) =
@@ -142,29 +142,29 @@ impl Volumes<'_> {
             let why = format!(
                 "{width} {what} need {width} nodes with disks, but the cluster has {room}; add nodes or request fewer {what}"
             );
-            return Err(Refusal::new(Kind::Full, why));
+            return Err(Refusal::new(ErrorCode::Full, why));
         }
         let volume = make_volume(self.service, name, bytes, options.clone(), affinity).await;
         let volume = volume.map_err(|error| match error.is::<UpgradePending>() {
-            true => Refusal::new(Kind::Later, error),
+            true => Refusal::new(ErrorCode::Later, error),
             false => failed(error),
         })?;
         let there = self.find(volume).await?;
         if there.limit != bytes {
             let (has, wanted) = (ByteSize(there.limit), ByteSize(bytes));
             let why = format!("volume {name} already exists with size {has}, not the requested {wanted}");
-            return Err(Refusal::new(Kind::Exists, why));
+            return Err(Refusal::new(ErrorCode::Exists, why));
         }
         let (has, wanted) =
             (there.options.consistency.unwrap_or_default(), options.consistency.unwrap_or_default());
         if has != wanted {
             let why =
                 format!("volume {name} already exists with consistency {has}, not the requested {wanted}");
-            return Err(Refusal::new(Kind::Exists, why));
+            return Err(Refusal::new(ErrorCode::Exists, why));
         }
         if options.is_encrypted() && !there.options.is_encrypted() {
             return Err(Refusal::new(
-                Kind::Invalid,
+                ErrorCode::Invalid,
                 format!("volume {name} already exists, and is not encrypted; choose another name"),
             ));
         }
@@ -184,7 +184,7 @@ impl Volumes<'_> {
         let there = self.find(volume).await?;
         if bytes < there.limit {
             let why = format!("cannot shrink a volume: its current size is {}", ByteSize(there.limit));
-            return Err(Refusal::new(Kind::Invalid, why));
+            return Err(Refusal::new(ErrorCode::Invalid, why));
         }
         set_size(self.service, volume, bytes).await.map_err(failed)?;
         self.describe(volume).await
@@ -209,7 +209,7 @@ impl Volumes<'_> {
         match self.service.read(Query::Volume { volume }).await.map_err(failed)? {
             namespace::Answer::Volume(volume) if !volume.is_deleted() => Ok(volume),
             namespace::Answer::Volume(_) | namespace::Answer::Failed(Errno::ENOENT) => {
-                Err(Refusal::new(Kind::NotFound, format!("volume with ID {volume} does not exist")))
+                Err(Refusal::new(ErrorCode::NotFound, format!("volume with ID {volume} does not exist")))
             }
             other => Err(failed(anyhow!(
                 "cannot look up the volume: unexpected response from the metadata service: {other:?}"
@@ -243,10 +243,10 @@ fn affinity(choice: Option<&PartitionChoice>) -> Affinity {
 
 /// In whole blocks.
 fn size(bytes: u64) -> Result<u64, Refusal> {
-    in_blocks(bytes).map_err(|error| Refusal::new(Kind::Invalid, error))
+    in_blocks(bytes).map_err(|error| Refusal::new(ErrorCode::Invalid, error))
 }
 
 /// The refusal for a valid request that failed.
 pub fn failed(error: impl Into<anyhow::Error>) -> Refusal {
-    Refusal::new(Kind::Failed, format!("{:#}", error.into()))
+    Refusal::new(ErrorCode::Failed, format!("{:#}", error.into()))
 }

@@ -24,7 +24,7 @@ pub(crate) mod trash;
 use meta_client::{CallError, MetaService};
 use namespace::{Command, Envelope, Reply, SnapshotChange};
 use types::Errno;
-use volume_api::{Kind, Refusal};
+use volume_api::{ErrorCode, Refusal};
 
 /// The names of the snapshots that Holdfast takes and deletes by itself start with this.
 const AUTOMATIC: &str = "auto-";
@@ -48,29 +48,29 @@ async fn run(service: &dyn MetaService, change: SnapshotChange) -> Done<Result<R
 }
 
 fn unavailable(error: CallError) -> Refusal {
-    Refusal::new(Kind::Later, error)
+    Refusal::new(ErrorCode::Later, error)
 }
 
 /// The refusal for an errno that the operation has no explanation of its own for.
 fn refused(what: &str, errno: Errno) -> Refusal {
     match errno {
         Errno::EOPNOTSUPP => Refusal::new(
-            Kind::Later,
+            ErrorCode::Later,
             format!(
                 "cannot {what} yet: release 0.1 does not support it; upgrade all metadata replicas, agents and clients first \
                  (the metadata leader's log says what is missing)"
             ),
         ),
         Errno::ENOENT => Refusal::new(
-            Kind::NotFound,
+            ErrorCode::NotFound,
             format!("cannot {what}: the volume or the snapshot was deleted meanwhile"),
         ),
-        errno => Refusal::new(Kind::Failed, format!("cannot {what}: {errno}")),
+        errno => Refusal::new(ErrorCode::Failed, format!("cannot {what}: {errno}")),
     }
 }
 
 fn unexpected(response: impl std::fmt::Debug) -> Refusal {
-    Refusal::new(Kind::Failed, format!("unexpected response from the metadata service: {response:?}"))
+    Refusal::new(ErrorCode::Failed, format!("unexpected response from the metadata service: {response:?}"))
 }
 
 pub(crate) fn text(name: &[u8]) -> String {
@@ -83,5 +83,9 @@ pub(crate) fn check_name(what: &str, name: &str) -> Done<()> {
         "invalid {what} name {name:?}; use 1 to {} lowercase letters, digits and hyphens",
         namespace::VOLUME_NAME_MAX
     );
-    if namespace::is_volume_name(name.as_bytes()) { Ok(()) } else { Err(Refusal::new(Kind::Invalid, why)) }
+    if namespace::is_volume_name(name.as_bytes()) {
+        Ok(())
+    } else {
+        Err(Refusal::new(ErrorCode::Invalid, why))
+    }
 }

@@ -13,7 +13,7 @@ mod server;
 mod snapshots;
 
 pub use client::{AskError, Client};
-pub use request::{Answer, Kind, PartitionChoice, Refusal, Request, Secret, Settings, Snapshot, Volume};
+pub use request::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Secret, Settings, Snapshot, Volume};
 pub use server::{Handler, bind, serve};
 
 /// The attribute of a PersistentVolume (`volumeAttributes`) that is `true` if several nodes may have the volume mounted at

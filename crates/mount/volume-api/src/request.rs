@@ -20,7 +20,7 @@ pub(crate) struct Traced<R> {
 pub enum Request {
     /// Returns the cluster's id: [`Answer::Cluster`].
     Cluster,
-    /// Makes a volume: [`Answer::Volume`]. [`Kind::Exists`] if there is one of that name and another size.
+    /// Makes a volume: [`Answer::Volume`]. [`ErrorCode::Exists`] if there is one of that name and another size.
     Create {
         /// 1 to 63 of `a` to `z`, `0` to `9`, `-`, `_` and `.`.
         name: String,
@@ -39,7 +39,7 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         partition: Option<PartitionChoice>,
     },
-    /// Moves a volume to the trash, unless its retention is 0. [`Kind::InUse`] while it is mounted.
+    /// Moves a volume to the trash, unless its retention is 0. [`ErrorCode::InUse`] while it is mounted.
     Delete {
         /// Its id.
         volume: u32,
@@ -51,8 +51,8 @@ pub enum Request {
         /// Its name from now on.
         name: String,
     },
-    /// As [`Request::Create`], with the content of a snapshot or of another volume. [`Kind::NotFound`] if that does not exist, and
-    /// [`Kind::Invalid`] if it is larger than `bytes` or has fewer copies than the options ask for.
+    /// As [`Request::Create`], with the content of a snapshot or of another volume. [`ErrorCode::NotFound`] if that does not exist, and
+    /// [`ErrorCode::Invalid`] if it is larger than `bytes` or has fewer copies than the options ask for.
     Clone {
         /// The other volume's id.
         source: u32,
@@ -86,8 +86,8 @@ pub enum Request {
         /// The new values, by the names of [`types::VolumeOptions::MUTABLE`].
         options: std::collections::BTreeMap<String, String>,
     },
-    /// Takes a snapshot of each volume at the same instant: [`Answer::Snapshots`]. [`Kind::Exists`] if snapshots of other volumes
-    /// have this name, and [`Kind::Full`] if a volume has reached a limit of its snapshots.
+    /// Takes a snapshot of each volume at the same instant: [`Answer::Snapshots`]. [`ErrorCode::Exists`] if snapshots of other volumes
+    /// have this name, and [`ErrorCode::Full`] if a volume has reached a limit of its snapshots.
     TakeSnapshot {
         /// 1 to 63 of `a` to `z`, `0` to `9` and `-`.
         name: String,
@@ -112,7 +112,7 @@ pub enum Request {
         /// So many at most; fewer may come, none only if there are no more.
         most: u32,
     },
-    /// Restores a snapshot of a volume. Done means that this has finished; until then it is [`Kind::Later`]. [`Kind::InUse`] while the
+    /// Restores a snapshot of a volume. Done means that this has finished; until then it is [`ErrorCode::Later`]. [`ErrorCode::InUse`] while the
     /// volume is mounted.
     Rollback {
         /// The volume's id.
@@ -122,7 +122,7 @@ pub enum Request {
         /// The name for a snapshot of the present. If it exists, the rollback is not begun again.
         saved_as: String,
     },
-    /// Sets the size of a volume: [`Answer::Volume`]. [`Kind::Invalid`] if that is less than it has.
+    /// Sets the size of a volume: [`Answer::Volume`]. [`ErrorCode::Invalid`] if that is less than it has.
     Grow {
         /// Its id.
         volume: u32,
@@ -142,7 +142,7 @@ pub enum Request {
         most: u32,
     },
     /// Serves a volume on a mount, whose device comes beside this and of which nothing was read yet. Done means that
-    /// applications can use it. [`Kind::InUse`] if the volume has another mount, here or on a node that did not give it up in time.
+    /// applications can use it. [`ErrorCode::InUse`] if the volume has another mount, here or on a node that did not give it up in time.
     Attach {
         /// Its id.
         volume: u32,
@@ -173,18 +173,18 @@ pub enum Request {
         keys: Secret,
     },
     /// Flushes the writes that this node has buffered for a volume. Done means that they are durable, or that the node was fenced
-    /// and can never store them. [`Kind::Later`] if they cannot be stored now. Release 0.1 refuses it with [`Kind::Invalid`].
+    /// and can never store them. [`ErrorCode::Later`] if they cannot be stored now. Release 0.1 refuses it with [`ErrorCode::Invalid`].
     Flush {
         /// Its id.
         volume: u32,
     },
-    /// Stops serving a volume that was unmounted. Done means that all accepted writes are durable. [`Kind::InUse`] while a process
-    /// still uses the mount, and [`Kind::Later`] while the writes cannot be stored; the engine then finishes by itself.
+    /// Stops serving a volume that was unmounted. Done means that all accepted writes are durable. [`ErrorCode::InUse`] while a process
+    /// still uses the mount, and [`ErrorCode::Later`] while the writes cannot be stored; the engine then finishes by itself.
     Detach {
         /// Its id.
         volume: u32,
     },
-    /// Closes the sessions that a silent node has of a volume: nothing that it still writes there takes effect. [`Kind::InUse`] while the
+    /// Closes the sessions that a silent node has of a volume: nothing that it still writes there takes effect. [`ErrorCode::InUse`] while the
     /// node is heard. Only the metadata service of a cluster does it.
     Fence {
         /// The volume's id.
@@ -304,7 +304,7 @@ pub struct Volume {
 #[error("{why}")]
 pub struct Refusal {
     /// For programs.
-    pub kind: Kind,
+    pub kind: ErrorCode,
     /// For people: what is wrong, and what to do.
     pub why: String,
 }
@@ -312,7 +312,7 @@ pub struct Refusal {
 /// What kind of refusal it is.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum ErrorCode {
     /// There is no such volume.
     NotFound,
     /// There is another one of that name.
@@ -332,7 +332,7 @@ pub enum Kind {
 
 impl Refusal {
     /// Puts one together.
-    pub fn new(kind: Kind, why: impl ToString) -> Refusal {
+    pub fn new(kind: ErrorCode, why: impl ToString) -> Refusal {
         Refusal { kind, why: why.to_string() }
     }
 }

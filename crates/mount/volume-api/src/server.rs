@@ -12,7 +12,7 @@ use request_id::{RequestId, SLOW, warn_limited};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
 use crate::packet::{receive, send};
-use crate::request::{Answer, Kind, Refusal, Request, Traced};
+use crate::request::{Answer, ErrorCode, Refusal, Request, Traced};
 
 /// Requests in flight, at most. More wait to be accepted (backpressure).
 const REQUESTS_MAX: usize = 64;
@@ -84,7 +84,7 @@ fn answer(socket: &OwnedFd, handler: &dyn Handler) {
             result.unwrap_or_else(Answer::Refused)
         }
         Err(error) => {
-            Answer::Refused(Refusal::new(Kind::Invalid, format!("cannot read the request: {error}")))
+            Answer::Refused(Refusal::new(ErrorCode::Invalid, format!("cannot read the request: {error}")))
         }
     };
     // A driver that does not wait for the answer sends the request again.

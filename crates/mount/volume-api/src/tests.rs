@@ -10,7 +10,7 @@ use rustix::net::SendFlags;
 
 use super::{Handler, bind, serve};
 use crate::packet::{PACKET_MAX, receive};
-use crate::{Answer, AskError, Client, Kind, Refusal, Request};
+use crate::{Answer, AskError, Client, ErrorCode, Refusal, Request};
 
 /// Answers with what it was given.
 struct Echo;
@@ -23,7 +23,7 @@ impl Handler for Echo {
         }
         match request {
             Request::Delete { volume } => {
-                Err(Refusal::new(Kind::InUse, format!("volume {volume} is mounted")))
+                Err(Refusal::new(ErrorCode::InUse, format!("volume {volume} is mounted")))
             }
             request => Ok(Answer::Cluster { id: format!("{request:?}{text}") }),
         }
@@ -49,7 +49,9 @@ fn requests_are_handled_and_a_device_travels_beside_them() {
     let answer = client.attach(&request, device.as_fd()).expect("answered");
     assert_eq!(answer, Answer::Cluster { id: format!("{request:?}!") });
     let refused = client.ask(&Request::Delete { volume: 3 }, Duration::ZERO);
-    let Err(AskError::Refused(Refusal { kind: Kind::InUse, why })) = refused else { panic!("{refused:?}") };
+    let Err(AskError::Refused(Refusal { kind: ErrorCode::InUse, why })) = refused else {
+        panic!("{refused:?}")
+    };
     assert_eq!(why, "volume 3 is mounted");
 }
 
@@ -85,7 +87,7 @@ fn noise_is_refused_in_words_and_others_are_served_on() {
         let socket = client.connect(None).expect("connected");
         rustix::net::send(&socket, &noise, SendFlags::NOSIGNAL).expect("sent");
         let (answer, _) = receive::<Answer>(&socket).expect("received").expect("an answer");
-        assert!(matches!(answer, Answer::Refused(Refusal { kind: Kind::Invalid, .. })), "{answer:?}");
+        assert!(matches!(answer, Answer::Refused(Refusal { kind: ErrorCode::Invalid, .. })), "{answer:?}");
     }
     client.ask(&Request::Cluster, Duration::ZERO).expect("answered");
 }
@@ -93,7 +95,7 @@ fn noise_is_refused_in_words_and_others_are_served_on() {
 #[test]
 fn a_kind_of_refusal_that_a_newer_engine_knows_is_a_failure_here() {
     let refusal: Refusal = serde_json::from_str(r#"{"kind":"haunted","why":"w"}"#).expect("read");
-    assert_eq!(refusal.kind, Kind::Failed);
+    assert_eq!(refusal.kind, ErrorCode::Failed);
 }
 
 #[test]

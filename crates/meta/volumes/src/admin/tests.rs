@@ -4,7 +4,7 @@ use status::admin::AdminAnswer;
 use status::volume::VolumeChange::{self, Create, Delete, Resize};
 use status::volume::{VolumeReport, VolumeRequest};
 use types::{Consistency, VolumeId, VolumeOptions};
-use volume_api::{Answer, Kind, Request};
+use volume_api::{Answer, ErrorCode, Request};
 
 use super::{FixedSizes, InstallationInfo, VolumeAdmin};
 use crate::lifecycle::Volumes;
@@ -181,10 +181,10 @@ async fn the_volume_api_waits_for_the_upgrade_and_compares_the_consistency() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(create(Some(Consistency::Cached)).await, Err(Kind::Later));
+    assert_eq!(create(Some(Consistency::Cached)).await, Err(ErrorCode::Later));
     service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 }));
     for _ in 0..2 {
         assert_eq!(create(Some(Consistency::Cached)).await, Ok(Some("cached".to_owned())));
     }
-    assert_eq!(create(None).await, Err(Kind::Exists));
+    assert_eq!(create(None).await, Err(ErrorCode::Exists));
 }

@@ -7,7 +7,7 @@ use namespace::{
 use status::admin::AdminAnswer;
 use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use types::Errno;
-use volume_api::{Kind, Refusal};
+use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
 use super::{Done, refused, taking, text, unavailable, unexpected};
@@ -37,7 +37,9 @@ impl SnapshotAdmin<'_> {
                 answer
             }
             Ok(answer) => answer,
-            Err(refusal) => AdminAnswer::Refused { temporary: refusal.kind == Kind::Later, why: refusal.why },
+            Err(refusal) => {
+                AdminAnswer::Refused { temporary: refusal.kind == ErrorCode::Later, why: refusal.why }
+            }
         }
     }
 
@@ -48,7 +50,7 @@ impl SnapshotAdmin<'_> {
             | SnapshotRequest::Rollback { bypass_kubernetes: false, .. }
                 if self.installation.is_kubernetes =>
             {
-                Err(Refusal::new(Kind::Invalid, MANAGED))
+                Err(Refusal::new(ErrorCode::Invalid, MANAGED))
             }
             SnapshotRequest::List { volume: Some(name) } => {
                 self.list(vec![Entry::named(service, name).await?]).await
@@ -94,7 +96,7 @@ impl SnapshotAdmin<'_> {
             // An earlier snapshot of this name would pass for a fresh one.
             if entry.snapshot_named(name).is_ok() {
                 let why = format!("snapshot {volume}@{name} already exists; choose another name");
-                return Err(Refusal::new(Kind::Exists, why));
+                return Err(Refusal::new(ErrorCode::Exists, why));
             }
             entries.push(entry);
         }
@@ -120,11 +122,11 @@ impl SnapshotAdmin<'_> {
                 Ok(AdminAnswer::Changes { files: changes.into_iter().map(changed_file).collect(), next })
             }
             Answer::Failed(Errno::EINVAL) => Err(Refusal::new(
-                Kind::Invalid,
+                ErrorCode::Invalid,
                 format!("snapshot {from} is the later one; give the earlier snapshot first"),
             )),
             Answer::Failed(Errno::EBUSY) => Err(Refusal::new(
-                Kind::Later,
+                ErrorCode::Later,
                 "the volume is being rolled back; wait until that has finished",
             )),
             Answer::Failed(errno) => Err(refused("compare the snapshots", errno)),
@@ -158,7 +160,7 @@ fn check_target(
         entry.name(),
         text(&found.name)
     );
-    Err(Refusal::new(Kind::Invalid, why))
+    Err(Refusal::new(ErrorCode::Invalid, why))
 }
 
 fn creation_time(snapshot: &SnapshotInfo) -> u64 {

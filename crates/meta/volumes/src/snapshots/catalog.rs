@@ -5,7 +5,7 @@ use namespace::{
     Answer, Catalog, HeldSpace, HeldTally, Query, SnapshotAnswer, SnapshotInfo, SnapshotQuery, VolumeInfo,
 };
 use types::{Errno, VolumeId};
-use volume_api::{Kind, Refusal};
+use volume_api::{ErrorCode, Refusal};
 
 use super::{Done, text, unavailable, unexpected};
 
@@ -38,7 +38,7 @@ impl Entry {
 
     /// As [`Entry::get`], for a volume that must exist.
     pub(crate) async fn by_id(service: &dyn MetaService, volume: VolumeId) -> Done<Entry> {
-        let missing = || Refusal::new(Kind::NotFound, format!("volume with ID {volume} does not exist"));
+        let missing = || Refusal::new(ErrorCode::NotFound, format!("volume with ID {volume} does not exist"));
         Entry::get(service, volume).await?.ok_or_else(missing)
     }
 
@@ -50,7 +50,7 @@ impl Entry {
                 _ => None,
             };
         let why = format!("volume {name:?} does not exist; `holdfast volume list` shows the volumes");
-        entry.ok_or_else(|| Refusal::new(Kind::NotFound, why))
+        entry.ok_or_else(|| Refusal::new(ErrorCode::NotFound, why))
     }
 
     /// All volumes whose data may still be read, by name.
@@ -75,7 +75,7 @@ impl Entry {
             Some(_) => format!("volume {name} is in the trash; recover it with `holdfast volume undelete`"),
             None => format!("volume {name} was deleted"),
         };
-        Err(Refusal::new(Kind::NotFound, why))
+        Err(Refusal::new(ErrorCode::NotFound, why))
     }
 
     /// The snapshots that were not deleted, oldest first.
@@ -90,14 +90,14 @@ impl Entry {
         );
         self.snapshots()
             .find(|snapshot| snapshot.name == name.as_bytes())
-            .ok_or_else(|| Refusal::new(Kind::NotFound, why))
+            .ok_or_else(|| Refusal::new(ErrorCode::NotFound, why))
     }
 
     pub(crate) fn snapshot_numbered(&self, number: u64) -> Done<&SnapshotInfo> {
         let why = format!("snapshot {number} of volume {} does not exist", self.name());
         self.snapshots()
             .find(|snapshot| snapshot.number == number)
-            .ok_or_else(|| Refusal::new(Kind::NotFound, why))
+            .ok_or_else(|| Refusal::new(ErrorCode::NotFound, why))
     }
 
     /// Measures the space that the snapshots hold. The cost follows the changes that they have outlived.

@@ -6,7 +6,7 @@ use meta_client::MetaService;
 use namespace::replication::{ReplicationAnswer, ReplicationQuery};
 use namespace::{Answer, CLONE_DEPTH_MAX, Reply, SnapshotAnswer, SnapshotChange, SnapshotId};
 use types::{ByteSize, Errno, VolumeId, VolumeOptions};
-use volume_api::{Kind, Refusal};
+use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
 use super::{Done, check_name, refused, run, taking, unavailable, unexpected};
@@ -41,7 +41,7 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
                 && existing.volume.options.is_read_only == new.options.is_read_only;
             return if is_same { Ok(existing.volume.id) } else { Err(exists(name)) };
         }
-        Err(refusal) if refusal.kind == Kind::NotFound => {}
+        Err(refusal) if refusal.kind == ErrorCode::NotFound => {}
         Err(refusal) => return Err(refusal),
     }
     if let Some((wanted, has)) = new
@@ -54,13 +54,13 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
             "a clone shares the data of {of}, which has {has}, so it cannot have {wanted}; ask for at most \
              {has}, or raise the redundancy of {of} first"
         );
-        return Err(Refusal::new(Kind::Invalid, why));
+        return Err(Refusal::new(ErrorCode::Invalid, why));
     }
     if new.options.is_encrypted() && !source.volume.options.is_encrypted() {
         let why = format!(
             "a clone shares the data of {of}, which is not encrypted; copy the files to a new volume instead"
         );
-        return Err(Refusal::new(Kind::Invalid, why));
+        return Err(Refusal::new(ErrorCode::Invalid, why));
     }
     let VolumeOptions { redundancy, encryption, .. } = source.volume.options;
     let options =
@@ -81,12 +81,14 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
         };
         match cloned.await {
             // A round has just replaced the snapshot.
-            Err(refusal) if refusal.kind == Kind::NotFound => {}
+            Err(refusal) if refusal.kind == ErrorCode::NotFound => {}
             cloned => return cloned,
         }
     }
-    let temporary =
-        format!("{TEMPORARY}{:016x}", getrandom::u64().map_err(|error| Refusal::new(Kind::Failed, error))?);
+    let temporary = format!(
+        "{TEMPORARY}{:016x}",
+        getrandom::u64().map_err(|error| Refusal::new(ErrorCode::Failed, error))?
+    );
     taking::take(service, &temporary, std::slice::from_ref(source)).await?;
     let source = Entry::by_id(service, source.volume.id).await?;
     let snapshot = source.snapshot_named(&temporary)?;
@@ -107,7 +109,7 @@ async fn last_complete(service: &dyn MetaService, volume: VolumeId) -> Done<Opti
 
 fn exists(name: &str) -> Refusal {
     Refusal::new(
-        Kind::Exists,
+        ErrorCode::Exists,
         format!("volume {name} already exists and is not such a clone; choose another name"),
     )
 }
@@ -119,7 +121,7 @@ fn checked_size(source: u64, wanted: Option<u64>) -> Done<u64> {
         ByteSize(source),
         ByteSize(size)
     );
-    if size >= source { Ok(size) } else { Err(Refusal::new(Kind::Invalid, why)) }
+    if size >= source { Ok(size) } else { Err(Refusal::new(ErrorCode::Invalid, why)) }
 }
 
 async fn from_snapshot(
@@ -134,13 +136,13 @@ async fn from_snapshot(
         Ok(other) => Err(unexpected(other)),
         Err(Errno::EEXIST) => Err(exists(name)),
         Err(Errno::EXDEV) => Err(Refusal::new(
-            Kind::Later,
+            ErrorCode::Later,
             "a clone is in the metadata partition of its source, and outside partition 0 the bucket needs feature level 2; \
              complete the upgrade first",
         )),
-        Err(Errno::ENODEV) => Err(Refusal::new(Kind::Invalid, types::Tier::NO_BUCKET)),
+        Err(Errno::ENODEV) => Err(Refusal::new(ErrorCode::Invalid, types::Tier::NO_BUCKET)),
         Err(Errno::EAGAIN) => Err(Refusal::new(
-            Kind::Later,
+            ErrorCode::Later,
             format!(
                 "the source is the last of {CLONE_DEPTH_MAX} nested clones; try again when it has been flattened"
             ),

@@ -2,7 +2,7 @@
 
 use meta_client::MetaService;
 use types::VolumeId;
-use volume_api::{Answer, Kind, Refusal, Snapshot};
+use volume_api::{Answer, ErrorCode, Refusal, Snapshot};
 
 use super::catalog::Entry;
 use super::{Done, taking, text};
@@ -16,7 +16,7 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[u32])
     let existing = find(service, None, Some(name)).await?;
     if existing.iter().any(|snapshot| !volumes.contains(&snapshot.volume)) {
         return Err(Refusal::new(
-            Kind::Exists,
+            ErrorCode::Exists,
             format!("a snapshot {name} of another volume already exists"),
         ));
     }
@@ -79,7 +79,7 @@ pub(crate) async fn roll_back(
         taking::roll_back(service, &entry, entry.snapshot_numbered(number)?, saved_as).await?;
     }
     match Entry::by_id(service, volume).await?.catalog.is_rolling_back {
-        true => Err(Refusal::new(Kind::Later, format!("volume {} is being rolled back", entry.name()))),
+        true => Err(Refusal::new(ErrorCode::Later, format!("volume {} is being rolled back", entry.name()))),
         false => Ok(Answer::Done),
     }
 }

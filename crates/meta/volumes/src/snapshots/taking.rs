@@ -9,7 +9,7 @@ use namespace::{
     SnapshotId, SnapshotInfo,
 };
 use types::{ByteSize, Errno, SessionId};
-use volume_api::{Kind, Refusal};
+use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
 use super::{AUTOMATIC, Done, check_name, refused, run, text, unavailable};
@@ -24,12 +24,12 @@ pub(crate) fn check_chosen_name(name: &str) -> Done<()> {
     let why = format!(
         "invalid snapshot name {name:?}; names that start with {AUTOMATIC} are reserved for scheduled snapshots"
     );
-    if name.starts_with(AUTOMATIC) { Err(Refusal::new(Kind::Invalid, why)) } else { Ok(()) }
+    if name.starts_with(AUTOMATIC) { Err(Refusal::new(ErrorCode::Invalid, why)) } else { Ok(()) }
 }
 
 /// Takes a snapshot of each volume at the same instant, after their mounts have flushed. Succeeds if all have it already.
 pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry]) -> Done<()> {
-    let invalid = |why: String| Err(Refusal::new(Kind::Invalid, why));
+    let invalid = |why: String| Err(Refusal::new(ErrorCode::Invalid, why));
     if !(1..=GROUP_VOLUMES_MAX).contains(&volumes.len()) {
         return invalid(format!("a snapshot needs 1 to {GROUP_VOLUMES_MAX} volumes, not {}", volumes.len()));
     }
@@ -46,12 +46,15 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
             volumes[0].name(),
             other.name()
         );
-        return Err(Refusal::new(Kind::InUse, why));
+        return Err(Refusal::new(ErrorCode::InUse, why));
     }
     let existing: Vec<String> =
         volumes.iter().filter(|entry| entry.snapshot_named(name).is_ok()).map(Entry::name).collect();
     let exists = |on: &str| {
-        Refusal::new(Kind::Exists, format!("a snapshot {name} already exists on {on}; choose another name"))
+        Refusal::new(
+            ErrorCode::Exists,
+            format!("a snapshot {name} already exists on {on}; choose another name"),
+        )
     };
     let mut times = volumes.iter().filter_map(|entry| Some(entry.snapshot_named(name).ok()?.time));
     match times.next() {
@@ -70,11 +73,11 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
         Ok(_) => Ok(()),
         Err(Errno::EEXIST) => Err(exists("some of the volumes")),
         Err(Errno::EBUSY) => Err(Refusal::new(
-            Kind::Later,
+            ErrorCode::Later,
             "cannot take a snapshot during a rollback or a transfer from another site; wait until it has finished",
         )),
         Err(Errno::EMEDIUMTYPE) => {
-            Err(Refusal::new(Kind::Invalid, "this snapshot name is reserved for replication"))
+            Err(Refusal::new(ErrorCode::Invalid, "this snapshot name is reserved for replication"))
         }
         Err(errno) => Err(refused("take a snapshot", errno)),
     }
@@ -100,7 +103,7 @@ async fn check_room(service: &dyn MetaService, entry: &Entry) -> Done<()> {
     let name = entry.name();
     if entry.snapshots().count() >= SNAPSHOTS_MAX {
         let why = format!("volume {name} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some");
-        return Err(Refusal::new(Kind::Full, why));
+        return Err(Refusal::new(ErrorCode::Full, why));
     }
     let Some(limit) = entry.catalog.retention.held_limit else { return Ok(()) };
     let held = entry.held_under_limit(service).await?;
@@ -109,7 +112,7 @@ async fn check_room(service: &dyn MetaService, entry: &Entry) -> Done<()> {
         ByteSize(held),
         ByteSize(limit)
     );
-    if held > limit { Err(Refusal::new(Kind::Full, why)) } else { Ok(()) }
+    if held > limit { Err(Refusal::new(ErrorCode::Full, why)) } else { Ok(()) }
 }
 
 /// Has the mounts of a volume flush. Returns whether all did.
@@ -120,7 +123,7 @@ pub(crate) async fn flush(service: &dyn MetaService, entry: &Entry) -> Done<bool
     match service.lease(request).await.map_err(unavailable)? {
         LeaseResponse::Flushed(Flushed::All) => Ok(true),
         LeaseResponse::Flushed(Flushed::Late) => Err(Refusal::new(
-            Kind::Later,
+            ErrorCode::Later,
             format!(
                 "a mount of volume {name} could not store its buffered writes in time; check `holdfast status`, and try again"
             ),
@@ -140,10 +143,10 @@ pub(crate) async fn delete(service: &dyn MetaService, id: SnapshotId) -> Done<()
     match run(service, SnapshotChange::Delete(id)).await? {
         Ok(_) | Err(Errno::EOPNOTSUPP) => Ok(()),
         Err(Errno::EBUSY) => {
-            Err(Refusal::new(Kind::Later, "a rollback needs this snapshot; wait until it has finished"))
+            Err(Refusal::new(ErrorCode::Later, "a rollback needs this snapshot; wait until it has finished"))
         }
         Err(Errno::EPERM | Errno::EMEDIUMTYPE) => Err(Refusal::new(
-            Kind::InUse,
+            ErrorCode::InUse,
             "replication needs this snapshot, and deletes it after the next round",
         )),
         Err(errno) => Err(refused("delete the snapshot", errno)),
@@ -170,29 +173,30 @@ pub(crate) async fn roll_back(
                 continue;
             }
             Err(Errno::EBUSY) if entry.catalog.is_rolling_back => {
-                refusal(Kind::Later, ": another rollback is under way")
+                refusal(ErrorCode::Later, ": another rollback is under way")
             }
-            Err(Errno::EBUSY) => {
-                refusal(Kind::InUse, " while it is mounted; unmount it first, or clone the snapshot instead")
-            }
+            Err(Errno::EBUSY) => refusal(
+                ErrorCode::InUse,
+                " while it is mounted; unmount it first, or clone the snapshot instead",
+            ),
             Err(Errno::EPERM) => {
-                refusal(Kind::InUse, ": it is a replication secondary; clone the snapshot instead")
+                refusal(ErrorCode::InUse, ": it is a replication secondary; clone the snapshot instead")
             }
             Err(Errno::EMEDIUMTYPE) => refusal(
-                Kind::InUse,
+                ErrorCode::InUse,
                 ": it is replicated both ways; clone the snapshot and copy files from it",
             ),
-            Err(Errno::EROFS) => refusal(Kind::Invalid, ": it is read-only"),
+            Err(Errno::EROFS) => refusal(ErrorCode::Invalid, ": it is read-only"),
             Err(Errno::ENOSPC) => refusal(
-                Kind::Full,
+                ErrorCode::Full,
                 &format!(": the files need {}; resize the volume first", ByteSize(to.used)),
             ),
             Err(Errno::EMLINK) => refusal(
-                Kind::Full,
+                ErrorCode::Full,
                 ": there is no room for a snapshot of its present state; delete a snapshot",
             ),
             Err(errno) => Err(refused(&what, errno)),
         };
     }
-    refusal(Kind::Later, " yet: its last mount is still being cleaned up; try again")
+    refusal(ErrorCode::Later, " yet: its last mount is still being cleaned up; try again")
 }

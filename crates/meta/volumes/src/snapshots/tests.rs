@@ -12,7 +12,7 @@ use namespace::{
 use store::Space;
 use tokio::time::{Instant, sleep};
 use types::{Ino, VolumeId, VolumeOptions};
-use volume_api::{Answer, Kind, Request, Settings};
+use volume_api::{Answer, ErrorCode, Request, Settings};
 
 use super::catalog::Entry;
 use super::{Done, schedule, text};
@@ -104,7 +104,7 @@ impl World {
         self.entry(volume).await.is_some_and(|entry| entry.catalog.trashed.is_some())
     }
 
-    async fn refuses(&self, request: Request, kind: Kind, says: &str) {
+    async fn refuses(&self, request: Request, kind: ErrorCode, says: &str) {
         let state = async || {
             let all = Entry::all(self.service.as_ref()).await.expect("the volumes");
             all.into_iter().map(|entry| (entry.volume, entry.catalog)).collect::<Vec<_>>()
@@ -139,22 +139,22 @@ async fn bad_requests_are_explained_and_change_nothing() {
     assert_eq!(world.take("first", &[a]).await, Ok(true));
     let take =
         |name: &str, volumes: &[u32]| Request::TakeSnapshot { name: name.into(), volumes: volumes.to_vec() };
-    world.refuses(take("first", &[b]), Kind::Exists, "another volume").await;
-    world.refuses(take("first", &[a, b]), Kind::Exists, "already exists on a").await;
-    world.refuses(take("second", &[a, a]), Kind::Invalid, "twice").await;
-    world.refuses(take("second", &[a, 99]), Kind::NotFound, "ID 99").await;
-    world.refuses(take("auto-1", &[a]), Kind::Invalid, "reserved").await;
-    world.refuses(take("a@b", &[a]), Kind::Invalid, "invalid snapshot name").await;
-    world.refuses(clone(b, Some(1), "c", 8 * MIB), Kind::NotFound, "snapshot 1 of volume b").await;
-    world.refuses(clone(a, Some(1), "c", MIB), Kind::Invalid, "at least 8.0 MiB").await;
-    world.refuses(clone(a, None, "c", MIB), Kind::Invalid, "at least 8.0 MiB").await;
-    world.refuses(clone(a, Some(1), "b", 8 * MIB), Kind::Exists, "not such a clone").await;
+    world.refuses(take("first", &[b]), ErrorCode::Exists, "another volume").await;
+    world.refuses(take("first", &[a, b]), ErrorCode::Exists, "already exists on a").await;
+    world.refuses(take("second", &[a, a]), ErrorCode::Invalid, "twice").await;
+    world.refuses(take("second", &[a, 99]), ErrorCode::NotFound, "ID 99").await;
+    world.refuses(take("auto-1", &[a]), ErrorCode::Invalid, "reserved").await;
+    world.refuses(take("a@b", &[a]), ErrorCode::Invalid, "invalid snapshot name").await;
+    world.refuses(clone(b, Some(1), "c", 8 * MIB), ErrorCode::NotFound, "snapshot 1 of volume b").await;
+    world.refuses(clone(a, Some(1), "c", MIB), ErrorCode::Invalid, "at least 8.0 MiB").await;
+    world.refuses(clone(a, None, "c", MIB), ErrorCode::Invalid, "at least 8.0 MiB").await;
+    world.refuses(clone(a, Some(1), "b", 8 * MIB), ErrorCode::Exists, "not such a clone").await;
     let settings = Settings {
         snapshot_schedule: Some("1h:2".into()),
         trash_retention: Some("soon".into()),
         ..Settings::default()
     };
-    world.refuses(Request::Modify { volume: a, settings }, Kind::Invalid, "invalid duration").await;
+    world.refuses(Request::Modify { volume: a, settings }, ErrorCode::Invalid, "invalid duration").await;
     for number in 0..SNAPSHOTS_MAX {
         let create = namespace::SnapshotChange::Create {
             name: format!("s{number}").into(),
@@ -162,12 +162,12 @@ async fn bad_requests_are_explained_and_change_nothing() {
         };
         assert_eq!(world.rows.run(Command::Snapshot(create)), Reply::Done);
     }
-    world.refuses(take("second", &[a, b]), Kind::Full, "1024 snapshots").await;
+    world.refuses(take("second", &[a, b]), ErrorCode::Full, "1024 snapshots").await;
     world.mount(a);
     world
         .refuses(
             Request::Rollback { volume: a, number: 1, saved_as: "saved".into() },
-            Kind::InUse,
+            ErrorCode::InUse,
             "while it is mounted",
         )
         .await;
@@ -202,7 +202,7 @@ async fn a_snapshot_waits_for_a_live_mount_but_not_for_a_silent_one() {
             flushed = request;
         }
     };
-    for (seconds, expected) in [(3, Ok(true)), (60, Err(Kind::Later))] {
+    for (seconds, expected) in [(3, Ok(true)), (60, Err(ErrorCode::Later))] {
         let (name, volumes) = (format!("after-{seconds}"), [volume]);
         tokio::select! {
             taken = world.take(&name, &volumes) => assert_eq!(taken.map_err(|refusal| refusal.kind), expected),
@@ -259,7 +259,11 @@ async fn the_time_in_the_trash_is_counted_across_leaders() {
     }
     world.volume("recovered");
     world
-        .refuses(Request::Undelete { volume: recovered, name: "recovered".into() }, Kind::Exists, "new name")
+        .refuses(
+            Request::Undelete { volume: recovered, name: "recovered".into() },
+            ErrorCode::Exists,
+            "new name",
+        )
         .await;
     assert!(world.ask(Request::Undelete { volume: recovered, name: "again".into() }).await.is_ok());
     for is_trashed in [true, false] {
@@ -273,7 +277,7 @@ async fn the_time_in_the_trash_is_counted_across_leaders() {
     world
         .refuses(
             Request::Undelete { volume: kept, name: "kept".into() },
-            Kind::NotFound,
+            ErrorCode::NotFound,
             "cannot be recovered",
         )
         .await;

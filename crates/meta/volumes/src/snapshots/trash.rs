@@ -3,7 +3,7 @@
 use meta_client::MetaService;
 use namespace::{Command, Envelope, Reply, Retention, SnapshotChange};
 use types::{Errno, Period, RetentionError, Schedule, SnapshotLimit};
-use volume_api::{Kind, Refusal, Settings};
+use volume_api::{ErrorCode, Refusal, Settings};
 
 use super::catalog::Entry;
 use super::{Done, check_name, refused, run, unavailable, unexpected};
@@ -33,7 +33,7 @@ impl Entry {
     }
 }
 
-/// Moves a volume to the trash, or with `purge` deletes it for good. [`Kind::InUse`] while it is mounted.
+/// Moves a volume to the trash, or with `purge` deletes it for good. [`ErrorCode::InUse`] while it is mounted.
 pub(crate) async fn delete(service: &dyn MetaService, entry: &Entry, purge: bool) -> Done<()> {
     let (volume, seconds) = (entry.volume.id, entry.trash_seconds());
     let mut result = Err(Errno::EOPNOTSUPP);
@@ -52,15 +52,15 @@ pub(crate) async fn delete(service: &dyn MetaService, entry: &Entry, purge: bool
         Ok(Reply::Done | Reply::Gone) | Err(Errno::ENOENT) => Ok(()),
         Ok(other) => Err(unexpected(other)),
         Err(Errno::EBUSY) if entry.catalog.is_rolling_back => Err(Refusal::new(
-            Kind::Later,
+            ErrorCode::Later,
             format!("volume {} is being rolled back; wait until that has finished", entry.name()),
         )),
         Err(Errno::EBUSY) => Err(Refusal::new(
-            Kind::InUse,
+            ErrorCode::InUse,
             format!("volume {volume} is in use on another node; unmount it there first"),
         )),
         Err(Errno::EPERM | Errno::EMEDIUMTYPE) => Err(Refusal::new(
-            Kind::InUse,
+            ErrorCode::InUse,
             format!("volume {} is replicated; run `holdfast replication delete` first", entry.name()),
         )),
         Err(errno) => Err(refused("delete the volume", errno)),
@@ -76,11 +76,11 @@ pub(crate) async fn undelete(service: &dyn MetaService, entry: &Entry, name: &st
     match run(service, SnapshotChange::Untrash { volume: entry.volume.id, name: name.into() }).await? {
         Ok(_) => Ok(()),
         Err(Errno::EEXIST) => Err(Refusal::new(
-            Kind::Exists,
+            ErrorCode::Exists,
             format!("another volume is called {name}; recover this one under a new name"),
         )),
         Err(Errno::ENOENT | Errno::EOPNOTSUPP) => Err(Refusal::new(
-            Kind::NotFound,
+            ErrorCode::NotFound,
             format!("volume {} is not in the trash any more, and cannot be recovered", entry.name()),
         )),
         Err(errno) => Err(refused("recover the volume", errno)),
@@ -91,7 +91,7 @@ pub(crate) async fn undelete(service: &dyn MetaService, entry: &Entry, name: &st
 pub(crate) async fn modify(service: &dyn MetaService, entry: &Entry, settings: &Settings) -> Done<()> {
     entry.check_in_use()?;
     let retention = changed(entry.catalog.retention.clone(), settings)
-        .map_err(|error| Refusal::new(Kind::Invalid, error))?;
+        .map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
     if retention == entry.catalog.retention {
         return Ok(());
     }
