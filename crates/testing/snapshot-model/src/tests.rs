@@ -1,7 +1,6 @@
 //! A planted bug applies to the whole process, so these tests take turns.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use planted_bugs::{Bug, plant};
 
 use crate::{Counts, run};
@@ -24,7 +23,7 @@ const EVENTS: [&str; 10] = [
 
 fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let turn = TURN.lock();
     plant(bug);
     turn
 }
