@@ -8,9 +8,9 @@ mod rules;
 mod verify;
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
+use parking_lot::{Mutex, MutexGuard};
 use planted_bugs::{Bug, plant};
 
 use crate::{Counts, enumerate, run};
@@ -18,7 +18,7 @@ use crate::{Counts, enumerate, run};
 /// A planted bug applies to the whole process, so the tests take turns.
 fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let turn = TURN.lock();
     plant(bug);
     turn
 }

@@ -2,13 +2,13 @@
 
 use std::future::poll_fn;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use anyhow::{Context as _, bail, ensure};
 use namespace::two_way::TwoWayChange;
 use namespace::wire::{Reader, Wire};
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
+use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 use two_way::algorithm::conflicts::{self, Conflict};
 use two_way::algorithm::protocol::{Request, Response};
@@ -115,7 +115,7 @@ impl World {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no other thread has panicked")
+        self.0.lock()
     }
 
     pub(crate) fn leader(&self, site: usize) -> Leader<'_> {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
 
 use anyhow::{Context, ensure};
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, ExtentRow, PlacementChange, Query, Reply};
+use parking_lot::{Mutex, MutexGuard};
 use two_way::algorithm::protocol::{Request, Response};
 use two_way::algorithm::{Error, Io, Metadata, Peer, Site, SiteNames, Storage};
 use types::{ExtentId, VolumeId};
@@ -49,7 +49,7 @@ impl Sites {
     }
 
     fn trouble(&self, site: usize) -> MutexGuard<'_, Trouble> {
-        self.troubles[site].lock().expect("no other thread has panicked")
+        self.troubles[site].lock()
     }
 
     /// Runs a script at east, and damages the last extent that it writes.

@@ -1,12 +1,13 @@
 //! The verification of both sites, and the place whose policy an arrival gets.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, ExtentRow, Query, Reply};
+use parking_lot::Mutex;
 use two_way::algorithm::protocol::{Request, Response};
 use two_way::algorithm::{Error, Io, Metadata, Peer, Site, SiteNames, Storage, verify};
 use types::{Ino, Nanos, VolumeId};
@@ -75,7 +76,7 @@ impl Storage for Observer<'_> {
     }
 
     fn store_arrival<'a>(&'a self, place: Ino, bytes: &'a [u8]) -> Io<'a, Vec<ExtentRow>> {
-        self.places.lock().expect("no other thread has panicked").push(place);
+        self.places.lock().push(place);
         self.seal(bytes)
     }
 
@@ -200,7 +201,7 @@ fn an_arrival_gets_the_policy_of_its_file_or_of_the_nearest_directory_that_exist
         finish(two_way::algorithm::take_turn(sites[at].site(), &sites[1 - at]))?;
     }
     let expected = ["d/f", "e"].map(|path| world.state().sites[1].stat(path).map(|attr| attr.ino));
-    let places = sites[1].places.lock().expect("no other thread has panicked");
+    let places = sites[1].places.lock();
     assert_eq!(Vec::from_iter(places.iter().copied().map(Some)), expected);
     Ok(())
 }
