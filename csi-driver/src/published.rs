@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fuse_mount::{Row, is_dead, mount_of};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::mount::MountAttrFlags;
 use tonic::Status;
 use volume_api::{Answer, AskError, ErrorCode, Request};
@@ -64,7 +64,7 @@ impl Pending {
     }
 
     fn targets(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

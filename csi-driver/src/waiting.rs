@@ -1,9 +1,9 @@
 //! Blocking calls outside of the async runtime, a lock for each volume, and how long each one is waited for.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use tonic::{Code, Status};
 
 /// How long a call waits for an earlier one on the same volume.
@@ -42,10 +42,9 @@ impl Turns {
 
     /// As [`Turns::take`], with another timeout.
     pub fn take_within(&self, volume: u32, patience: Duration) -> Result<Turn<'_>, Status> {
-        let busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut busy = self.busy.lock();
         let is_busy = |busy: &mut BTreeSet<u32>| busy.contains(&volume);
-        let waited = self.ended.wait_timeout_while(busy, patience, is_busy);
-        let (mut busy, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.ended.wait_while_for(&mut busy, is_busy, patience);
         if busy.insert(volume) {
             return Ok(Turn { turns: self, volume });
         }
@@ -55,7 +54,7 @@ impl Turns {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.turns.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.volume);
+        self.turns.busy.lock().remove(&self.volume);
         self.turns.ended.notify_all();
     }
 }
@@ -80,7 +79,7 @@ impl Refused {
         volume: u32,
         stage: impl FnOnce(usize) -> Result<T, Status>,
     ) -> Result<T, Status> {
-        let refused = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused = || self.0.lock();
         refused().retain(|_, at| at.elapsed() < BACKOFF_MAX);
         let tries = if refused().contains_key(&volume) { TRIES } else { 1 };
         let staged = stage(tries);
