@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use parking_lot::{Mutex, MutexGuard};
 use status::replication::{ReplicationReport, SiteReport};
 
 use crate::harness::cluster::faketime;
@@ -305,7 +305,7 @@ impl<'a> Site<'a> {
     }
 
     fn jobs(self) -> MutexGuard<'a, BTreeMap<String, Job>> {
-        self.sites.jobs[self.index].lock().unwrap_or_else(PoisonError::into_inner)
+        self.sites.jobs[self.index].lock()
     }
 }
 

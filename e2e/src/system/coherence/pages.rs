@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use parking_lot::Mutex;
 use random::{Random, content};
 
 use super::{Args, Longest, each, folder, work::done};
@@ -264,15 +264,15 @@ pub fn counter(args: &Args) -> anyhow::Result<()> {
         let mapped = dirs.iter().map(|dir| map_writable(&dir.join(lock)).map(Mutex::new));
         let mapped = mapped.collect::<anyhow::Result<Vec<_>>>()?;
         each(0..dirs.len(), |mount| {
-            let (probe, file) = &mut *mapped[mount].lock().expect("only this thread uses it");
+            let (probe, file) = &mut *mapped[mount].lock();
             for _ in 0..increments {
                 let value = probe.number(Call::Increment(*file, lock))?;
-                values.lock().expect("no thread panics with it").insert(value);
+                values.lock().insert(value);
             }
             longest.note(probe.longest());
             Ok(())
         })?;
-        let lost = total - values.into_inner().expect("no thread panics with it").len() as u64;
+        let lost = total - values.into_inner().len() as u64;
         violations.extend((lost > 0).then(|| format!("{lost} increments under {lock} were lost")));
         // The mappings still exist, so nothing has forced their pages out.
         for (dir, mount) in dirs.iter().zip(1..) {
@@ -339,7 +339,7 @@ pub fn racing(args: &Args) -> anyhow::Result<()> {
                 (!is_current).then(|| format!("{name} shows version {found} after version {least}"))
             };
             let wrong = wrong.map(|wrong| format!("mount {}: {wrong}", mount + 1));
-            violations.lock().expect("no thread panics with it").extend(wrong);
+            violations.lock().extend(wrong);
         }
         view.close()
     };
@@ -352,6 +352,6 @@ pub fn racing(args: &Args) -> anyhow::Result<()> {
         ended.store(true, Ordering::Release);
         result
     })?;
-    let violations = violations.into_inner().expect("no thread panics with it");
+    let violations = violations.into_inner();
     report(args, &dirs, &format!("{versions} versions under cached readers"), &violations, &longest)
 }

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Context, ensure};
+use parking_lot::Mutex;
 use tooling::shell;
 
 use super::{Args, Longest, each, folder};
@@ -65,7 +65,7 @@ pub fn mail(args: &Args) -> anyhow::Result<()> {
         while left.load(Ordering::Acquire) > 0 && !failed.load(Ordering::Acquire) {
             let some = fetch(dir, text)?;
             left.fetch_sub(some.len(), Ordering::AcqRel);
-            fetched.lock().expect("no thread panics with it").extend(some);
+            fetched.lock().extend(some);
         }
         anyhow::Ok(())
     };
@@ -78,7 +78,7 @@ pub fn mail(args: &Args) -> anyhow::Result<()> {
         failed.fetch_or(done.is_err(), Ordering::AcqRel);
         done
     })?;
-    let fetched = fetched.into_inner().expect("no thread panics with it");
+    let fetched = fetched.into_inner();
     let once: BTreeSet<&String> = fetched.iter().collect();
     ensure!(once.len() == fetched.len() && once.len() == all, "{} of {all} were fetched once", once.len());
     for dir in &dirs {

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
@@ -12,6 +12,7 @@ use fuser::{
     INodeNo, LockOwner, MountOption, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
     ReplyWrite, Request, WriteFlags,
 };
+use parking_lot::Mutex;
 use random::Random;
 
 use super::image::{Cut, Image, Loss};
@@ -55,26 +56,22 @@ impl ImageFile {
 
     /// Cuts the power.
     pub fn cut(&self, loss: Loss, random: &mut Random) -> io::Result<Cut> {
-        self.image().cut(loss, random)
+        self.image.lock().cut(loss, random)
     }
 
     /// Gives it power again.
     pub fn revive(&self) {
-        self.image().revive();
+        self.image.lock().revive();
     }
 
     /// From now on it says that it flushes, and does not.
     pub fn lie(&self) {
-        self.image().lie();
+        self.image.lock().lie();
     }
 
     /// How many blocks wait for a flush.
     pub fn unflushed(&self) -> usize {
-        self.image().unflushed()
-    }
-
-    fn image(&self) -> MutexGuard<'_, Image> {
-        self.image.lock().unwrap_or_else(PoisonError::into_inner)
+        self.image.lock().unflushed()
     }
 }
 
@@ -84,7 +81,7 @@ struct OneFile {
 
 impl OneFile {
     fn with<T>(&self, act: impl FnOnce(&mut Image) -> io::Result<T>) -> Result<T, Errno> {
-        let mut image = self.image.lock().map_err(|_| Errno::EIO)?;
+        let mut image = self.image.lock();
         act(&mut image).map_err(|_| Errno::EIO)
     }
 

@@ -3,11 +3,11 @@
 mod nfs;
 
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use parking_lot::Mutex;
 use random::content;
 use rustix::io::Errno;
 use tooling::tree;

@@ -5,13 +5,14 @@ use std::io::{BufRead, BufReader, PipeReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tooling::shell;
 
-use super::world::{World, locked};
+use super::world::World;
 use super::{Application, End, same_file};
 
 /// All that run, by their process ids.
@@ -21,7 +22,7 @@ pub struct Programs(Arc<Mutex<BTreeMap<u32, OwnedFd>>>);
 impl Programs {
     /// Kills all, also those whose application hangs.
     pub fn kill(&self) {
-        for handle in locked(&self.0).values() {
+        for handle in self.0.lock().values() {
             // One that has ended meanwhile needs no signal.
             let _ = pidfd_send_signal(handle, Signal::KILL);
         }
@@ -53,7 +54,7 @@ impl Program {
         let programs = world.programs.clone();
         let program = Program { programs, shown, child, orders, said: BufReader::new(reader) };
         let handle = pidfd_open(Pid::from_child(&program.child), PidfdFlags::empty()).context("watch it")?;
-        locked(&program.programs.0).insert(program.child.id(), handle);
+        program.programs.0.lock().insert(program.child.id(), handle);
         Ok(program)
     }
 
@@ -95,7 +96,7 @@ impl Drop for Program {
         // Both fail only if it has ended and was waited for.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        locked(&self.programs.0).remove(&self.child.id());
+        self.programs.0.lock().remove(&self.child.id());
     }
 }
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 
 use super::program::Programs;
 
@@ -88,7 +89,7 @@ impl World {
 
     /// Whether an application has seen something wrong: going on makes no sense.
     pub fn failed(&self) -> bool {
-        !locked(&self.errors).is_empty()
+        !self.errors.lock().is_empty()
     }
 
     /// The server was killed or stopped. Listings that were begun before are read to their end from now on.
@@ -115,8 +116,8 @@ impl World {
 
     /// How long the longest calls took since this was asked last, those that still run included.
     pub fn take_pause(&self) -> Pause {
-        let asked = locked(&self.asked).take_longest();
-        Pause { any: locked(&self.calls).take_longest().max(asked), asked }
+        let asked = self.asked.lock().take_longest();
+        Pause { any: self.calls.lock().take_longest().max(asked), asked }
     }
 
     /// Lets the others and the server work, so that two cores do for all.
@@ -125,14 +126,14 @@ impl World {
     }
 
     pub(super) fn fail(&self, error: String) {
-        let mut errors = locked(&self.errors);
+        let mut errors = self.errors.lock();
         if errors.len() < ERRORS_MAX {
             errors.push(error);
         }
     }
 
     pub(super) fn errors(&self) -> Vec<String> {
-        locked(&self.errors).clone()
+        self.errors.lock().clone()
     }
 
     /// A new folder in the mount.
@@ -143,11 +144,6 @@ impl World {
     }
 }
 
-/// A panic of one application says nothing about what the others noted.
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A call that runs.
 struct Timer<'a> {
     calls: &'a Mutex<Calls>,
@@ -156,7 +152,7 @@ struct Timer<'a> {
 
 impl Timer<'_> {
     fn start(calls: &Mutex<Calls>) -> Timer<'_> {
-        let mut running = locked(calls);
+        let mut running = calls.lock();
         let number = running.next;
         running.next += 1;
         running.began.insert(number, Instant::now());
@@ -166,7 +162,7 @@ impl Timer<'_> {
 
 impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        let mut calls = locked(self.calls);
+        let mut calls = self.calls.lock();
         if let Some(began) = calls.began.remove(&self.number) {
             calls.longest = calls.longest.max(began.elapsed());
         }

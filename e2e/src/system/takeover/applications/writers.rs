@@ -1,11 +1,11 @@
 //! The writers of the crash tests, without a crash: four that sync each step, and one that never does. An error is a
 //! failure.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 
-use super::world::locked;
 use super::{Application, End, Made, World};
 use crate::system::crash::writer::Writer;
 
@@ -55,7 +55,7 @@ impl Application for Checked {
         let writer = Arc::new(Mutex::new(self.writer));
         Ok(End {
             did: format!("{names} names and {bytes} bytes right"),
-            again: Box::new(move || locked(&writer).check()),
+            again: Box::new(move || writer.lock().check()),
         })
     }
 }
