@@ -11,8 +11,8 @@ pub mod list;
 mod tests;
 mod trim;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, BoxStream};
@@ -25,6 +25,7 @@ use kube::api::ListParams;
 use kube::runtime::reflector::{Store, store::Writer};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
 
 pub use self::trim::Trim;
@@ -98,7 +99,7 @@ impl<K: Trim> Cache<K> {
     }
 
     fn synced(&self) -> MutexGuard<'_, Option<Store<K>>> {
-        self.synced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.synced.lock()
     }
 
     /// The cached objects, sorted by name. `None` unless the cache is in sync.

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -11,6 +11,7 @@ use identity::{Authority, Credentials, Name, Role};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::api::PostParams;
 use kube::{Api, Client};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -55,17 +56,17 @@ impl Issuer {
 
     /// The operator's own certificate, once it has one.
     pub fn credentials(&self) -> Option<Arc<Credentials>> {
-        self.running().as_ref().map(|running| Arc::clone(&running.credentials))
+        self.running.lock().as_ref().map(|running| Arc::clone(&running.credentials))
     }
 
     /// The client for the metadata service, or `None` while the operator has no certificate.
     pub fn metadata_client(&self) -> Option<Arc<MetadataClient>> {
-        self.running().as_ref().map(|running| Arc::clone(&running.metadata))
+        self.running.lock().as_ref().map(|running| Arc::clone(&running.metadata))
     }
 
     /// The CA that is in use, if one has been loaded.
     pub fn authority(&self) -> Option<Arc<Authority>> {
-        self.running().as_ref().map(|running| Arc::clone(&running.authority.borrow()))
+        self.running.lock().as_ref().map(|running| Arc::clone(&running.authority.borrow()))
     }
 
     /// Starts signing with `authority` for the pods of the Cluster named `resource`. Does nothing if that CA is already in use.
@@ -74,7 +75,7 @@ impl Issuer {
         authority: Arc<Authority>,
         resource: &str,
     ) -> anyhow::Result<Arc<MetadataClient>> {
-        match &mut *self.running() {
+        match &mut *self.running.lock() {
             // The next phase of a rotation keeps the listener and all connections.
             Some(running) if running.authority.borrow().overlaps(&authority) => {
                 running.authority.send_replace(Arc::clone(&authority));
@@ -112,19 +113,16 @@ impl Issuer {
         });
         let tasks = [signing, renewing, tokio::spawn(enroll::monitor(Arc::clone(&credentials)))];
         let metadata = Arc::new(MetadataClient::new(cluster, Arc::clone(&credentials)));
-        *self.running() = Some(Running { authority, metadata: Arc::clone(&metadata), credentials, tasks });
+        *self.running.lock() =
+            Some(Running { authority, metadata: Arc::clone(&metadata), credentials, tasks });
         Ok(metadata)
-    }
-
-    fn running(&self) -> MutexGuard<'_, Option<Running>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Issuer {
     /// The metrics about the operator's certificate and the CA, in OpenMetrics format. Empty until the CA is loaded.
     pub fn metrics(&self) -> String {
-        let Some(health) = self.running().as_ref().map(|running| running.credentials.health()) else {
+        let Some(health) = self.running.lock().as_ref().map(|running| running.credentials.health()) else {
             return String::new();
         };
         let (expiry, warning) =

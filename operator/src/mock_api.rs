@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt as _, Full};
@@ -11,6 +11,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use kube::{Client, Config};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -76,7 +77,7 @@ impl MockApi {
 
     /// Sets the reply to a request such as `GET secrets/a`.
     pub fn reply(&self, what: &str, body: Value) {
-        self.0.lock().expect("no panic").replies.insert(what.to_owned(), (200, body));
+        self.0.lock().replies.insert(what.to_owned(), (200, body));
     }
 
     /// Sets the objects that a list of this resource returns, whatever its selector. A watch does not report them.
@@ -87,18 +88,18 @@ impl MockApi {
     /// Sends an event such as `ADDED` to the watch of this resource. Lists do not change.
     pub fn event(&self, resource: &str, kind: &str, object: Value) {
         let line = format!("{}\n", json!({"type": kind, "object": object}));
-        self.0.lock().expect("no panic").events.entry(resource.to_owned()).or_default().push_str(&line);
+        self.0.lock().events.entry(resource.to_owned()).or_default().push_str(&line);
     }
 
     /// The GET requests since the last call, without watches.
     pub fn reads(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().expect("no panic").reads)
+        std::mem::take(&mut self.0.lock().reads)
     }
 
     /// Answers a watch with the waiting events and ends it. `WATCH resource` in the table can make it fail.
     async fn watch(&self, resource: &str) -> (u16, String) {
         tokio::time::sleep(Duration::from_millis(10)).await;
-        let mut state = self.0.lock().expect("no panic");
+        let mut state = self.0.lock();
         match state.replies.get(&format!("WATCH {resource}")).filter(|(code, _)| *code != 200) {
             Some((code, status)) => (*code, status.to_string()),
             None => (200, state.events.remove(resource).unwrap_or_default()),
@@ -107,17 +108,17 @@ impl MockApi {
 
     /// Makes a request fail with 500, Internal Server Error.
     pub fn fail(&self, what: &str) {
-        self.0.lock().expect("no panic").replies.insert(what.to_owned(), failure(500, "InternalError"));
+        self.0.lock().replies.insert(what.to_owned(), failure(500, "InternalError"));
     }
 
     /// Makes a request fail with 409, Conflict.
     pub fn conflict(&self, what: &str) {
-        self.0.lock().expect("no panic").replies.insert(what.to_owned(), failure(409, "AlreadyExists"));
+        self.0.lock().replies.insert(what.to_owned(), failure(409, "AlreadyExists"));
     }
 
     /// The change requests since the last call, without dry runs.
     pub fn changes(&self) -> Vec<Change> {
-        std::mem::take(&mut self.0.lock().expect("no panic").changes)
+        std::mem::take(&mut self.0.lock().changes)
     }
 
     async fn handle(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -135,7 +136,7 @@ impl MockApi {
             let (code, events) = self.watch(resource).await;
             return Ok(Response::builder().status(code).body(Full::from(events)).expect("a response"));
         }
-        let mut state = self.0.lock().expect("no panic");
+        let mut state = self.0.lock();
         let default = if head.method == Method::GET { failure(404, "NotFound") } else { (200, body.clone()) };
         let (code, mut reply) = state.replies.get(&what).cloned().unwrap_or(default);
         let number = |name: &str| parameter(name).and_then(|text| text.parse::<usize>().ok());

@@ -1,7 +1,6 @@
 //! A metadata service for unit tests. It keeps snapshots in memory and records every request that changes something.
 
-use std::sync::{Mutex, MutexGuard};
-
+use parking_lot::{Mutex, MutexGuard};
 use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot};
 
 use crate::metadata_client::{MetadataError, VolumeService};
@@ -34,7 +33,7 @@ impl MockService {
 
     /// Locks the state.
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic")
+        self.0.lock()
     }
 
     /// The change requests since the last call.

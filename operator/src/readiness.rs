@@ -2,12 +2,13 @@
 //!
 //! Only the operator can report it: the metadata leader never hears of a resource that cannot be put into effect.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use doctor::kubernetes::Unready;
 use k8s_api::{Condition, Gateway, Replication, Site};
 use kube::ResourceExt;
 use kube::runtime::reflector::Store;
+use parking_lot::Mutex;
 
 use crate::api::{Object, holds};
 
@@ -92,12 +93,12 @@ impl<K: Reported> Default for ReadyMetric<K> {
 impl<K: Reported> ReadyMetric<K> {
     /// Reports the resources of `store` until that is dropped.
     pub fn follow(&self, store: &Arc<Store<K>>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(store);
+        *self.0.lock() = Arc::downgrade(store);
     }
 
     /// The metric in OpenMetrics format.
     pub fn text(&self) -> String {
-        let store = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let store = self.0.lock().upgrade();
         let (label, name) = (K::LABEL, format!("holdfast_operator_{}_ready", K::LABEL));
         let mut text = format!("# HELP {name} {}\n# TYPE {name} gauge\n", K::HELP);
         for resource in store.iter().flat_map(|store| store.state()) {

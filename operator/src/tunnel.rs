@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use admin_api::shell_word;
@@ -19,6 +18,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ServiceAccount};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, ResourceExt};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -189,7 +189,7 @@ impl Tunnel {
     }
 
     fn take_idle(&self) -> Option<Sender> {
-        let mut pool = self.pool.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pool = self.pool.lock();
         pool.retain(|(used, sender)| used.elapsed() < IDLE / 2 && !sender.is_closed());
         let at = pool.iter().position(|(_, sender)| sender.is_ready())?;
         Some(pool.remove(at).1)
@@ -201,7 +201,7 @@ impl Tunnel {
         request: Request<Full<Bytes>>,
     ) -> anyhow::Result<Response<Incoming>> {
         let response = timeout(SILENCE_MAX, sender.send_request(request)).await??;
-        let mut pool = self.pool.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pool = self.pool.lock();
         pool.insert(0, (Instant::now(), sender));
         pool.truncate(POOL_MAX);
         Ok(response)

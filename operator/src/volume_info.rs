@@ -3,10 +3,10 @@
 //! A scrape returns the last result, so that alerts still name claims while the API server or the metadata service is down.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use parking_lot::Mutex;
 
 use crate::Operator;
 use crate::admin::claims::{Binding, bindings};
@@ -26,7 +26,7 @@ pub struct VolumeInfo(Mutex<String>);
 impl VolumeInfo {
     /// The metric in OpenMetrics format.
     pub fn text(&self) -> String {
-        format!("{HEAD}{}", self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        format!("{HEAD}{}", self.0.lock())
     }
 }
 
@@ -49,8 +49,7 @@ async fn refresh(operator: &Operator, last: &mut Option<(Instant, Vec<Binding>)>
         return Ok(());
     }
     let names = service.volumes().await?.into_iter().map(|volume| (volume.id, volume.name)).collect();
-    *operator.metrics.volume_info.0.lock().unwrap_or_else(PoisonError::into_inner) =
-        samples(&names, &bindings);
+    *operator.metrics.volume_info.0.lock() = samples(&names, &bindings);
     *last = Some((Instant::now(), bindings));
     Ok(())
 }

@@ -2,13 +2,14 @@
 //! namespace was deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_api::{Quantity, Volume, VolumeSpec};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use kube::api::PostParams;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::ApiError;
 use crate::gateway::samba::is_alias;
@@ -32,7 +33,7 @@ struct Listing {
 
 impl Unmanaged {
     fn last(&self) -> MutexGuard<'_, Option<Listing>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

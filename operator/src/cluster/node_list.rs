@@ -1,11 +1,12 @@
 //! The Nodes for a reconcile. They come from the cache, but a direct read confirms whatever removes a node or a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Operator;
 use crate::api::{ApiError, with_timeout};
@@ -22,7 +23,7 @@ pub struct Previous(Mutex<BTreeSet<String>>);
 
 impl Previous {
     fn names(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -13,10 +13,11 @@ mod rounds;
 mod taint;
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::coordination::v1::Lease;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Operator;
 use crate::api::{ApiError, with_timeout};
@@ -34,7 +35,7 @@ pub struct NodeLeases(Mutex<Leases>);
 
 impl NodeLeases {
     fn leases(&self) -> MutexGuard<'_, Leases> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn now(&self) -> Nodes {
