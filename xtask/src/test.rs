@@ -17,9 +17,9 @@ pub mod unit;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use anyhow::{Context, ensure};
+use parking_lot::Mutex;
 use tooling::suite::Tier;
 use tooling::tally::Tally;
 use tooling::{build, setup, shell, tree};
@@ -123,7 +123,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             output.push_str(&format!("{name}: {error:#}\n"));
             tally.fail("the suite", format!("{error:#}"));
         }
-        let (timings, results) = &mut *shared.lock().expect("no suite panics");
+        let (timings, results) = &mut *shared.lock();
         print!("{output}");
         timings.record(name, began, &format!("{} passed, {} failed", tally.passed, tally.failed()));
         results.push((one.entry.clone(), tally));
@@ -143,7 +143,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             )
         },
     );
-    let (timings, results) = shared.into_inner().expect("no suite panics");
+    let (timings, results) = shared.into_inner();
     timings.print();
     conclude(args, &catalog, &results, is_whole_tier)
 }

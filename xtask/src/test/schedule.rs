@@ -1,6 +1,6 @@
 //! Runs several suites at a time, since most system tests spend their time waiting.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 /// Runs `jobs` in order, up to `lanes` at a time. An exclusive job runs alone.
 pub fn run<'a, T: Sync>(
@@ -11,7 +11,7 @@ pub fn run<'a, T: Sync>(
 ) {
     for group in jobs.chunk_by(|a, b| !is_exclusive(a) && !is_exclusive(b)) {
         let queue = Mutex::new(group.iter());
-        let next = || queue.lock().expect("the queue is not held while a job runs").next();
+        let next = || queue.lock().next();
         std::thread::scope(|scope| {
             for _ in 0..lanes {
                 scope.spawn(|| std::iter::from_fn(next).for_each(&run_one));
