@@ -22,7 +22,7 @@ const VALUE: usize = 256;
 
 /// What a run measured.
 #[derive(Serialize)]
-struct Figures {
+struct CommitStats {
     /// Commands a second, all clients together.
     per_second: f64,
     /// The median latency, in µs.
@@ -35,12 +35,12 @@ struct Figures {
 pub fn run(args: &BenchCommitsArgs) -> anyhow::Result<ExitCode> {
     let took = on_workers()?.block_on(measure(args))?;
     let place = |percent: usize| took[(took.len() - 1) * percent / 100].as_secs_f64() * 1e6;
-    let figures = Figures {
+    let stats = CommitStats {
         per_second: took.len() as f64 / f64::from(args.seconds),
         p50_us: place(50),
         p99_us: place(99),
     };
-    print_line(admin_api::exact::to_string(&figures).context("cannot encode the results")?)?;
+    print_line(admin_api::exact::to_string(&stats).context("cannot encode the results")?)?;
     Ok(ExitCode::SUCCESS)
 }
 

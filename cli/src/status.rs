@@ -120,7 +120,7 @@ pub fn disk_table(report: &Report) -> Table {
         // Agents of release 0.1 do not report their counters.
         let is_counted =
             disk.fragments > 0 || is_here && (disk.node.is_none() || disk.free_bytes >= disk.data_bytes);
-        let figures = [
+        let stats = [
             disk.uuid.to_string(),
             format!("{}{}", disk.state, drain(&disk.uuid)),
             ByteSize(disk.data_bytes).to_string(),
@@ -130,7 +130,7 @@ pub fn disk_table(report: &Report) -> Table {
         ];
         let node = has_nodes.then(|| disk.node.clone().unwrap_or_default());
         let path = disk.device.clone().unwrap_or_else(|| disk.path.display().to_string());
-        table.row(figures.into_iter().chain(node).chain([known(!path.is_empty(), path)]));
+        table.row(stats.into_iter().chain(node).chain([known(!path.is_empty(), path)]));
     }
     table
 }

@@ -5,8 +5,8 @@ use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
 
 use anyhow::bail;
-use daemon::figures::INTERVAL;
 use daemon::runtime::on_this_thread;
+use daemon::stats::INTERVAL;
 use status::members::Traffic;
 use status::overview::{Claim, Health, Overview};
 use types::ByteSize;
@@ -69,7 +69,7 @@ async fn busiest(server: &Server, args: &TopArgs) -> anyhow::Result<Overview> {
 fn screen(Overview { at, health, totals, claims, errors, .. }: &Overview) -> String {
     let mut table = Table::new(&[&["VOLUME"][..], &TRAFFIC, &["USED", "HEALTH", "MOUNTED ON"]].concat());
     for claim in claims {
-        let is_known = claim.mounts.is_empty() || claim.mounts.iter().any(|mount| mount.figures.is_some());
+        let is_known = claim.mounts.is_empty() || claim.mounts.iter().any(|mount| mount.stats.is_some());
         let nodes = match &claim.mounts[..] {
             [] => "-".to_owned(),
             [only] => only.node.clone(),

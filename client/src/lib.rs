@@ -14,7 +14,7 @@
 //! | `start`, `serve`, `mount`, `shared` | one mount: opening and resuming, serving, flushing and stopping, a mount of a shared volume |
 //! | `recovery` | a new session for a shared mount that was fenced |
 //! | `running` | the background tasks and the stop of an open volume, which a gateway uses without a kernel |
-//! | `heartbeat`, `figures` | a mount's periodic work, and its counters |
+//! | `heartbeat`, `stats` | a mount's periodic work, and its counters |
 //! | `keys` | the key of an encrypted volume |
 //! | `snapshots` | the flush that the metadata service requests before a snapshot |
 //! | `mounts`, `mounted` | all mounts of an engine; one of them with its volume |
@@ -24,7 +24,6 @@
 //! | `traffic` | the rates of all mounts, for the overview |
 //! | `unmount` | unmounting at shutdown |
 
-mod figures;
 mod heartbeat;
 pub mod holder_link;
 mod keys;
@@ -39,16 +38,16 @@ mod serve;
 mod shared;
 mod snapshots;
 mod start;
+mod stats;
 mod traffic;
 pub mod unmount;
 pub mod volume_server;
 
 pub use extents::Placement;
-pub use figures::Figures;
 pub use file_cache::FileCache;
 pub use fuse::{
-    BUCKETS, Ended, Failures, HeldMount, LATENCY_BOUNDS_US, MountError, OpFigures, OpKind, UnmountError,
-    User, check_mount_point, request_memory, sync,
+    BUCKETS, Ended, Failures, HeldMount, LATENCY_BOUNDS_US, MountError, OpKind, OpStats, UnmountError, User,
+    check_mount_point, request_memory, sync,
 };
 pub use keys::{Keys, UnlockError, read_key_file};
 pub use mount::{FlushError, Mount};
@@ -58,5 +57,6 @@ pub use report::mount_report;
 pub use running::{RunningVolume, StopError};
 pub use shared::open_for_gateway;
 pub use start::{MountOptions, Opened, RecoveredArena, SessionOptions, StartError, open, recover, resume};
+pub use stats::ClientStats;
 pub use traffic::TrafficMeter;
 pub use vfs::{DiskReservations, Memory};

@@ -9,9 +9,9 @@ use meta_client::SessionError;
 use tokio::task::JoinHandle;
 use types::Errno;
 
-use crate::figures::Figures;
 use crate::recovery::{Current, Recovery};
 use crate::running::StopError;
+use crate::stats::ClientStats;
 
 /// A mounted volume.
 ///
@@ -90,16 +90,16 @@ impl Mount {
     }
 
     /// What the mount has done and holds.
-    pub fn figures(&self) -> Figures {
-        let (kernel, volume) = (self.kernel.figures(), self.volume.get());
+    pub fn stats(&self) -> ClientStats {
+        let (kernel, volume) = (self.kernel.stats(), self.volume.get());
         let (operations, running) = (kernel.snapshot(), kernel.running());
-        let (mut files, (mut locks, mut lock_waits)) = (volume.vfs.figures(), (0, 0));
+        let (mut files, (mut locks, mut lock_waits)) = (volume.vfs.stats(), (0, 0));
         if let Some(shared) = &volume.shared {
             (files.nodes, (locks, lock_waits)) = (shared.nodes() as u64, shared.locks());
         }
-        let (resumes, lost_before) = self.volume.figures();
+        let (resumes, lost_before) = self.volume.stats();
         files.lost += lost_before;
-        Figures {
+        ClientStats {
             resumes,
             operations,
             running,
@@ -108,7 +108,7 @@ impl Mount {
             pending: volume.session.pending() as u64,
             locks: locks as u64,
             lock_waits: lock_waits as u64,
-            file_cache: self.cached.upgrade().map(|cached| cached.figures()).unwrap_or_default(),
+            file_cache: self.cached.upgrade().map(|cached| cached.stats()).unwrap_or_default(),
             arena_used: volume.arena.used(),
             arena_capacity: volume.arena.capacity(),
         }

@@ -60,7 +60,7 @@ impl Current {
         self.lost.fetch_add(lost, Ordering::Relaxed);
     }
 
-    pub(crate) fn figures(&self) -> (u64, u64) {
+    pub(crate) fn stats(&self) -> (u64, u64) {
         (self.resumes.load(Ordering::Relaxed), self.lost.load(Ordering::Relaxed))
     }
 }
@@ -131,7 +131,7 @@ impl Recovery {
         }
         let vfs = Arc::clone(&old.vfs);
         let loss = crate::start::blocking(move || Loss::of_mount(&vfs, record)).await??;
-        let lost = old.vfs.figures().lost.max(loss.files() as u64);
+        let lost = old.vfs.stats().lost.max(loss.files() as u64);
         self.drop_pages(room).await?;
         let SessionOptions { clock, volume, .. } = &self.options;
         let may_retry =

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
-use status::members::{MountFigures, Traffic};
+use status::members::{MountStats, Traffic};
 
-use crate::Figures;
+use crate::ClientStats;
 use crate::mounts::Mounts;
 
 /// The measurements that a rate spans. They cover the 10 s between two samples of the history, which thus misses no burst.
@@ -13,15 +13,14 @@ const WINDOW: usize = 5;
 
 /// Each mount's latest counters, newest first, by its number.
 #[derive(Default)]
-pub struct TrafficMeter(BTreeMap<u32, VecDeque<(Instant, Figures)>>);
+pub struct TrafficMeter(BTreeMap<u32, VecDeque<(Instant, ClientStats)>>);
 
 impl TrafficMeter {
     /// The figures of each mounted volume, with its recent traffic. Does not ask the metadata service.
-    pub fn measure(&mut self, mounts: &Mounts) -> Vec<MountFigures> {
-        let (mut earlier, mut volumes) =
-            (std::mem::take(&mut self.0), BTreeMap::<String, MountFigures>::new());
+    pub fn measure(&mut self, mounts: &Mounts) -> Vec<MountStats> {
+        let (mut earlier, mut volumes) = (std::mem::take(&mut self.0), BTreeMap::<String, MountStats>::new());
         for one in mounts.all() {
-            let (now, sum) = (one.mount.figures(), volumes.entry(one.name.clone()).or_default());
+            let (now, sum) = (one.mount.stats(), volumes.entry(one.name.clone()).or_default());
             let mut window = earlier.remove(&one.number).unwrap_or_default();
             let traffic = window.back().map(|(at, before)| between(before, &now, at.elapsed().as_secs_f64()));
             sum.traffic = traffic.into_iter().chain([sum.traffic]).sum();
@@ -33,18 +32,18 @@ impl TrafficMeter {
             window.truncate(WINDOW);
             self.0.insert(one.number, window);
         }
-        volumes.into_iter().map(|(volume, figures)| MountFigures { volume, ..figures }).collect()
+        volumes.into_iter().map(|(volume, stats)| MountStats { volume, ..stats }).collect()
     }
 }
 
-fn between(before: &Figures, now: &Figures, seconds: f64) -> Traffic {
-    let growth = |count: fn(&Figures) -> u64| count(now).saturating_sub(count(before));
-    let rate = |count: fn(&Figures) -> u64| (growth(count) as f64 / seconds).ceil() as u64;
-    let time = growth(|figures| figures.operations.iter().map(|kind| kind.total_us).sum());
+fn between(before: &ClientStats, now: &ClientStats, seconds: f64) -> Traffic {
+    let growth = |count: fn(&ClientStats) -> u64| count(now).saturating_sub(count(before));
+    let rate = |count: fn(&ClientStats) -> u64| (growth(count) as f64 / seconds).ceil() as u64;
+    let time = growth(|stats| stats.operations.iter().map(|kind| kind.total_us).sum());
     Traffic {
-        read_bytes_per_second: rate(Figures::read_bytes),
-        written_bytes_per_second: rate(Figures::written_bytes),
-        operations_per_second: rate(Figures::answered),
-        latency_microseconds: time.checked_div(growth(Figures::answered)).unwrap_or(0),
+        read_bytes_per_second: rate(ClientStats::read_bytes),
+        written_bytes_per_second: rate(ClientStats::written_bytes),
+        operations_per_second: rate(ClientStats::answered),
+        latency_microseconds: time.checked_div(growth(ClientStats::answered)).unwrap_or(0),
     }
 }

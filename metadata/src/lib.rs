@@ -27,14 +27,13 @@
 //! | `tuning` | options that tests override |
 //! | `folder` | the `meta/` directory: its creation, and the log header with the feature level |
 //! | `offline`, `map` | reading a stopped service for fsck and dump; which bytes of its files are in use |
-//! | `figures` | metrics: latency of commands, log, rows |
+//! | `stats` | metrics: latency of commands, log, rows |
 
 pub mod backend;
 mod backup;
 mod changed;
 mod changed_keys;
 mod fencing;
-mod figures;
 mod folder;
 pub mod last_backup;
 mod map;
@@ -53,11 +52,11 @@ pub mod server;
 mod service;
 mod session_ends;
 mod space;
+mod stats;
 mod tuning;
 
 pub use backup::{Backup, BackupError, Head, ReadError, Reader, Row, Totals};
 pub use fencing::{FenceError, Fencing, SILENT};
-pub use figures::{Figures, Latency};
 pub use folder::{CreateError, OpenError, Options};
 pub use map::{Used, UsedKind};
 pub use meta_raft::{
@@ -73,3 +72,4 @@ pub use rpc_service::{Caller, MetaRpcService, Role};
 pub use scheduled::BackupSchedule;
 pub use service::Service;
 pub use space::{Filesystem, FreeSpace};
+pub use stats::{Latency, ServiceStats};

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 use types::{Epoch, Nanos};
 
 use crate::backup::Backup;
-use crate::figures::Figures;
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::partitions::local::Siblings;
 use crate::running::Running;
 use crate::service::Service;
+use crate::stats::ServiceStats;
 
 /// A replica of the metadata service. Dropping it stops it at once, as a crash would.
 pub struct Replica(Arc<Running>);
@@ -137,7 +137,7 @@ impl Replica {
 
     /// The index of the last entry that it has applied.
     pub(crate) fn applied(&self) -> u64 {
-        self.0.partition.figures().applied.map_or(0, |position| position.index)
+        self.0.partition.stats().applied.map_or(0, |position| position.index)
     }
 
     /// The position of the last snapshot that has replaced its rows.
@@ -180,8 +180,8 @@ impl Replica {
     }
 
     /// Figures of this moment.
-    pub fn figures(&self) -> Figures {
-        self.0.figures()
+    pub fn stats(&self) -> ServiceStats {
+        self.0.stats()
     }
 
     /// Makes all rows durable now, which lets the log be purged. Safety does not need it.

@@ -16,12 +16,12 @@ use namespace::{Answer, Envelope, Query, Reply};
 
 use crate::changed::ChangedVolumes;
 use crate::changed_keys::{ChangedKeys, ChangedRows};
-use crate::figures::{Figures, LatencyCounts};
 use crate::folder::{Folder, OpenError, Options};
 use crate::partitions::local::Siblings;
 use crate::reclaim::{Deleted, reclaim};
 use crate::service::{GROUP, unanswered};
 use crate::space::Watch;
+use crate::stats::{LatencyCounts, ServiceStats};
 
 /// A partition that runs. Dropping it stops it at once, as a crash would.
 pub(crate) struct Running {
@@ -222,9 +222,9 @@ impl Running {
         ChangedRows::since(cut, &self.changed_keys, &self.rows)
     }
 
-    pub(crate) fn figures(&self) -> Figures {
-        Figures {
-            partition: self.partition.figures(),
+    pub(crate) fn stats(&self) -> ServiceStats {
+        ServiceStats {
+            partition: self.partition.stats(),
             latency: self.latency.read(),
             read_only: self.watch.read_only(),
             intent_bytes: self.intent_bytes.load(Ordering::Relaxed),

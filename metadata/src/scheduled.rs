@@ -190,7 +190,7 @@ fn is_current(replica: &Replica) -> bool {
 
 fn has_leader(replica: &Replica) -> bool {
     let standing = replica.standing().borrow().clone();
-    let has_rows = replica.figures().partition.applied.is_some();
+    let has_rows = replica.stats().partition.applied.is_some();
     has_rows
         && (standing.leads.is_some() || standing.leader.is_some() && replica.replicas().0.votes(replica.id()))
 }

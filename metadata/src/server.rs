@@ -306,7 +306,7 @@ impl StatusSource for MetadataPages {
             let (dir, leading) = (self.dir.read().await, self.leading.read().await);
             let identity = dir.identity();
             let process = Report::of_process(identity.cluster, identity.starts, self.since);
-            let metadata = about::metadata(&dir, &self.replica.figures(), Some(&self.replica));
+            let metadata = about::metadata(&dir, &self.replica.stats(), Some(&self.replica));
             let metadata = self.backups.report(metadata);
             let Some(led @ Leading { backend, nodes, answers, partitions, level, issuer, .. }) = &*leading
             else {

@@ -12,9 +12,9 @@ use types::Nanos;
 
 use crate::backup::{Backup, Head};
 use crate::changed_keys::ChangedRows;
-use crate::figures::Figures;
 use crate::folder::{CreateError, Folder, OpenError, Options};
 use crate::running::{Leading, Running};
+use crate::stats::ServiceStats;
 
 /// The group number in log records. Each partition has a log of its own, so it is the same in all.
 pub(crate) const GROUP: u32 = 0;
@@ -118,8 +118,8 @@ impl Service {
     }
 
     /// The figures of this process's replicas of the other partitions.
-    pub(crate) fn other_figures(&self) -> Vec<Figures> {
-        self.running.siblings.all().iter().map(|(_, replica)| replica.figures()).collect()
+    pub(crate) fn other_stats(&self) -> Vec<ServiceStats> {
+        self.running.siblings.all().iter().map(|(_, replica)| replica.stats()).collect()
     }
 
     /// Counts intents that another partition has logged.
@@ -131,7 +131,7 @@ impl Service {
     /// leader has logged it.
     fn is_barrier(&self, command: &Command) -> bool {
         matches!(command, Command::Placement(PlacementChange::RaiseLevel { level })
-            if *level <= self.figures().partition.feature_level)
+            if *level <= self.stats().partition.feature_level)
     }
 
     /// Shows `observer` each batch of rows from now on.
@@ -155,8 +155,8 @@ impl Service {
     }
 
     /// Figures of this moment.
-    pub fn figures(&self) -> Figures {
-        self.running.figures()
+    pub fn stats(&self) -> ServiceStats {
+        self.running.stats()
     }
 
     /// Resolves when the service has stopped, with the reason: after [`Service::close`], or at the first failure of

@@ -106,7 +106,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     ));
     let (reported, who) = (Arc::clone(&stores), Arc::clone(member.credentials()));
     let reporting =
-        tokio::spawn(async move { daemon::figures::keep_reporting(&reported.status().uplink, &who).await });
+        tokio::spawn(async move { daemon::stats::keep_reporting(&reported.status().uplink, &who).await });
     let identity = dir.identity();
     let (cluster, starts, count) = (identity.cluster, identity.starts, agent.disks().len());
     let agent = Arc::new(RwLock::new(Some(agent)));

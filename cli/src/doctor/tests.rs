@@ -11,7 +11,7 @@ use clap::Parser;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::finding::Finding;
-use status::members::{MemberFigures, MountFigures};
+use status::members::{MemberStats, MountStats};
 use status::overview::{Claim, Overview, Platform};
 use status::volume::VolumeReport;
 use status::{MetadataReport, Report, ScrubReport};
@@ -125,13 +125,13 @@ impl World {
         self.overview.claims[0].details.as_mut().expect("a volume")
     }
 
-    fn mount(&mut self) -> &mut MountFigures {
-        self.overview.claims[0].mounts[0].figures.as_mut().expect("figures")
+    fn mount(&mut self) -> &mut MountStats {
+        self.overview.claims[0].mounts[0].stats.as_mut().expect("figures")
     }
 
     /// The client on `n1`.
-    fn client(&mut self) -> &mut MemberFigures {
-        self.overview.nodes[1].members[0].figures.as_mut().expect("figures")
+    fn client(&mut self) -> &mut MemberStats {
+        self.overview.nodes[1].members[0].stats.as_mut().expect("figures")
     }
 
     fn pod(&mut self, name: &str) -> &mut kubernetes::Pod {

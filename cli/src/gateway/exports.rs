@@ -8,14 +8,14 @@ use client::mounts::arena_bytes;
 use client::{DiskReservations, Keys, Memory, RunningVolume, SessionOptions, StartError, read_key_file};
 use clock::SystemClock;
 use codec::MasterKeys;
-use daemon::figures;
 use daemon::member::Member;
+use daemon::stats;
 use extents::Placement;
 use gateway::{Gateway, Options};
 use meta_client::{MetaService, OpenSessionError};
 use namespace::GATEWAY_INCARNATION;
 use remote::Map;
-use status::members::{MemberFigures, MountFigures, Traffic};
+use status::members::{MemberStats, MountStats, Traffic};
 
 use super::Protocol;
 use crate::args::{CommonGatewayArgs, ExportArg};
@@ -136,17 +136,17 @@ impl<'a> Exports<'a> {
         loop {
             let mounts = self.open.iter().zip(&mut earlier).map(|((export, _), earlier)| {
                 let now = self.gateway.volume(&export.name).map_or((0, 0), gateway::Volume::transferred);
-                let (before, seconds) = (std::mem::replace(earlier, now), figures::INTERVAL.as_secs());
+                let (before, seconds) = (std::mem::replace(earlier, now), stats::INTERVAL.as_secs());
                 let traffic = Traffic {
                     read_bytes_per_second: (now.0 - before.0) / seconds,
                     written_bytes_per_second: (now.1 - before.1) / seconds,
                     ..Traffic::default()
                 };
-                MountFigures { volume: export.volume.clone(), traffic, ..MountFigures::default() }
+                MountStats { volume: export.volume.clone(), traffic, ..MountStats::default() }
             });
-            let process = figures::of_process(Some(self.opener.member.credentials()));
-            self.opener.placement.uplink().report(MemberFigures { mounts: mounts.collect(), ..process });
-            tokio::time::sleep(figures::INTERVAL).await;
+            let process = stats::of_process(Some(self.opener.member.credentials()));
+            self.opener.placement.uplink().report(MemberStats { mounts: mounts.collect(), ..process });
+            tokio::time::sleep(stats::INTERVAL).await;
         }
     }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use anyhow::Context;
 use client::{TrafficMeter, quotas};
 use daemon::api::{Claims, Managed, Manager};
-use daemon::figures;
 use daemon::http::StatusSource;
+use daemon::stats;
 use metadata::backend::{Survey, report as about};
 use status::Report;
 use status::api::Lookup;
-use status::members::{Member, MemberFigures, MemberRole};
+use status::members::{Member, MemberRole, MemberStats};
 use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
 use volumes::unmounted;
@@ -38,16 +38,16 @@ impl LivePages {
         let measuring = async {
             let mut meter = TrafficMeter::default();
             while let Some(parts) = self.parts().await {
-                let own = MemberFigures {
+                let own = MemberStats {
                     mounts: meter.measure(&parts.mounts),
-                    ..figures::of_process(parts.credentials.as_deref())
+                    ..stats::of_process(parts.credentials.as_deref())
                 };
                 drop(parts);
                 match &uplink {
                     Some(uplink) => uplink.report(own),
-                    None => drop(self.figures.send_replace(own)),
+                    None => drop(self.stats.send_replace(own)),
                 }
-                tokio::time::sleep(figures::INTERVAL).await;
+                tokio::time::sleep(stats::INTERVAL).await;
             }
         };
         match &uplink {
@@ -94,7 +94,7 @@ impl LivePages {
             silent: false,
             clock_offset_ms: Some(0),
             level: namespace::FEATURE_LEVEL,
-            figures: Some(self.figures.borrow().clone()),
+            stats: Some(self.stats.borrow().clone()),
         };
         let gateways = parts.gateways.iter().flat_map(|gateways| gateways.nodes.members().all());
         Ok(Survey::new(backend, admin, report, std::iter::once(own).chain(gateways).collect()))

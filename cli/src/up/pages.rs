@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::OpFigures;
+use client::OpStats;
 use client::holder_link::Link;
 use client::volume_server::{Engine, MountsGuard};
 use daemon::certificate::with_certificate;
@@ -14,7 +14,7 @@ use daemon::http::{StatusSnapshot, StatusSource};
 use daemon::metrics::VolumeUsage;
 use daemon::stream::Streamed;
 use status::admin::{AdminAnswer, AdminCall};
-use status::members::MemberFigures;
+use status::members::MemberStats;
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, Report, SessionReport};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
@@ -34,7 +34,7 @@ pub struct LivePages {
     link: Arc<Link>,
     pub(super) is_standalone: bool,
     /// The latest figures of this process.
-    pub(super) figures: watch::Sender<MemberFigures>,
+    pub(super) stats: watch::Sender<MemberStats>,
 }
 
 impl LivePages {
@@ -45,7 +45,7 @@ impl LivePages {
             parts: RwLock::new(Some(parts)),
             since: Instant::now(),
             link,
-            figures: watch::Sender::new(daemon::figures::of_process(None)),
+            stats: watch::Sender::new(daemon::stats::of_process(None)),
         }
     }
 
@@ -71,13 +71,13 @@ impl StatusSource for LivePages {
         Box::pin(async {
             let parts = self.parts().await?;
             // Metrics are summed over all mounts of a volume.
-            let mut operations: BTreeMap<String, Vec<OpFigures>> = BTreeMap::new();
+            let mut operations: BTreeMap<String, Vec<OpStats>> = BTreeMap::new();
             for one in parts.mounts.all() {
-                let figures = one.mount.figures().operations;
+                let stats = one.mount.stats().operations;
                 let sums = operations.entry(one.name.clone()).or_default();
-                sums.iter_mut().zip(&figures).for_each(|(sum, figures)| sum.add(figures));
+                sums.iter_mut().zip(&stats).for_each(|(sum, stats)| sum.add(stats));
                 if sums.is_empty() {
-                    *sums = figures;
+                    *sums = stats;
                 }
             }
             let operations = operations.into_iter().collect();

@@ -64,7 +64,7 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         mounts,
         memory: Some(parts.mounts.memory().into()),
         metadata: backend.map(|backend| {
-            about::with_volumes(about::metadata(&parts.dir, &backend.service.figures(), None), backend)
+            about::with_volumes(about::metadata(&parts.dir, &backend.service.stats(), None), backend)
         }),
         ..report
     }

@@ -68,10 +68,9 @@ fn fields(claim: &Claim) -> Vec<(&'static str, String)> {
 
 fn mount_table(mounts: &[ClaimMount]) -> Table {
     let mut table = Table::new(&[&["MOUNTED ON"][..], &TRAFFIC, &["UNFLUSHED", "REPORTED"]].concat());
-    for ClaimMount { node, age_seconds, figures } in mounts {
-        let traffic = traffic_cells(figures.as_ref().map(|figures| figures.traffic));
-        let dirty =
-            figures.as_ref().map_or("?".to_owned(), |figures| ByteSize(figures.dirty_bytes).to_string());
+    for ClaimMount { node, age_seconds, stats } in mounts {
+        let traffic = traffic_cells(stats.as_ref().map(|stats| stats.traffic));
+        let dirty = stats.as_ref().map_or("?".to_owned(), |stats| ByteSize(stats.dirty_bytes).to_string());
         let age = age_seconds.map_or("never".to_owned(), |age| format!("{} ago", span(age)));
         table.row([node.clone()].into_iter().chain(traffic).chain([dirty, age]));
     }

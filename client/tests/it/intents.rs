@@ -38,7 +38,7 @@ fn every_kind_of_sync_is_logged_and_a_shared_mount_finds_what_was_left_in_the_lo
         assert!(!mount.has_buffered_writes());
         mount.stop().await.expect("the log has all writes");
     });
-    assert_eq!((mount.figures().files.intents, world.store.fragments()), (5, 0));
+    assert_eq!((mount.stats().files.intents, world.store.fragments()), (5, 0));
 
     world.store.set_longest(u32::MAX);
     let dir = world.dir.join("shared");

@@ -236,14 +236,14 @@ fn figures_say_what_was_done() {
     let file = File::open(world.dir.join("f")).expect("open");
     file.sync_all().expect("fsync");
     // An operation is counted after its answer was sent.
-    while mount.figures().running > 0 {
+    while mount.stats().running > 0 {
         std::thread::yield_now();
     }
-    let figures = mount.figures();
-    let count = |kind| figures.operations.iter().find(|op| op.kind == kind).expect("its figures").succeeded;
+    let stats = mount.stats();
+    let count = |kind| stats.operations.iter().find(|op| op.kind == kind).expect("its figures").succeeded;
     assert_eq!((count(client::OpKind::Create), count(client::OpKind::Fsync)), (1, 1));
-    assert_eq!((figures.files.dirty_bytes, figures.arena_capacity), (0, 64 << 20));
-    assert!(figures.files.nodes >= 1);
+    assert_eq!((stats.files.dirty_bytes, stats.arena_capacity), (0, 64 << 20));
+    assert!(stats.files.nodes >= 1);
     drop(file);
     world.stop(mount);
 }

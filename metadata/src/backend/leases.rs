@@ -18,23 +18,23 @@ const CONTENDED_MAX: usize = 10;
 /// The figures of leases, and the number of sessions that were fenced because of one. Late holders have the numbers of their
 /// volumes and nodes instead of names, which only partition 0 knows.
 pub(crate) fn lease_report(server: &LeaseServer) -> (LeaseReport, u64) {
-    let figures = server.figures();
+    let stats = server.stats();
     let report = LeaseReport {
-        read: figures.read_leases,
-        write: figures.write_leases,
-        read_grants: figures.read_grants,
-        write_grants: figures.write_grants,
-        recalls: figures.recalls,
-        waits: figures.waits,
-        wait_microseconds: figures.waited.as_micros() as u64,
-        reads: figures.reads,
-        scope_writes: figures.scope_writes,
-        late: figures.late,
+        read: stats.read_leases,
+        write: stats.write_leases,
+        read_grants: stats.read_grants,
+        write_grants: stats.write_grants,
+        recalls: stats.recalls,
+        waits: stats.waits,
+        wait_microseconds: stats.waited.as_micros() as u64,
+        reads: stats.reads,
+        scope_writes: stats.scope_writes,
+        late: stats.late,
         late_holders: server.late_holders().into_iter().map(late_report).collect(),
-        expired: figures.expired,
-        blocked_files: figures.blocked_files,
+        expired: stats.expired,
+        blocked_files: stats.blocked_files,
     };
-    (report, figures.fenced)
+    (report, stats.fenced)
 }
 
 fn late_report(LateHolder { volume, node, late, ended }: LateHolder) -> LateHolderReport {

@@ -70,7 +70,7 @@ impl Survey {
         let Survey { admin, report, members, groups } = self;
         let working =
             || report.disks.iter().filter(|disk| matches!(disk.state, DiskState::Ok | DiskState::Filling));
-        let reports = members.iter().filter(|member| !member.silent).flat_map(|member| &member.figures);
+        let reports = members.iter().filter(|member| !member.silent).flat_map(|member| &member.stats);
         let kept = report.metadata.as_ref().map(|metadata| &metadata.snapshots);
         let mut used_bytes = 0;
         admin.service.each_volume(|one| used_bytes += if one.is_deleted() { 0 } else { one.used })?;
@@ -83,7 +83,7 @@ impl Survey {
             reclaimable_bytes: kept.map_or(0, |kept| kept.held_bytes + kept.trashed_bytes),
             capacity_bytes: working().map(|disk| disk.data_bytes).sum(),
             free_bytes: working().map(|disk| disk.free_bytes).sum(),
-            traffic: reports.flat_map(|figures| &figures.mounts).map(|mount| mount.traffic).sum(),
+            traffic: reports.flat_map(|stats| &stats.mounts).map(|mount| mount.traffic).sum(),
         };
         Ok(Overview {
             health: health(&report),

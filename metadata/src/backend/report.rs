@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::backend::safety::{self, Demand};
 use crate::backend::{Backend, replicas};
-use crate::{Figures, Replica, last_backup};
+use crate::{Replica, ServiceStats, last_backup};
 
 pub use crate::backend::estimate::{seen_by_client, seen_by_follower};
 
@@ -40,13 +40,13 @@ pub async fn placed(
     }
     let groups = demand.relevant(&all, &disks);
     let copies = demand.fewest_copies(&groups, &backend.driver.redundancies_with_data());
-    let mut data = data(&groups, copies, backend.background.figures());
+    let mut data = data(&groups, copies, backend.background.stats());
     data.readability = Some(backend.readability.monitor.report());
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
     let warning = safety::at_risk(&data, &groups, placement.groups_colocated);
     data.at_risk = warning.is_some();
-    let (state, why) = match backend.service.figures().read_only {
+    let (state, why) = match backend.service.stats().read_only {
         _ if data.copies_now == 0 && !groups.is_empty() => (UpState::Failed, Some(safety::no_copy(&disks))),
         Some(why) => (UpState::ReadOnly, Some(why)),
         None => (UpState::Ready, warning),
@@ -151,8 +151,8 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
 }
 
 /// How safe the files' data is, as the groups tell. Only a placement driver knows which slots are stuck.
-fn data(groups: &[Group], (copies_now, copies): (u64, u64), figures: &placement::Figures) -> DataReport {
-    let counts = figures.counts();
+fn data(groups: &[Group], (copies_now, copies): (u64, u64), stats: &placement::PlacementStats) -> DataReport {
+    let counts = stats.counts();
     let slots = |state: SlotState| groups.iter().flat_map(|g| &g.slots).filter(|s| s.state == state).count();
     let lacking = |group: &&Group| group.held() < group.slots.len();
     DataReport {
@@ -171,7 +171,7 @@ fn data(groups: &[Group], (copies_now, copies): (u64, u64), figures: &placement:
         unfillable: counts.unfillable,
         bad_copies: counts.bad_copies,
         repaired: counts.repaired,
-        recent_bad_copies: figures.recent_bad_copies(),
+        recent_bad_copies: stats.recent_bad_copies(),
         reclaimed: counts.dead_extents,
         readability: None,
     }
@@ -185,8 +185,8 @@ pub fn usage(backend: &Backend) -> Vec<VolumeUsage> {
 }
 
 /// The status of the metadata service, with its replicas if it is replicated.
-pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> MetadataReport {
-    let figures = &figures.partition;
+pub fn metadata(dir: &DataDir, stats: &ServiceStats, replica: Option<&Replica>) -> MetadataReport {
+    let stats = &stats.partition;
     let last = last_backup::read(dir.path());
     let now = SystemClock::new().now();
     let replicas = replica.map(replicas::all).unwrap_or_default();
@@ -198,11 +198,11 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         backup_failures: 0,
         backup_error: None,
         backup_protection: None,
-        applied: figures.applied.map_or(0, |position| position.index),
-        synced: figures.synced.map_or(0, |position| position.index),
-        log_used_bytes: figures.log_used,
-        log_bytes: figures.log_capacity,
-        purges: figures.purges,
+        applied: stats.applied.map_or(0, |position| position.index),
+        synced: stats.synced.map_or(0, |position| position.index),
+        log_used_bytes: stats.log_used,
+        log_bytes: stats.log_capacity,
+        purges: stats.purges,
         replicas,
         volumes: 0,
         volumes_deleted: 0,
@@ -210,7 +210,7 @@ pub fn metadata(dir: &DataDir, figures: &Figures, replica: Option<&Replica>) -> 
         leases: status::LeaseReport::default(),
         snapshots: status::snapshot::SnapshotSummary::default(),
         data_size: None,
-        feature_level: figures.feature_level,
+        feature_level: stats.feature_level,
         supported_level: namespace::FEATURE_LEVEL,
         level_blockers: Vec::new(),
         partitions: None,

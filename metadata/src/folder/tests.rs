@@ -134,7 +134,7 @@ async fn a_replica_that_has_just_got_a_snapshot_can_go_on_alone() {
     assert_eq!(recover(data.path()).expect("the only one"), SENT);
     let alone = open(data.path(), options).expect("it starts");
     alone.leads().await.expect("it leads");
-    assert!(alone.figures().partition.applied > Some(SENT));
+    assert!(alone.stats().partition.applied > Some(SENT));
 }
 
 #[tokio::test]

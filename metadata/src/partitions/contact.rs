@@ -120,7 +120,7 @@ async fn prepare(coordinator: &Coordinator, link: &Link) -> Result<(), CallError
     let (main, other) = (coordinator.around.service.as_ref(), link.client(false, None).as_ref());
     let (row, own) = (coordinator.routes.division(), link.number);
     // This command is also logged after all that an earlier main leader has sent, so reads from now on include those.
-    let level = main.figures().partition.feature_level;
+    let level = main.stats().partition.feature_level;
     run(other, Command::Placement(PlacementChange::RaiseLevel { level })).await?;
     if own >= row.count {
         let begin = PartitionChange::Begin { own, first: row.first };

@@ -119,7 +119,7 @@ impl Coordinator {
             })
         };
         let (replica, main) = (Arc::clone(replica), Arc::clone(replica));
-        let level = move || main.figures().partition.feature_level;
+        let level = move || main.stats().partition.feature_level;
         let peek = move |partition, query: &_| replica.siblings().peek(partition, query);
         let routes = Routes::new(division, (1..PARTITIONS_MAX).map(link).collect(), peek, level);
         Ok(Prepared { routes, wire, addresses, own, term })

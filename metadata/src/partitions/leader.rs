@@ -188,7 +188,7 @@ impl PartitionLeader {
             known.row = known.row.or(briefing.is_ready.then_some(row));
             known.brief(term, received, briefing);
             known.serial += 1;
-            let logged = self.service.figures().intent_bytes;
+            let logged = self.service.stats().intent_bytes;
             let reported = known.intent_bytes.replace(logged).unwrap_or(logged);
             (known.serial, std::mem::take(&mut known.ended), logged - reported)
         };

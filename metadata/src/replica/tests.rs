@@ -205,7 +205,7 @@ async fn the_last_one_of_three_goes_on_alone_with_all_that_was_answered() {
         made.push(format!("v{n:02}"));
         make(&[first, second, last], &made[n]).await;
     }
-    let applied = |replica: &Replica| replica.figures().partition.applied;
+    let applied = |replica: &Replica| replica.stats().partition.applied;
     until("the same", || all.iter().all(|one| applied(one) == applied(first))).await;
     let has = applied(last).unwrap();
 
@@ -264,7 +264,7 @@ async fn what_only_the_lost_majority_gave_out_is_not_given_out_again() {
     let group = Command::AddGroup { disks: vec![[1; 16], [2; 16]] };
     assert!(matches!(call(&three, Envelope { slot: None, command: group }).await, Reply::Group(_)));
     mount(&three, 1).await;
-    let applied = |replica: &Replica| replica.figures().partition.applied;
+    let applied = |replica: &Replica| replica.stats().partition.applied;
     until("the same", || all.iter().all(|one| applied(one) == applied(first))).await;
     last.close().await;
     drop(wire.stop("c"));

@@ -30,7 +30,7 @@ pub(crate) struct Leader {
 
 /// Whether the cluster can protect backups.
 pub(super) fn has_protection(replica: &Replica) -> bool {
-    replica.figures().partition.feature_level >= BACKUP_HOLDS_LEVEL
+    replica.stats().partition.feature_level >= BACKUP_HOLDS_LEVEL
 }
 
 /// The records of the protected backups in a replica's own rows.

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use daemon::api::{Claims, Managed, Manager};
-use daemon::figures;
 use daemon::http::StatusSource;
+use daemon::stats;
 use daemon::stream::Streamed;
 use meta_client::MetaService;
 use remote::{Nodes, Replicas};
 use rpc::Limits;
 use status::admin::AdminAnswer;
 use status::api::{BackupFile, Lookup};
-use status::members::MemberFigures;
+use status::members::MemberStats;
 use status::overview::{Overview, Platform};
 use status::quota::{Page, QuotaRequest};
 use status::replication::{ReplicationChange, ReplicationRequest};
@@ -105,13 +105,11 @@ pub(super) async fn keep_reporting(pages: Weak<MetadataPages>) {
     let mut link: Option<(String, Replicas)> = None;
     while let Some(pages) = pages.upgrade() {
         let (who, replica) = (&pages.common.who, &pages.replica);
-        let own = MemberFigures {
-            replica: Some(format!("{:016x}", replica.id())),
-            ..figures::of_process(Some(who))
-        };
+        let own =
+            MemberStats { replica: Some(format!("{:016x}", replica.id())), ..stats::of_process(Some(who)) };
         // A leader of release 0.1 would log each report as a refused call.
         let leader = replica.standing().borrow().leader.clone();
-        let leader = leader.filter(|_| replica.figures().partition.feature_level > 0);
+        let leader = leader.filter(|_| replica.stats().partition.feature_level > 0);
         link.take_if(|(address, _)| Some(&*address) != leader.as_ref());
         if let Ok((_, nodes)) = pages.led().await {
             nodes.members().note_own(who.name(), own);
@@ -121,7 +119,7 @@ pub(super) async fn keep_reporting(pages: Weak<MetadataPages>) {
             peers.report(address, own).await;
         }
         drop(pages);
-        tokio::time::sleep(figures::INTERVAL).await;
+        tokio::time::sleep(stats::INTERVAL).await;
     }
 }
 

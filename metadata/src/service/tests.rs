@@ -193,7 +193,7 @@ async fn a_full_filesystem_makes_it_read_only_until_space_returns() {
     assert!(reserve.exists());
     space.0.store(lazy().read_only_below - 1, Ordering::Relaxed);
     let until = |read_only: bool| {
-        while service.figures().read_only.is_some() != read_only {
+        while service.stats().read_only.is_some() != read_only {
             std::thread::yield_now();
         }
     };
@@ -210,7 +210,7 @@ async fn a_full_filesystem_makes_it_read_only_until_space_returns() {
     until(false);
     assert!(reserve.exists());
     assert!(matches!(service.call(create(&session, 1, 2, "after")).await, Ok(Reply::Attr(_))));
-    assert!(service.figures().partition.syncs >= 1);
+    assert!(service.stats().partition.syncs >= 1);
 }
 
 #[tokio::test]
@@ -225,7 +225,7 @@ async fn a_sync_gives_up_the_reserve_before_it_needs_the_room() {
     space.0.store(1000, Ordering::Relaxed);
     // Asked for at once: the next look at the filesystem is half a second away.
     service.sync().await.unwrap();
-    assert!(service.figures().read_only.is_some());
+    assert!(service.stats().read_only.is_some());
     assert!(!folder.path().join("meta/reserve").exists());
 }
 
@@ -275,9 +275,9 @@ fn the_parallel_callers_of_a_small_log_never_fill_it() {
         .collect();
     threads.into_iter().for_each(|thread| thread.join().unwrap());
     assert_eq!(runtime.block_on(names(&service, session.volume)).len(), 1600);
-    let figures = service.figures();
-    assert!(figures.partition.syncs > 0, "the log was larger than its file: {figures:?}");
-    assert!(figures.latency.buckets.iter().map(|(_, count)| count).sum::<u64>() >= 1600);
+    let stats = service.stats();
+    assert!(stats.partition.syncs > 0, "the log was larger than its file: {stats:?}");
+    assert!(stats.latency.buckets.iter().map(|(_, count)| count).sum::<u64>() >= 1600);
 }
 
 #[test]
@@ -390,7 +390,7 @@ async fn neither_a_new_leader_nor_a_new_client_logs_anything_for_idle_volumes() 
         while namespace::needs_reclaim(&service.leading.partition.view(), volume).unwrap() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        service.figures().partition.commands
+        service.stats().partition.commands
     };
     let first = commands_when_reclaimed().await;
     service.call(free(Command::OpenSession { volume, node: 1, incarnation: 1 })).await.unwrap();

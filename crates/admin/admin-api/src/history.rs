@@ -23,9 +23,9 @@ pub(crate) struct History(VecDeque<(Sample, Vec<(String, Traffic)>)>);
 impl History {
     pub(crate) fn add(&mut self, summary: &Overview) {
         let mut volumes: BTreeMap<&String, Traffic> = BTreeMap::new();
-        let reports = summary.members().filter(|member| !member.silent).flat_map(|member| &member.figures);
+        let reports = summary.members().filter(|member| !member.silent).flat_map(|member| &member.stats);
         for mount in
-            reports.flat_map(|figures| &figures.mounts).filter(|mount| mount.traffic != Traffic::default())
+            reports.flat_map(|stats| &stats.mounts).filter(|mount| mount.traffic != Traffic::default())
         {
             let sum = volumes.entry(&mount.volume).or_default();
             *sum = [*sum, mount.traffic].into_iter().sum();

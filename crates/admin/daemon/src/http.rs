@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use admin_api::{Api, Call, Failure, Reply};
 use anyhow::Context;
-use fuse::OpFigures;
+use fuse::OpStats;
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
@@ -45,7 +45,7 @@ pub struct StatusSnapshot {
     /// The status document.
     pub report: Report,
     /// What each volume's mount counted.
-    pub operations: Vec<(String, Vec<OpFigures>)>,
+    pub operations: Vec<(String, Vec<OpStats>)>,
 }
 
 /// Where the pages take it from.

@@ -10,7 +10,7 @@
 //! | `local_access` | how a gateway reaches a standalone `holdfast up` |
 //! | `certificate`, `network` | the parts of the status document about the certificate and the connections |
 //! | `http`, `api` | the HTTP server of the metrics port and the admin socket; the JSON API on that socket |
-//! | `figures` | what a process reports about itself to the metadata leader |
+//! | `stats` | what a process reports about itself to the metadata leader |
 //! | `admin`, `admin_client` | administrative requests on the server; the client of the admin socket |
 //! | `metrics`, `rejections` | `/metrics`, built from the status document; counters of rejected peers |
 //! | `tuning` | sizes and timeouts that tests override |
@@ -23,7 +23,6 @@ pub mod admin_client;
 pub mod api;
 pub mod certificate;
 pub mod data_dir;
-pub mod figures;
 #[cfg(test)]
 mod fixtures;
 pub mod http;
@@ -38,6 +37,7 @@ pub mod signals;
 pub mod sizing;
 pub mod starting;
 pub mod startup;
+pub mod stats;
 pub mod stdout;
 pub mod tuning;
 

@@ -17,7 +17,7 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
-use fuse::{LATENCY_BOUNDS_US, OpFigures};
+use fuse::{LATENCY_BOUNDS_US, OpStats};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::encoding::text::encode;
@@ -34,14 +34,14 @@ type Labels = Vec<(String, String)>;
 
 /// The operations of each volume's mount, as counted up to a scrape.
 #[derive(Debug)]
-struct Operations(Vec<(String, Vec<OpFigures>)>);
+struct Operations(Vec<(String, Vec<OpStats>)>);
 
 impl Collector for Operations {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let all = || self.0.iter().flat_map(|(volume, figures)| figures.iter().map(move |f| (volume, f)));
+        let all = || self.0.iter().flat_map(|(volume, stats)| stats.iter().map(move |f| (volume, f)));
         let seen = || all().filter(|(_, f)| f.succeeded > 0 || !f.failed.is_empty());
-        let labels = |volume: &String, figures: &OpFigures| -> Labels {
-            vec![("op".into(), figures.kind.name().into()), ("volume".into(), volume.clone())]
+        let labels = |volume: &String, stats: &OpStats| -> Labels {
+            vec![("op".into(), stats.kind.name().into()), ("volume".into(), volume.clone())]
         };
         let help = "Latency of FUSE requests, from arrival to reply";
         let mut family = encoder.encode_descriptor(
@@ -50,19 +50,19 @@ impl Collector for Operations {
             Some(&Unit::Seconds),
             MetricType::Histogram,
         )?;
-        for (volume, figures) in seen() {
+        for (volume, stats) in seen() {
             let bounds = LATENCY_BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
-            let buckets: Vec<(f64, u64)> = bounds.zip(figures.latency).collect();
-            let count = figures.latency.iter().sum();
-            let labels = labels(volume, figures);
+            let buckets: Vec<(f64, u64)> = bounds.zip(stats.latency).collect();
+            let count = stats.latency.iter().sum();
+            let labels = labels(volume, stats);
             let mut one = family.encode_family(&labels)?;
-            one.encode_histogram::<Labels>(figures.total_us as f64 / 1e6, count, &buckets, None)?;
+            one.encode_histogram::<Labels>(stats.total_us as f64 / 1e6, count, &buckets, None)?;
         }
         let help = "FUSE requests that returned an error";
         let mut family = encoder.encode_descriptor("fuse_op_errors", help, None, MetricType::Counter)?;
-        for (volume, figures) in seen() {
-            for (errno, count) in &figures.failed {
-                let mut labels = labels(volume, figures);
+        for (volume, stats) in seen() {
+            for (errno, count) in &stats.failed {
+                let mut labels = labels(volume, stats);
                 labels.push(("result".into(), types::Errno(*errno).to_string()));
                 family.encode_family(&labels)?.encode_counter::<Labels, _, f64>(count, None)?;
             }
@@ -114,7 +114,7 @@ impl Gauges<'_> {
 
 /// The OpenMetrics text of a scrape: the status document, what each volume's mount counted, and on the leader the usage
 /// of all volumes.
-pub fn text(report: &Report, operations: Vec<(String, Vec<OpFigures>)>, usage: &[VolumeUsage]) -> String {
+pub fn text(report: &Report, operations: Vec<(String, Vec<OpStats>)>, usage: &[VolumeUsage]) -> String {
     let mut registry = registry(report);
     volumes::register_usage(&mut Gauges { registry: &mut registry }, usage);
     registry.register_collector(Box::new(Operations(operations)));

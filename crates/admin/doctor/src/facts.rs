@@ -1,7 +1,7 @@
 //! The input of the checks.
 
 use status::finding::Severity;
-use status::members::{Member, MemberFigures};
+use status::members::{Member, MemberStats};
 use status::overview::{Claim, Health, Overview, Platform};
 use status::{MetadataReport, Report};
 
@@ -37,9 +37,9 @@ impl<'a> Facts<'a> {
     }
 
     /// The processes whose figures are current.
-    pub(crate) fn reporting(&self) -> impl Iterator<Item = (&'a Member, &'a MemberFigures)> + use<'a> {
+    pub(crate) fn reporting(&self) -> impl Iterator<Item = (&'a Member, &'a MemberStats)> + use<'a> {
         let heard = self.overview.members().filter(|member| !member.silent);
-        heard.filter_map(|member| Some((member, member.figures.as_ref()?)))
+        heard.filter_map(|member| Some((member, member.stats.as_ref()?)))
     }
 
     /// The names of the claims that match.

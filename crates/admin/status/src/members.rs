@@ -35,7 +35,7 @@ pub struct Member {
     pub node: String,
     /// What it does.
     pub role: MemberRole,
-    /// The time since it was last heard, which is the age of `figures`.
+    /// The time since it was last heard, which is the age of `stats`.
     pub age_seconds: u64,
     /// Whether that exceeds [`SILENT_SECONDS`]. Its state is then unknown.
     pub silent: bool,
@@ -44,13 +44,14 @@ pub struct Member {
     /// The highest feature level that it supports. Release 0.1 has level 0.
     pub level: u32,
     /// Its last report. A process of release 0.1 sends none.
-    pub figures: Option<MemberFigures>,
+    #[serde(rename = "figures")]
+    pub stats: Option<MemberStats>,
 }
 
 /// The report of a process.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MemberFigures {
+pub struct MemberStats {
     /// Its release.
     pub version: String,
     /// The release of its kernel, as `uname -r` prints it.
@@ -64,13 +65,13 @@ pub struct MemberFigures {
     /// Its ID in the Raft group, if it is a metadata replica.
     pub replica: Option<String>,
     /// One entry for each volume that it has mounted.
-    pub mounts: Vec<MountFigures>,
+    pub mounts: Vec<MountStats>,
 }
 
 /// The mounts of one volume in one process.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MountFigures {
+pub struct MountStats {
     /// The volume's name.
     pub volume: String,
     /// The traffic in the last seconds.

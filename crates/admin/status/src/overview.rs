@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{NodeReport, Policy};
-use crate::members::{Member, MountFigures, Traffic};
+use crate::members::{Member, MountStats, Traffic};
 use crate::volume::VolumeReport;
 use crate::{DiskReport, ReplicaReport, Report};
 
@@ -180,7 +180,8 @@ pub struct ClaimMount {
     /// The age of the node's last report; `None` if it has sent none.
     pub age_seconds: Option<u64>,
     /// What the node reports; `None` if it is silent or runs release 0.1.
-    pub figures: Option<MountFigures>,
+    #[serde(rename = "figures")]
+    pub stats: Option<MountStats>,
 }
 
 /// A machine that runs any Holdfast process.

@@ -171,7 +171,7 @@ struct Shared {
     held: Arc<Mutex<BTreeSet<ObjectId>>>,
     /// The volumes for whose data recovery points wait; `None` until they are known.
     covered: Mutex<Option<BTreeSet<VolumeId>>>,
-    figures: Mutex<report::Figures>,
+    stats: Mutex<report::SyncStats>,
     points: points::Points,
 }
 
@@ -198,14 +198,14 @@ impl BucketSync {
                     && asked.upgrade().is_some_and(|feed| feed.lock().needs(id))
             }));
         }
-        let figures = Mutex::new(report::Figures::new(parts.clock.elapsed()));
+        let stats = Mutex::new(report::SyncStats::new(parts.clock.elapsed()));
         let shared = Arc::new(Shared {
             parts,
             feed,
             ownership: ownership::Tenure::default(),
             held: Arc::default(),
             covered: Mutex::default(),
-            figures,
+            stats,
             points: points::Points::default(),
         });
         verify::offer_search(&shared);
@@ -230,9 +230,9 @@ impl BucketSync {
         let (shared, began) = (&self.shared, self.shared.elapsed());
         while !shared.is_current() && !shared.parts.driver.is_drill() {
             let has_failed = {
-                let mut figures = shared.figures();
-                figures.is_hurried = true;
-                figures.refusal.is_some() || figures.errors.keys().any(|task| *task != Task::Verify)
+                let mut stats = shared.stats();
+                stats.is_hurried = true;
+                stats.refusal.is_some() || stats.errors.keys().any(|task| *task != Task::Verify)
             };
             if has_failed || shared.elapsed() >= began + patience {
                 return false;
@@ -276,7 +276,7 @@ impl Shared {
             if let Some(why) = refusal {
                 self.parts.driver.offload().ownership = Ownership::Refused;
                 (*self.feed(), *self.covered.lock()) = (Feed::default(), None);
-                if self.figures().refusal.replace(why.clone()).as_ref() != Some(&why) {
+                if self.stats().refusal.replace(why.clone()).as_ref() != Some(&why) {
                     tracing::error!(why, "the bucket is not used");
                 }
             }
@@ -286,16 +286,16 @@ impl Shared {
 
     /// Notes how a step has ended: `None` if it is to be retried, and an error if the prefix must not be written.
     fn judge<T>(&self, task: Task, outcome: Result<T, Trouble>) -> Result<Option<T>, String> {
-        let mut figures = self.figures();
-        figures.is_full.insert(task, matches!(outcome, Err(Trouble::Full(_))));
+        let mut stats = self.stats();
+        stats.is_full.insert(task, matches!(outcome, Err(Trouble::Full(_))));
         match outcome {
             Ok(done) => {
-                figures.errors.remove(&task);
+                stats.errors.remove(&task);
                 Ok(Some(done))
             }
             Err(Trouble::Passing(why) | Trouble::Full(why)) => {
-                figures.failures += 1;
-                if figures.errors.insert(task, why.clone()).as_ref() != Some(&why) {
+                stats.failures += 1;
+                if stats.errors.insert(task, why.clone()).as_ref() != Some(&why) {
                     tracing::warn!(?task, error = why, "a request to the bucket failed; retrying");
                 }
                 Ok(None)
@@ -308,8 +308,8 @@ impl Shared {
         self.feed.lock()
     }
 
-    fn figures(&self) -> MutexGuard<'_, report::Figures> {
-        self.figures.lock()
+    fn stats(&self) -> MutexGuard<'_, report::SyncStats> {
+        self.stats.lock()
     }
 
     fn elapsed(&self) -> Duration {

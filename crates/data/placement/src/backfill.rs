@@ -19,8 +19,8 @@ use types::{Epoch, GroupId};
 
 use crate::cleanup::SweepError;
 use crate::driver::{Driver, DriverError};
-use crate::figures::Figures;
 use crate::plan::moves::{self, Reason};
+use crate::stats::PlacementStats;
 use crate::view::{GroupView, View};
 use flow::Flow;
 use slot::{Cursor, SlotFill};
@@ -74,7 +74,7 @@ pub enum BackfillStep {
 pub struct Backfill {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
     cursors: BTreeMap<(GroupId, DiskId), Cursor>,
     /// Slots whose last step failed. They let others go first.
     failed: BTreeMap<(GroupId, DiskId), Failed>,
@@ -117,12 +117,12 @@ struct Task<'a> {
 
 impl Backfill {
     /// Fills the slots that are in state Filling, and the successors of slots.
-    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Backfill {
+    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, stats: Arc<PlacementStats>) -> Backfill {
         Backfill {
             served: driver.served(),
             driver,
             service,
-            figures,
+            stats,
             cursors: BTreeMap::new(),
             failed: BTreeMap::new(),
             steps: 0,
@@ -152,7 +152,7 @@ impl Backfill {
         let fill = SlotFill {
             driver: Arc::clone(&self.driver),
             service: Arc::clone(&self.service),
-            figures: Arc::clone(&self.figures),
+            stats: Arc::clone(&self.stats),
             group: view.joined(task.group),
             index: task.index,
             target: key.1,
@@ -291,7 +291,7 @@ impl Backfill {
             Some(cursor) => cursor.left,
             None => view.disks[task.disk].lacks(task.group.id, task.group.bytes),
         };
-        let Figures { fill_slots, fill_done, fill_total, .. } = self.figures.as_ref();
+        let PlacementStats { fill_slots, fill_done, fill_total, .. } = self.stats.as_ref();
         let count = rebuilds().count() as u64;
         if fill_slots.swap(count, Ordering::Relaxed) == 0 && count > 0 {
             fill_done.store(0, Ordering::Relaxed);

@@ -13,11 +13,11 @@ use tokio::task::JoinHandle;
 use crate::audit::Audit;
 use crate::backfill::{Backfill, BackfillStep};
 use crate::driver::Driver;
-use crate::figures::{Figures, add};
 use crate::jobs::{Jobs, JobsStep};
 use crate::reclaim::Reclaim;
 use crate::recovery::Recovery;
 use crate::repair::{Repair, Repaired};
+use crate::stats::{PlacementStats, add};
 use crate::strays::StrayFragments;
 use crate::sweep::Sweep;
 
@@ -58,7 +58,7 @@ impl Default for Pace {
 
 /// The running background tasks. Dropping it stops them at their next pause.
 pub struct Background {
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
     stop: watch::Sender<bool>,
     loops: Vec<JoinHandle<()>>,
 }
@@ -73,16 +73,16 @@ impl Background {
         clock: Arc<dyn Clock>,
         pace: Pace,
     ) -> Background {
-        let figures = Arc::new(Figures::default());
+        let stats = Arc::new(PlacementStats::default());
         let (stop, stopped) = watch::channel(false);
-        let loops = Loops { clock, pace, figures: Arc::clone(&figures), stopped };
-        let reclaim = Reclaim::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&figures));
-        let sweep = Sweep::new(Arc::clone(&driver), Arc::clone(&figures));
-        let strays = StrayFragments::new(Arc::clone(&driver), Arc::clone(&figures));
-        let jobs = Jobs::new(Arc::clone(&driver), Arc::clone(&figures));
-        let recovery = Recovery::new(Arc::clone(&driver), Arc::clone(&figures));
-        let fill = Backfill::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&figures));
-        let repair = Repair::new(Arc::clone(&driver), service, Arc::clone(&figures));
+        let loops = Loops { clock, pace, stats: Arc::clone(&stats), stopped };
+        let reclaim = Reclaim::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&stats));
+        let sweep = Sweep::new(Arc::clone(&driver), Arc::clone(&stats));
+        let strays = StrayFragments::new(Arc::clone(&driver), Arc::clone(&stats));
+        let jobs = Jobs::new(Arc::clone(&driver), Arc::clone(&stats));
+        let recovery = Recovery::new(Arc::clone(&driver), Arc::clone(&stats));
+        let fill = Backfill::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&stats));
+        let repair = Repair::new(Arc::clone(&driver), service, Arc::clone(&stats));
         let loops = vec![
             tokio::spawn(loops.clone().reclaim(reclaim)),
             tokio::spawn(loops.clone().sweep(sweep)),
@@ -95,12 +95,12 @@ impl Background {
             tokio::spawn(loops.clone().fill(fill, driver)),
             tokio::spawn(loops.repair(repair, bad_copies)),
         ];
-        Background { figures, stop, loops }
+        Background { stats, stop, loops }
     }
 
     /// The counters of their work.
-    pub fn figures(&self) -> &Figures {
-        &self.figures
+    pub fn stats(&self) -> &PlacementStats {
+        &self.stats
     }
 
     /// Stops the tasks, and waits until none of their operations is in flight.
@@ -118,7 +118,7 @@ impl Background {
 struct Loops {
     clock: Arc<dyn Clock>,
     pace: Pace,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
     stopped: watch::Receiver<bool>,
 }
 
@@ -278,7 +278,7 @@ impl Loops {
             let outcome = repair.mend(bad).await;
             // A copy that is reported twice before it is replaced counts once.
             if !matches!(outcome, Ok(Repaired::NotNeeded | Repaired::Absent)) {
-                self.figures.note_bad_copy(status::BadCopyReport {
+                self.stats.note_bad_copy(status::BadCopyReport {
                     at: u64::try_from(self.clock.now().secs()).unwrap_or(0),
                     volume: bad.row.id.volume.0,
                     disk: uuid::Uuid::from_bytes(bad.disk.0),
@@ -302,7 +302,7 @@ impl Loops {
                 pause
             }
             Err(error) => {
-                add(&self.figures.failures, 1);
+                add(&self.stats.failures, 1);
                 let text = match error.source() {
                     Some(source) => format!("{error}: {source}"),
                     None => error.to_string(),

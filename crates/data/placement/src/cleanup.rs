@@ -25,7 +25,7 @@ use types::{ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
-use crate::figures::{Figures, add};
+use crate::stats::{PlacementStats, add};
 use crate::view::above_reserve;
 
 /// Fragments that are listed per step.
@@ -129,7 +129,7 @@ pub(crate) struct Examined {
 /// The fragments of one group on one disk.
 pub(crate) struct Cleanup<'a> {
     pub(crate) driver: &'a Driver,
-    pub(crate) figures: &'a Figures,
+    pub(crate) stats: &'a PlacementStats,
     pub(crate) disk: DiskId,
     pub(crate) group: GroupId,
     pub(crate) scope: Scope<'a>,
@@ -147,7 +147,7 @@ impl Cleanup<'_> {
         let mut last = listed.last().map(|last| last.id);
         match self.scope {
             Scope::OtherSlots => listed.retain(|fragment| Some(fragment.id.index) != own_slot),
-            _ => add(&self.figures.listed, listed.len() as u64),
+            _ => add(&self.stats.listed, listed.len() as u64),
         }
         // A search for lost data must see every fragment, so it waits for a partition without a leader.
         let count = listed.len();
@@ -214,8 +214,8 @@ impl Cleanup<'_> {
             orphans.append(&mut replaced);
         }
         if !orphans.is_empty() {
-            add(&self.figures.orphans, orphans.len() as u64);
-            add(&self.figures.orphan_bytes, orphans.iter().map(|orphan| u64::from(orphan.stored_len)).sum());
+            add(&self.stats.orphans, orphans.len() as u64);
+            add(&self.stats.orphan_bytes, orphans.iter().map(|orphan| u64::from(orphan.stored_len)).sum());
             tracing::debug!(group = %self.group, disk = %self.disk, fragments = orphans.len(), "deleted unneeded fragments");
         }
         let has_left_some = skipped > 0
@@ -395,7 +395,7 @@ impl Cleanup<'_> {
             match self.recover(to, recode, (Arc::clone(store), fragment)).await {
                 Ok(()) => {
                     tracing::debug!(extent = %row.id, %disk, from = %self.disk, "restored a missing copy from a stray");
-                    add(&self.figures.recovered_bytes, u64::from(stored_len));
+                    add(&self.stats.recovered_bytes, u64::from(stored_len));
                     continue;
                 }
                 Err(FetchError::Put(error)) if self.driver.presence().works(disk) => {

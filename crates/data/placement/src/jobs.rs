@@ -17,11 +17,11 @@ use futures_util::future::join_all;
 
 use crate::cleanup::SweepError;
 use crate::driver::Driver;
-use crate::figures::Figures;
 use crate::plan::moves;
 use crate::plan::targets::{Targets, best_group, group_instead_of};
 use crate::records::Goal;
 use crate::relocate::Relocator;
+use crate::stats::PlacementStats;
 use crate::view::{GroupView, View};
 use emptying::Emptying;
 
@@ -50,9 +50,9 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Jobs {
+    pub(crate) fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> Jobs {
         Jobs {
-            relocator: Relocator::new(Arc::clone(&driver), figures),
+            relocator: Relocator::new(Arc::clone(&driver), stats),
             emptying: Emptying::default(),
             rebalance: rebalance::State::new(driver.elapsed()),
             passes: BTreeMap::new(),

@@ -18,7 +18,7 @@
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
 //! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
-//! | `background`, `figures` | the background tasks and their rate limits; their counters |
+//! | `background`, `stats` | the background tasks and their rate limits; their counters |
 //! | `check`, `verify`, `copies` | what can be read, and with how many copies; the checksums of a stopped machine; finding and comparing stored copies |
 
 mod admin;
@@ -30,7 +30,6 @@ mod cleanup;
 mod copies;
 mod driver;
 mod family;
-mod figures;
 mod jobs;
 mod offload;
 mod paths;
@@ -43,6 +42,7 @@ mod recovery;
 mod relocate;
 mod repair;
 mod scrub;
+mod stats;
 mod strays;
 mod sweep;
 mod temperature;
@@ -55,12 +55,12 @@ pub use backfill::{Backfill, BackfillError, BackfillStep};
 pub use background::{Background, Pace};
 pub use cleanup::SweepError;
 pub use driver::{Driver, DriverError};
-pub use figures::{Counts, Figures};
 pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use provisioner::GroupProvisioner;
 pub use reclaim::{Reclaim, ReclaimError};
 pub use repair::{Repair, RepairError, Repaired};
 pub use scrub::{Scrub, ScrubControl, ScrubError, ScrubState, Scrubbed, Scrubbing};
+pub use stats::{Counts, PlacementStats};
 pub use strays::StrayFragments;
 pub use sweep::Sweep;

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use types::{Errno, ExtentId, GroupId, VolumeId};
 
 use crate::driver::Driver;
-use crate::figures::{Figures, add};
+use crate::stats::{PlacementStats, add};
 
 /// The most dead extents of one volume per step.
 const BATCH: u32 = 512;
@@ -42,7 +42,7 @@ pub enum ReclaimError {
 pub struct Reclaim {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
     /// The volumes that may have dead extents.
     watch: Mutex<VolumeWatch>,
 }
@@ -57,8 +57,8 @@ struct Tally {
 
 impl Reclaim {
     /// For the groups of `driver`.
-    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Reclaim {
-        Reclaim { driver, service, figures, watch: Mutex::default() }
+    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, stats: Arc<PlacementStats>) -> Reclaim {
+        Reclaim { driver, service, stats, watch: Mutex::default() }
     }
 
     /// Reclaims at most 512 dead extents of each volume. Returns how many; 0 when there is nothing to do. A disk or a volume that
@@ -77,8 +77,8 @@ impl Reclaim {
             tally.failure = outcome.err().or(tally.failure);
         }
         let Tally { freed, out_of_reach, failure } = tally;
-        self.figures.out_of_reach.store(out_of_reach, Ordering::Relaxed);
-        add(&self.figures.dead_extents, freed);
+        self.stats.out_of_reach.store(out_of_reach, Ordering::Relaxed);
+        add(&self.stats.dead_extents, freed);
         failure.filter(|_| freed == 0).map_or(Ok(freed), Err)
     }
 

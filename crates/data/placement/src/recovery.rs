@@ -17,10 +17,10 @@ use types::{ByteSize, GroupId, VolumeId};
 
 use crate::cleanup::SweepError;
 use crate::driver::{Driver, DriverError};
-use crate::figures::Figures;
 use crate::presence::Successors;
 use crate::records::{Goal, Job};
 use crate::relocate::Relocator;
+use crate::stats::PlacementStats;
 use crate::view::{DiskView, GroupView, View};
 use salvage::{Salvage, Salvaged};
 
@@ -35,7 +35,7 @@ const SALVAGE_AGAIN: Duration = Duration::from_secs(600);
 
 pub(crate) struct Recovery {
     driver: Arc<Driver>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
     /// The last attempt that left groups stranded: when, which, and with which working disks.
     failed: Option<(Duration, BTreeSet<GroupId>, Vec<DiskId>)>,
     removal: removal::State,
@@ -44,9 +44,9 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Recovery {
-        let relocator = Relocator::new(Arc::clone(&driver), Arc::clone(&figures));
-        Recovery { driver, figures, failed: None, removal: removal::State::default(), relocator, rest: None }
+    pub(crate) fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> Recovery {
+        let relocator = Relocator::new(Arc::clone(&driver), Arc::clone(&stats));
+        Recovery { driver, stats, failed: None, removal: removal::State::default(), relocator, rest: None }
     }
 
     /// Does what is due. One part that fails does not hold up the others.
@@ -84,7 +84,7 @@ impl Recovery {
     }
 
     fn salvage(&self) -> Salvage<'_> {
-        Salvage { driver: &self.driver, figures: &self.figures }
+        Salvage { driver: &self.driver, stats: &self.stats }
     }
 
     /// Retires a disk that holds the last complete slot of some groups.

@@ -18,8 +18,8 @@ use types::{BLOCK, Errno, FragmentId, FragmentKind, GroupId, LayoutId, Redundanc
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
-use crate::figures::{Figures, add};
 use crate::offload::RecallError;
+use crate::stats::{PlacementStats, add};
 
 /// Extents that are copied concurrently: group commit makes them durable with one flush.
 const AT_ONCE: usize = 8;
@@ -57,12 +57,12 @@ pub(crate) fn footprint(row: &ExtentRow, scheme: Redundancy) -> u64 {
 /// Relocates extents.
 pub(crate) struct Relocator {
     driver: Arc<Driver>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
 }
 
 impl Relocator {
-    pub(crate) fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Relocator {
-        Relocator { driver, figures }
+    pub(crate) fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> Relocator {
+        Relocator { driver, stats }
     }
 
     /// Closes the open layout if it may have leftovers, so that those can be deleted. A running relocation is deferred by that.
@@ -132,7 +132,7 @@ impl Relocator {
         // The sweep deletes what these leave behind.
         join_all(strays.iter().map(|(store, id)| store.delete(vec![*id]))).await;
         self.delete_old(row.group, &[*row]).await;
-        add(&self.figures.recovered_bytes, row.stored_len.into());
+        add(&self.stats.recovered_bytes, row.stored_len.into());
         Ok(Relocated { bytes: row.stored_len.into(), ..Relocated::default() })
     }
 
@@ -210,7 +210,7 @@ impl Relocator {
             }
         }
         relocated.bytes = moved.values().flatten().map(|row| u64::from(row.stored_len)).sum();
-        add(&self.figures.moved_bytes, to.redundancy().raw_bytes(relocated.bytes));
+        add(&self.stats.moved_bytes, to.redundancy().raw_bytes(relocated.bytes));
         let deleted = join_all(moved.iter().map(|(group, rows)| self.delete_old(*group, rows))).await;
         let is_clean = deleted.into_iter().all(|is_done| is_done)
             && moved.values().map(Vec::len).sum::<usize>() == rows.len();

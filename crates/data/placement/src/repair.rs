@@ -9,7 +9,7 @@ use store::{Fetch, FetchError, FragmentStore, PutError, ReadError, Recode};
 use types::{Epoch, FragmentId, FragmentKind};
 
 use crate::driver::Driver;
-use crate::figures::{Figures, add};
+use crate::stats::{PlacementStats, add};
 use crate::{check, copies};
 
 /// Why a bad copy was not repaired. The next read finds it again.
@@ -43,13 +43,13 @@ pub enum Repaired {
 pub struct Repair {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
 }
 
 impl Repair {
     /// For the groups of `driver`.
-    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, figures: Arc<Figures>) -> Repair {
-        Repair { driver, service, figures }
+    pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, stats: Arc<PlacementStats>) -> Repair {
+        Repair { driver, service, stats }
     }
 
     /// Verifies the copy, and if it is bad and its extent alive, writes a new one elsewhere on the same disk. Durable on
@@ -105,7 +105,7 @@ impl Repair {
             written => _ = written?,
         }
         self.driver.hints().corrupt.forget(disk, id);
-        add(&self.figures.repaired, 1);
+        add(&self.stats.repaired, 1);
         tracing::info!(extent = %row.id, %disk, "repaired a bad copy");
         Ok(Repaired::Written)
     }

@@ -9,7 +9,7 @@ use types::{FragmentId, GroupId};
 
 use crate::cleanup::{Cleanup, Scope, SweepError};
 use crate::driver::Driver;
-use crate::figures::Figures;
+use crate::stats::PlacementStats;
 
 /// Until fragments are looked at again that had to stay although their group was whole.
 const AGAIN: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ const AGAIN: Duration = Duration::from_secs(60);
 /// Deletes the fragments that do not belong on their disk, step by step.
 pub struct StrayFragments {
     driver: Arc<Driver>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
     /// What is left to look at, the last one first, and whether all of its fragments are suspect.
     queue: Vec<(DiskId, GroupId, bool)>,
     /// The cursor in the last one.
@@ -29,10 +29,10 @@ pub struct StrayFragments {
 
 impl StrayFragments {
     /// For the disks of `driver`.
-    pub fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> StrayFragments {
+    pub fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> StrayFragments {
         StrayFragments {
             driver,
-            figures,
+            stats,
             queue: Vec::new(),
             after: None,
             has_left_some: false,
@@ -47,9 +47,8 @@ impl StrayFragments {
         };
         let scope = if is_suspect { Scope::All } else { Scope::OtherSlots };
         let was_whole = self.is_whole(group);
-        let examined = Cleanup { driver: &self.driver, figures: &self.figures, disk, group, scope }
-            .step(self.after)
-            .await;
+        let examined =
+            Cleanup { driver: &self.driver, stats: &self.stats, disk, group, scope }.step(self.after).await;
         if let Ok(examined) = &examined {
             (self.after, self.has_left_some) = (examined.last, self.has_left_some || examined.has_left_some);
             if self.after.is_some() {

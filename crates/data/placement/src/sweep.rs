@@ -9,8 +9,8 @@ use types::{FragmentId, GroupId};
 
 use crate::cleanup::{Cleanup, Scope, SweepError};
 use crate::driver::Driver;
-use crate::figures::{Figures, add};
 use crate::records::SWEEP;
+use crate::stats::{PlacementStats, add};
 
 /// The interval at which a long round saves its position for the next leader.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
@@ -18,7 +18,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(60);
 /// Walks over all fragments, group by group, again and again. `cleanup.rs` says which of them are deleted.
 pub struct Sweep {
     driver: Arc<Driver>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
     /// What is left of this round; `None` between two rounds.
     left: Option<BTreeSet<(GroupId, DiskId)>>,
     /// The cursor in the first of these.
@@ -30,8 +30,8 @@ pub struct Sweep {
 
 impl Sweep {
     /// A sweep that resumes the round of the previous leader.
-    pub fn new(driver: Arc<Driver>, figures: Arc<Figures>) -> Sweep {
-        Sweep { saved: driver.elapsed(), driver, figures, left: None, after: None, skipped: 0 }
+    pub fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> Sweep {
+        Sweep { saved: driver.elapsed(), driver, stats, left: None, after: None, skipped: 0 }
     }
 
     /// Checks the next fragments. `true` at the end of a round; the next step begins a new one.
@@ -66,15 +66,14 @@ impl Sweep {
                     "the sweep has left the fragments of an unavailable metadata partition"
                 );
             }
-            add(&self.figures.sweeps, 1);
+            add(&self.stats.sweeps, 1);
             return Ok(true);
         };
         if self.driver.level() > 0 && self.driver.elapsed().saturating_sub(self.saved) >= SAVE_EVERY {
             self.saved = self.driver.elapsed();
             self.driver.put_record(SWEEP, &group.0).await?;
         }
-        let cleanup =
-            Cleanup { driver: &self.driver, figures: &self.figures, disk, group, scope: Scope::All };
+        let cleanup = Cleanup { driver: &self.driver, stats: &self.stats, disk, group, scope: Scope::All };
         let examined = cleanup.step(self.after).await;
         if let Err(error @ (SweepError::Ask(_) | SweepError::Driver(_))) = examined {
             return Err(error);

@@ -15,11 +15,10 @@
 //! | `late` | the names of the sessions that keep others waiting |
 //! | `blocked` | files that wait for the replay of a lost mount's intents; which mount is asked for it |
 //! | `flushes` | has the mounts of a volume flush before a snapshot |
-//! | `figures` | counters, and the report of what is contended |
+//! | `stats` | counters, and the report of what is contended |
 
 mod blocked;
 mod changes;
-mod figures;
 mod flushes;
 mod late;
 mod make_way;
@@ -27,13 +26,14 @@ mod reads;
 mod records;
 mod requests;
 mod server;
+mod stats;
 mod volume;
 mod waiters;
 
-pub use figures::{LeaseFigures, SessionLeases, VolumeLeases};
 pub use late::{LateHolder, Outcome};
 pub use leases::{Contended, Late, Lateness};
 pub use server::LeaseServer;
+pub use stats::{LeaseStats, SessionLeases, VolumeLeases};
 pub use waiters::{WAITERS_PER_NODE, Waiters};
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use types::VolumeId;
 
 use crate::changes::SendBy;
-use crate::figures::{Counters, LeaseFigures, VolumeLeases};
 use crate::late::LateHolder;
+use crate::stats::{Counters, LeaseStats, VolumeLeases};
 use crate::volume::Volume;
 
 /// How often the clock is read and silent sessions are looked for.
@@ -94,7 +94,7 @@ impl LeaseServer {
     }
 
     /// The counters, and the leases of all volumes.
-    pub fn figures(&self) -> LeaseFigures {
+    pub fn stats(&self) -> LeaseStats {
         let volumes: Vec<_> = self.0.all().iter().map(|volume| volume.report()).collect();
         self.0.common.counters.with_held(&volumes)
     }

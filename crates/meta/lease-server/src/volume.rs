@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep, timeout};
 use types::{Ino, SessionId, VolumeId};
 
 use crate::blocked::{Blocked, Rota};
-use crate::figures::{SessionLeases, VolumeLeases};
 use crate::flushes::Flushes;
 use crate::late::{LateHolders, Outcome};
 use crate::records::Records;
 use crate::server::Common;
+use crate::stats::{SessionLeases, VolumeLeases};
 use crate::waiters;
 
 /// After this time a request that waits is sent back to be retried, because its caller may have gone. The longest recall, that of

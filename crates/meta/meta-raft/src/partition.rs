@@ -112,7 +112,7 @@ struct Counts {
 
 /// The statistics of a partition at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct PartitionStats {
     /// The number of log entries proposed since the partition was opened.
     pub entries: u64,
     /// The number of commands applied since the partition was opened, including replayed ones.
@@ -384,9 +384,9 @@ impl<R: RowStore> Partition<R> {
     }
 
     /// Returns the current statistics.
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> PartitionStats {
         let (log_used, log_capacity) = *self.log.space.borrow();
-        Figures {
+        PartitionStats {
             entries: self.counts.entries.load(Ordering::Relaxed),
             commands: self.progress.commands.load(Ordering::Relaxed),
             syncs: self.counts.syncs.load(Ordering::Relaxed),

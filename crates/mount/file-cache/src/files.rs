@@ -21,7 +21,7 @@ const WAITING_MAX: usize = 4_096;
 
 /// The part of the file cache that one mount uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct FileCacheStats {
     /// Files that have a copy.
     pub files: u64,
     /// Their total size.
@@ -59,13 +59,13 @@ pub(crate) struct Files {
     files: HashMap<Ino, File>,
     table: Table,
     waiting: usize,
-    pub(crate) figures: Figures,
+    pub(crate) stats: FileCacheStats,
 }
 
 impl Files {
     /// Takes over from an earlier engine. Also returns the backing files that it was filling or evicting.
     pub(crate) fn new(table: Table, found: Found) -> (Files, Vec<Backing>) {
-        let mut files = Files { files: HashMap::new(), table, waiting: 0, figures: Figures::default() };
+        let mut files = Files { files: HashMap::new(), table, waiting: 0, stats: FileCacheStats::default() };
         let mut unusable = Vec::new();
         for (slot, id, record) in found {
             match record {
@@ -91,7 +91,7 @@ impl Files {
         let file = self.files.entry(id).or_default();
         file.handles.insert(handle.0, slot);
         file.passes_through = passes_through;
-        self.figures.opens += u64::from(passes_through);
+        self.stats.opens += u64::from(passes_through);
         Ok(file.copy.as_ref().filter(|_| passes_through).map(|copy| copy.backing.id))
     }
 
@@ -142,7 +142,7 @@ impl Files {
         let &LocalCopy { backing, bytes, .. } = file.copy.as_ref()?;
         self.table.replace(backing.slot, id, Record::Unusable { backing: backing.id }).ok()?;
         file.copy = None;
-        (self.figures.files, self.figures.bytes) = (self.figures.files - 1, self.figures.bytes - bytes);
+        (self.stats.files, self.stats.bytes) = (self.stats.files - 1, self.stats.bytes - bytes);
         self.forget_if_unused(id);
         Some(backing)
     }
@@ -154,7 +154,7 @@ impl Files {
 
     fn insert(&mut self, id: Ino, backing: Backing, bytes: u64) {
         self.files.entry(id).or_default().copy = Some(LocalCopy { backing, bytes, used: Instant::now() });
-        (self.figures.files, self.figures.bytes) = (self.figures.files + 1, self.figures.bytes + bytes);
+        (self.stats.files, self.stats.bytes) = (self.stats.files + 1, self.stats.bytes + bytes);
     }
 
     fn forget_if_unused(&mut self, id: Ino) {

@@ -24,7 +24,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use files::Figures;
+pub use files::FileCacheStats;
 pub use kernel::Kernel;
 pub use mount::CachedMount;
 pub use space::FileCache;

@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Op, OpFuture, OpenFlags, Outcome, StaleKernelState};
 
-use crate::files::{Backing, Figures, Files};
+use crate::files::{Backing, FileCacheStats, Files};
 use crate::fill;
 use crate::kernel::Kernel;
 use crate::space::FileCache;
@@ -45,8 +45,8 @@ impl CachedMount {
     }
 
     /// What the mount has in the cache.
-    pub fn figures(&self) -> Figures {
-        self.files().figures
+    pub fn stats(&self) -> FileCacheStats {
+        self.files().stats
     }
 
     pub(crate) fn files(&self) -> MutexGuard<'_, Files> {

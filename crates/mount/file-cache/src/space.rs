@@ -70,7 +70,7 @@ impl FileCache {
             all.retain(|mount| mount.strong_count() > 0);
             all.iter().filter_map(Weak::upgrade).collect()
         };
-        let used: u64 = mounts.iter().map(|mount| mount.figures().bytes).sum();
+        let used: u64 = mounts.iter().map(|mount| mount.stats().bytes).sum();
         let mut excess = (used + wanted).saturating_sub(self.limit).max(self.shortage(wanted)?);
         if excess == 0 {
             return Ok(true);

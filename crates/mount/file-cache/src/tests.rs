@@ -146,8 +146,8 @@ async fn a_file_is_copied_after_half_of_it_was_read() {
     let mut copy = vec![0; content(ino).len()];
     mount.backings.0.lock().1[&1].read_exact_at(&mut copy, 0).expect("the whole file");
     assert!(copy == content(ino));
-    let figures = mount.engine.figures();
-    assert_eq!((figures.files, figures.bytes, figures.opens), (1, 10 * MIB - 100, 1));
+    let stats = mount.engine.stats();
+    assert_eq!((stats.files, stats.bytes, stats.opens), (1, 10 * MIB - 100, 1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,14 +13,13 @@
 //! | `users` | the processes that keep a mount busy |
 //! | `session` | the lifecycle of a mount |
 //! | `resume`, `resent_requests`, `prefault` | serving a mount that another process holds; resent requests; prefaulted memory for failover |
-//! | `figures` | operation counts and latencies |
+//! | `stats` | operation counts and latencies |
 //! | `shards` | locks that are split by request number |
 
 mod answer;
 mod background;
 mod channel;
 mod convert;
-mod figures;
 mod listing;
 mod pages;
 mod prefault;
@@ -29,12 +28,13 @@ mod resume;
 mod server;
 mod session;
 mod shards;
+mod stats;
 mod users;
 
 pub use background::BackgroundRoom;
 pub use channel::{ReaderLimits, drop_names, prune, send_notices, still_known};
-pub use figures::{BUCKETS, Failures, Figures, LATENCY_BOUNDS_US, OpFigures, OpKind};
 pub use fuse_mount::{MountError, check_mount_point, sync};
 pub use resume::{HeldMount, ResumeError, request_memory};
 pub use session::{Ended, Session, UnmountError};
+pub use stats::{BUCKETS, Failures, FuseStats, LATENCY_BOUNDS_US, OpKind, OpStats};
 pub use users::User;

@@ -22,9 +22,9 @@ use vfs::{Ctx, Filesystem, Op, Outcome, StaleKernelState};
 
 use crate::answer::Answer;
 use crate::background::BackgroundLimit;
-use crate::figures::{Figures, OpKind};
 use crate::listing::Estimate;
 use crate::resent_requests::ResentRequests;
+use crate::stats::{FuseStats, OpKind};
 
 /// What serves the requests of one mount.
 pub(crate) struct Server {
@@ -41,7 +41,7 @@ pub(crate) struct Server {
 /// What an operation needs to its end.
 struct Shared {
     filesystem: Arc<dyn Filesystem>,
-    figures: Arc<Figures>,
+    stats: Arc<FuseStats>,
     background: Arc<BackgroundLimit>,
     resent_requests: ResentRequests,
 }
@@ -62,7 +62,7 @@ impl Server {
     pub(crate) fn new(
         filesystem: Arc<dyn Filesystem>,
         runtime: Runtime,
-        figures: Arc<Figures>,
+        stats: Arc<FuseStats>,
         background: Arc<BackgroundLimit>,
         threads: usize,
         resumes: bool,
@@ -70,7 +70,7 @@ impl Server {
         Server {
             shared: Arc::new(Shared {
                 filesystem,
-                figures,
+                stats,
                 background,
                 resent_requests: ResentRequests::new(resumes),
             }),
@@ -95,7 +95,7 @@ impl Server {
             is_non_idempotent: ctx.unique != 0 && op.is_non_idempotent(),
             is_waiting: false,
         };
-        shared.figures.begin();
+        shared.stats.begin();
         shared.resent_requests.begin(shared.filesystem.as_ref(), &op, &ctx);
         let _in_runtime = self.runtime.enter();
         let is_sync = match &op {
@@ -193,12 +193,12 @@ impl Shared {
         let took = running.start.elapsed();
         running.log(told.as_ref().err().copied(), took);
         if running.is_waiting {
-            self.figures.end_wait(running.ctx.unique, running.start);
+            self.stats.end_wait(running.ctx.unique, running.start);
             if running.kind == OpKind::Read {
                 self.background.end_read();
             }
         }
-        self.figures.end(running.kind, told, took);
+        self.stats.end(running.kind, told, took);
     }
 }
 
@@ -207,7 +207,7 @@ impl Running {
     fn note_wait(&mut self, shared: &Shared) {
         if !self.is_waiting && self.kind != OpKind::SetLock {
             self.is_waiting = true;
-            shared.figures.begin_wait(self.ctx.unique, self.start);
+            shared.stats.begin_wait(self.ctx.unique, self.start);
             if self.kind == OpKind::Read {
                 shared.background.begin_read();
             }

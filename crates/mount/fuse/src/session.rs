@@ -13,10 +13,10 @@ use vfs::Filesystem;
 
 use crate::background::{BackgroundLimit, BackgroundRoom};
 use crate::channel::{self, ReaderLimits};
-use crate::figures::Figures;
 use crate::pages::PageCoherence;
 use crate::resume::{HeldMount, ResumeError};
 use crate::server::Server;
+use crate::stats::FuseStats;
 use crate::users::{self, User};
 
 /// Why no more requests come.
@@ -63,7 +63,7 @@ fn list(users: &[User]) -> String {
 /// that is left behind by its process answers `ENOTCONN` until it is detached.
 pub struct Session {
     place: MountPoint,
-    figures: Arc<Figures>,
+    stats: Arc<FuseStats>,
     ended: watch::Receiver<Option<Ended>>,
     filesystem: Weak<dyn Filesystem>,
     background: Weak<BackgroundLimit>,
@@ -86,7 +86,7 @@ impl Session {
         readers: impl Into<ReaderLimits>,
         runtime: Runtime,
     ) -> Result<Session, ResumeError> {
-        let figures = Arc::new(Figures::new());
+        let stats = Arc::new(FuseStats::new());
         // A shared mount keeps the kernel's pages coherent itself, under its leases.
         let filesystem: Arc<dyn Filesystem> = match kept.agreed.is_shared() {
             true => filesystem,
@@ -101,12 +101,12 @@ impl Session {
             .map_err(|source| ResumeError::System { call: "fcntl(2)", source })?;
         let (readers, limit) = (readers.into(), Arc::downgrade(&background));
         let server =
-            Server::new(served, runtime, Arc::clone(&figures), background, readers.min, kept.was_served);
+            Server::new(served, runtime, Arc::clone(&stats), background, readers.min, kept.was_served);
         let ended = channel::take_over(server, kept, readers)?;
         if kept.agreed.is_shared() {
             fuse_mount::mark_bind_mounts(fuse_mount::Watched::Device(kept.place.dev));
         }
-        Ok(Session { place: kept.place.clone(), figures, ended, filesystem, background: limit })
+        Ok(Session { place: kept.place.clone(), stats, ended, filesystem, background: limit })
     }
 
     /// A means to raise the kernel's limit on background requests.
@@ -127,8 +127,8 @@ impl Session {
     }
 
     /// What was counted since the mount.
-    pub fn figures(&self) -> &Arc<Figures> {
-        &self.figures
+    pub fn stats(&self) -> &Arc<FuseStats> {
+        &self.stats
     }
 
     /// Resolves when no more requests come, however the mount was taken away. Dropping it has no effect.

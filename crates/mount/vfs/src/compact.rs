@@ -40,7 +40,7 @@ const RECLAIM_WAIT: Duration = Duration::from_millis(100);
 
 /// What compaction has done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct CompactionFigures {
+pub struct CompactionStats {
     /// Walks over all map rows.
     pub walks: u64,
     /// Windows of files that were written anew.
@@ -131,9 +131,9 @@ impl Compaction {
         self.walks.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn figures(&self) -> CompactionFigures {
+    pub(crate) fn stats(&self) -> CompactionStats {
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        CompactionFigures {
+        CompactionStats {
             walks: now(&self.walks),
             windows: now(&self.windows),
             bytes: now(&self.bytes),

@@ -64,7 +64,7 @@ impl Intents {
     }
 
     /// Intents sent since the engine started, and the bytes of those that are left.
-    pub(crate) fn figures(&self) -> (u64, u64) {
+    pub(crate) fn stats(&self) -> (u64, u64) {
         (self.sent.load(Ordering::Relaxed), self.logged().bytes)
     }
 

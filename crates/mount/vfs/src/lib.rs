@@ -76,7 +76,7 @@ mod xattr;
 mod tests;
 
 pub use caller::threads::{Call, ProcThreads, ThreadState, Threads};
-pub use compact::CompactionFigures;
+pub use compact::CompactionStats;
 pub use dir::UPLOADS_DIR;
 pub use filesystem::{Filesystem, OpFuture};
 pub use flusher::FlushAllError;
@@ -89,9 +89,9 @@ pub use op::{
     WriteFlags,
 };
 pub use read::{Abandonment, Chunks};
-pub use read_ahead::ReadAheadFigures;
+pub use read_ahead::ReadAheadStats;
 pub use resent::StaleKernelState;
 
 pub use shared::{Backlog, LockLoss, Loss, LossError};
 pub use space::DiskReservations;
-pub use vfs::{Figures, Parts, Vfs};
+pub use vfs::{Parts, Vfs, VfsStats};

@@ -29,7 +29,7 @@ use types::Ino;
 
 pub(crate) use self::batch::Batch;
 use self::memory::Pool;
-pub use self::memory::ReadAheadFigures;
+pub use self::memory::ReadAheadStats;
 #[cfg(test)]
 pub(crate) use self::readers::IDLE;
 use self::readers::Readers;
@@ -122,8 +122,8 @@ impl ReadAhead {
         }
     }
 
-    pub(crate) fn figures(&self) -> ReadAheadFigures {
-        self.pool.figures()
+    pub(crate) fn stats(&self) -> ReadAheadStats {
+        self.pool.stats()
     }
 
     /// Each small file that is fetched whole costs a credit, and each that is read to its end earns two. A program that reads

@@ -13,7 +13,7 @@ use namespace::{Command, Reply};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use types::{Errno, Ino};
 
-use crate::compact::{Compaction, CompactionFigures};
+use crate::compact::{Compaction, CompactionStats};
 use crate::copy;
 use crate::flusher::Flusher;
 use crate::intents::Intents;
@@ -24,7 +24,7 @@ use crate::op::{Ctx, Op, Outcome};
 use crate::orphans::Orphans;
 use crate::pending_commits::PendingCommits;
 use crate::quota::Quotas;
-use crate::read_ahead::{ReadAhead, ReadAheadFigures};
+use crate::read_ahead::{ReadAhead, ReadAheadStats};
 use crate::room::DiskRoom;
 use crate::shared::{Pieces, Unreported};
 use crate::space::{DiskReservations, Space};
@@ -52,7 +52,7 @@ pub struct Parts {
 
 /// What a mount has done and holds, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct VfsStats {
     /// Inodes that are remembered.
     pub nodes: u64,
     /// Bytes accepted and not flushed yet.
@@ -70,9 +70,9 @@ pub struct Figures {
     /// Files whose accepted data was lost.
     pub lost: u64,
     /// What compaction has done.
-    pub compaction: CompactionFigures,
+    pub compaction: CompactionStats,
     /// What read-ahead has fetched and wasted.
-    pub read_ahead: ReadAheadFigures,
+    pub read_ahead: ReadAheadStats,
 }
 
 /// One mount of a volume.
@@ -267,9 +267,9 @@ impl Vfs {
     }
 
     /// What the mount has done and holds.
-    pub fn figures(&self) -> Figures {
-        let (intents, intent_bytes) = self.intents.figures();
-        Figures {
+    pub fn stats(&self) -> VfsStats {
+        let (intents, intent_bytes) = self.intents.stats();
+        VfsStats {
             intents,
             intent_bytes,
             nodes: self.table.len() as u64,
@@ -278,8 +278,8 @@ impl Vfs {
             flushes: self.flusher.flushes.load(Ordering::Relaxed),
             flush_failures: self.flusher.failures.load(Ordering::Relaxed),
             lost: self.flusher.lost.load(Ordering::Relaxed),
-            compaction: self.compaction.figures(),
-            read_ahead: self.read_ahead.figures(),
+            compaction: self.compaction.stats(),
+            read_ahead: self.read_ahead.stats(),
         }
     }
 

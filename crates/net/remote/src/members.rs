@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use identity::{Name, Role};
 use namespace::FEATURE_LEVEL;
-use status::members::{Member, MemberFigures, MemberRole, SILENT_SECONDS};
+use status::members::{Member, MemberRole, MemberStats, SILENT_SECONDS};
 
 use crate::relay::Relay;
 use crate::uplink::{stamped, time_ms};
@@ -23,7 +23,7 @@ const OFFSETS: usize = 3;
 struct Known {
     heard: Instant,
     level: u32,
-    figures: Option<MemberFigures>,
+    stats: Option<MemberStats>,
     offsets: VecDeque<i64>,
 }
 
@@ -41,26 +41,26 @@ impl Members {
     }
 
     /// Notes the figures of the leader itself.
-    pub fn note_own(&self, name: &Name, figures: MemberFigures) {
-        self.note(name, FEATURE_LEVEL, &stamped(figures));
+    pub fn note_own(&self, name: &Name, stats: MemberStats) {
+        self.note(name, FEATURE_LEVEL, &stamped(stats));
     }
 
     /// Notes a periodic call. Not every call has figures.
-    pub(crate) fn note(&self, peer: &Name, level: u32, figures: &[u8]) {
-        let figures = Some(figures).filter(|figures| figures.len() <= FIGURES_MAX);
-        let figures: Option<MemberFigures> = figures.and_then(|figures| serde_json::from_slice(figures).ok());
-        let new = || Known { heard: Instant::now(), level, figures: None, offsets: VecDeque::new() };
+    pub(crate) fn note(&self, peer: &Name, level: u32, stats: &[u8]) {
+        let stats = Some(stats).filter(|stats| stats.len() <= FIGURES_MAX);
+        let stats: Option<MemberStats> = stats.and_then(|stats| serde_json::from_slice(stats).ok());
+        let new = || Known { heard: Instant::now(), level, stats: None, offsets: VecDeque::new() };
         let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         // Outside Kubernetes, a client that creates volumes has the operator's role.
         let role = if peer.role == Role::Operator { Role::Client } else { peer.role };
         let known = all.entry((peer.node.clone(), role)).or_insert_with(new);
-        if known.level != level || known.figures.is_none() {
+        if known.level != level || known.stats.is_none() {
             *known = new();
         }
-        if let Some(figures) = figures {
-            known.offsets.push_front((figures.time_ms as i64).saturating_sub(time_ms() as i64));
+        if let Some(stats) = stats {
+            known.offsets.push_front((stats.time_ms as i64).saturating_sub(time_ms() as i64));
             known.offsets.truncate(OFFSETS);
-            (known.heard, known.figures) = (Instant::now(), Some(figures));
+            (known.heard, known.stats) = (Instant::now(), Some(stats));
         }
     }
 
@@ -88,7 +88,7 @@ impl Members {
                     .max()
                     .filter(|_| known.offsets.len() == OFFSETS),
                 level: known.level,
-                figures: known.figures.clone(),
+                stats: known.stats.clone(),
             }
         });
         members.collect()

@@ -340,9 +340,9 @@ pub(crate) struct GrowDone {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct HereCall {
-    /// The agent's `MemberFigures` as JSON, or nothing.
+    /// The agent's `MemberStats` as JSON, or nothing.
     #[prost(bytes = "vec", tag = "20")]
-    pub figures: Vec<u8>,
+    pub stats: Vec<u8>,
     /// The address of the agent.
     #[prost(string, tag = "1")]
     pub at: String,

@@ -75,8 +75,8 @@ impl MetadataServer {
     }
 
     /// Notes the figures of another replica.
-    pub(crate) fn note_replica(&self, peer: &Name, figures: &[u8]) {
-        self.nodes.members().note(peer, namespace::FEATURE_LEVEL, figures);
+    pub(crate) fn note_replica(&self, peer: &Name, stats: &[u8]) {
+        self.nodes.members().note(peer, namespace::FEATURE_LEVEL, stats);
     }
 
     fn begin(
@@ -94,7 +94,7 @@ impl MetadataServer {
             kind::AGENT_HEARTBEAT => {
                 let (call, peer): (HereCall, _) = (decode(&head)?, Arc::clone(peer));
                 Box::pin(async move {
-                    nodes.members().note(&peer, call.level, &call.figures);
+                    nodes.members().note(&peer, call.level, &call.stats);
                     let known = call.position;
                     let unused = nodes.heartbeat(&peer, call).await?;
                     Ok(HereDone { unused, ..nodes.access_changes().since(known) }.encode_to_vec())
@@ -115,7 +115,7 @@ impl MetadataServer {
                 nodes.members().note(
                     peer,
                     call.level,
-                    call.uplink.as_ref().map_or(&[], |uplink| &uplink.figures),
+                    call.uplink.as_ref().map_or(&[], |uplink| &uplink.stats),
                 );
                 call.uplink.iter().for_each(|uplink| nodes.members().relay().note(&peer.node, uplink));
                 if call.life == 0 {

@@ -8,7 +8,7 @@ use device::IoVec;
 use identity::{Credentials, Role};
 use meta_raft::{PeerFuture, Peers, Unreachable};
 use rpc::{Limits, Link, Message, RetryPolicy};
-use status::members::MemberFigures;
+use status::members::MemberStats;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -40,8 +40,8 @@ impl Replicas {
     }
 
     /// Sends this replica's figures to the leader at `address`, which must support feature level 1.
-    pub async fn report(&self, address: &str, figures: MemberFigures) {
-        let call = Message { kind: kind::MEMBER, head: stamped(figures), bulk: IoVec::new() };
+    pub async fn report(&self, address: &str, stats: MemberStats) {
+        let call = Message { kind: kind::MEMBER, head: stamped(stats), bulk: IoVec::new() };
         // The next report replaces one that is lost.
         let _ = self.link(address).call(call, RetryPolicy::Within(Duration::from_secs(1))).await;
     }

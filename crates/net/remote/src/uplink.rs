@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use prost::Message;
-use status::members::MemberFigures;
+use status::members::MemberStats;
 use tokio::sync::watch;
 
 /// A request of the leader, or the reply to it.
@@ -22,9 +22,9 @@ pub(crate) struct Numbered {
 /// A part of the long poll for the map.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct UplinkCall {
-    /// `MemberFigures` as JSON, or nothing.
+    /// `MemberStats` as JSON, or nothing.
     #[prost(bytes = "vec", tag = "1")]
-    pub figures: Vec<u8>,
+    pub stats: Vec<u8>,
     /// The number of the last request that has arrived.
     #[prost(fixed64, tag = "2")]
     pub received: u64,
@@ -42,7 +42,7 @@ pub(crate) struct UplinkDone {
 /// What waits for the next periodic call of a process.
 #[derive(Default)]
 pub struct Uplink {
-    figures: Mutex<Option<MemberFigures>>,
+    stats: Mutex<Option<MemberStats>>,
     /// The leader has one request open at a time, so a new one replaces one that has not begun.
     request: watch::Sender<Numbered>,
     reply: Mutex<Option<Numbered>>,
@@ -50,8 +50,8 @@ pub struct Uplink {
 
 impl Uplink {
     /// Sends these figures with the next call.
-    pub fn report(&self, figures: MemberFigures) {
-        *self.figures.lock().unwrap_or_else(PoisonError::into_inner) = Some(figures);
+    pub fn report(&self, stats: MemberStats) {
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner) = Some(stats);
     }
 
     /// Handles the leader's requests in order, each at most once. Never returns.
@@ -68,14 +68,14 @@ impl Uplink {
     }
 
     /// Takes the figures that wait, encoded.
-    pub(crate) fn take_figures(&self) -> Vec<u8> {
-        self.figures.lock().unwrap_or_else(PoisonError::into_inner).take().map(stamped).unwrap_or_default()
+    pub(crate) fn take_stats(&self) -> Vec<u8> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner).take().map(stamped).unwrap_or_default()
     }
 
     /// Takes everything that waits. The call must be repeated until it is answered.
     pub(crate) fn take_call(&self) -> UplinkCall {
         let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner).take();
-        UplinkCall { figures: self.take_figures(), received: self.request.borrow().number, reply }
+        UplinkCall { stats: self.take_stats(), received: self.request.borrow().number, reply }
     }
 
     /// Accepts the request in the answer to a long poll, if it has one.
@@ -92,8 +92,8 @@ pub(crate) fn time_ms() -> u64 {
 }
 
 /// Encodes figures that are sent now.
-pub(crate) fn stamped(figures: MemberFigures) -> Vec<u8> {
-    serde_json::to_vec(&MemberFigures { time_ms: time_ms(), ..figures }).expect("figures serialize to JSON")
+pub(crate) fn stamped(stats: MemberStats) -> Vec<u8> {
+    serde_json::to_vec(&MemberStats { time_ms: time_ms(), ..stats }).expect("figures serialize to JSON")
 }
 
 #[cfg(test)]

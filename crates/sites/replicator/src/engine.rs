@@ -16,7 +16,7 @@ pub(crate) enum Engine {
 }
 
 /// What an engine has seen since it started.
-pub(crate) struct Figures {
+pub(crate) struct EngineStats {
     pub(crate) problem: Option<Error>,
     /// In both directions.
     pub(crate) bytes: u64,
@@ -84,17 +84,17 @@ impl Engine {
         }
     }
 
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn stats(&self) -> EngineStats {
         match self {
             Engine::OneWay(engine) => {
                 let one_way::Status { problem, sent_bytes, received_bytes, rounds, .. } = engine.status();
-                Figures { problem, bytes: sent_bytes + received_bytes, rounds, skipped: Vec::new() }
+                EngineStats { problem, bytes: sent_bytes + received_bytes, rounds, skipped: Vec::new() }
             }
             Engine::TwoWay(engine, _) => {
                 let two_way::Status { problem, sent_bytes, received_bytes, rounds, skipped } =
                     engine.status();
                 let skipped = skipped.into_values().flatten().collect();
-                Figures { problem, bytes: sent_bytes + received_bytes, rounds, skipped }
+                EngineStats { problem, bytes: sent_bytes + received_bytes, rounds, skipped }
             }
         }
     }

@@ -13,7 +13,7 @@ use daemon::signals::Signals;
 use daemon::starting::Starting;
 use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir};
 use daemon::stdout::notify;
-use daemon::{figures, http};
+use daemon::{http, stats};
 use identity::Role;
 use one_way::Site;
 
@@ -88,6 +88,6 @@ async fn serve(options: &Options) -> anyhow::Result<()> {
     drop(starting);
     let (node, took) = (&member.name().node, since.elapsed().as_secs_f64());
     notify(&format!("ready: replicator of {node} on {at} (started in {took:.1} s)"));
-    tokio::join!(supervisor.run(), figures::keep_reporting(&uplink, member.credentials()));
+    tokio::join!(supervisor.run(), stats::keep_reporting(&uplink, member.credentials()));
     Ok(())
 }

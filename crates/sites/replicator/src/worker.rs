@@ -160,10 +160,10 @@ impl Worker {
 
     async fn step(&self, Task { record, sync, .. }: &Task) {
         let _turn = self.peer.rounds.acquire().await;
-        let (began, before) = (Instant::now(), self.engine.figures().bytes);
+        let (began, before) = (Instant::now(), self.engine.stats().bytes);
         self.state().step_began_at = Some(before);
         let outcome = self.engine.step().await;
-        let (replication, bytes) = (&record.spec.name, self.engine.figures().bytes - before);
+        let (replication, bytes) = (&record.spec.name, self.engine.stats().bytes - before);
         let mut state = self.state();
         let previous = state.failure.take().map(|(error, _)| error);
         state.step_began_at = None;
@@ -232,15 +232,15 @@ impl Worker {
 
     /// This site's standing, and whether only a resync ends its problem.
     fn own_view(&self) -> (Standing, bool) {
-        let (mut state, figures) = (self.state(), self.engine.figures());
-        let is_flowing = state.step_began_at.is_some_and(|before| figures.bytes > before + FLOWING_BYTES);
-        let error = state.failure.clone().map(|(error, _)| error).or(figures.problem).filter(|_| !is_flowing);
+        let (mut state, stats) = (self.state(), self.engine.stats());
+        let is_flowing = state.step_began_at.is_some_and(|before| stats.bytes > before + FLOWING_BYTES);
+        let error = state.failure.clone().map(|(error, _)| error).or(stats.problem).filter(|_| !is_flowing);
         let has_diverged = error
             .as_ref()
             .is_some_and(|error| matches!(error.kind, ErrorKind::SplitBrain | ErrorKind::NeedsResync));
-        let waiting = state.is_quiet(figures.bytes).then(|| silent_disks(&*self.placement)).flatten();
+        let waiting = state.is_quiet(stats.bytes).then(|| silent_disks(&*self.placement)).flatten();
         let problem = error.map(|error| error.message).or(waiting);
-        (Standing { problem, ..state.observed.clone() }.with_skipped(figures.skipped), has_diverged)
+        (Standing { problem, ..state.observed.clone() }.with_skipped(stats.skipped), has_diverged)
     }
 
     pub(crate) fn progress(&self) -> Progress {
@@ -250,13 +250,13 @@ impl Worker {
         let ((ours, has_diverged), half) = (self.own_view(), self.peer.half(&record));
         let obstacle = half.as_ref().err().cloned();
         let both = ours.combine(&half.map(|half| half.standing).unwrap_or_default(), &record.spec);
-        let (mut state, figures) = (self.state(), self.engine.figures());
-        if state.baseline.0 != figures.rounds {
-            state.baseline = (figures.rounds, figures.bytes);
+        let (mut state, stats) = (self.state(), self.engine.stats());
+        if state.baseline.0 != stats.rounds {
+            state.baseline = (stats.rounds, stats.bytes);
         }
         Progress {
             is_syncing: state.step_began_at.is_some(),
-            transferred_bytes: figures.bytes - state.baseline.1,
+            transferred_bytes: stats.bytes - state.baseline.1,
             // A split brain outlasts the loss of the link.
             problem: obstacle.filter(|_| !has_diverged).or(both.problem),
             has_diverged: has_diverged && !both.has_no_primary,

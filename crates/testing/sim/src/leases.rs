@@ -29,11 +29,12 @@ mod threads;
 mod workload;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use extents::memory::MemoryStore;
+use parking_lot::Mutex;
 use random::Random;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -118,21 +119,17 @@ pub fn one(seed: u64) -> Seen {
     runtime.expect("a runtime without I/O needs nothing of the system").block_on(async {
         let world = World::new(seed);
         let ended = world.live().await;
-        let ended = lock(&world.failure).take().map_or(ended, Err);
+        let ended = world.failure.lock().take().map_or(ended, Err);
         // A stale read explains more than the errors that follow from it.
-        let checked = lock(&world.history).check(&world.losses());
-        let waits = world.check_waits(&lock(&world.history));
+        let checked = world.history.lock().check(&world.losses());
+        let waits = world.check_waits(&world.history.lock());
         let wrong =
             checked.and(ended).and(waits).err().map(|error| format!("{:?}: {error:#}", world.scenario));
-        let mut events = lock(&world.events).clone();
-        events.extend(world.service.figures());
+        let mut events = world.events.lock().clone();
+        events.extend(world.service.stats());
         world.service.stop();
-        Seen { calls: lock(&world.history).calls().clone(), events, wrong }
+        Seen { calls: world.history.lock().calls().clone(), events, wrong }
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A random stream that several tasks draw from.
@@ -144,19 +141,19 @@ impl Dice {
     }
 
     fn draw(&self) -> u64 {
-        lock(&self.0).draw()
+        self.0.lock().draw()
     }
 
     fn below(&self, bound: u64) -> u64 {
-        lock(&self.0).below(bound)
+        self.0.lock().below(bound)
     }
 
     fn percent(&self, percent: u64) -> bool {
-        lock(&self.0).percent(percent)
+        self.0.lock().percent(percent)
     }
 
     fn pick<T: Copy>(&self, from: &[T]) -> T {
-        lock(&self.0).pick(from)
+        self.0.lock().pick(from)
     }
 
     /// Up to so many milliseconds.
@@ -210,7 +207,7 @@ impl World {
     }
 
     fn saw(&self, event: &'static str) {
-        *lock(&self.events).entry(event).or_default() += 1;
+        *self.events.lock().entry(event).or_default() += 1;
     }
 
     fn is_ending(&self) -> bool {
@@ -219,7 +216,7 @@ impl World {
 
     /// For each fenced session, the time until its mount had the next one.
     fn fences(&self) -> Vec<Loss> {
-        let (sessions, closed) = (lock(&self.sessions), self.service.closed());
+        let (sessions, closed) = (self.sessions.lock(), self.service.closed());
         let fence = |(at, (session, mount, _)): (usize, &(SessionId, u64, Instant))| {
             let next = sessions[at + 1..].iter().find(|(other, of, _)| of == mount && other != session);
             Some(Loss { mount: *mount, from: *closed.get(session)?, until: next.map(|(.., began)| *began) })
@@ -228,7 +225,7 @@ impl World {
     }
 
     fn losses(&self) -> Vec<Loss> {
-        [self.fences(), lock(&self.stalls).clone()].concat()
+        [self.fences(), self.stalls.lock().clone()].concat()
     }
 
     async fn live(self: &Arc<Self>) -> anyhow::Result<()> {
@@ -258,7 +255,7 @@ impl World {
             anyhow::Ok(())
         };
         let ended = timeout(self.scenario.duration() + PATIENCE, all).await;
-        ended.with_context(|| format!("calls never ended: {}", lock(&self.history).unfinished()))??;
+        ended.with_context(|| format!("calls never ended: {}", self.history.lock().unfinished()))??;
         self.service.check()
     }
 

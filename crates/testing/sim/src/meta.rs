@@ -204,7 +204,7 @@ async fn prepare(partition: &Partition<SimRows>) -> Result<SlotRef, String> {
 
 impl Run {
     fn note(&mut self, partition: &Partition<SimRows>) {
-        if let Some(applied) = partition.figures().applied {
+        if let Some(applied) = partition.stats().applied {
             self.applied.push((self.disk.operations(), applied.index));
         }
     }

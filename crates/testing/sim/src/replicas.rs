@@ -10,12 +10,13 @@ mod machine;
 mod net;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use meta_raft::{Executor, Partition, SimRows, SimView, draw, sleep, spawn};
 use namespace::Rows;
+use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use types::Nanos;
 
@@ -107,7 +108,7 @@ impl World {
     }
 
     fn trouble(&self) -> Result<(), String> {
-        match self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+        match self.trouble.lock().clone() {
             Some(why) => Err(why),
             None => Ok(()),
         }
@@ -165,7 +166,7 @@ impl World {
             }
         }
         let last = self.agreed(late).await?;
-        let history = history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = history.lock();
         if history.writes.is_empty() {
             return Err("void: nothing was written".into());
         }
@@ -185,7 +186,7 @@ impl World {
         loop {
             self.trouble()?;
             let all: Vec<_> = self.addresses.iter().filter_map(|address| self.net.at(address)).collect();
-            let applied = |partition: &Partition<SimRows>| partition.figures().applied;
+            let applied = |partition: &Partition<SimRows>| partition.stats().applied;
             let is_same = all.len() == self.machines.len()
                 && all.iter().all(|one| applied(one).is_some() && applied(one) == applied(&all[0]));
             if is_same {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use status::admin::{FileFault, JobKind, Policy};
 use status::damage::StoredData;
-use status::members::{Member, MemberRole, MountFigures, STALLED_SECONDS};
+use status::members::{Member, MemberRole, MountStats, STALLED_SECONDS};
 use status::overview::{Claim, ClaimMount, Health};
 use status::volume::VolumeReport;
 use status::{Report, UpState};
@@ -31,7 +31,7 @@ pub(super) struct Facts<'a> {
     /// By node.
     clients: HashMap<&'a str, &'a Member>,
     /// By volume and node, without those of silent nodes.
-    mounts: HashMap<&'a str, BTreeMap<&'a str, &'a MountFigures>>,
+    mounts: HashMap<&'a str, BTreeMap<&'a str, &'a MountStats>>,
     /// The fewest complete slots of any group with each redundancy.
     held: BTreeMap<Redundancy, usize>,
 }
@@ -44,8 +44,7 @@ impl<'a> Facts<'a> {
             matches!(one.role, MemberRole::Client | MemberRole::Gateway | MemberRole::Standalone)
         }) {
             facts.clients.insert(&client.node, client);
-            for mount in client.figures.iter().filter(|_| !client.silent).flat_map(|figures| &figures.mounts)
-            {
+            for mount in client.stats.iter().filter(|_| !client.silent).flat_map(|stats| &stats.mounts) {
                 facts.mounts.entry(&mount.volume).or_default().insert(&client.node, mount);
             }
         }
@@ -81,7 +80,7 @@ impl<'a> Facts<'a> {
             used_bytes: details.used_bytes,
             stored_bytes: policy.data_size.map(|size| size.stored_bytes),
             reclaimable_bytes: details.held_bytes,
-            traffic: mounts.iter().flat_map(|mount| &mount.figures).map(|figures| figures.traffic).sum(),
+            traffic: mounts.iter().flat_map(|mount| &mount.stats).map(|stats| stats.traffic).sum(),
             mounts,
             policy: Some(policy),
             details: Some(details.clone()),
@@ -93,12 +92,12 @@ impl<'a> Facts<'a> {
     fn mounts_of(&self, volume: &VolumeReport) -> Vec<ClaimMount> {
         let reported = self.mounts.get(volume.name.as_str());
         let lost =
-            reported.into_iter().flatten().filter(|(_, figures)| figures.session_lost).map(|(node, _)| *node);
+            reported.into_iter().flatten().filter(|(_, stats)| stats.session_lost).map(|(node, _)| *node);
         let nodes: BTreeSet<&str> = volume.mounted_on.iter().map(String::as_str).chain(lost).collect();
         let mounts = nodes.into_iter().map(|node| ClaimMount {
             node: node.to_owned(),
             age_seconds: self.clients.get(node).map(|client| client.age_seconds),
-            figures: reported.and_then(|reported| reported.get(node)).copied().cloned(),
+            stats: reported.and_then(|reported| reported.get(node)).copied().cloned(),
         });
         mounts.collect()
     }
@@ -119,15 +118,15 @@ impl<'a> Facts<'a> {
         })
     }
 
-    fn mount_problem(&self, ClaimMount { node, figures, .. }: &ClaimMount) -> Option<(Health, String)> {
+    fn mount_problem(&self, ClaimMount { node, stats, .. }: &ClaimMount) -> Option<(Health, String)> {
         if self.clients.get(node.as_str()).is_none_or(|client| client.silent) {
             return Some((Health::Unknown, format!("it is mounted on {node}, which is silent")));
         }
-        match figures.as_ref()? {
-            MountFigures { session_lost: true, .. } => {
+        match stats.as_ref()? {
+            MountStats { session_lost: true, .. } => {
                 Some((Health::Failed, format!("its mount on {node} has lost its session and returns errors")))
             }
-            MountFigures { oldest_request_seconds: seconds @ STALLED_SECONDS.., .. } => {
+            MountStats { oldest_request_seconds: seconds @ STALLED_SECONDS.., .. } => {
                 Some((Health::Failed, format!("a request on {node} has been waiting for {seconds} s")))
             }
             _ => None,

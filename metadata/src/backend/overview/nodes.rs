@@ -77,10 +77,7 @@ fn live(replicas: &[ReplicaReport]) -> impl Iterator<Item = &ReplicaReport> {
 }
 
 fn runs(members: &[Member], replica: &ReplicaReport) -> bool {
-    members
-        .iter()
-        .flat_map(|member| &member.figures)
-        .any(|figures| figures.replica.as_ref() == Some(&replica.id))
+    members.iter().flat_map(|member| &member.stats).any(|stats| stats.replica.as_ref() == Some(&replica.id))
 }
 
 fn problems(members: &[Member], disks: &[DiskReport]) -> Vec<(Health, String)> {

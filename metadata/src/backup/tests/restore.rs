@@ -43,7 +43,7 @@ async fn a_restored_service_goes_on_behind_the_backup() {
     let service = Service::open(restored.path(), Options { used: true, ..options() }).unwrap();
     let command = Command::Restored { epoch: Epoch(5), sessions: Vec::new(), keep_until: Nanos(0) };
     assert_eq!(service.call(Envelope { slot: None, command }).await.unwrap(), Reply::Done);
-    let first = service.figures().partition.applied.unwrap();
+    let first = service.stats().partition.applied.unwrap();
     assert!(first.index > position.index && first.term > position.term, "{first:?} behind {position:?}");
     assert!(service.close().await.closed);
     drop(service);

@@ -89,7 +89,7 @@ async fn a_backup_under_load_is_of_one_moment() {
         service.call(Envelope { slot: None, command: create }).await.unwrap();
     }
     let stop = AtomicBool::new(false);
-    let (begun, syncs) = (service.figures().partition.syncs, AtomicBool::new(false));
+    let (begun, syncs) = (service.stats().partition.syncs, AtomicBool::new(false));
     std::thread::scope(|scope| {
         // Every limit is raised by one, in order, round by round: at any moment all are `round` or `round + 1` above
         // their first, and once one is not raised, none behind it is.
@@ -102,7 +102,7 @@ async fn a_backup_under_load_is_of_one_moment() {
                     let command =
                         Command::SetLimit { volume: VolumeId(n + 1), limit: u64::from(n) + round * 10_000 };
                     runtime.block_on(service.call(Envelope { slot: None, command })).unwrap();
-                    if service.figures().partition.syncs > begun + 6 {
+                    if service.stats().partition.syncs > begun + 6 {
                         syncs.store(true, Ordering::Release);
                     }
                 }

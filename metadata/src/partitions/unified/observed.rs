@@ -40,7 +40,7 @@ pub(crate) struct Observed {
 fn present(coordinator: &Coordinator) -> Result<Vec<Option<Seen>>, CallError> {
     let (main, service) = (&coordinator.around.replica, &coordinator.around.service);
     let count = service.partitions()?.count;
-    if count == 1 || main.figures().partition.feature_level < BUCKET_EVERYWHERE_LEVEL {
+    if count == 1 || main.stats().partition.feature_level < BUCKET_EVERYWHERE_LEVEL {
         return Ok(Vec::new());
     }
     let seen = |replica: Arc<Replica>| (Arc::downgrade(&replica), replica.installed());

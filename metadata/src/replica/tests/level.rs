@@ -55,7 +55,7 @@ async fn the_level_is_recorded_by_entries_snapshots_and_restores_and_an_old_repl
     make(&[&first], "before").await;
     assert_eq!(version(&a), 2);
     assert_eq!(call(&[&first], raise()).await, Reply::Done);
-    assert_eq!((version(&a), first.figures().partition.feature_level), (3, FEATURE_LEVEL));
+    assert_eq!((version(&a), first.stats().partition.feature_level), (3, FEATURE_LEVEL));
 
     let mut bytes = Vec::new();
     let backup = first.leads().await.unwrap().backup([1; 16], Nanos(1)).unwrap();
@@ -69,10 +69,10 @@ async fn the_level_is_recorded_by_entries_snapshots_and_restores_and_an_old_repl
     assert_eq!(version(restored.unwrap().path()), 3);
 
     // Once the entry that raised the level is purged, a new replica needs a snapshot.
-    let raised_at = first.figures().partition.applied.unwrap().index;
+    let raised_at = first.stats().partition.applied.unwrap().index;
     for n in 0.. {
         assert!(n < 5_000, "the log is never purged");
-        if first.figures().partition.log_first > raised_at {
+        if first.stats().partition.log_first > raised_at {
             break;
         }
         make(&[&first], &format!("v{n}")).await;
@@ -83,7 +83,7 @@ async fn the_level_is_recorded_by_entries_snapshots_and_restores_and_an_old_repl
     assert_eq!((first.replicas().1.len(), version(&b)), (1, 2));
 
     net.is_old.store(false, Ordering::Release);
-    until("the snapshot", || second.figures().partition.feature_level == FEATURE_LEVEL).await;
+    until("the snapshot", || second.stats().partition.feature_level == FEATURE_LEVEL).await;
     assert_eq!(version(&b), 3);
     let member = first.replicas().1.into_iter().find(|member| member.address == "b").unwrap();
     assert_eq!(first.level_of(&member).await, Some(FEATURE_LEVEL));

@@ -33,7 +33,7 @@ async fn empty_replicas_join_the_restored_one_in_a_new_generation() {
     let wire = Wire::default();
     let [a, b, c] = start(&wire, before.path()).await;
     make(&[&a, &b, &c], "kept").await;
-    let applied = |one: &Replica| one.figures().partition.applied.map(|position| position.index);
+    let applied = |one: &Replica| one.stats().partition.applied.map(|position| position.index);
     until("all have the volume", || applied(&a) == applied(&b) && applied(&b) == applied(&c)).await;
     let follower = [&a, &b, &c].into_iter().find(|one| one.standing().borrow().leads.is_none()).unwrap();
     let mut backup = Vec::new();

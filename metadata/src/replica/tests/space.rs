@@ -67,7 +67,7 @@ impl Three {
     }
 
     fn is_read_only(&self) -> Option<bool> {
-        self.leader().map(|(at, _)| self.replicas[at].figures().read_only.is_some())
+        self.leader().map(|(at, _)| self.replicas[at].stats().read_only.is_some())
     }
 }
 
@@ -90,7 +90,7 @@ async fn a_full_leader_hands_over_and_the_others_go_on_without_it() {
     for number in 0..700 {
         make(&three.all(), &format!("v{number}")).await;
     }
-    let applied = |at: usize| three.replicas[at].figures().partition.applied;
+    let applied = |at: usize| three.replicas[at].stats().partition.applied;
     let newest = (0..3).map(applied).max().unwrap();
     assert!(applied(full) < newest, "the full replica took every entry");
     three.set_free(full, PLENTY);

@@ -16,7 +16,7 @@ use super::{Issuer, Memory, later, never};
 const MEMBERS_MAX: usize = 10_000;
 
 /// A process that has missed two reports of its figures has stopped.
-const STOPPED_SECONDS: u64 = 2 * daemon::figures::INTERVAL.as_secs();
+const STOPPED_SECONDS: u64 = 2 * daemon::stats::INTERVAL.as_secs();
 
 impl Issuer {
     /// Admits a process with a token, durably.
@@ -129,7 +129,7 @@ impl Issuer {
             role: if one.role == MemberRole::Gateway { MemberRole::Client } else { one.role }.to_string(),
             automatic: false,
             age_seconds: Some(one.age_seconds),
-            certificate: one.figures.and_then(|figures| figures.certificate),
+            certificate: one.stats.and_then(|stats| stats.certificate),
         })
         .collect()
     }

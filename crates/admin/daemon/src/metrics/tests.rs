@@ -6,17 +6,17 @@ use status::quota::{Owner, OwnerKind, OwnerReport, OwnerState, UsageReport};
 use status::{DiskReport, DiskState, MountReport, QuotaReport, QuotaState, Report, ScrubReport};
 use uuid::Uuid;
 
-use super::{OpFigures, VolumeUsage, text};
+use super::{OpStats, VolumeUsage, text};
 use crate::fixtures::{blank_report, job};
 
 /// Its tables have a row for each metric: `| name | type | labels | help |`.
 const PAGE: &str = include_str!("../../../../../docs/reference/metrics.md");
 
 /// Two reads, one of which failed.
-fn reads() -> OpFigures {
+fn reads() -> OpStats {
     let mut latency = [0; BUCKETS];
     latency[1] = 2;
-    OpFigures { kind: OpKind::Read, succeeded: 1, failed: [(5, 1)].into(), latency, total_us: 30, bytes: 9 }
+    OpStats { kind: OpKind::Read, succeeded: 1, failed: [(5, 1)].into(), latency, total_us: 30, bytes: 9 }
 }
 
 fn sites() -> status::replication::SitesReport {

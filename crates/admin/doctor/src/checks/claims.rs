@@ -1,7 +1,7 @@
 //! Checks of single claims: their mounts, their free space, and their provisioning.
 
 use status::finding::Severity::{Failure, Warning};
-use status::members::{MountFigures, STALLED_SECONDS};
+use status::members::{MountStats, STALLED_SECONDS};
 use status::overview::Claim;
 use status::text::{count, listed, shell_word, span};
 use types::ByteSize;
@@ -21,9 +21,7 @@ const PENDING_SECONDS_MAX: u64 = 60;
 pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     for claim in &facts.overview.claims {
         for mount in &claim.mounts {
-            found.extend(
-                mount.figures.as_ref().and_then(|figures| of_mount(facts, claim, &mount.node, figures)),
-            );
+            found.extend(mount.stats.as_ref().and_then(|stats| of_mount(facts, claim, &mount.node, stats)));
         }
     }
     let failed = facts.kubernetes.iter().flat_map(|kubernetes| &kubernetes.failed_mounts);
@@ -39,7 +37,7 @@ pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         // The pod's owner can forge the event, but not the figures of the node's engine.
         let claims = facts.overview.claims.iter().filter(|claim| claim.title() == mount.claim);
         let is_served = claims.flat_map(|claim| &claim.mounts).any(|served| {
-            served.node == mount.node && served.figures.as_ref().is_some_and(|figures| !figures.session_lost)
+            served.node == mount.node && served.stats.as_ref().is_some_and(|stats| !stats.session_lost)
         });
         found.push(Problem {
             severity: failure_if(mount.is_lost && !is_served),
@@ -52,11 +50,11 @@ pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, figures: &MountFigures) -> Option<Problem> {
+fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) -> Option<Problem> {
     let mount = format!("the mount of {} on {node}", claim.title());
-    if figures.session_lost {
+    if stats.session_lost {
         fenced(facts, claim, node)
-    } else if figures.oldest_request_seconds >= STALLED_SECONDS {
+    } else if stats.oldest_request_seconds >= STALLED_SECONDS {
         let is_data_away = facts.leader().is_some_and(|report| report.data.copies_now == 0);
         let (cause, advice, command) = match is_data_away {
             false if leases::waits_for_another(facts, claim, node) => (
@@ -80,14 +78,14 @@ fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, figures: &MountFigures
             ),
         };
         let summary =
-            format!("a request to {mount} has been waiting for {}", span(figures.oldest_request_seconds));
+            format!("a request to {mount} has been waiting for {}", span(stats.oldest_request_seconds));
         let (cause, advice) = (cause.into(), advice.into());
         Some(Problem { severity: Failure, summary, cause, advice, command, claims: vec![claim.title()] })
     } else {
         let (advice, command) = remount(facts, claim, node);
-        (figures.lost_files > 0).then(|| Problem {
+        (stats.lost_files > 0).then(|| Problem {
             severity: Warning,
-            summary: format!("{mount} has lost unsynced writes to {}", count(figures.lost_files, "file")),
+            summary: format!("{mount} has lost unsynced writes to {}", count(stats.lost_files, "file")),
             cause: "the data could not be stored; the client's log says why".into(),
             advice: format!("check the application's files; to clear this finding, {advice}"),
             command,

@@ -1,7 +1,7 @@
 //! Pods that use far more memory than they request.
 
 use status::finding::Severity::Warning;
-use status::members::{MemberFigures, MemberRole};
+use status::members::{MemberRole, MemberStats};
 use status::text::listed;
 use types::ByteSize;
 
@@ -19,9 +19,9 @@ const COMPONENTS: [(MemberRole, &str, &str); 3] = [
 ];
 
 /// Accepted writes are in shared memory, which counts against the pod but is not in the resident set.
-fn used_bytes(figures: &MemberFigures) -> Option<u64> {
-    let dirty = figures.mounts.iter().map(|mount| mount.dirty_bytes);
-    Some(dirty.fold(figures.sizing?.resident_bytes, u64::saturating_add))
+fn used_bytes(stats: &MemberStats) -> Option<u64> {
+    let dirty = stats.mounts.iter().map(|mount| mount.dirty_bytes);
+    Some(dirty.fold(stats.sizing?.resident_bytes, u64::saturating_add))
 }
 
 pub(super) fn memory(facts: &Facts<'_>, found: &mut Vec<Problem>) {
@@ -29,9 +29,9 @@ pub(super) fn memory(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     for (role, component, key) in COMPONENTS {
         let members = facts.reporting().filter(|(member, _)| member.role == role);
         let above: Vec<_> = members
-            .filter_map(|(member, figures)| {
+            .filter_map(|(member, stats)| {
                 let pod = kubernetes.pods_of(component).find(|pod| pod.node == member.node)?;
-                let (used, request) = (used_bytes(figures)?, pod.memory_request.unwrap_or(0));
+                let (used, request) = (used_bytes(stats)?, pod.memory_request.unwrap_or(0));
                 (used > request.saturating_mul(2).saturating_add(SLACK)).then_some((used, request, pod))
             })
             .collect();

@@ -62,7 +62,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Problem>) {
 pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     // Silent processes count too: an expired certificate may be why they are silent.
     let of_members =
-        facts.overview.members().filter_map(|member| member.figures.as_ref()?.certificate.as_ref());
+        facts.overview.members().filter_map(|member| member.stats.as_ref()?.certificate.as_ref());
     let own = facts.overview.report.iter().filter_map(|report| report.certificate.as_ref());
     let all: BTreeMap<&str, &CertificateReport> =
         of_members.chain(own).map(|one| (one.identity.as_str(), one)).collect();
@@ -139,7 +139,7 @@ pub(super) fn versions(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let heard = || facts.overview.members().filter(|member| !member.silent);
     let mut releases: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for member in heard() {
-        let version = member.figures.as_ref().map_or("0.1.0", |figures| &figures.version);
+        let version = member.stats.as_ref().map_or("0.1.0", |stats| &stats.version);
         releases.entry((member.level, numbers(version), version)).or_default().push(member);
     }
     let mut causes = Vec::new();
@@ -225,7 +225,7 @@ pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         let nodes = kubernetes.pods.iter().flatten().filter_map(|pod| kubernetes.node(&pod.node));
         kernels.extend(nodes.map(|node| (&node.name, &node.kernel)));
     }
-    let reported = facts.reporting().map(|(member, figures)| (&member.node, &figures.kernel));
+    let reported = facts.reporting().map(|(member, stats)| (&member.node, &stats.kernel));
     for (node, kernel) in kernels.into_iter().chain(reported).collect::<BTreeSet<_>>() {
         let [major, minor, ..] = numbers(kernel)[..] else { continue };
         let shared = facts

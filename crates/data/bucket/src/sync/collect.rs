@@ -67,8 +67,8 @@ impl Shared {
             self.delete_garbage(dead, deletions, &mut sweep).await?;
         }
         {
-            let mut figures = self.figures();
-            (figures.blobs, figures.blob_bytes) = (found.blobs, found.bytes);
+            let mut stats = self.stats();
+            (stats.blobs, stats.blob_bytes) = (found.blobs, found.bytes);
         }
         let swept = self.finish_sweep(deletions, sweep).await;
         for blobs in found.sparse.into_values() {

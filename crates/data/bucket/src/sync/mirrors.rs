@@ -157,7 +157,7 @@ impl Shared {
                 names.push(String::from_utf8_lossy(&volume.name).into_owned());
             }
         }
-        self.figures().syncing = names;
+        self.stats().syncing = names;
         Ok(())
     }
 }

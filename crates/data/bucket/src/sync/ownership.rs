@@ -152,7 +152,7 @@ impl Shared {
         }
         self.ownership.is_contested.store(false, Ordering::Relaxed);
         *self.ownership.orders.lock() = Orders::default();
-        self.figures().refusal = None;
+        self.stats().refusal = None;
         if is_takeover {
             tracing::info!(generation, is_ordered, "took over the prefix in the bucket");
             self.inherit(&counters, &turns.generations, generation).await?;
@@ -162,8 +162,8 @@ impl Shared {
         *self.ownership.next.lock().await = ObjectId::new(generation, next).0;
         if may_change_key {
             tracing::info!("changed the recovery key");
-            let mut figures = self.figures();
-            (figures.roots_wanted, figures.are_roots_stale) = (ROOTS, true);
+            let mut stats = self.stats();
+            (stats.roots_wanted, stats.are_roots_stale) = (ROOTS, true);
         }
         Ok(())
     }

@@ -77,12 +77,12 @@ impl Shared {
 
     /// Whether the last root has every change.
     pub(super) fn is_current(&self) -> bool {
-        let has_last_cut = self.figures().has_last_cut;
+        let has_last_cut = self.stats().has_last_cut;
         has_last_cut && !self.feed().is_dirty
     }
 
     pub(super) async fn make_points(&self) -> Result<Infallible, String> {
-        self.figures().has_last_cut = false;
+        self.stats().has_last_cut = false;
         tokio::select! {
             biased;
             refused = self.stream_changes() => refused,
@@ -96,9 +96,9 @@ impl Shared {
         loop {
             let (now, is_current) = (self.elapsed(), self.is_current());
             let (is_wanted, is_hurried) = {
-                let mut figures = self.figures();
-                figures.current_at = if is_current { Some(now) } else { figures.current_at };
-                (!is_current || figures.roots_wanted > 0, figures.is_hurried)
+                let mut stats = self.stats();
+                stats.current_at = if is_current { Some(now) } else { stats.current_at };
+                (!is_current || stats.roots_wanted > 0, stats.is_hurried)
             };
             if !is_wanted || now < due && !is_hurried || self.usable_base().is_none() {
                 self.sleep(IDLE).await;
@@ -135,7 +135,7 @@ impl Shared {
         let pieces = self.chain().pieces(&cut.base, cut.end);
         let root = self.root_of(&cut, &pieces, &places);
 
-        let are_stale = std::mem::take(&mut self.figures().are_roots_stale);
+        let are_stale = std::mem::take(&mut self.stats().are_roots_stale);
         if are_stale || slots.is_empty() {
             slots.clear();
             *slots = self.read_slots().await?;
@@ -144,18 +144,18 @@ impl Shared {
             let oldest = (0..slots.len()).min_by_key(|slot| slots[*slot]).unwrap_or(0);
             self.write_root(&cut, &root, oldest, &mut slots[oldest]).await?;
         }
-        let (mut chain, mut figures) = (self.chain(), self.figures());
+        let (mut chain, mut stats) = (self.chain(), self.stats());
         if chain.restarts == cut.restarts {
             chain.rooted = pieces;
-            (figures.has_last_cut, figures.current_at) = (true, Some(cut.began));
-            figures.roots_wanted = figures.roots_wanted.saturating_sub(copies());
+            (stats.has_last_cut, stats.current_at) = (true, Some(cut.began));
+            stats.roots_wanted = stats.roots_wanted.saturating_sub(copies());
         }
         Ok(())
     }
 
     /// Asks for a new backup if one is due. Not while points fail, because the bucket may be full, and not in an idle cluster.
     fn renew_if_outgrown(&self) {
-        let has_last_cut = self.figures().has_last_cut;
+        let has_last_cut = self.stats().has_last_cut;
         let may_renew = has_last_cut && self.feed().is_dirty;
         let mut chain = self.chain();
         chain.trim();
@@ -176,7 +176,7 @@ impl Shared {
         let number = self.next_cut().await?;
         let base = self.usable_base().ok_or_else(too_fast)?;
         let (began, time) = (self.elapsed(), seconds(self.parts.clock.now()));
-        self.figures().has_last_cut = false;
+        self.stats().has_last_cut = false;
         let rows = {
             // A volume may have stopped being covered meanwhile.
             let known = self.covered.lock();
@@ -248,7 +248,7 @@ impl Shared {
             if written.is_ok() || attempts == ROOT_ATTEMPTS {
                 return Ok(written?);
             }
-            self.figures().failures += 1;
+            self.stats().failures += 1;
             self.sleep(IDLE * attempts).await;
             attempts += 1;
         }
@@ -277,9 +277,9 @@ impl Shared {
                 return Ok(());
             }
             let (now, data_went, [of_rows, of_data]) = {
-                let figures = self.figures();
-                let errors = [Task::Changes, Task::Upload].map(|task| figures.errors.get(&task).cloned());
-                (self.elapsed(), figures.uploaded_at.max(cut.began), errors)
+                let stats = self.stats();
+                let errors = [Task::Changes, Task::Upload].map(|task| stats.errors.get(&task).cloned());
+                (self.elapsed(), stats.uploaded_at.max(cut.began), errors)
             };
             match of_rows.filter(|_| lacks_rows) {
                 Some(why) if now > rows_went + patience => return Err(Trouble::Passing(why)),

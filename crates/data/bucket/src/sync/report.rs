@@ -21,7 +21,7 @@ const UNREAD_MAX: u32 = 3;
 
 /// What the tasks tell each other and the status. Times are by the monotonic clock.
 #[derive(Default)]
-pub(super) struct Figures {
+pub(super) struct SyncStats {
     began: Duration,
     /// Why the prefix is not written.
     pub(super) refusal: Option<String>,
@@ -53,9 +53,9 @@ pub(super) struct Figures {
     cached: u64,
 }
 
-impl Figures {
-    pub(super) fn new(began: Duration) -> Figures {
-        Figures { began, ..Figures::default() }
+impl SyncStats {
+    pub(super) fn new(began: Duration) -> SyncStats {
+        SyncStats { began, ..SyncStats::default() }
     }
 
     /// Whether a task is failing because the bucket is full.
@@ -97,17 +97,17 @@ impl Shared {
             let movers =
                 self.parts.driver.movers().filter(|_| self.parts.driver.level() > 0).unwrap_or_default();
             let reports = join_all(movers.iter().map(|(_, mover)| mover.report())).await;
-            let (mut offload, mut figures) = (self.parts.driver.offload(), self.figures());
-            figures.errors.remove(&Task::Read);
+            let (mut offload, mut stats) = (self.parts.driver.offload(), self.stats());
+            stats.errors.remove(&Task::Read);
             for report in reports.into_iter().flatten() {
                 let room =
                     [offload.hot.len(), offload.damaged.len()].map(|len| REMEMBERED_MAX.saturating_sub(len));
                 offload.hot.extend(report.hot.into_iter().take(room[0]));
                 let new = report.damaged.into_iter().take(room[1]).filter(|id| offload.damaged.insert(*id));
-                figures.findings.lost_objects += new.count() as u64;
-                (figures.fetched, figures.cached) =
-                    (figures.fetched + report.fetched, figures.cached + report.cached);
-                figures.errors.extend(report.error.map(|error| (Task::Read, error)));
+                stats.findings.lost_objects += new.count() as u64;
+                (stats.fetched, stats.cached) =
+                    (stats.fetched + report.fetched, stats.cached + report.cached);
+                stats.errors.extend(report.error.map(|error| (Task::Read, error)));
             }
         }
     }
@@ -116,34 +116,34 @@ impl Shared {
         let damaged_blobs = self.parts.driver.offload().damaged.len() as u64;
         let is_drill = self.parts.driver.is_drill();
         let (backlog_bytes, _) = self.feed().backlog();
-        let (now, rpo, figures) = (self.elapsed(), self.parts.settings.rpo, self.figures());
-        let age = figures.current_at.map(|at| now.saturating_sub(at));
-        let Findings { damaged_metadata, lost_objects, verified_at, .. } = figures.findings;
-        let state = match figures.refusal {
+        let (now, rpo, stats) = (self.elapsed(), self.parts.settings.rpo, self.stats());
+        let age = stats.current_at.map(|at| now.saturating_sub(at));
+        let Findings { damaged_metadata, lost_objects, verified_at, .. } = stats.findings;
+        let state = match stats.refusal {
             _ if is_drill => BucketState::ReadOnly,
             Some(_) => BucketState::Refused,
             None if damaged_blobs + damaged_metadata > 0 => BucketState::Damaged,
-            None => figures.timeliness(now, rpo),
+            None => stats.timeliness(now, rpo),
         };
         BucketReport {
             location: self.parts.bucket.store.location(),
             state,
-            error: figures.refusal.as_ref().or(figures.errors.values().next()).cloned(),
+            error: stats.refusal.as_ref().or(stats.errors.values().next()).cloned(),
             rpo_seconds: rpo.as_secs(),
             recovery_point_age_seconds: age.map(|age| age.as_secs()),
             backlog_bytes,
-            syncing: figures.syncing.clone(),
-            blobs: figures.blobs,
-            blob_bytes: figures.blob_bytes,
+            syncing: stats.syncing.clone(),
+            blobs: stats.blobs,
+            blob_bytes: stats.blob_bytes,
             damaged_blobs,
-            uploaded_bytes: figures.uploaded_bytes,
-            fetched_reads: figures.fetched,
-            cached_reads: figures.cached,
-            failures: figures.failures,
+            uploaded_bytes: stats.uploaded_bytes,
+            fetched_reads: stats.fetched,
+            cached_reads: stats.cached,
+            failures: stats.failures,
             damaged_metadata,
             lost_objects,
-            undeletable_objects: figures.undeletable,
-            is_full: figures.lacks_room(),
+            undeletable_objects: stats.undeletable,
+            is_full: stats.lacks_room(),
             verified_age_seconds: verified_at.map(|at| now.saturating_sub(at).as_secs()),
         }
     }
@@ -151,22 +151,19 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use super::{BucketState, Duration, Figures, Task};
+    use super::{BucketState, Duration, SyncStats, Task};
 
     #[test]
     fn a_recovery_point_is_current_only_while_its_roots_can_be_read() {
-        let (at, mut figures) = (Duration::from_secs, Figures::default());
-        let state = |figures: &mut Figures, now| {
-            figures.current_at = Some(at(now));
-            figures.timeliness(at(now), at(60))
+        let (at, mut stats) = (Duration::from_secs, SyncStats::default());
+        let state = |stats: &mut SyncStats, now| {
+            stats.current_at = Some(at(now));
+            stats.timeliness(at(now), at(60))
         };
-        assert_eq!(state(&mut figures, 1), BucketState::Starting);
-        figures.findings.read_at = Some(at(2));
-        assert_eq!(state(&mut figures, 3), BucketState::Current);
-        figures.errors.insert(Task::Verify, "no such bucket".into());
-        assert_eq!(
-            [182, 183].map(|now| state(&mut figures, now)),
-            [BucketState::Current, BucketState::Behind]
-        );
+        assert_eq!(state(&mut stats, 1), BucketState::Starting);
+        stats.findings.read_at = Some(at(2));
+        assert_eq!(state(&mut stats, 3), BucketState::Current);
+        stats.errors.insert(Task::Verify, "no such bucket".into());
+        assert_eq!([182, 183].map(|now| state(&mut stats, now)), [BucketState::Current, BucketState::Behind]);
     }
 }

@@ -39,7 +39,7 @@ impl Shared {
         let mut schedule = Schedule::new(self.parts.settings, self.elapsed());
         let mut last_healthy = self.elapsed();
         loop {
-            let is_failing = self.figures().errors.contains_key(&Task::Upload);
+            let is_failing = self.stats().errors.contains_key(&Task::Upload);
             let now = self.elapsed();
             last_healthy = if is_failing { last_healthy } else { now };
             let is_pressed = self.exchange_backlog(now >= last_healthy + STALLED_AFTER);
@@ -54,7 +54,7 @@ impl Shared {
                 running.push(async move { (self.upload(&next.ids, &[]).await, next) });
             }
             if running.is_empty() && resting.is_empty() && self.feed().backlog().0 == 0 {
-                self.figures().errors.remove(&Task::Upload);
+                self.stats().errors.remove(&Task::Upload);
                 failed_reads.clear();
             }
             let (outcome, ended) = tokio::select! {
@@ -119,7 +119,7 @@ impl Shared {
         });
         let (places, bytes) = blob::layout(&extents.iter().map(|(extent, _)| *extent).collect::<Vec<_>>());
         let movers = self.parts.driver.movers().unwrap_or_default();
-        let turn = self.figures().next_turn();
+        let turn = self.stats().next_turn();
         let (_, mover) =
             movers.get(turn % movers.len().max(1)).ok_or(Trouble::Passing("no agent is available".into()))?;
         self.win_name(&held).await?;
@@ -137,7 +137,7 @@ impl Shared {
             self.change(BucketChange::Attach { object: held.id, bytes: bytes as u32, extents: places })
                 .await?;
             self.parts.driver.offload().uploaded.extend(uploaded);
-            self.figures().note_upload(bytes, self.elapsed());
+            self.stats().note_upload(bytes, self.elapsed());
         }
         unread.extend(left_out);
         Ok(unread)

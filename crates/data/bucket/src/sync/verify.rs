@@ -121,12 +121,12 @@ impl Shared {
         let (mut verifier, rpo, began) = (Verifier::default(), self.parts.settings.rpo, self.elapsed());
         self.recall_damaged_blobs();
         // The state is `starting` until a round has seen this leader's first root.
-        while self.figures().current_at.is_none() && self.elapsed() < began + rpo {
+        while self.stats().current_at.is_none() && self.elapsed() < began + rpo {
             self.sleep(IDLE).await;
         }
         if planted_bugs::is(planted_bugs::Bug::RootsUnverified) {
             loop {
-                self.figures().findings.read_at = Some(self.elapsed());
+                self.stats().findings.read_at = Some(self.elapsed());
                 self.sleep(rpo).await;
             }
         }
@@ -149,7 +149,7 @@ impl Shared {
         let passes =
             verifier.roots.walk.completed.zip(verifier.blobs.as_ref().and_then(|walk| walk.completed));
         {
-            let findings = &mut self.figures().findings;
+            let findings = &mut self.stats().findings;
             findings.read_at = Some(self.elapsed());
             findings.verified_at = passes.map(|(metadata, blobs)| metadata.min(blobs));
         }
@@ -165,13 +165,13 @@ impl Shared {
     /// Counts an object that was found missing or damaged.
     pub(super) fn note_lost(&self, name: &str) {
         tracing::error!(object = name, "an object in the bucket is missing or damaged");
-        self.figures().findings.lost_objects += 1;
+        self.stats().findings.lost_objects += 1;
     }
 
     /// Has at least so many roots written, even if nothing changes.
     pub(super) fn want_roots(&self, count: usize) {
-        let mut figures = self.figures();
-        (figures.roots_wanted, figures.are_roots_stale) = (figures.roots_wanted.max(count), true);
+        let mut stats = self.stats();
+        (stats.roots_wanted, stats.are_roots_stale) = (stats.roots_wanted.max(count), true);
     }
 }
 

@@ -22,8 +22,8 @@ use super::flow::{Flow, Length};
 use crate::cleanup::{self, SweepError};
 use crate::copies;
 use crate::driver::Driver;
-use crate::figures::{Figures, add};
 use crate::plan::moves::Reason;
+use crate::stats::{PlacementStats, add};
 
 /// Fragments that are compared per call.
 const BATCH: usize = 512;
@@ -43,7 +43,7 @@ pub(super) struct Cursor {
 pub(super) struct SlotFill {
     pub(super) driver: Arc<Driver>,
     pub(super) service: Arc<dyn MetaService>,
-    pub(super) figures: Arc<Figures>,
+    pub(super) stats: Arc<PlacementStats>,
     pub(super) group: Group,
     pub(super) index: usize,
     /// The disk that is filled.
@@ -210,7 +210,7 @@ impl SlotFill {
         if let Some(disk) = away {
             return Err(BackfillError::Away(disk));
         }
-        add(&self.figures.unfillable, 1);
+        add(&self.stats.unfillable, 1);
         tracing::error!(%extent, "cannot re-replicate the extent: no copy is readable");
         Ok(())
     }
@@ -268,7 +268,7 @@ impl SlotFill {
         let now =
             copies::live_rows(&*self.service, [id.extent].into_iter()).await.map_err(SweepError::from)?;
         if now.values().any(|row| copies::is_at(id, row)) {
-            add(&self.figures.unfillable, 1);
+            add(&self.stats.unfillable, 1);
             tracing::error!(extent = %id.extent, "cannot rebuild a shard of the extent: too few others are readable");
         }
         Ok(())
@@ -296,11 +296,11 @@ impl SlotFill {
     ) -> Result<Result<(), FetchError>, BackfillError> {
         let bytes = u64::from(fragment.stored_len);
         match fetched {
-            Ok(()) if self.moves.is_some() => add(&self.figures.moved_bytes, bytes),
+            Ok(()) if self.moves.is_some() => add(&self.stats.moved_bytes, bytes),
             Ok(()) => {
-                add(&self.figures.filled_fragments, 1);
-                add(&self.figures.filled_bytes, bytes);
-                add(&self.figures.fill_done, bytes);
+                add(&self.stats.filled_fragments, 1);
+                add(&self.stats.filled_bytes, bytes);
+                add(&self.stats.fill_done, bytes);
             }
             Err(FetchError::Put(source)) => return Err(BackfillError::Put { disk: self.target, source }),
             Err(_) => {}

@@ -109,9 +109,9 @@ impl Recovery {
         }
         let stranded =
             view.groups.iter().filter(|group| view.is_stranded(group)).map(|group| group.id).collect();
-        let before = self.figures.counts().recovered_bytes;
+        let before = self.stats.counts().recovered_bytes;
         let search = self.salvage().run(&stranded, Some(&self.relocator), &|| false).await?.search;
-        let found = self.figures.counts().recovered_bytes - before;
+        let found = self.stats.counts().recovered_bytes - before;
         let now = self.driver.view();
         // An erasure code gets one slot back in each round, and is readable only with enough of them.
         let is_regaining = now.groups.iter().any(|group: &GroupView| {

@@ -17,11 +17,11 @@ use super::rehome::{Unplaced, rehome};
 use crate::cleanup::{Cleanup, Scope, SweepError};
 use crate::copies;
 use crate::driver::Driver;
-use crate::figures::Figures;
 use crate::plan::targets::{Purpose, Targets};
 use crate::presence::Successors;
 use crate::records::RESTORE_COMPLETE;
 use crate::relocate::Relocator;
+use crate::stats::PlacementStats;
 use crate::view::View;
 
 /// The result of a salvage.
@@ -53,7 +53,7 @@ struct Target {
 
 pub(super) struct Salvage<'a> {
     pub(super) driver: &'a Driver,
-    pub(super) figures: &'a Figures,
+    pub(super) stats: &'a PlacementStats,
 }
 
 impl Salvage<'_> {
@@ -159,7 +159,7 @@ impl Salvage<'_> {
             for group in searched {
                 let cleanup = Cleanup {
                     driver: self.driver,
-                    figures: self.figures,
+                    stats: self.stats,
                     disk,
                     group,
                     scope: Scope::Gather(groups),

@@ -41,7 +41,7 @@ async fn the_loops_free_what_they_should_and_stop() {
         let background = Background::start(driver, bad_copies, cluster.service(), clock, PACE);
         mount.remove(&cluster, "dead").await;
         until("both are gone", || cluster.fragments() == 1).await;
-        let counts = || background.figures().counts();
+        let counts = || background.stats().counts();
         until("both are counted", || (counts().orphans, counts().dead_extents) == (1, 1)).await;
 
         // A failure is not the end.

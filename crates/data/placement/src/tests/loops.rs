@@ -12,23 +12,23 @@ use store::{FragmentStore, Put, PutAck};
 use types::{Epoch, Nanos};
 
 use super::{Cluster, LEN, fragment, row};
-use crate::{AbsenceTimeouts, Driver, Figures, Reclaim, ReclaimError, Sweep};
+use crate::{AbsenceTimeouts, Driver, PlacementStats, Reclaim, ReclaimError, Sweep};
 
-async fn sweep(cluster: &Cluster) -> (Sweep, Arc<Figures>) {
-    let figures = Arc::new(Figures::default());
-    (Sweep::new(cluster.driver(1).await.0, Arc::clone(&figures)), figures)
+async fn sweep(cluster: &Cluster) -> (Sweep, Arc<PlacementStats>) {
+    let stats = Arc::new(PlacementStats::default());
+    (Sweep::new(cluster.driver(1).await.0, Arc::clone(&stats)), stats)
 }
 
-async fn reclaim(cluster: &Cluster) -> (Reclaim, Arc<Figures>) {
-    let figures = Arc::new(Figures::default());
-    (Reclaim::new(cluster.driver(1).await.0, cluster.service(), Arc::clone(&figures)), figures)
+async fn reclaim(cluster: &Cluster) -> (Reclaim, Arc<PlacementStats>) {
+    let stats = Arc::new(PlacementStats::default());
+    (Reclaim::new(cluster.driver(1).await.0, cluster.service(), Arc::clone(&stats)), stats)
 }
 
 #[tokio::test]
 async fn only_what_is_settled_and_unnamed_goes() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
-    let (mut sweep, figures) = sweep(&cluster).await;
+    let (mut sweep, stats) = sweep(&cluster).await;
     let kept = mount.seal().await;
     mount.file("kept", &kept).await;
     let abandoned = mount.seal().await;
@@ -55,7 +55,7 @@ async fn only_what_is_settled_and_unnamed_goes() {
     for extent in [&kept, &in_flight] {
         assert_eq!(mount.extents.read(&row(extent), 0..LEN as u32).await.expect("read"), [7; LEN]);
     }
-    let counts = figures.counts();
+    let counts = stats.counts();
     assert_eq!((counts.sweeps, counts.orphans, counts.orphan_bytes), (4, 2, 2 * LEN as u64));
     assert_eq!(counts.listed, 4 + 4 + 4 + 3);
 }
@@ -71,9 +71,9 @@ async fn a_sweep_sees_every_fragment_across_its_batches() {
         mount.extents.abandoned(extent.id);
     }
     mount.advance_mark().await;
-    let (mut sweep, figures) = sweep(&cluster).await;
+    let (mut sweep, stats) = sweep(&cluster).await;
     sweep.round().await.expect("a round");
-    assert_eq!((cluster.fragments(), figures.counts().orphans), (1, 1300));
+    assert_eq!((cluster.fragments(), stats.counts().orphans), (1, 1300));
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn a_failed_disk_stops_neither_the_sweep_nor_reclaim_on_other_disks() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
     let (mut sweep, _) = sweep(&cluster).await;
-    let (reclaim, figures) = reclaim(&cluster).await;
+    let (reclaim, stats) = reclaim(&cluster).await;
     for n in 0..40 {
         let (dead, orphan) = (mount.seal().await, mount.seal().await);
         mount.file(&n.to_string(), &dead).await;
@@ -113,7 +113,7 @@ async fn a_failed_disk_stops_neither_the_sweep_nor_reclaim_on_other_disks() {
     mount.advance_mark().await;
     assert!(cluster.stores.iter().all(|store| store.fragments() > 0));
     cluster.stores[0].set_broken(true);
-    assert_eq!((reclaim.step().await, figures.counts().out_of_reach), (Ok(40), 0));
+    assert_eq!((reclaim.step().await, stats.counts().out_of_reach), (Ok(40), 0));
     sweep.round().await.expect("a round");
     assert_eq!(cluster.stores[1].fragments(), 0);
     cluster.stores[0].set_broken(false);
@@ -125,7 +125,7 @@ async fn a_failed_disk_stops_neither_the_sweep_nor_reclaim_on_other_disks() {
 async fn dead_extents_give_their_space_back_and_their_rows_go() {
     let cluster = Cluster::new().await;
     let mount = cluster.mount().await;
-    let (reclaim, figures) = reclaim(&cluster).await;
+    let (reclaim, stats) = reclaim(&cluster).await;
     let (dead, live) = (mount.seal().await, mount.seal().await);
     mount.file("dead", &dead).await;
     mount.file("live", &live).await;
@@ -147,7 +147,7 @@ async fn dead_extents_give_their_space_back_and_their_rows_go() {
     assert_eq!(mount.extents.read(&row(&live), 0..LEN as u32).await.expect("read"), [7; LEN]);
     mount.remove(&cluster, "live").await;
     assert_eq!(reclaim.step().await, Ok(1));
-    assert_eq!((cluster.fragments(), figures.counts().dead_extents), (0, 1));
+    assert_eq!((cluster.fragments(), stats.counts().dead_extents), (0, 1));
 }
 
 #[tokio::test]
@@ -157,11 +157,11 @@ async fn a_dead_extent_waits_for_a_disk_that_has_not_reported_yet() {
     let dead = mount.seal().await;
     mount.file("dead", &dead).await;
     mount.remove(&cluster, "dead").await;
-    let (figures, clock) = (Arc::new(Figures::default()), Arc::new(SimClock::new(Nanos(0))));
+    let (stats, clock) = (Arc::new(PlacementStats::default()), Arc::new(SimClock::new(Nanos(0))));
     let started = Driver::without_disks(cluster.service(), clock, AbsenceTimeouts::default(), 1).await;
-    let reclaim = Reclaim::new(started.expect("started").0, cluster.service(), Arc::clone(&figures));
+    let reclaim = Reclaim::new(started.expect("started").0, cluster.service(), Arc::clone(&stats));
     assert_eq!(reclaim.step().await, Ok(0));
-    assert_eq!((cluster.fragments(), figures.counts().out_of_reach), (1, 1));
+    assert_eq!((cluster.fragments(), stats.counts().out_of_reach), (1, 1));
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn a_deleted_volume_gives_all_of_its_space_back() {
     assert_eq!(cluster.service.run(delete.clone()), Reply::Failed(types::Errno::EBUSY));
     mount.session.close().await.expect("closed");
     assert_eq!(cluster.service.run(delete.clone()), Reply::Done);
-    let (reclaim, figures) = reclaim(&cluster).await;
+    let (reclaim, stats) = reclaim(&cluster).await;
     let (mut sweep, _) = sweep(&cluster).await;
     let steps = Command::Reclaim { volume: cluster.volume, steps: 300 };
     // Fragments go while rows are still looked at.
@@ -203,7 +203,7 @@ async fn a_deleted_volume_gives_all_of_its_space_back() {
     }
     assert!(freed_early > 0);
     while reclaim.step().await.expect("a step") > 0 {}
-    assert_eq!(figures.counts().dead_extents, 700);
+    assert_eq!(stats.counts().dead_extents, 700);
     assert_eq!(cluster.service.run(delete), Reply::Gone);
     sweep.round().await.expect("a round");
     assert_eq!((cluster.fragments(), space()), (0, before));

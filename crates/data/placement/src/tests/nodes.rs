@@ -20,7 +20,8 @@ use types::{Nanos, VolumeOptions};
 
 use super::{Cluster, LEN, Mount, row};
 use crate::{
-    AbsenceTimeouts, Backfill, BackfillError, BackfillStep, Driver, DriverError, Figures, StrayFragments,
+    AbsenceTimeouts, Backfill, BackfillError, BackfillStep, Driver, DriverError, PlacementStats,
+    StrayFragments,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -317,15 +318,15 @@ async fn others_take_over_after_10_minutes_and_a_disk_that_comes_back_is_one_mor
     nodes.arrive(30).await;
     nodes.pass(SECOND).await;
     assert_eq!(nodes.state(30), [In, In], "in groups that have no data yet");
-    let figures = Arc::new(Figures::default());
-    let mut strays = StrayFragments::new(Arc::clone(&nodes.driver), Arc::clone(&figures));
+    let stats = Arc::new(PlacementStats::default());
+    let mut strays = StrayFragments::new(Arc::clone(&nodes.driver), Arc::clone(&stats));
     strays.round().await.expect("looked");
     assert_eq!(nodes.disks[&30].fragments(), had, "others do not have everything yet");
     nodes.fill().await;
     assert!(nodes.is_whole());
     nodes.clock.advance(MINUTE);
     strays.round().await.expect("cleared");
-    assert_eq!((nodes.disks[&30].fragments(), figures.counts().orphans), (0, had as u64));
+    assert_eq!((nodes.disks[&30].fragments(), stats.counts().orphans), (0, had as u64));
     for extent in &made {
         let read = mount.extents.read(&row(extent), 0..LEN as u32).await;
         assert_eq!(read.expect("two others have it"), [7; LEN]);

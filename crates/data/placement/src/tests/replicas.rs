@@ -15,8 +15,8 @@ use types::SessionId;
 use super::{Cluster, LEN, Mount, row};
 use crate::verify::{self, Problem};
 use crate::{
-    Backfill, BackfillStep, Driver, DriverError, Figures, Reclaim, Repair, Repaired, Scrub, ScrubState,
-    Scrubbed, Sweep,
+    Backfill, BackfillStep, Driver, DriverError, PlacementStats, Reclaim, Repair, Repaired, Scrub,
+    ScrubState, Scrubbed, Sweep,
 };
 
 /// Metadata, and disks that outlive a driver.
@@ -25,7 +25,7 @@ struct Bench {
     disks: BTreeMap<DiskId, Arc<MemoryStore>>,
     driver: Arc<Driver>,
     bad: mpsc::Receiver<BadCopy>,
-    figures: Arc<Figures>,
+    stats: Arc<PlacementStats>,
 }
 
 fn id(n: u8) -> DiskId {
@@ -43,7 +43,7 @@ impl Bench {
         let disks: BTreeMap<_, _> =
             (1..=count).map(|n| (id(n), Arc::new(MemoryStore::new(64 << 20)))).collect();
         let (driver, bad) = Driver::start(cluster.service(), dyn_stores(&disks), 2).await.expect("started");
-        Bench { cluster, disks, driver, bad, figures: Arc::default() }
+        Bench { cluster, disks, driver, bad, stats: Arc::default() }
     }
 
     /// A new start of the program with these disks; those that were broken work again.
@@ -83,17 +83,16 @@ impl Bench {
     }
 
     fn filler(&self) -> Backfill {
-        Backfill::new(Arc::clone(&self.driver), self.cluster.service(), Arc::clone(&self.figures))
+        Backfill::new(Arc::clone(&self.driver), self.cluster.service(), Arc::clone(&self.stats))
     }
 
     async fn sweep(&self) {
-        let mut sweep = Sweep::new(Arc::clone(&self.driver), Arc::clone(&self.figures));
+        let mut sweep = Sweep::new(Arc::clone(&self.driver), Arc::clone(&self.stats));
         sweep.round().await.expect("a round");
     }
 
     async fn reclaim(&self) {
-        let reclaim =
-            Reclaim::new(Arc::clone(&self.driver), self.cluster.service(), Arc::clone(&self.figures));
+        let reclaim = Reclaim::new(Arc::clone(&self.driver), self.cluster.service(), Arc::clone(&self.stats));
         while reclaim.step().await.expect("reclaimed") > 0 {}
     }
 
@@ -141,7 +140,7 @@ async fn a_scrub_finds_what_is_bad_or_missing_in_any_slot_and_has_it_repaired() 
     let mut scrub = Scrub::new(placement, bench.cluster.service(), ScrubState::default());
     while scrub.step(1).await.expect("a step") != Scrubbed::Pass {}
     assert_eq!(scrub.state().bad_in_pass, 6);
-    let repair = Repair::new(Arc::clone(&bench.driver), bench.cluster.service(), Arc::clone(&bench.figures));
+    let repair = Repair::new(Arc::clone(&bench.driver), bench.cluster.service(), Arc::clone(&bench.stats));
     let mut done = Vec::new();
     while let Ok(heard) = bench.bad.try_recv() {
         done.push(repair.mend(heard).await.expect("mended"));
@@ -303,7 +302,7 @@ async fn a_new_disk_takes_over_and_the_old_one_is_refused() {
         assert_eq!(bench.problems(&row(extent)).await, []);
     }
     assert_eq!(bench.restart(&[1, 2, 3, 4]).await, Err(DriverError::Retired(id(3))));
-    assert!(bench.figures.counts().filled_fragments > 0);
+    assert!(bench.stats.counts().filled_fragments > 0);
 }
 
 #[tokio::test]

@@ -80,13 +80,13 @@ async fn files_that_a_journal_creates_are_in_the_scope() {
     let Reply::Reserved { first, count } = holder.call(Command::ReserveInodes).await else {
         panic!("no numbers")
     };
-    let before = world.leader().figures().scope_writes;
+    let before = world.leader().stats().scope_writes;
     for number in first.0..first.0 + 100 {
         let (name, kind) = (number.to_string().into_bytes(), NewKind::File);
         let create = Command::Create { parent: Ino::ROOT, name, kind, mode: 0o644, umask: 0, cred: ROOT };
         holder.journal(Expected::Ino(Ino(number)), create).await;
     }
-    assert_eq!(world.leader().figures().scope_writes - before, 1, "one for each reservation");
+    assert_eq!(world.leader().stats().scope_writes - before, 1, "one for each reservation");
     sleep(seconds(3.0)).await;
     holder.set(Health::Away);
     world.change_leader().await;
@@ -111,16 +111,16 @@ async fn a_walk_over_many_files_costs_few_commits_and_its_scope_shrinks_afterwar
         assert_eq!(scope().expect("a scope").lease(ino), Lease::Read);
         sleep(seconds(0.004)).await;
     }
-    let commits = world.leader().figures().scope_writes;
+    let commits = world.leader().stats().scope_writes;
     assert!(commits < 100, "{commits}");
     sleep(seconds(3.0)).await;
     let narrowed = scope().expect("a scope");
     assert!(walked().all(|ino| narrowed.lease(ino) == Lease::Read));
     assert_eq!(narrowed.lease(Ino(1_000_010)), Lease::None);
 
-    let commits = world.leader().figures().scope_writes;
+    let commits = world.leader().stats().scope_writes;
     sleep(seconds(60.0)).await;
-    assert_eq!(world.leader().figures().scope_writes, commits, "an idle mount costs nothing");
+    assert_eq!(world.leader().stats().scope_writes, commits, "an idle mount costs nothing");
     other.call(Command::RemoveQuota { dir: Ino::ROOT }).await;
     sleep(seconds(3.0)).await;
     assert_eq!(scope(), Some(namespace::LeaseScope::default()), "all leases were recalled");

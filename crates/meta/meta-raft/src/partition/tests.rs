@@ -117,9 +117,9 @@ fn many_callers_share_entries() {
         for call in calls {
             assert_eq!(call.await, Ok(Reply::Left(1)));
         }
-        let figures = partition.figures();
-        assert_eq!(figures.commands, 1000);
-        assert!((2..=6).contains(&figures.entries), "{figures:?}");
+        let stats = partition.stats();
+        assert_eq!(stats.commands, 1000);
+        assert!((2..=6).contains(&stats.entries), "{stats:?}");
     });
 }
 
@@ -134,10 +134,10 @@ fn the_beat_syncs_and_the_purge_follows_to_the_synced_entry() {
             Rt::sleep(Duration::from_millis(30)).await;
         }
         Rt::sleep(Duration::from_secs(1)).await;
-        let figures = partition.figures();
-        assert!(figures.syncs >= 5, "{figures:?}");
-        let synced = figures.synced.unwrap();
-        assert_eq!(figures.log_first, synced.index + 1, "{figures:?}");
+        let stats = partition.stats();
+        assert!(stats.syncs >= 5, "{stats:?}");
+        let synced = stats.synced.unwrap();
+        assert_eq!(stats.log_first, synced.index + 1, "{stats:?}");
         assert!(log.records().len() < 50);
     });
     let (rows, _) = rows.crash();

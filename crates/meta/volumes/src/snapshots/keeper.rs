@@ -43,12 +43,12 @@ const SCHEDULES_MAX: usize = 64;
 /// See the module.
 #[derive(Default)]
 pub struct Keeper {
-    figures: Arc<Figures>,
+    stats: Arc<SnapshotStats>,
     task: OnceLock<JoinHandle<()>>,
 }
 
 #[derive(Default)]
-struct Figures(Mutex<State>);
+struct SnapshotStats(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -58,7 +58,7 @@ struct State {
     failures: BTreeMap<VolumeId, String>,
 }
 
-impl Figures {
+impl SnapshotStats {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -67,15 +67,15 @@ impl Figures {
 impl Keeper {
     /// Starts the work, once. `service` must be able to flush mounts.
     pub fn start(&self, service: Arc<dyn MetaService>, space: impl Fn() -> DiskSpace + Send + 'static) {
-        let figures = Arc::clone(&self.figures);
+        let stats = Arc::clone(&self.stats);
         self.task.get_or_init(|| {
             tokio::spawn(async move {
                 let service = service.as_ref();
-                let has_trash = || figures.state().summary.trashed_volumes > 0;
-                let purged = || figures.state().summary.purged_early += 1;
+                let has_trash = || stats.state().summary.trashed_volumes > 0;
+                let purged = || stats.state().summary.purged_early += 1;
                 tokio::join!(
-                    keep(service, &figures),
-                    measure(service, &figures),
+                    keep(service, &stats),
+                    measure(service, &stats),
                     early_purge::make_room(service, space, has_trash, purged)
                 );
             })
@@ -89,14 +89,14 @@ impl Keeper {
 
     /// The figures for the status document.
     pub fn summary(&self) -> SnapshotSummary {
-        let state = self.figures.state();
+        let state = self.stats.state();
         let failing_schedules = state.failures.values().cloned().collect();
         SnapshotSummary { held_bytes: state.held.values().sum(), failing_schedules, ..state.summary.clone() }
     }
 
     /// Whether a volume had snapshots at the last look.
     pub fn has_any(&self, volume: VolumeId) -> bool {
-        self.figures.state().held.contains_key(&volume)
+        self.stats.state().held.contains_key(&volume)
     }
 }
 
@@ -115,7 +115,7 @@ struct Timers {
     waiting: HashMap<SnapshotId, Instant>,
 }
 
-async fn keep(service: &dyn MetaService, figures: &Figures) {
+async fn keep(service: &dyn MetaService, stats: &SnapshotStats) {
     let (mut timers, mut running, mut next) = (Timers::default(), HashSet::new(), Instant::now());
     let mut tended = Tended::default();
     let mut schedules = FuturesUnordered::<BoxFuture<'_, (VolumeId, String, Done<()>)>>::new();
@@ -123,7 +123,7 @@ async fn keep(service: &dyn MetaService, figures: &Figures) {
         tokio::select! {
             Some((volume, name, result)) = schedules.next() => {
                 running.remove(&volume);
-                note_schedule(figures, volume, &name, result);
+                note_schedule(stats, volume, &name, result);
                 continue;
             }
             () = tokio::time::sleep_until(next) => {}
@@ -133,7 +133,7 @@ async fn keep(service: &dyn MetaService, figures: &Figures) {
         next = Instant::now() + (began.elapsed() * IDLE_FACTOR).clamp(PASS, PASS_MAX);
         let (Ok(_), Some(now)) = (refreshed, wall_clock()) else { continue };
         let entries: Vec<&Entry> = tended.entries.values().collect();
-        count(figures, &entries);
+        count(stats, &entries);
         timers.run(service, &entries).await;
         for entry in entries.into_iter().filter(|entry| schedule::has_work(entry, now)) {
             let (volume, name) = (entry.volume.id, entry.name());
@@ -152,8 +152,8 @@ fn wall_clock() -> Option<u64> {
     Some(std::time::SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs())
 }
 
-fn note_schedule(figures: &Figures, volume: VolumeId, name: &str, result: Done<()>) {
-    let failures = &mut figures.state().failures;
+fn note_schedule(stats: &SnapshotStats, volume: VolumeId, name: &str, result: Done<()>) {
+    let failures = &mut stats.state().failures;
     match result {
         Ok(()) => _ = failures.remove(&volume),
         Err(error) => {
@@ -164,8 +164,8 @@ fn note_schedule(figures: &Figures, volume: VolumeId, name: &str, result: Done<(
     }
 }
 
-fn count(figures: &Figures, entries: &[&Entry]) {
-    let State { summary, failures, .. } = &mut *figures.state();
+fn count(stats: &SnapshotStats, entries: &[&Entry]) {
+    let State { summary, failures, .. } = &mut *stats.state();
     let trashed = || entries.iter().filter(|entry| entry.catalog.trashed.is_some());
     summary.snapshots = entries.iter().map(|entry| entry.snapshots().count() as u64).sum();
     summary.clones =
@@ -242,7 +242,7 @@ async fn is_still_trashed(service: &dyn MetaService, entry: &Entry) -> Done<bool
 }
 
 /// Measures what snapshots hold when their volume changes, in a small share of the time.
-async fn measure(service: &dyn MetaService, figures: &Figures) {
+async fn measure(service: &dyn MetaService, stats: &SnapshotStats) {
     let (mut tended, mut measured) = (Tended::default(), HashMap::new());
     loop {
         // The refresh is not timed, because it may wait for an election.
@@ -260,7 +260,7 @@ async fn measure(service: &dyn MetaService, figures: &Figures) {
                 measured.extend(bytes.map(|bytes| (*id, bytes)));
                 held.insert(*id, bytes.unwrap_or(0));
             }
-            figures.state().held = held;
+            stats.state().held = held;
         }
         sleep(PASS.max(began.elapsed() * IDLE_FACTOR)).await;
     }

@@ -49,7 +49,7 @@ fn large_writes_and_reads_move_a_mebibyte_at_a_time() {
     assert!(fs::read(mount.path("g")).expect("read") == bytes);
     let reads = mount.memory.asked(|op, _| matches!(op, Op::Read { ino, .. } if *ino == other).then_some(()));
     assert!(!reads.is_empty());
-    let read = || mount.session.figures().snapshot().into_iter().find(|f| f.kind == fuse::OpKind::Read);
+    let read = || mount.session.stats().snapshot().into_iter().find(|f| f.kind == fuse::OpKind::Read);
     // An operation is counted when it was answered.
     wait_until("all bytes are counted", || read().is_some_and(|read| read.bytes == 5 << 20));
 }

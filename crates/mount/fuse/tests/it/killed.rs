@@ -100,7 +100,7 @@ fn a_killed_process_is_gone_and_what_it_began_is_undone() {
         assert_eq!(mount.memory.waiting(), 1, "{program}: it was answered by itself");
         mount.memory.stall(|_| false);
         mount.memory.gate.add_permits(1);
-        wait_until("it has run to its end", || mount.session.figures().running() == 0);
+        wait_until("it has run to its end", || mount.session.stats().running() == 0);
         if let Some(undone) = undone {
             let undone = mount.memory.asked(|op, ctx| undone(op, ctx.unique).then_some(()));
             assert_eq!(undone.len(), 1, "{program} {arguments:?}");
@@ -122,7 +122,7 @@ fn a_change_that_has_not_begun_is_left_undone() {
         Waiter::start(&mount, program, arguments).ends_at_once(program);
         mount.memory.stall(|_| false);
         mount.memory.gate.add_permits(1);
-        wait_until("it has run to its end", || mount.session.figures().running() == 0);
+        wait_until("it has run to its end", || mount.session.stats().running() == 0);
         assert!(fs::read(mount.path("f")).expect("read") == [1; 4096], "{program} {arguments:?}");
         assert!(!mount.path("d").exists());
     }
@@ -139,7 +139,7 @@ fn a_killed_caller_may_get_the_outcome_before_the_end() {
     assert_eq!(mount.memory.waiting(), 1, "it goes on");
     mount.memory.stall(|_| false);
     mount.memory.gate.add_permits(1);
-    wait_until("it has run to its end", || mount.session.figures().running() == 0);
+    wait_until("it has run to its end", || mount.session.stats().running() == 0);
     assert_eq!(fs::read(mount.path("f")).expect("read"), [1; 10]);
 }
 
@@ -217,7 +217,7 @@ fn a_killed_process_that_is_not_visible_is_gone_too() {
     mount.memory.stall(|op| matches!(op, Op::StatFs { .. }));
     Waiter::start(&mount, "stat", &["-f", "."]).ends_at_once("of another namespace");
     mount.memory.gate.add_permits(1);
-    wait_until("it has run to its end", || mount.session.figures().running() == 0);
+    wait_until("it has run to its end", || mount.session.stats().running() == 0);
     let pids = mount.memory.asked(|op, ctx| matches!(op, Op::StatFs { .. }).then_some(ctx.pid));
     assert_eq!(pids, [0], "the kernel names the caller: the test tests nothing");
 }

@@ -192,17 +192,17 @@ fn an_operation_that_waits_holds_up_no_other() {
             .is_empty()
     };
     wait_until("the slow one is there", waits);
-    assert_eq!(mount.session.figures().running(), 1);
+    assert_eq!(mount.session.stats().running(), 1);
     fs::metadata(mount.path("fast")).expect("the only thread reads on");
     assert!(!waiter.is_finished());
-    assert!(mount.session.figures().waiting_since().is_some());
+    assert!(mount.session.stats().waiting_since().is_some());
     mount.memory.gate.add_permits(1);
     let error = waiter.join().expect("no panic").expect_err("refused late");
     assert_eq!(error.raw_os_error(), Some(libc::EACCES));
-    wait_until("it is counted", || mount.session.figures().running() == 0);
-    assert_eq!(mount.session.figures().waiting_since(), None);
-    let figures = mount.session.figures().snapshot();
-    let lookups = figures.iter().find(|figures| figures.kind == OpKind::Lookup).expect("figures of lookups");
+    wait_until("it is counted", || mount.session.stats().running() == 0);
+    assert_eq!(mount.session.stats().waiting_since(), None);
+    let stats = mount.session.stats().snapshot();
+    let lookups = stats.iter().find(|stats| stats.kind == OpKind::Lookup).expect("figures of lookups");
     assert_eq!((lookups.succeeded, lookups.failed.get(&libc::EACCES)), (1, Some(&1)));
     assert_eq!(lookups.latency.iter().sum::<u64>(), 2);
 }

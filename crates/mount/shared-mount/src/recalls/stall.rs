@@ -85,7 +85,7 @@ impl SharedMount {
         loop {
             sleep(LAST_TRY).await;
             let State { stored, ticks, cut_off, .. } = stall.with(|state| *state);
-            if (cut_off > 0 || ticks >= STALL_TICKS && self.vfs.figures().intent_bytes == 0)
+            if (cut_off > 0 || ticks >= STALL_TICKS && self.vfs.stats().intent_bytes == 0)
                 && self.service_answers().await
                 && self.vfs.backlog().stored == stored
                 && self.vfs.discard_writes(ino)

@@ -32,7 +32,7 @@ impl World {
     }
 
     fn blocked_files(&self) -> u64 {
-        self.leases.as_ref().map_or(0, |leases| leases.figures().blocked_files)
+        self.leases.as_ref().map_or(0, |leases| leases.stats().blocked_files)
     }
 }
 
@@ -44,10 +44,10 @@ impl Mount {
 
     /// A file whose content is only in the intent log.
     async fn logged_file(&self, name: &str, data: &[u8]) -> Ino {
-        let ((ino, _), before) = (self.create(name).await, self.shared.vfs.figures().intents);
+        let ((ino, _), before) = (self.create(name).await, self.shared.vfs.stats().intents);
         assert_eq!(self.write(ino, 0, data).await, Ok(data.len() as u32));
         self.sync(ino).await;
-        assert_eq!(self.shared.vfs.figures().intents, before + 1);
+        assert_eq!(self.shared.vfs.stats().intents, before + 1);
         ino
     }
 }
@@ -59,10 +59,10 @@ async fn a_small_sync_is_logged_and_a_recall_commits_it() {
     let data = pattern(12_000, 1);
     let ino = writer.logged_file("file", &data[..8_000]).await;
     assert_eq!(writer.write_as(ino, 0, &data[8_000..], WriteFlags { sync: true, ..APPEND }).await, Ok(4_000));
-    assert_eq!((writer.shared.vfs.figures().intents, world.store.fragments()), (2, 0));
+    assert_eq!((writer.shared.vfs.stats().intents, world.store.fragments()), (2, 0));
     world.check();
     assert_eq!(reader.read(ino, 0, 20_000).await, Ok(data));
-    assert_eq!((writer.shared.vfs.figures().intent_bytes, world.blocked_files()), (0, 0));
+    assert_eq!((writer.shared.vfs.stats().intent_bytes, world.blocked_files()), (0, 0));
     world.check();
 }
 
@@ -203,7 +203,7 @@ async fn mounts_that_replay_at_once_apply_overlapping_writes_once_and_in_order()
             expected.resize(expected.len().max(offset + data.len()), 0);
             expected[offset..][..data.len()].copy_from_slice(&data);
         }
-        assert_eq!((writer.shared.vfs.figures().intents, world.store.fragments()), (100, 0), "seed {seed}");
+        assert_eq!((writer.shared.vfs.stats().intents, world.store.fragments()), (100, 0), "seed {seed}");
         world.evict(&writer).await;
         let replayed =
             tokio::join!(first.shared.vfs.replay_abandoned(), second.shared.vfs.replay_abandoned());
@@ -241,8 +241,8 @@ async fn a_new_engine_takes_over_only_the_intents_of_its_own_session() {
     let other = world.mount_as(Consistency::Cached).await;
     writer.logged_file("own", &pattern(5_000, 1)).await;
     other.logged_file("other", &pattern(7_000, 2)).await;
-    let figures = world.taken_over(writer).await.shared.vfs.figures();
-    assert_eq!((figures.dirty_bytes, figures.intent_bytes > 0), (5_000, true));
+    let stats = world.taken_over(writer).await.shared.vfs.stats();
+    assert_eq!((stats.dirty_bytes, stats.intent_bytes > 0), (5_000, true));
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,7 +254,7 @@ async fn a_mount_stops_logging_when_its_volume_is_replicated_both_ways() {
     world.clock.advance(Duration::from_secs(1));
     assert_eq!(writer.write(ino, 9_000, &pattern(5_000, 2)).await, Ok(5_000));
     writer.sync(ino).await;
-    assert_eq!(writer.shared.vfs.figures().intents, 1);
+    assert_eq!(writer.shared.vfs.stats().intents, 1);
     let stored = world.service.read(Query::GetAttr { volume: world.volume, ino }).await;
     assert!(matches!(stored, Ok(Answer::Attr(attr)) if attr.size == 14_000));
 }

@@ -10,7 +10,7 @@ use super::{Mount, READ_WRITE, THREAD, World, pattern};
 
 impl Mount {
     fn buffered(&self) -> u64 {
-        self.shared.vfs.figures().dirty_bytes
+        self.shared.vfs.stats().dirty_bytes
     }
 
     async fn make(&self, parent: Ino, name: &str, kind: NewKind) -> Ino {
@@ -58,7 +58,7 @@ async fn a_read_recalls_what_another_mount_has_buffered() {
     assert_eq!(reader.read(ino, 0, 20_000).await, Ok(pattern(10_000, 1)));
     assert_eq!((writer.buffered(), reader.size_and_lifetime("file").await.0), (0, 10_000));
     assert_eq!(
-        world.leases.as_ref().map(|leases| leases.figures().recalls),
+        world.leases.as_ref().map(|leases| leases.stats().recalls),
         Some(2),
         "the reader's lease for the write, then the writer's for the read"
     );
@@ -80,7 +80,7 @@ async fn files_in_a_directory_of_ones_own_are_created_in_the_journal() {
         }
     }
     let leases = world.leases.as_ref().expect("a lease server");
-    assert_eq!(leases.figures().write_grants, 2, "one for each directory");
+    assert_eq!(leases.stats().write_grants, 2, "one for each directory");
     assert_eq!(mounts[0].names(dirs[1]).await.map(|names| names.len()), Ok(50));
     let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
     assert!(
@@ -151,7 +151,7 @@ async fn a_map_is_cached_under_a_lease_until_another_mount_writes() {
         for offset in [0, 20_000, 40_000] {
             assert_eq!(reader.read(ino, offset, 10).await, Ok(vec![1; 10]));
         }
-        assert_eq!(reader.shared.vfs.figures().map_misses, 1, "{consistency}");
+        assert_eq!(reader.shared.vfs.stats().map_misses, 1, "{consistency}");
         writer.write(ino, 20_000, &[2; 10]).await.expect("write");
         assert_eq!(reader.read(ino, 20_000, 10).await, Ok(vec![2; 10]), "{consistency}");
     }

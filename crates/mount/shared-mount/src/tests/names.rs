@@ -182,7 +182,7 @@ impl Scene {
     }
 
     fn leader_reads(&self) -> u64 {
-        self.world.leases.as_ref().expect("a lease server").figures().reads
+        self.world.leases.as_ref().expect("a lease server").stats().reads
     }
 }
 

@@ -79,7 +79,7 @@ async fn a_stuck_mount_with_intents_gets_no_second_term() {
     assert_eq!(fsync(&writer, logged).await, Ok(Outcome::Done));
     world.store.set_hung(true);
     assert_eq!(writer.write(buffered, 0, &pattern(100_000, 1)).await, Ok(100_000));
-    assert!(writer.shared.vfs.figures().intent_bytes > 0);
+    assert!(writer.shared.vfs.stats().intent_bytes > 0);
 
     let attr = timeout(Duration::from_secs(15), reader.attr(buffered)).await.expect("the lease ends");
     assert_eq!(attr.map(|attr| attr.size), Ok(0));

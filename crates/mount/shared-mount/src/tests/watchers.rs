@@ -71,7 +71,7 @@ async fn run(watchers: usize, poll: (u64, bool)) -> Counts {
         watch(mount, ino, poll, written, until).await
     }));
     let ((), polls) = tokio::join!(write, polls);
-    let (lines, flushes) = (written.get() / LINE.len() as u64, writer.shared.vfs.figures().flushes);
+    let (lines, flushes) = (written.get() / LINE.len() as u64, writer.shared.vfs.stats().flushes);
     Counts { lines, polls: polls.iter().sum(), flushes, extents: world.store.fragments() as u64 }
 }
 

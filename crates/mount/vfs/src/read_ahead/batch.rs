@@ -269,6 +269,6 @@ mod tests {
         let pool = Pool::new(&Budget::alone(512 * BLOCK));
         let memory = pool.account().reserve(100_000).expect("room");
         let (batch, calls) = Batch::plan(0..100_000, (0..1000).map(part).collect(), &[], memory);
-        assert_eq!((batch.entries.len(), calls.len(), pool.figures().held_bytes), (512, 2, 512 * BLOCK));
+        assert_eq!((batch.entries.len(), calls.len(), pool.stats().held_bytes), (512, 2, 512 * BLOCK));
     }
 }

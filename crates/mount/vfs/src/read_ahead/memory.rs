@@ -11,7 +11,7 @@ const SHARE_MIN: u64 = 512 << 10;
 
 /// What read-ahead has done since the mount started, and the memory that it holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ReadAheadFigures {
+pub struct ReadAheadStats {
     /// Bytes that were fetched before a read asked for them.
     pub fetched_bytes: u64,
     /// Those that were discarded without being read.
@@ -62,8 +62,8 @@ impl Pool {
         state.share.held() > state.share.room() / 2
     }
 
-    pub(super) fn figures(&self) -> ReadAheadFigures {
-        ReadAheadFigures {
+    pub(super) fn stats(&self) -> ReadAheadStats {
+        ReadAheadStats {
             fetched_bytes: self.fetched.load(Ordering::Relaxed),
             unused_bytes: self.unused.load(Ordering::Relaxed),
             held_bytes: self.state().share.held(),
@@ -144,8 +144,8 @@ mod tests {
         assert_eq!((first.share(), pool.account().share()), (6 * MIB, 4 * MIB));
         assert!(reserved.split(7 * MIB).is_none());
         let split = reserved.split(5 * MIB).expect("room");
-        assert_eq!((first.held(), pool.figures().held_bytes), (5 * MIB, 11 * MIB));
+        assert_eq!((first.held(), pool.stats().held_bytes), (5 * MIB, 11 * MIB));
         drop((reserved, split, other));
-        assert_eq!((pool.figures().held_bytes, first.share()), (0, 12 * MIB));
+        assert_eq!((pool.stats().held_bytes, first.share()), (0, 12 * MIB));
     }
 }

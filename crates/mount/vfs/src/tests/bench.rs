@@ -444,7 +444,7 @@ impl Bench {
     }
 
     pub(crate) fn nodes(&self) -> u64 {
-        self.vfs.figures().nodes
+        self.vfs.stats().nodes
     }
 
     /// The attributes that the rows have, once everything that was answered is in them.
@@ -482,7 +482,7 @@ async fn mount(
 
 /// As the counting task does when a mount begins. That flushes all files, so it is left out where a test looks at a replay.
 async fn count(vfs: &Vfs) {
-    if vfs.figures().intent_bytes == 0 {
+    if vfs.stats().intent_bytes == 0 {
         vfs.count_to_the_end().await.expect("no quota is left to count");
     }
 }

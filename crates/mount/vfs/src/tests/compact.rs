@@ -35,12 +35,11 @@ async fn reclaim(bench: &Bench) -> usize {
 /// Compacts until a whole walk finds nothing.
 async fn compact(bench: &Bench) {
     let vfs = Arc::clone(&bench.vfs);
-    let before = vfs.figures().compaction;
+    let before = vfs.stats().compaction;
     let hurry = vfs.compaction.wait_for_room();
     let running = async {
         let found_nothing = async {
-            while bench.vfs.compaction.may_find_room() || bench.vfs.figures().compaction.walks == before.walks
-            {
+            while bench.vfs.compaction.may_find_room() || bench.vfs.stats().compaction.walks == before.walks {
                 tokio::task::yield_now().await;
             }
         };
@@ -73,10 +72,10 @@ async fn single_pages_become_whole_extents_again() {
     assert!(bench.store.space().free >= full + 200 * 2 * PAGE);
     assert_eq!(bench.read(ino, handle, 0, 4 << 20).await.expect("read"), before.0);
     assert_eq!(bench.attr(ino).await, before.1, "it cannot be seen");
-    let figures = bench.vfs.figures().compaction;
-    assert_eq!((figures.windows, figures.lost, figures.failed), (2, 0, 0), "the third window was whole");
+    let stats = bench.vfs.stats().compaction;
+    assert_eq!((stats.windows, stats.lost, stats.failed), (2, 0, 0), "the third window was whole");
     compact(&bench).await;
-    assert_eq!(bench.vfs.figures().compaction.windows, 2, "once is enough");
+    assert_eq!(bench.vfs.stats().compaction.windows, 2, "once is enough");
 }
 
 #[tokio::test]
@@ -94,7 +93,7 @@ async fn scattered_pages_of_one_flush_share_an_extent() {
         assert!(bytes[PAGE as usize..].iter().all(|byte| *byte == 0));
     }
     compact(&bench).await;
-    assert_eq!(bench.vfs.figures().compaction.windows, 0, "holes between rows are no waste");
+    assert_eq!(bench.vfs.stats().compaction.windows, 0, "holes between rows are no waste");
 }
 
 /// Random changes of one file and what it must hold, in memory.
@@ -185,8 +184,8 @@ fn nothing_is_lost_beside_compaction_whenever_it_dies() {
                 // Wherever it is.
                 compactor.abort();
                 drop(compactor.await);
-                let figures = bench.vfs.figures().compaction;
-                (windows, lost) = (windows + figures.windows, lost + figures.lost + figures.failed);
+                let stats = bench.vfs.stats().compaction;
+                (windows, lost) = (windows + stats.windows, lost + stats.lost + stats.failed);
                 bench.power_cut().await;
                 handle = bench.open(ino).await;
                 let got = bench.read(ino, handle, 0, 4 << 20).await.expect("read");
@@ -243,7 +242,7 @@ fn pages_find_room_as_long_as_compaction_finds_waste() {
                 bytes[at as usize..][..PAGE as usize].copy_from_slice(&data);
             }
             if result.is_ok() {
-                assert!(bench.vfs.figures().compaction.windows > 20);
+                assert!(bench.vfs.stats().compaction.windows > 20);
                 let got = bench.read(ino, handle, 0, FILE as u32).await.expect("read");
                 assert!(got == bytes, "other bytes than were written");
             }

@@ -41,7 +41,7 @@ async fn a_small_sync_is_one_command_and_survives_power_cuts_without_the_disks()
     }
     bench.store.set_broken(false);
     bench.vfs.flush_everything().await.expect("flushed");
-    assert_eq!(bench.vfs.figures().intent_bytes, 0);
+    assert_eq!(bench.vfs.stats().intent_bytes, 0);
     bench.power_cut().await;
     assert_eq!(bench.arena.record_count(), 0, "the commit has deleted the intents");
     assert_pages(&bench, ino, 3).await;
@@ -205,7 +205,7 @@ async fn logged_writes_are_not_reported_as_lost_with_the_session() {
     assert_eq!(bench.vfs.wait_durable().await, Err(Errno::EIO));
     bench.vfs.run_flusher(std::future::ready(())).await;
     let errors = [committed, logged, doomed].map(|ino| bench.arena.late_error(ino).count);
-    assert_eq!((errors, bench.vfs.figures().lost), ([0, 0, 1], 1));
+    assert_eq!((errors, bench.vfs.stats().lost), ([0, 0, 1], 1));
 
     bench.service.refuse(None);
     bench.power_cut().await;

@@ -74,7 +74,7 @@ async fn a_change_that_has_not_begun_is_left_undone() {
         assert_eq!(bench.vfs.interrupt(unique, true), None, "it is over");
     }
     assert_eq!(bench.attr(ino).await.size, 50_000);
-    assert_eq!(bench.vfs.figures().dirty_bytes, 0);
+    assert_eq!(bench.vfs.stats().dirty_bytes, 0);
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn a_write_that_waits_for_room_ends_when_its_caller_is_gone() {
     };
     assert!(accepted > 0 && bench.arena.find_unique(unique).is_none());
     assert_eq!(bench.vfs.changes.has_begun(unique), None);
-    assert_eq!(bench.vfs.figures().dirty_bytes, accepted << 16);
+    assert_eq!(bench.vfs.stats().dirty_bytes, accepted << 16);
     bench.vfs.flush_everything().await.expect("stored");
     assert_eq!(bench.attr(ino).await.size, accepted << 16);
 }

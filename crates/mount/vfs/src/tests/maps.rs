@@ -26,7 +26,7 @@ async fn reads_continue_while_the_metadata_service_is_paused() {
     let bench = Bench::new().await;
     let (ino, handle, _) = stored_file(&bench, "file").await;
     assert_eq!(bench.read(ino, handle, 0, 10).await, Ok(vec![7; 10]));
-    let misses = bench.vfs.figures().map_misses;
+    let misses = bench.vfs.stats().map_misses;
     bench.service.thinks.send_replace(true);
     bench.service.silent.send_replace(true);
     bench.write(ino, handle, 8192, &[8; 4096]).await.expect("write");
@@ -42,7 +42,7 @@ async fn reads_continue_while_the_metadata_service_is_paused() {
         read = tokio::time::timeout(Duration::from_secs(60), reads) => read.expect("the reads wait"),
         () = bench.vfs.store_touch(&node) => panic!("the service is not paused"),
     }
-    assert_eq!((misses, bench.vfs.figures().map_misses), (1, 1));
+    assert_eq!((misses, bench.vfs.stats().map_misses), (1, 1));
 }
 
 #[tokio::test]
@@ -61,6 +61,6 @@ async fn a_cached_segment_whose_extent_was_freed_is_fetched_again() {
 
     for offset in [400_000, 200_000] {
         assert_eq!(bench.read(ino, handle, offset, 10).await, Ok(vec![7; 10]));
-        assert_eq!(bench.vfs.figures().map_misses, 2);
+        assert_eq!(bench.vfs.stats().map_misses, 2);
     }
 }

@@ -106,7 +106,7 @@ impl Rig {
     }
 
     fn held(&self) -> u64 {
-        self.bench.vfs.figures().read_ahead.held_bytes
+        self.bench.vfs.stats().read_ahead.held_bytes
     }
 }
 
@@ -118,9 +118,9 @@ async fn a_stream_hides_the_round_trips_and_fetches_each_byte_once() {
         let cost = rig.cost(rig.scan(&file, 0..64 * MIB, request)).await;
         assert!(cost.bytes == 64 * MIB && cost.calls < 85 && cost.round_trips <= 18, "{request}: {cost:?}");
     }
-    let figures = rig.bench.vfs.figures().read_ahead;
-    assert!(figures.fetched_bytes > 250 * MIB, "{figures:?}");
-    assert_eq!((figures.unused_bytes, figures.held_bytes), (0, 0));
+    let stats = rig.bench.vfs.stats().read_ahead;
+    assert!(stats.fetched_bytes > 250 * MIB, "{stats:?}");
+    assert_eq!((stats.unused_bytes, stats.held_bytes), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -297,10 +297,10 @@ async fn a_read_retries_what_read_ahead_could_not_fetch() {
     let rig = Rig::new().await;
     let file = rig.file("file", 16 * MIB).await;
     rig.cost(rig.scan(&file, 0..4 * MIB, REQUEST)).await;
-    let fetched = rig.bench.vfs.figures().read_ahead.fetched_bytes;
+    let fetched = rig.bench.vfs.stats().read_ahead.fetched_bytes;
     rig.bench.store.fail_reads(Some(device::IoError::Gone));
     let cost = rig.cost(rig.scan(&file, 4 * MIB..6 * MIB, REQUEST)).await;
-    assert!(cost.calls > 0 && rig.bench.vfs.figures().read_ahead.fetched_bytes == fetched, "{cost:?}");
+    assert!(cost.calls > 0 && rig.bench.vfs.stats().read_ahead.fetched_bytes == fetched, "{cost:?}");
     rig.bench.store.fail_reads(None);
     rig.scan(&file, 6 * MIB..16 * MIB, REQUEST).await;
 }
@@ -323,6 +323,6 @@ async fn memory_returns_when_a_reader_closes_or_idles_and_counts_as_unused() {
                 rig.bench.vfs.trim().await;
             }
         }
-        assert_eq!((rig.held(), rig.bench.vfs.figures().read_ahead.unused_bytes), (0, unused));
+        assert_eq!((rig.held(), rig.bench.vfs.stats().read_ahead.unused_bytes), (0, unused));
     }
 }

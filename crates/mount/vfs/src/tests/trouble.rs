@@ -123,10 +123,10 @@ async fn a_failed_flush_is_not_tried_at_every_turn() {
     for _ in 0..20 {
         bench.vfs.run_flusher(std::future::ready(())).await;
     }
-    assert_eq!(bench.vfs.figures().flush_failures, 1);
+    assert_eq!(bench.vfs.stats().flush_failures, 1);
     bench.clock.advance(Duration::from_secs(2));
     bench.vfs.run_flusher(std::future::ready(())).await;
-    assert_eq!(bench.vfs.figures().flush_failures, 2);
+    assert_eq!(bench.vfs.stats().flush_failures, 2);
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn lost_data_is_told_once_to_each_that_has_the_file_open() {
     assert_eq!(bench.arena.record_count(), 0, "committed, as far as the mount knows");
     assert_eq!(bench.vfs.wait_durable().await, Err(Errno::EIO));
     bench.vfs.run_flusher(std::future::ready(())).await;
-    assert_eq!(bench.vfs.figures().lost, 1);
+    assert_eq!(bench.vfs.stats().lost, 1);
     assert_eq!(bench.arena.late_error(ino).count, 1);
     assert_eq!(bench.run(Op::Flush { ino, handle: two, owner: 0 }).await, Err(Errno::EIO));
     assert_eq!(bench.fsync(ino, one).await, Err(Errno::EIO));
@@ -296,7 +296,7 @@ async fn after_the_end_of_writes_none_is_accepted_and_those_before_are_stored() 
     bench.vfs.end_writes();
     assert_eq!(bench.write(ino, handle, 10_000, &[6; 100]).await, Err(Errno::EIO));
     bench.vfs.flush_everything().await.expect("stored");
-    assert_eq!((bench.vfs.figures().dirty_bytes, bench.attr(ino).await.size), (0, 10_000));
+    assert_eq!((bench.vfs.stats().dirty_bytes, bench.attr(ino).await.size), (0, 10_000));
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -13,6 +13,7 @@ use clock::Clock;
 use extents::{Extents, FixedPlacement, Group, MetadataFeatures};
 use meta_client::{SessionError, SharedSession, WriteBackClient, WriteBackOptions, find_fence_record};
 use namespace::SessionInfo;
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
 use shared_mount::{AskKernel, Notify, OpenFiles, PruneKernel, Resumable, SharedMount};
 use tokio::task::JoinSet;
@@ -20,11 +21,11 @@ use tokio::time::{Instant, sleep};
 use types::{Consistency, GroupId, Nanos};
 use vfs::{Filesystem, Loss, Vfs};
 
+use super::World;
 use super::agents::Agents;
 use super::kernel::Kernel;
 use super::network::{Link, Node};
 use super::service::{START, VOLUME};
-use super::{World, lock};
 
 /// Virtual time, with a time of day that differs from the service's by up to a minute.
 struct NodeClock {
@@ -120,23 +121,23 @@ impl Mount {
     /// Whether the engine has acknowledged changes that the service lacks.
     pub(super) fn has_buffered_changes(&self) -> bool {
         let has = |vfs: &Vfs| vfs.has_unlogged_writes() || vfs.client().has_pending_changes();
-        lock(&self.engine).as_ref().is_some_and(|engine| engine.vfs.as_deref().is_some_and(has))
+        self.engine.lock().as_ref().is_some_and(|engine| engine.vfs.as_deref().is_some_and(has))
     }
 
     /// Whether the engine has synced writes that only the intent log makes durable.
     pub(super) fn has_intents(&self) -> bool {
-        let has = |vfs: &Vfs| vfs.figures().intent_bytes > 0 && !vfs.client().has_pending_changes();
-        lock(&self.engine).as_ref().is_some_and(|engine| engine.vfs.as_deref().is_some_and(has))
+        let has = |vfs: &Vfs| vfs.stats().intent_bytes > 0 && !vfs.client().has_pending_changes();
+        self.engine.lock().as_ref().is_some_and(|engine| engine.vfs.as_deref().is_some_and(has))
     }
 
     /// Kills the engine, and starts the next one after `gap`.
     pub(super) async fn fail_over(self: &Arc<Self>, gap: Duration) -> anyhow::Result<()> {
         self.node.trace(format_args!("the engine of {self} dies"));
         self.kernel.connect(None);
-        if let Some(engine) = lock(&self.engine).take() {
+        if let Some(engine) = self.engine.lock().take() {
             engine.link.kill();
         }
-        *lock(&self.node.stopped_until) = Some(Instant::now() + gap);
+        *self.node.stopped_until.lock() = Some(Instant::now() + gap);
         sleep(gap + Duration::from_millis(1)).await;
         let (link, (info, arena)) = (self.start_engine(), self.kept()?);
         let filesystem = match self.take_over(&link, info, arena.try_clone()?).await {
@@ -163,12 +164,12 @@ impl Mount {
     fn start_engine(&self) -> Link {
         let link = Link::new(Arc::clone(&self.node), Arc::clone(&self.world.service));
         let (tasks, recovery) = Default::default();
-        *lock(&self.engine) = Some(Engine { link: link.clone(), vfs: None, tasks, recovery });
+        *self.engine.lock() = Some(Engine { link: link.clone(), vfs: None, tasks, recovery });
         link
     }
 
     fn kept(&self) -> anyhow::Result<(SessionInfo, OwnedFd)> {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         let (info, arena) = kept.as_ref().context("the mount has had no session")?;
         Ok((*info, arena.try_clone()?))
     }
@@ -219,10 +220,10 @@ impl Mount {
                     break error.context(format!("{mount} cannot resume"));
                 }
             };
-            lock(&mount.world.failure).get_or_insert(error);
+            mount.world.failure.lock().get_or_insert(error);
             filesystem.stop_resuming();
         };
-        if let Some(engine) = lock(&self.engine).as_mut() {
+        if let Some(engine) = self.engine.lock().as_mut() {
             engine.recovery.spawn(recover);
         }
     }
@@ -232,7 +233,9 @@ impl Mount {
         let record =
             find_fence_record(link, self.kept()?.0).await.context("its session ended without a fence")?;
         filesystem.drain().await;
-        let old = lock(&self.engine)
+        let old = self
+            .engine
+            .lock()
             .as_mut()
             .and_then(|engine| Some((engine.vfs.take()?, std::mem::take(&mut engine.tasks))));
         let (vfs, mut tasks) = old.context("it has no session")?;
@@ -244,7 +247,7 @@ impl Mount {
     }
 
     async fn resume(&self, filesystem: &Resumable, link: &Link, loss: Loss) -> anyhow::Result<()> {
-        *lock(&self.node.stopped_until) = Some(Instant::now());
+        *self.node.stopped_until.lock() = Some(Instant::now());
         if let Some(mut table) = self.open_files()? {
             filesystem.drop_pages(&mut table, &self.notify(link)).await;
         }
@@ -258,7 +261,7 @@ impl Mount {
     /// Makes everything durable. The mount must not have diverged from the service.
     pub(super) async fn finish(&self) -> anyhow::Result<()> {
         let vfs = {
-            let mut engine = lock(&self.engine);
+            let mut engine = self.engine.lock();
             let engine = engine.as_mut().context("it has no engine")?;
             while let Some(ended) = engine.tasks.try_join_next() {
                 ended?;
@@ -316,8 +319,8 @@ impl Mount {
         is_resumed: bool,
     ) -> anyhow::Result<Arc<SharedMount>> {
         let vfs = Arc::new(vfs);
-        *lock(&self.kept) = Some((info, arena));
-        lock(&self.world.sessions).push((info.session, self.number, Instant::now()));
+        *self.kept.lock() = Some((info, arena));
+        self.world.sessions.lock().push((info.session, self.number, Instant::now()));
         let kernel = Arc::clone(&self.kernel);
         let prune_kernel: PruneKernel = Arc::new(move |orphans| {
             orphans.into_iter().for_each(|(id, _)| kernel.prune(id));
@@ -354,7 +357,7 @@ impl Mount {
                 tidied.tidy().await;
             }
         }));
-        if let Some(engine) = lock(&self.engine).as_mut() {
+        if let Some(engine) = self.engine.lock().as_mut() {
             (engine.vfs, engine.tasks) = (Some(vfs), tasks);
         }
         Ok(shared)

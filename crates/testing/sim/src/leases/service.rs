@@ -1,7 +1,7 @@
 //! The metadata service: the real state machine over rows in memory, behind a new lease server for each leadership.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -10,11 +10,12 @@ use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{
     Answer, Command, Cred, Entry, Envelope, Journaled, MemoryRows, PlacementChange, Query, Reply,
 };
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use types::{Nanos, SessionId, VolumeId};
 
-use super::{Dice, lock};
+use super::Dice;
 
 pub(super) const VOLUME: VolumeId = VolumeId(1);
 
@@ -37,7 +38,7 @@ struct State {
     /// When each fenced session was closed.
     closed: BTreeMap<SessionId, Instant>,
     /// The counters of earlier leaders.
-    figures: BTreeMap<&'static str, u64>,
+    stats: BTreeMap<&'static str, u64>,
 }
 
 /// The service as the lease server of one term sees it.
@@ -69,15 +70,15 @@ impl Service {
     }
 
     pub(super) fn leader(&self) -> Option<Arc<LeaseServer>> {
-        lock(&self.state).leader.clone()
+        self.state.lock().leader.clone()
     }
 
     /// Deposes the leader, and elects another after `gap`. A prefix of the commands that it has logged is applied without a reply.
     pub(super) async fn change_leader(self: &Arc<Self>, gap: Duration) {
-        let figures = self.figures();
+        let stats = self.stats();
         let (log, _leader) = {
-            let mut state = lock(&self.state);
-            (state.term, state.figures) = (state.term + 1, figures);
+            let mut state = self.state.lock();
+            (state.term, state.stats) = (state.term + 1, stats);
             (std::mem::take(&mut state.log), state.leader.take())
         };
         let kept = self.dice.below(log.len() as u64 + 1) as usize;
@@ -87,26 +88,26 @@ impl Service {
     }
 
     fn elect(self: &Arc<Self>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.leader =
             Some(LeaseServer::start(Arc::new(Leadership { service: Arc::clone(self), term: state.term })));
     }
 
     /// When each fenced session was closed.
     pub(super) fn closed(&self) -> BTreeMap<SessionId, Instant> {
-        lock(&self.state).closed.clone()
+        self.state.lock().closed.clone()
     }
 
     /// The counters of all leaders so far.
-    pub(super) fn figures(&self) -> BTreeMap<&'static str, u64> {
-        let mut all = lock(&self.state).figures.clone();
-        if let Some(figures) = self.leader().map(|leader| leader.figures()) {
+    pub(super) fn stats(&self) -> BTreeMap<&'static str, u64> {
+        let mut all = self.state.lock().stats.clone();
+        if let Some(stats) = self.leader().map(|leader| leader.stats()) {
             for (name, count) in [
-                ("read leases", figures.read_grants),
-                ("write leases", figures.write_grants),
-                ("recalls", figures.recalls),
-                ("expired readers", figures.expired),
-                ("fenced writers", figures.fenced),
+                ("read leases", stats.read_grants),
+                ("write leases", stats.write_grants),
+                ("recalls", stats.recalls),
+                ("expired readers", stats.expired),
+                ("fenced writers", stats.fenced),
             ] {
                 *all.entry(name).or_default() += count;
             }
@@ -124,7 +125,7 @@ impl Service {
 
     /// Runs fsck on the volume.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        match namespace::check(&lock(&self.state).rows, VOLUME, &mut |_| {})?.first() {
+        match namespace::check(&self.state.lock().rows, VOLUME, &mut |_| {})?.first() {
             Some(problem) => bail!("fsck: {problem}"),
             None => Ok(()),
         }
@@ -132,11 +133,11 @@ impl Service {
 
     /// Ends the last leadership, whose lease server refers to this.
     pub(super) fn stop(&self) {
-        let _leader = lock(&self.state).leader.take();
+        let _leader = self.state.lock().leader.take();
     }
 
     fn apply(&self, envelope: Envelope) -> Reply {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         if let Command::CloseSession { session, .. } | Command::FenceSession { session, .. } =
             envelope.command
         {
@@ -144,7 +145,7 @@ impl Service {
         }
         let is_replay = |item: &Journaled| matches!(item.command, Command::Replay(_));
         if matches!(&envelope.command, Command::Journal { commands } if commands.iter().any(is_replay)) {
-            *state.figures.entry("replays").or_default() += 1;
+            *state.stats.entry("replays").or_default() += 1;
         }
         let time = Nanos(START.0 + self.began.elapsed().as_nanos() as i64);
         let entry = Entry { time, commands: vec![envelope] };
@@ -157,12 +158,12 @@ impl Service {
 impl MetaService for Leadership {
     fn call(&self, envelope: Envelope) -> MetaFuture<Reply> {
         let (service, term, (tell, reply)) = (Arc::clone(&self.service), self.term, oneshot::channel());
-        let mut state = lock(&self.service.state);
+        let mut state = self.service.state.lock();
         if state.term == term {
             state.log.push_back((envelope, tell));
             tokio::spawn(async move {
                 service.dice.delay(3, 60).await;
-                let next = Some(lock(&service.state))
+                let next = Some(service.state.lock())
                     .filter(|state| state.term == term)
                     .and_then(|mut state| state.log.pop_front());
                 if let Some((envelope, tell)) = next {
@@ -177,7 +178,7 @@ impl MetaService for Leadership {
         let (service, term) = (Arc::clone(&self.service), self.term);
         Box::pin(async move {
             service.dice.delay(0, 10).await;
-            let answer = Some(lock(&service.state))
+            let answer = Some(service.state.lock())
                 .filter(|state| state.term == term)
                 .map(|state| namespace::query(&state.rows, &query).expect("rows in memory can be read"));
             service.dice.delay(0, 10).await;

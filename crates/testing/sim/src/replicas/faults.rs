@@ -185,7 +185,7 @@ impl World {
         self.addresses.iter().filter_map(|address| self.net.at(address)).find_map(|partition| {
             let leads = partition.standing().borrow().leads;
             let (members, _) = partition.replicas();
-            let is_agreed = members.set_at.is_some() && members.set_at <= partition.figures().applied;
+            let is_agreed = members.set_at.is_some() && members.set_at <= partition.stats().applied;
             (is_agreed && leads.is_some_and(|term| partition.is_certain(term))).then_some(members)
         })
     }

@@ -110,7 +110,7 @@ impl Shared {
         let oldest = sweep.roots.as_ref().map(|(oldest, _)| *oldest);
         let is_stuck = std::mem::replace(&mut state.blocked_by, oldest) == oldest;
         let tried = std::mem::take(&mut state.needed);
-        if is_stuck && !sweep.expendable.is_empty() && self.figures().lacks_room() {
+        if is_stuck && !sweep.expendable.is_empty() && self.stats().lacks_room() {
             // Nothing says how far the bucket is above its quota, so each further attempt frees twice as much.
             state.needed =
                 self.feed().backlog().0.max(self.parts.settings.blob_bytes).max(tried.saturating_mul(2));
@@ -121,7 +121,7 @@ impl Shared {
             );
             self.delete(&objects, state, &mut sweep).await?;
         }
-        self.figures().undeletable = sweep.denied;
+        self.stats().undeletable = sweep.denied;
         sweep.failure.map_or(Ok(()), |error| Err(error.into()))
     }
 

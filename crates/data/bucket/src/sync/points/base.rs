@@ -109,9 +109,9 @@ impl Shared {
         }
         let backup_bytes = backup.iter().map(|piece| piece.bytes).sum();
         let base = Base { pieces: Pieces { backup, backup_bytes, ..Pieces::default() }, from };
-        let (mut chain, mut figures) = (self.chain(), self.figures());
+        let (mut chain, mut stats) = (self.chain(), self.stats());
         (chain.base, chain.wants_backup) = (Some(Arc::new(base)), false);
-        figures.roots_wanted = figures.roots_wanted.max(1);
+        stats.roots_wanted = stats.roots_wanted.max(1);
         Ok(true)
     }
 }

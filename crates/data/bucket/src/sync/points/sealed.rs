@@ -125,12 +125,12 @@ impl Shared {
     }
 
     fn replace_roots_naming(&self, id: ObjectId) {
-        let (mut chain, mut figures) = (self.chain(), self.figures());
-        figures.roots_wanted = ROOTS;
+        let (mut chain, mut stats) = (self.chain(), self.stats());
+        stats.roots_wanted = ROOTS;
         if chain.needs(id.0) {
             tracing::error!(object = %id, "metadata in the bucket is lost; uploading a new backup");
             chain.restart();
-            (figures.has_last_cut, figures.current_at) = (false, None);
+            (stats.has_last_cut, stats.current_at) = (false, None);
             self.points.wants_backup.notify_one();
         }
     }

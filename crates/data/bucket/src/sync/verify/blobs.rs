@@ -27,7 +27,7 @@ impl Shared {
             Some(walk) => walk,
             None => walk.insert(Walk { next: self.first_blob().await?, ..Walk::default() }),
         };
-        let (began, share) = (self.elapsed(), share(self.figures().blobs, self.parts.settings.rpo));
+        let (began, share) = (self.elapsed(), share(self.stats().blobs, self.parts.settings.rpo));
         let counters = self.look_up(namespace::bucket_counters()).await?;
         let (mut blobs, next) = self.next_blobs(ObjectId(walk.next), share as usize).await?;
         for id in Vec::from_iter(walk.unanswered.keys().copied()) {

@@ -170,6 +170,6 @@ impl Shared {
     }
 
     fn publish(&self, state: &State) {
-        self.figures().findings.damaged_metadata = (state.lost.len() + state.lost_slots.len()) as u64;
+        self.stats().findings.damaged_metadata = (state.lost.len() + state.lost_slots.len()) as u64;
     }
 }

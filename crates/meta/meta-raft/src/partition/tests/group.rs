@@ -306,7 +306,7 @@ fn a_replica_that_was_let_in_by_a_lost_entry_joins_again() {
         wire.0.lock().extend(there);
         until("let in", || all.iter().all(|one| one.replicas().0.nodes.contains_key(&14))).await;
         assert_eq!(write(&all, 7, 2).await, Reply::Left(2));
-        until("the same", || late.figures().applied == all[0].figures().applied).await;
+        until("the same", || late.stats().applied == all[0].stats().applied).await;
     });
 }
 

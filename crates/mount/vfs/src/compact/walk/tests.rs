@@ -57,8 +57,8 @@ async fn what_was_written_in_pieces_does_not_wait_for_the_next_walk_over_everyth
     pages(&bench, ino, handle, 3, 100).await;
     assert_eq!(bench.vfs.compaction.written().len(), 2);
     one_walk(&bench, &mut compactor, || ()).await;
-    let figures = bench.vfs.figures().compaction;
-    assert_eq!((figures.walks, figures.windows, figures.lost), (0, 2, 0));
+    let stats = bench.vfs.stats().compaction;
+    assert_eq!((stats.walks, stats.windows, stats.lost), (0, 2, 0));
     assert!(bench.vfs.compaction.written().is_empty());
 
     // Then there is a rest before the next one.
@@ -107,7 +107,7 @@ async fn windows_that_begin_with_a_hole_are_not_passed_over() {
     }
     let mut compactor = rested(&bench);
     one_walk(&bench, &mut compactor, || ()).await;
-    assert_eq!(bench.vfs.figures().compaction.windows, 8);
+    assert_eq!(bench.vfs.stats().compaction.windows, 8);
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn waiting_for_a_quiet_moment_makes_no_rest_longer() {
     let began = bench.clock.elapsed();
     let pauses = one_walk(&bench, &mut compactor, busy).await;
     assert!(pauses > 4 * BUSY_WAITS, "it went first at once");
-    assert_eq!(bench.vfs.figures().compaction.windows, 4, "it never came to its turn");
+    assert_eq!(bench.vfs.stats().compaction.windows, 4, "it never came to its turn");
     let now = bench.clock.elapsed();
     assert!(now - began > Duration::from_secs(4), "there was nothing to wait for");
     let last = compactor.last.as_ref().expect("it was over everything");

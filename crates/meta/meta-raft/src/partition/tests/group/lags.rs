@@ -34,7 +34,7 @@ fn a_snapshot_that_is_not_needed_confirms_no_deposed_leader() {
         let (second, new) = leader(&all).await;
         assert!(new > old && second != first);
         let third = all[3 - first - second];
-        let position = third.figures().applied.unwrap();
+        let position = third.stats().applied.unwrap();
         let part = |term, node| {
             let ballot = Ballot { term, node, committed: true };
             Request::Rows(Part {
@@ -80,7 +80,7 @@ impl LoneFollower {
         Rt::sleep(Duration::from_secs(1)).await;
         [first, (first + 2) % 3].into_iter().for_each(|other| machines[other].crash(&wire));
         let ballot = Ballot { term, node: all[first].id(), committed: true };
-        LoneFollower { applied: follower.figures().applied.unwrap(), follower, ballot, _machines: machines }
+        LoneFollower { applied: follower.stats().applied.unwrap(), follower, ballot, _machines: machines }
     }
 
     fn after(&self, more: u64) -> Position {
@@ -107,7 +107,7 @@ impl LoneFollower {
     }
 
     async fn applies(&self, position: Position) {
-        until("applied", || self.follower.figures().applied == Some(position)).await;
+        until("applied", || self.follower.stats().applied == Some(position)).await;
     }
 }
 
@@ -172,7 +172,7 @@ fn a_slow_replica_does_not_fill_the_log_of_the_leader() {
         let began = now();
         for limit in 2..=2_000 {
             write(&all, 7, limit).await;
-            assert!(all[first].figures().log_used < LOG / 8 * 7);
+            assert!(all[first].stats().log_used < LOG / 8 * 7);
         }
         let took = now() - began;
         assert!(took < Duration::from_secs(10), "writers wait for the slow one: {took:?}");

@@ -8,7 +8,7 @@ use types::SessionId;
 
 /// Counters since this replica became the leader, and the leases that are held now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LeaseFigures {
+pub struct LeaseStats {
     /// Read leases that were granted.
     pub read_grants: u64,
     /// Write leases that were granted on request.
@@ -87,9 +87,9 @@ impl Counter {
 }
 
 impl Counters {
-    pub(crate) fn with_held(&self, volumes: &[VolumeLeases]) -> LeaseFigures {
+    pub(crate) fn with_held(&self, volumes: &[VolumeLeases]) -> LeaseStats {
         let sessions = || volumes.iter().flat_map(|volume| &volume.sessions);
-        LeaseFigures {
+        LeaseStats {
             read_grants: self.read_grants.get(),
             write_grants: self.write_grants.get(),
             recalls: self.recalls.get(),

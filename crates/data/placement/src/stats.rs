@@ -11,7 +11,7 @@ const RECENT_MAX: usize = 32;
 
 /// Counters since the start, shared by all tasks.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct PlacementStats {
     pub(crate) sweeps: AtomicU64,
     pub(crate) listed: AtomicU64,
     pub(crate) orphans: AtomicU64,
@@ -71,7 +71,7 @@ pub struct Counts {
     pub recovered_bytes: u64,
 }
 
-impl Figures {
+impl PlacementStats {
     /// Counts and remembers a bad copy. Repaired copies are forgotten first.
     pub(crate) fn note_bad_copy(&self, copy: BadCopyReport) {
         let mut recent = self.recent_bad_copies.lock();

@@ -64,7 +64,7 @@ pub type Failures = BTreeMap<i32, u64>;
 
 /// What is known of one kind of operation since the mount.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OpFigures {
+pub struct OpStats {
     /// Which kind.
     pub kind: OpKind,
     /// How many succeeded.
@@ -80,9 +80,9 @@ pub struct OpFigures {
     pub bytes: u64,
 }
 
-impl OpFigures {
+impl OpStats {
     /// Adds what another mount has counted of the same kind.
-    pub fn add(&mut self, other: &OpFigures) {
+    pub fn add(&mut self, other: &OpStats) {
         self.succeeded += other.succeeded;
         self.total_us += other.total_us;
         self.bytes += other.bytes;
@@ -112,16 +112,16 @@ impl Counters {
 }
 
 /// The figures of one mount. Only operations that have to wait take a lock.
-pub struct Figures {
+pub struct FuseStats {
     by_kind: Vec<Counters>,
     running: AtomicU64,
     /// The number of waiting operations, by their time of arrival.
     waiting: Shards<BTreeMap<Instant, u32>>,
 }
 
-impl Figures {
-    pub(crate) fn new() -> Figures {
-        Figures {
+impl FuseStats {
+    pub(crate) fn new() -> FuseStats {
+        FuseStats {
             by_kind: OpKind::ALL.iter().map(|_| Counters::new()).collect(),
             running: AtomicU64::new(0),
             waiting: Shards::default(),
@@ -157,7 +157,7 @@ impl Figures {
         *self.waiting.of(unique).entry(start).or_default() += 1;
     }
 
-    /// Undoes [`Figures::begin_wait`].
+    /// Undoes [`FuseStats::begin_wait`].
     pub(crate) fn end_wait(&self, unique: u64, start: Instant) {
         let mut waiting = self.waiting.of(unique);
         if let Some(count @ 2..) = waiting.remove(&start) {
@@ -176,12 +176,12 @@ impl Figures {
     }
 
     /// What was counted so far, for each kind; the numbers of operations that end meanwhile may be in part.
-    pub fn snapshot(&self) -> Vec<OpFigures> {
+    pub fn snapshot(&self) -> Vec<OpStats> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         OpKind::ALL
             .iter()
             .zip(&self.by_kind)
-            .map(|(kind, counters)| OpFigures {
+            .map(|(kind, counters)| OpStats {
                 kind: *kind,
                 succeeded: load(&counters.succeeded),
                 failed: (0..)
@@ -199,34 +199,34 @@ impl Figures {
 
 #[cfg(test)]
 mod tests {
-    use super::{BUCKETS, Figures, OpKind};
+    use super::{BUCKETS, FuseStats, OpKind};
     use std::time::{Duration, Instant};
     use types::Errno;
 
     #[test]
     fn the_oldest_wait_lasts_until_all_operations_of_that_instant_have_ended() {
-        let (figures, first) = (Figures::new(), Instant::now());
+        let (stats, first) = (FuseStats::new(), Instant::now());
         let second = first + Duration::from_secs(1);
-        figures.begin_wait(0, second);
-        (0..2).for_each(|_| figures.begin_wait(2, first));
+        stats.begin_wait(0, second);
+        (0..2).for_each(|_| stats.begin_wait(2, first));
         for (unique, ended, oldest) in [(2, first, Some(first)), (2, first, Some(second)), (0, second, None)]
         {
-            figures.end_wait(unique, ended);
-            assert_eq!(figures.waiting_since(), oldest);
+            stats.end_wait(unique, ended);
+            assert_eq!(stats.waiting_since(), oldest);
         }
     }
 
     #[test]
     fn an_operation_counts_in_its_kind_its_result_and_its_bucket() {
-        let figures = Figures::new();
-        figures.begin();
-        figures.begin();
-        figures.begin();
-        figures.end(OpKind::Read, Ok(4096), Duration::from_micros(10));
-        figures.end(OpKind::Read, Ok(1), Duration::from_secs(60));
-        assert_eq!(figures.running(), 1);
-        figures.end(OpKind::Lookup, Err(Errno::ENOENT), Duration::from_micros(11));
-        let all = figures.snapshot();
+        let stats = FuseStats::new();
+        stats.begin();
+        stats.begin();
+        stats.begin();
+        stats.end(OpKind::Read, Ok(4096), Duration::from_micros(10));
+        stats.end(OpKind::Read, Ok(1), Duration::from_secs(60));
+        assert_eq!(stats.running(), 1);
+        stats.end(OpKind::Lookup, Err(Errno::ENOENT), Duration::from_micros(11));
+        let all = stats.snapshot();
         let read = &all[OpKind::Read as usize];
         assert_eq!(
             (read.kind, read.succeeded, read.bytes, read.total_us),
@@ -243,9 +243,9 @@ mod tests {
 
     #[test]
     fn an_errno_out_of_range_counts_as_eio() {
-        let figures = Figures::new();
-        figures.begin();
-        figures.end(OpKind::Write, Err(Errno(100_000)), Duration::ZERO);
-        assert_eq!(figures.snapshot()[OpKind::Write as usize].failed.get(&Errno::EIO.0), Some(&1));
+        let stats = FuseStats::new();
+        stats.begin();
+        stats.end(OpKind::Write, Err(Errno(100_000)), Duration::ZERO);
+        assert_eq!(stats.snapshot()[OpKind::Write as usize].failed.get(&Errno::EIO.0), Some(&1));
     }
 }

@@ -43,9 +43,9 @@ impl LatencyCounts {
 
 /// Figures of a service at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct ServiceStats {
     /// Of its partition.
-    pub partition: meta_raft::Figures,
+    pub partition: meta_raft::PartitionStats,
     /// Of its commands.
     pub latency: Latency,
     /// Why it refuses changes, if it does.

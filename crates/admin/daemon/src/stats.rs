@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use identity::Credentials;
 use remote::Uplink;
-use status::members::MemberFigures;
+use status::members::MemberStats;
 
 /// The time between two reports.
 pub const INTERVAL: Duration = Duration::from_secs(2);
@@ -15,14 +15,14 @@ static KERNEL: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// The figures of this process, without mounts.
-pub fn of_process(credentials: Option<&Credentials>) -> MemberFigures {
-    MemberFigures {
+pub fn of_process(credentials: Option<&Credentials>) -> MemberStats {
+    MemberStats {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         kernel: KERNEL.clone(),
         time_ms: admin_api::now() * 1_000,
         certificate: credentials.map(crate::certificate::describe),
         sizing: Some(crate::sizing::describe()),
-        ..MemberFigures::default()
+        ..MemberStats::default()
     }
 }
 

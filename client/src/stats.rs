@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use fuse::{OpFigures, OpKind};
+use fuse::{OpKind, OpStats};
 
 /// Figures of one mount, for status and metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Figures {
+pub struct ClientStats {
     /// FUSE operations since the mount, by kind.
-    pub operations: Vec<OpFigures>,
+    pub operations: Vec<OpStats>,
     /// FUSE operations in flight.
     pub running: u64,
     /// How long the oldest of them has been waiting. Waits for file locks are not counted.
     pub oldest_request: Duration,
     /// Nodes, open handles, dirty bytes, flushes.
-    pub files: vfs::Figures,
+    pub files: vfs::VfsStats,
     /// Write-back: commands that were answered, and that the metadata service does not have yet.
     pub pending: u64,
     /// Owners of locks, counted once for each file. On an exclusive mount the kernel has the locks, and this is 0.
@@ -24,14 +24,14 @@ pub struct Figures {
     /// How often it has resumed in a new session.
     pub resumes: u64,
     /// Its files in the file cache.
-    pub file_cache: file_cache::Figures,
+    pub file_cache: file_cache::FileCacheStats,
     /// Bytes of accepted writes in the arena.
     pub arena_used: u64,
     /// The capacity of the arena.
     pub arena_capacity: u64,
 }
 
-impl Figures {
+impl ClientStats {
     /// The bytes that reads have returned.
     pub fn read_bytes(&self) -> u64 {
         self.bytes(OpKind::Read)
@@ -44,10 +44,10 @@ impl Figures {
 
     /// The operations that have ended, including failed ones.
     pub fn answered(&self) -> u64 {
-        self.operations.iter().flat_map(|figures| figures.latency).sum()
+        self.operations.iter().flat_map(|stats| stats.latency).sum()
     }
 
     fn bytes(&self, kind: OpKind) -> u64 {
-        self.operations.iter().find(|figures| figures.kind == kind).map_or(0, |figures| figures.bytes)
+        self.operations.iter().find(|stats| stats.kind == kind).map_or(0, |stats| stats.bytes)
     }
 }
