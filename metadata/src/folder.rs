@@ -15,7 +15,8 @@ use device::{
 };
 use journal::{Log, Shape};
 use meta_raft::{
-    Beat, Executor, JournalLog, LogError, LsmRows, ONLY, OnFailure, RowsOpenError, Stopped, rows_folder,
+    CheckpointPolicy, Executor, JournalLog, LogError, LsmRows, ONLY, OnFailure, RowsOpenError, Stopped,
+    rows_folder,
 };
 use namespace::FEATURE_LEVEL;
 use types::{BLOCK, ByteOffset, ByteSize};
@@ -49,7 +50,7 @@ pub struct Options {
     /// Where the time of commands comes from.
     pub clock: Arc<dyn Clock>,
     /// When rows become durable.
-    pub beat: Beat,
+    pub checkpoint_policy: CheckpointPolicy,
     /// Bytes of the log.
     pub log_bytes: u64,
     /// Bytes of a segment of the log: a power of two.
@@ -74,7 +75,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             clock: Arc::new(SystemClock::new()),
-            beat: Beat::default(),
+            checkpoint_policy: CheckpointPolicy::default(),
             log_bytes: 128 << 20,
             segment_bytes: 4 << 20,
             backend: Backend::Auto,
@@ -91,7 +92,7 @@ impl Default for Options {
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Options")
-            .field("beat", &self.beat)
+            .field("beat", &self.checkpoint_policy)
             .field("log_bytes", &self.log_bytes)
             .finish_non_exhaustive()
     }

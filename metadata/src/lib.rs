@@ -60,8 +60,8 @@ pub use fencing::{FenceError, Fencing, SILENT};
 pub use folder::{CreateError, OpenError, Options};
 pub use map::{Used, UsedKind};
 pub use meta_raft::{
-    Beat, Deposed, Group, Member, Members, OnFailure, Payload, PeerFuture, Peers, Position, Record, Standing,
-    Unreachable,
+    CheckpointPolicy, Deposed, Group, LeaderInfo, Member, Members, OnFailure, Payload, PeerFuture, Peers,
+    Position, Record, Unreachable,
 };
 pub use offline::{LogRecord, LogReport, Offline, OfflineError};
 pub use protection::deferred;

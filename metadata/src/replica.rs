@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meta_client::CallError;
-use meta_raft::{Group, LeaveError, LsmView, Member, Members, Position, RowStore, Space, Standing, Stopped};
+use meta_raft::{
+    Group, LeaderInfo, LeaveError, LsmView, Member, Members, Position, RowStore, Space, Stopped,
+};
 use namespace::RowsError;
 use tokio::sync::watch;
 use types::{Epoch, Nanos};
@@ -52,7 +54,7 @@ impl Replica {
     }
 
     /// The leader, now and whenever that changes.
-    pub fn standing(&self) -> watch::Receiver<Standing> {
+    pub fn standing(&self) -> watch::Receiver<LeaderInfo> {
         self.0.partition.standing()
     }
 

@@ -127,7 +127,8 @@ impl Running {
                             Err(OpenError::Empty { path: folder.path.clone() })
                         }
                         Ok((log, records)) => {
-                            let (clock, beat) = (options.clock.clone(), options.beat);
+                            let (clock, checkpoint_policy) =
+                                (options.clock.clone(), options.checkpoint_policy);
                             let machine = Arc::new(Namespace);
                             let on_failure = options.on_failure.clone();
                             let group = GROUP;
@@ -140,7 +141,7 @@ impl Running {
                                 log,
                                 records,
                                 clock,
-                                beat,
+                                checkpoint_policy,
                                 on_failure,
                             };
                             let path = folder.path.clone();

@@ -14,8 +14,10 @@ impl Options {
     pub fn tuned(tuning: &Tuning, clock: Arc<dyn Clock>) -> anyhow::Result<Options> {
         let mut options = Options { clock, backend: tuning.device().backend, ..Options::default() };
         options.log_bytes = tuning.raft_log_bytes.unwrap_or(options.log_bytes);
-        options.beat.commands = tuning.beat_commands.unwrap_or(options.beat.commands);
-        options.beat.span = tuning.beat_ms.map_or(options.beat.span, Duration::from_millis);
+        options.checkpoint_policy.commands =
+            tuning.beat_commands.unwrap_or(options.checkpoint_policy.commands);
+        options.checkpoint_policy.span =
+            tuning.beat_ms.map_or(options.checkpoint_policy.span, Duration::from_millis);
         if let Some(bytes) = tuning.segment_bytes {
             options.segment_bytes = u32::try_from(bytes).context("segment_bytes is too large")?;
         }

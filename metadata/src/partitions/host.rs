@@ -94,7 +94,7 @@ impl Host {
         if let Some(leader) = leader.filter(|leader| leader.began() <= connected) {
             return leader.answer(peer, call);
         }
-        let elsewhere = |standing: crate::Standing| Refused {
+        let elsewhere = |standing: crate::LeaderInfo| Refused {
             code: RefusedCode::Elsewhere,
             why: standing.leader.unwrap_or_default(),
         };
@@ -109,7 +109,7 @@ impl Host {
                     Err(elsewhere(main))
                 }
             }
-            (None, _) => Err(elsewhere(crate::Standing::default())),
+            (None, _) => Err(elsewhere(crate::LeaderInfo::default())),
         };
         Box::pin(std::future::ready(answer))
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use meta_client::MetaService;
-use meta_raft::{Beat, Group, PeerFuture, Peers, Unreachable};
+use meta_raft::{CheckpointPolicy, Group, PeerFuture, Peers, Unreachable};
 use namespace::{Answer, Command, Cred, Envelope, Query, Reply};
 use types::{Epoch, SessionId, VolumeId};
 
@@ -64,7 +64,11 @@ fn small() -> Options {
         segment_bytes: 256 << 10,
         reserve_bytes: 1 << 20,
         read_only_below: 1 << 20,
-        beat: Beat { bytes: 1 << 20, commands: 100, span: Duration::from_millis(200) },
+        checkpoint_policy: CheckpointPolicy {
+            bytes: 1 << 20,
+            commands: 100,
+            span: Duration::from_millis(200),
+        },
         ..Options::default()
     }
 }

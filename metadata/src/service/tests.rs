@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use meta_client::{CallError, MetaService};
-use meta_raft::Beat;
+use meta_raft::CheckpointPolicy;
 use namespace::{Answer, Command, Cred, Envelope, NewKind, Query, Reply, Rows, SessionInfo, SlotRef};
 use types::{Ino, Nanos, VolumeId};
 
@@ -20,13 +20,24 @@ fn small() -> Options {
         segment_bytes: 256 << 10,
         reserve_bytes: 1 << 20,
         read_only_below: 1 << 20,
-        beat: Beat { bytes: 1 << 20, commands: 100, span: Duration::from_millis(200) },
+        checkpoint_policy: CheckpointPolicy {
+            bytes: 1 << 20,
+            commands: 100,
+            span: Duration::from_millis(200),
+        },
         ..Options::default()
     }
 }
 
 fn lazy() -> Options {
-    Options { beat: Beat { bytes: u64::MAX, commands: u64::MAX, span: Duration::from_secs(3600) }, ..small() }
+    Options {
+        checkpoint_policy: CheckpointPolicy {
+            bytes: u64::MAX,
+            commands: u64::MAX,
+            span: Duration::from_secs(3600),
+        },
+        ..small()
+    }
 }
 
 const CRED: Cred = Cred { uid: 0, gid: 0 };

@@ -44,8 +44,8 @@ pub use machine::{Namespace, StateMachine};
 pub use members::Members;
 pub use network::{PeerFuture, Peers, Unreachable};
 pub use partition::{
-    Beat, Deposed, Group, LeaveError, Member, ONLY, OpenError, Partition, PartitionStats, Setup, Space,
-    Standing, Unanswered, entries, open,
+    CheckpointPolicy, Deposed, Group, LeaderInfo, LeaveError, Member, ONLY, OpenError, Partition,
+    PartitionStats, Setup, Space, Unanswered, entries, open,
 };
 pub use record::{Ballot, Payload, Position, Record};
 pub use rows::{Applied, FormatError, Row, RowStore, RowView, Stage, SyncError};

@@ -6,7 +6,7 @@
 //! | `lead` | leadership: the lease within which reads need no quorum, and when a leader without a quorum steps down |
 //! | `open` | election timeout and heartbeat interval, log retention; recovery |
 //! | `batcher` | group commit of commands; backpressure while the log is nearly full |
-//! | `beat` | checkpoints of the rows, and the log purge that follows |
+//! | `checkpointer` | checkpoints of the rows, and the log purge that follows |
 //! | `membership`, `bootstrap` | membership changes: learners, voters, removal; how a group begins, and how a replica joins it |
 //! | `level` | the feature levels that other replicas support, and the check of a replica that joins |
 //! | `space` | the free space of replicas; when a full follower refuses entries |
@@ -14,8 +14,8 @@
 
 mod answers;
 mod batcher;
-mod beat;
 mod bootstrap;
+mod checkpointer;
 mod lead;
 mod level;
 mod membership;
@@ -23,8 +23,8 @@ mod open;
 mod space;
 
 pub use answers::LeaveError;
-pub use beat::Beat;
-pub use lead::Standing;
+pub use checkpointer::CheckpointPolicy;
+pub use lead::LeaderInfo;
 pub use open::{Group, ONLY, OpenError, Setup, entries, open};
 pub use space::Space;
 
@@ -243,7 +243,7 @@ impl<R: RowStore> Partition<R> {
 
     /// Subscribes to changes of the leader. A standalone replica always reports itself as the leader, whatever the
     /// term.
-    pub fn standing(&self) -> watch::Receiver<Standing> {
+    pub fn standing(&self) -> watch::Receiver<LeaderInfo> {
         self.leads.standing()
     }
 

@@ -15,7 +15,9 @@ use std::time::Duration;
 use clock::SimClock;
 use device::{Fault, Keep, OpKind, SimDisk};
 use journal::{Log, Shape};
-use meta_raft::{Beat, Executor, JournalLog, Namespace, ONLY, Partition, Setup, SimRows, SimView};
+use meta_raft::{
+    CheckpointPolicy, Executor, JournalLog, Namespace, ONLY, Partition, Setup, SimRows, SimView,
+};
 use namespace::{Command, Cred, Envelope, NewKind, RenameMode, Reply, Rows, SlotRef};
 use types::{BLOCK, ByteOffset, Ino, Nanos};
 
@@ -137,7 +139,11 @@ async fn open(disk: &SimDisk, rows: &SimRows) -> Result<Partition<SimRows>, Stri
         log,
         records,
         clock: Arc::new(SimClock::new(Nanos(2_000_000))),
-        beat: Beat { bytes: u64::MAX, commands: 12, span: Duration::from_millis(700) },
+        checkpoint_policy: CheckpointPolicy {
+            bytes: u64::MAX,
+            commands: 12,
+            span: Duration::from_millis(700),
+        },
         on_failure: Arc::new(|_| ()),
     };
     meta_raft::open(setup).await.map_err(|error| error.to_string())

@@ -9,7 +9,7 @@ use types::{Nanos, VolumeId};
 use super::{Row, read};
 use crate::backup::{Backup, END, FIRST};
 use crate::offline::Offline;
-use crate::{Beat, Options, Service};
+use crate::{CheckpointPolicy, Options, Service};
 
 pub(super) fn options() -> Options {
     Options {
@@ -17,7 +17,11 @@ pub(super) fn options() -> Options {
         segment_bytes: 256 << 10,
         reserve_bytes: 1 << 20,
         read_only_below: 1 << 20,
-        beat: Beat { bytes: 1 << 20, commands: 50, span: Duration::from_millis(200) },
+        checkpoint_policy: CheckpointPolicy {
+            bytes: 1 << 20,
+            commands: 50,
+            span: Duration::from_millis(200),
+        },
         ..Options::default()
     }
 }

@@ -52,7 +52,7 @@ pub(crate) type MetricsReceiver = openraft::alias::WatchReceiverOf<Types, RaftMe
 
 /// What one replica knows about the leader of its group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Standing {
+pub struct LeaderInfo {
     /// The current term, if this replica is the leader and its rows contain all previously acknowledged commands.
     pub leads: Option<u64>,
     /// The address of the leader, if another replica leads and was heard within the lease time. A silent leader is
@@ -76,7 +76,7 @@ struct Lease {
 pub(crate) struct Leadership {
     id: u64,
     lease: Mutex<Lease>,
-    standing: watch::Sender<Standing>,
+    standing: watch::Sender<LeaderInfo>,
 }
 
 impl Leadership {
@@ -88,7 +88,7 @@ impl Leadership {
     pub(crate) fn alone(id: u64) -> Arc<Leadership> {
         let leads = Leadership::new(id);
         leads.lock().until = Duration::MAX;
-        leads.standing.send_replace(Standing { leads: Some(0), leader: None });
+        leads.standing.send_replace(LeaderInfo { leads: Some(0), leader: None });
         leads
     }
 
@@ -96,7 +96,7 @@ impl Leadership {
         self.lease.lock()
     }
 
-    pub(crate) fn standing(&self) -> watch::Receiver<Standing> {
+    pub(crate) fn standing(&self) -> watch::Receiver<LeaderInfo> {
         self.standing.subscribe()
     }
 
@@ -158,7 +158,7 @@ impl Leadership {
         let is_leased = lease.heard.is_some_and(|heard| now() < heard + LEASE);
         drop(lease);
         let leader = told.current_leader.filter(|leader| *leader != self.id && is_leased);
-        let standing = Standing {
+        let standing = LeaderInfo {
             leads: leads.then_some(told.current_term),
             leader: leader.and_then(|leader| membership.get_node(&leader)).cloned(),
         };

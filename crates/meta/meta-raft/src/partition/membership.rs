@@ -27,7 +27,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Raft, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 
-use super::lead::{Leadership, Standing, members};
+use super::lead::{LeaderInfo, Leadership, members};
 use crate::machine::{Machine, StateMachine};
 use crate::members::Members;
 use crate::raft_types::Types;
@@ -139,7 +139,7 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
     let mut absent: BTreeMap<u64, u32> = BTreeMap::new();
     loop {
         // The wait fails only when the partition is dropped.
-        let leading = standing.wait_for(|standing: &Standing| standing.leads.is_some()).await;
+        let leading = standing.wait_for(|standing: &LeaderInfo| standing.leads.is_some()).await;
         if leading.map(drop).is_err() {
             return;
         }

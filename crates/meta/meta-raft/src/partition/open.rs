@@ -14,10 +14,10 @@ use tokio::sync::{Notify, RwLock, Semaphore, mpsc, watch};
 
 use super::answers::{ASKS, Answers, votes_from};
 use super::batcher::{Batcher, IN_FLIGHT};
-use super::beat::Beater;
+use super::checkpointer::Checkpointer;
 use super::lead::{LEASE, Leadership};
 use super::space::OwnSpace;
-use super::{Beat, CALLS, Counts, Partition, bootstrap, lead, membership};
+use super::{CALLS, CheckpointPolicy, Counts, Partition, bootstrap, lead, membership};
 use crate::log::{Contents, GroupLog, LogBackend, LogError, LogShared, QUEUE, Recovered, write_log};
 use crate::machine::{Machine, Progress, StateMachine};
 use crate::members::Members;
@@ -66,7 +66,7 @@ pub struct Setup<R, M, B> {
     /// The clock that timestamps new log entries.
     pub clock: Arc<dyn Clock>,
     /// The limits that trigger a checkpoint of the rows.
-    pub beat: Beat,
+    pub checkpoint_policy: CheckpointPolicy,
     /// Called if the log cannot be written, before any waiting caller gets an error.
     pub on_failure: OnFailure,
 }
@@ -174,7 +174,8 @@ fn config(has_others: bool) -> Config {
 pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
     setup: Setup<R, M, B>,
 ) -> Result<Partition<R>, OpenError> {
-    let Setup { group, id, others, rows, machine, mut log, records, clock, beat, on_failure } = setup;
+    let Setup { group, id, others, rows, machine, mut log, records, clock, checkpoint_policy, on_failure } =
+        setup;
     let end = records.last().map_or(0, |last| last.lsn);
     let contents = Contents::read(group, records)?;
     let applied = rows.applied();
@@ -239,7 +240,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         slots: slots.clone(),
         stop: stop.clone(),
     };
-    let beater = Beater {
+    let beater = Checkpointer {
         raft: raft.clone(),
         rows: rows.clone(),
         storage: storage.clone(),
@@ -248,8 +249,8 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         orders: order_queue,
         pressed,
         slots,
-        beat,
-        kept: if others.is_some() { beat.commands.saturating_mul(KEPT_BEATS) } else { 0 },
+        checkpoint_policy,
+        kept: if others.is_some() { checkpoint_policy.commands.saturating_mul(KEPT_BEATS) } else { 0 },
         stop: stop.clone(),
     };
     Rt::spawn(batcher.run());

@@ -7,7 +7,7 @@ use namespace::{Batch, Command, Entry, Envelope, Reply, Rows, RowsError, Write};
 use openraft_rt::AsyncRuntime;
 use types::{Nanos, VolumeId};
 
-use super::{Beat, ONLY, OpenError, Partition, Setup, Unanswered, open};
+use super::{CheckpointPolicy, ONLY, OpenError, Partition, Setup, Unanswered, open};
 use crate::log::MemoryLog;
 use crate::machine::StateMachine;
 use crate::runtime::{Executor, Rt};
@@ -62,11 +62,15 @@ fn put(volume: u32, limit: u64) -> Envelope {
     Envelope { slot: None, command: Command::SetLimit { volume: VolumeId(volume), limit } }
 }
 
-fn lazy() -> Beat {
-    Beat { bytes: u64::MAX, commands: u64::MAX, span: Duration::from_secs(1_000_000) }
+fn lazy() -> CheckpointPolicy {
+    CheckpointPolicy { bytes: u64::MAX, commands: u64::MAX, span: Duration::from_secs(1_000_000) }
 }
 
-async fn start(log: &MemoryLog, rows: &SimRows, beat: Beat) -> Result<Partition<SimRows>, OpenError> {
+async fn start(
+    log: &MemoryLog,
+    rows: &SimRows,
+    checkpoint_policy: CheckpointPolicy,
+) -> Result<Partition<SimRows>, OpenError> {
     open(Setup {
         group: 0,
         id: ONLY,
@@ -76,7 +80,7 @@ async fn start(log: &MemoryLog, rows: &SimRows, beat: Beat) -> Result<Partition<
         log: log.clone(),
         records: log.records(),
         clock: Arc::new(SimClock::new(Nanos(1))),
-        beat,
+        checkpoint_policy,
         on_failure: Arc::new(|_| ()),
     })
     .await
@@ -127,8 +131,8 @@ fn many_callers_share_entries() {
 fn the_beat_syncs_and_the_purge_follows_to_the_synced_entry() {
     let (log, rows) = (MemoryLog::default(), SimRows::new());
     simulate(4, async {
-        let beat = Beat { commands: 10, ..lazy() };
-        let partition = start(&log, &rows, beat).await.unwrap();
+        let checkpoint_policy = CheckpointPolicy { commands: 10, ..lazy() };
+        let partition = start(&log, &rows, checkpoint_policy).await.unwrap();
         for limit in 1..=100 {
             partition.call(put(1, limit), 12).await.unwrap();
             Rt::sleep(Duration::from_millis(30)).await;
@@ -225,7 +229,7 @@ fn trace(seed: u64) -> (Vec<crate::log::Recovered>, Vec<Reply>, Duration) {
     let (log, rows, clock) = (MemoryLog::default(), SimRows::new(), SimClock::new(Nanos(0)));
     let mut executor = Executor::simulated(seed, clock.clone());
     let replies = executor.run(async {
-        let partition = start(&log, &rows, Beat { commands: 20, ..lazy() }).await.unwrap();
+        let partition = start(&log, &rows, CheckpointPolicy { commands: 20, ..lazy() }).await.unwrap();
         let mut tasks = Vec::new();
         for task in 0..4 {
             let partition = partition.clone();

@@ -128,7 +128,7 @@ impl Drop for Sleep {
 /// The error for a future that did not complete before its deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("timed out")]
-pub struct TimeOver;
+pub struct Elapsed;
 
 /// A future with a deadline.
 pub struct Timeout<F> {
@@ -137,19 +137,19 @@ pub struct Timeout<F> {
 }
 
 impl<F: Future> Future for Timeout<F> {
-    type Output = Result<F::Output, TimeOver>;
+    type Output = Result<F::Output, Elapsed>;
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         if let Poll::Ready(value) = self.future.as_mut().poll(cx) {
             return Poll::Ready(Ok(value));
         }
-        Pin::new(&mut self.sleep).poll(cx).map(|()| Err(TimeOver))
+        Pin::new(&mut self.sleep).poll(cx).map(|()| Err(Elapsed))
     }
 }
 
 /// A random number generator that draws from the current executor.
-pub struct Draws;
+pub struct ExecutorRng;
 
-impl rand_core::TryRng for Draws {
+impl rand_core::TryRng for ExecutorRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -173,9 +173,9 @@ impl AsyncRuntime for Rt {
     type JoinHandle<T: OptionalSend + 'static> = Joined<T>;
     type Sleep = Sleep;
     type Instant = Stamp;
-    type TimeoutError = TimeOver;
+    type TimeoutError = Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
-    type ThreadLocalRng = Draws;
+    type ThreadLocalRng = ExecutorRng;
     type Mpsc = TokioMpsc;
     type Watch = TokioWatch;
     type Oneshot = TokioOneshot;
@@ -215,8 +215,8 @@ impl AsyncRuntime for Rt {
         false
     }
 
-    fn thread_rng() -> Draws {
-        Draws
+    fn thread_rng() -> ExecutorRng {
+        ExecutorRng
     }
 
     fn new(_threads: usize) -> Rt {

@@ -1,15 +1,17 @@
 //! A machine with a replica: its disk, its rows, its clock, and what runs on it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use device::{Keep, SimDisk};
 use journal::{Log, Shape};
 use meta_raft::{
-    Beat, Group, Host, JournalLog, LogBackend, LogError, Namespace, Setup, SimRows, draw, open, sleep,
+    CheckpointPolicy, Group, Host, JournalLog, LogBackend, LogError, Namespace, Setup, SimRows, draw, open,
+    sleep,
 };
+use parking_lot::Mutex;
 use planted_bugs::Bug;
 use types::{ByteOffset, Nanos};
 
@@ -135,7 +137,11 @@ impl Machine {
                     log,
                     records,
                     clock,
-                    beat: Beat { bytes: u64::MAX, commands: 6, span: Duration::from_millis(700) },
+                    checkpoint_policy: CheckpointPolicy {
+                        bytes: u64::MAX,
+                        commands: 6,
+                        span: Duration::from_millis(700),
+                    },
                     on_failure: Arc::new(|_| ()),
                 };
                 let partition = open(setup).await.map_err(|error| error.to_string())?;
@@ -143,7 +149,7 @@ impl Machine {
                 Err::<(), String>(partition.wait_stopped().await.to_string())
             };
             if let Err(why) = run.await {
-                let mut trouble = trouble.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut trouble = trouble.lock();
                 trouble.get_or_insert(format!("{address} has stopped: {why}"));
             }
         });

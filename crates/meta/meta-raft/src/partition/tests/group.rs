@@ -10,7 +10,7 @@ use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use types::Nanos;
 
-use super::{Beat, Toy, count, lazy, put, simulate};
+use super::{CheckpointPolicy, Toy, count, lazy, put, simulate};
 use crate::log::MemoryLog;
 use crate::network::{PeerFuture, Peers, Unreachable};
 use crate::partition::{Group, ONLY, OpenError, Partition, Setup, Unanswered, open};
@@ -54,7 +54,12 @@ impl Machine {
         Machine { id, address: address.to_owned(), log, rows, host: None }
     }
 
-    async fn start(&mut self, wire: &Wire, others: &[&str], beat: Beat) -> Partition<SimRows> {
+    async fn start(
+        &mut self,
+        wire: &Wire,
+        others: &[&str],
+        checkpoint_policy: CheckpointPolicy,
+    ) -> Partition<SimRows> {
         let group = Group {
             peers: Arc::new(wire.clone()),
             address: self.address.clone(),
@@ -70,7 +75,7 @@ impl Machine {
             log: self.log.clone(),
             records: self.log.records(),
             clock: Arc::new(SimClock::new(Nanos(1))),
-            beat,
+            checkpoint_policy,
             on_failure: Arc::new(|_| ()),
         };
         let host = Host::start();
@@ -236,22 +241,22 @@ fn one_grows_to_three_and_a_replica_that_was_away_for_long_gets_all_rows() {
     });
     simulate(3, async {
         let wire = Wire::default();
-        let beat = Beat { commands: 5, ..lazy() };
-        let first = old.start(&wire, &[], beat).await;
+        let checkpoint_policy = CheckpointPolicy { commands: 5, ..lazy() };
+        let first = old.start(&wire, &[], checkpoint_policy).await;
         assert_eq!(write(&[&first], 0, 31).await, Reply::Left(11));
         let mut others = [Machine::new(12, "b"), Machine::new(13, "c")];
-        let second = others[0].start(&wire, &ADDRESSES, beat).await;
+        let second = others[0].start(&wire, &ADDRESSES, checkpoint_policy).await;
         until("let in", || second.replicas().0.nodes.len() == 2).await;
         write(&[&first, &second], 1, 32).await;
         assert_eq!(first.replicas().0.configs, [BTreeSet::from([ONLY])], "two are no safer than one");
-        let third = others[1].start(&wire, &ADDRESSES, beat).await;
+        let third = others[1].start(&wire, &ADDRESSES, checkpoint_policy).await;
         let three = BTreeSet::from([ONLY, 12, 13]);
         until("three", || third.replicas().0.configs == [three.clone()]).await;
         // A replica that lost its disk returns with a new ID, and replaces the voter at its address.
         others[0].crash(&wire);
         write(&[&first, &third], 2, 33).await;
         others[0] = Machine::new(22, "b");
-        let again = others[0].start(&wire, &ADDRESSES, beat).await;
+        let again = others[0].start(&wire, &ADDRESSES, checkpoint_policy).await;
         let three = BTreeSet::from([ONLY, 13, 22]);
         until("replaced", || again.replicas().0.configs == [three.clone()]).await;
         until("all rows", || count(&again.view(), 2) == count(&first.view(), 2)).await;

@@ -9,7 +9,7 @@ use super::{ADDRESSES, Machine, ONLY, Wire, leader, three, until, write};
 use crate::log::MemoryLog;
 use crate::message::{Candidate, End, Head, Part, Request, Response};
 use crate::partition::Partition;
-use crate::partition::tests::{Beat, count, lazy, simulate};
+use crate::partition::tests::{CheckpointPolicy, count, lazy, simulate};
 use crate::record::{Ballot, Payload, Position};
 use crate::runtime::{Rt, now};
 use crate::sim_rows::SimRows;
@@ -158,11 +158,11 @@ fn a_slow_replica_does_not_fill_the_log_of_the_leader() {
     const LOG: u64 = 16 << 10;
     simulate(2, async {
         let wire = Wire::default();
-        let (mut parts, beat) = (Vec::new(), Beat { commands: 20, ..lazy() });
+        let (mut parts, checkpoint_policy) = (Vec::new(), CheckpointPolicy { commands: 20, ..lazy() });
         for (id, at) in [(11, "a"), (12, "b"), (13, "c")] {
             let mut machine = Machine::new(id, at);
             machine.log = MemoryLog::with_capacity(LOG);
-            parts.push((machine.start(&wire, &ADDRESSES, beat).await, machine));
+            parts.push((machine.start(&wire, &ADDRESSES, checkpoint_policy).await, machine));
         }
         let all: Vec<_> = parts.iter().map(|(part, _)| part).collect();
         write(&all, 7, 1).await;

@@ -43,7 +43,7 @@ use crate::stop::Stop;
 /// The limits that trigger a checkpoint of the rows; the first one reached applies. They bound the log replay at a
 /// restart, which applications must wait for after an engine crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Beat {
+pub struct CheckpointPolicy {
     /// The size of the unsynced row changes.
     pub bytes: u64,
     /// The number of commands since the last checkpoint.
@@ -52,9 +52,9 @@ pub struct Beat {
     pub span: Duration,
 }
 
-impl Default for Beat {
-    fn default() -> Beat {
-        Beat { bytes: 16 << 20, commands: 4_000, span: Duration::from_secs(1) }
+impl Default for CheckpointPolicy {
+    fn default() -> CheckpointPolicy {
+        CheckpointPolicy { bytes: 16 << 20, commands: 4_000, span: Duration::from_secs(1) }
     }
 }
 
@@ -65,7 +65,7 @@ const LOOK: Duration = Duration::from_millis(100);
 /// commit.
 const DRAINED_WITHIN: Duration = Duration::from_secs(2);
 
-pub(super) struct Beater<R: RowStore, M: StateMachine> {
+pub(super) struct Checkpointer<R: RowStore, M: StateMachine> {
     pub(super) raft: Raft<Types, Machine<R, M>>,
     pub(super) rows: Arc<R>,
     pub(super) storage: GroupLog,
@@ -74,24 +74,24 @@ pub(super) struct Beater<R: RowStore, M: StateMachine> {
     pub(super) orders: mpsc::Receiver<Order>,
     pub(super) pressed: Arc<Notify>,
     pub(super) slots: Arc<Semaphore>,
-    pub(super) beat: Beat,
+    pub(super) checkpoint_policy: CheckpointPolicy,
     /// The number of synced entries to keep in the log, so that a replica that was away can catch up without a
     /// snapshot. It is 0 for a standalone replica, where openraft purges automatically.
     pub(super) kept: u64,
     pub(super) stop: Stop,
 }
 
-impl<R: RowStore, M: StateMachine> Beater<R, M> {
+impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
     /// Runs until the partition stops.
     pub(super) async fn run(mut self) {
         // Checkpoint the replayed entries right away, so that another restart does not replay them again.
-        let mut elapsed = self.beat.span;
+        let mut elapsed = self.checkpoint_policy.span;
         let mut commands = 0;
         loop {
-            let look = LOOK.min(self.beat.span);
+            let look = LOOK.min(self.checkpoint_policy.span);
             let due = match Rt::select3(self.orders.recv(), self.pressed.notified(), Rt::sleep(look)).await {
                 Select3::First(Some(Order::Sync(done))) => {
-                    self.beat().await;
+                    self.checkpoint().await;
                     commands = self.progress.commands.load(Ordering::Relaxed);
                     elapsed = Duration::ZERO;
                     // The caller may have gone away.
@@ -105,16 +105,16 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
                     elapsed += look;
                     let changed = self.progress.commands.load(Ordering::Relaxed) - commands;
                     let behind = *self.progress.applied.borrow() != self.synced();
-                    (elapsed >= self.beat.span && behind)
-                        || changed >= self.beat.commands
-                        || self.rows.unsynced_bytes() >= self.beat.bytes
+                    (elapsed >= self.checkpoint_policy.span && behind)
+                        || changed >= self.checkpoint_policy.commands
+                        || self.rows.unsynced_bytes() >= self.checkpoint_policy.bytes
                         || self.log_is_filling()
                 }
             };
             if due {
                 commands = self.progress.commands.load(Ordering::Relaxed);
                 elapsed = Duration::ZERO;
-                self.beat().await;
+                self.checkpoint().await;
             } else if self.is_held() {
                 self.purge().await;
             }
@@ -147,7 +147,7 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
 
     /// Syncs the rows and purges the log up to the synced position. A failure stops the partition. The rows cannot
     /// get ahead of the log, because only durable entries are applied.
-    async fn beat(&mut self) {
+    async fn checkpoint(&mut self) {
         let rows = self.rows.clone();
         let synced = match Rt::spawn_blocking(move || rows.sync()).await {
             Ok(Ok(synced)) => synced,
@@ -210,7 +210,7 @@ impl<R: RowStore, M: StateMachine> Beater<R, M> {
         if let Select3::Second(_) = Rt::select3(all, stop.wait(), given_up).await {
             return;
         }
-        self.beat().await;
+        self.checkpoint().await;
         // The owner then drops the executor, which stops Raft.
         self.stop.close();
     }
