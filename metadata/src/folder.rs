@@ -13,7 +13,7 @@ use clock::{Clock, SystemClock};
 use device::{
     Backend, BlockDev, Durability, FileDisk, IoBuf, IoClass, OpenOptions, create_disk_file, open_disk,
 };
-use journal::{Log, Shape};
+use journal::{Log, LogGeometry};
 use meta_raft::{
     CheckpointPolicy, Executor, JournalLog, LogError, LsmRows, ONLY, OnFailure, RowsOpenError, Stopped,
     rows_folder,
@@ -291,7 +291,7 @@ impl Folder {
     }
 
     /// Claims the log's file and finds the log in it, and the replica's number.
-    pub(crate) fn open_log(&self, backend: Backend) -> Result<(Arc<FileDisk>, Shape, u64), OpenError> {
+    pub(crate) fn open_log(&self, backend: Backend) -> Result<(Arc<FileDisk>, LogGeometry, u64), OpenError> {
         if !self.path.exists() {
             return Err(OpenError::Missing { path: self.path.clone() });
         }
@@ -349,9 +349,9 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    fn shape(&self) -> Shape {
+    fn shape(&self) -> LogGeometry {
         let at = ByteOffset(LOG_AT);
-        Shape { at, bytes: self.log_bytes, uuid: self.uuid, segment_bytes: self.segment_bytes }
+        LogGeometry { at, bytes: self.log_bytes, uuid: self.uuid, segment_bytes: self.segment_bytes }
     }
 
     fn encode(&self) -> [u8; BLOCK as usize] {

@@ -1,6 +1,6 @@
 //! Batches: their header, their records, and the check of both.
 
-use crate::format::{BATCH_MAX, Lsn, Shape};
+use crate::format::{BATCH_MAX, LogGeometry, Lsn};
 use checksum::crc32c;
 use device::IoBuf;
 
@@ -42,8 +42,8 @@ pub struct Record<'a> {
 
 impl Batch {
     /// An empty batch for a log of this shape.
-    pub fn new(shape: &Shape) -> Batch {
-        Batch { bytes: vec![0; HEADER], records: 0, limit: shape.batch_max() as usize }
+    pub fn new(geometry: &LogGeometry) -> Batch {
+        Batch { bytes: vec![0; HEADER], records: 0, limit: geometry.batch_max() as usize }
     }
 
     /// Adds a record, if the batch has room for it.
@@ -128,14 +128,14 @@ pub(crate) struct Header {
 
 impl Header {
     /// The header at the start of `bytes`, if it is one of this log's.
-    pub(crate) fn read(shape: &Shape, bytes: &[u8]) -> Option<Header> {
+    pub(crate) fn read(geometry: &LogGeometry, bytes: &[u8]) -> Option<Header> {
         let header: &[u8; HEADER] = bytes.first_chunk()?;
         let u32_at =
             |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
         let len = u32_at(40);
-        let ours = header[..4] == *MAGIC && header[8..24] == shape.uuid;
-        if !ours || len < HEADER as u32 || !len.is_multiple_of(8) || len > shape.batch_max() {
+        let ours = header[..4] == *MAGIC && header[8..24] == geometry.uuid;
+        if !ours || len < HEADER as u32 || !len.is_multiple_of(8) || len > geometry.batch_max() {
             return None;
         }
         Some(Header {

@@ -6,7 +6,7 @@
 //! what reason a batch did not come to be part of the log: none that was dropped can come back.
 
 use crate::batch::{Header, NOTHING};
-use crate::format::{Lsn, Shape};
+use crate::format::{LogGeometry, Lsn};
 use std::collections::HashMap;
 
 /// Where the log begins.
@@ -39,7 +39,7 @@ pub(crate) struct Missing {
 
 /// Picks the log out of `found`, whole batches in any order. Everything below `durable` is known to have been durable.
 pub(crate) fn link(
-    shape: &Shape,
+    geometry: &LogGeometry,
     mut found: Vec<Header>,
     begins: Beginning,
     durable: Lsn,
@@ -47,19 +47,19 @@ pub(crate) fn link(
     found.sort_unstable_by_key(|batch| batch.lsn);
     let flushed = found.iter().map(|batch| batch.flushed).fold(durable, Lsn::max);
     let needed = match begins {
-        Beginning::Segment(first) => shape.begin_of(first),
+        Beginning::Segment(first) => geometry.begin_of(first),
         Beginning::Anywhere => found.iter().map(|batch| batch.needed).fold(NOTHING, Lsn::max),
     };
-    found.retain(|batch| shape.sequence(batch.lsn) >= shape.sequence(needed));
-    drop_remnants(shape, &mut found);
+    found.retain(|batch| geometry.sequence(batch.lsn) >= geometry.sequence(needed));
+    drop_remnants(geometry, &mut found);
     let index: HashMap<Lsn, usize> = found.iter().enumerate().map(|(n, batch)| (batch.lsn, n)).collect();
     let is_first = |batch: &Header| match begins {
         _ if batch.previous == NOTHING => true,
-        Beginning::Segment(first) => batch.previous < shape.begin_of(first),
+        Beginning::Segment(first) => batch.previous < geometry.begin_of(first),
         // What came before was durable and leads no further back, so its segment was used again, if only to be torn
         // by a crash. (Or it is damaged: a caller that opens with [`crate::Start::Oldest`] checks what the records
         // say.)
-        Beginning::Anywhere => shape.offset_in_segment(batch.lsn) == 0 && batch.previous < flushed,
+        Beginning::Anywhere => geometry.offset_in_segment(batch.lsn) == 0 && batch.previous < flushed,
     };
     let (mut whole, mut first) = (vec![false; found.len()], vec![false; found.len()]);
     for (n, batch) in found.iter().enumerate() {
@@ -87,13 +87,14 @@ pub(crate) fn link(
 }
 
 /// Drops what is left of older use behind a segment's first batch.
-fn drop_remnants(shape: &Shape, found: &mut Vec<Header>) {
-    let is_opening = |batch: &&Header| shape.offset_in_segment(batch.lsn) == 0;
-    let sequences = found.iter().filter(is_opening).map(|batch| shape.sequence(batch.lsn));
+fn drop_remnants(geometry: &LogGeometry, found: &mut Vec<Header>) {
+    let is_opening = |batch: &&Header| geometry.offset_in_segment(batch.lsn) == 0;
+    let sequences = found.iter().filter(is_opening).map(|batch| geometry.sequence(batch.lsn));
     // One segment has one first block, so its ring index is named once.
-    let holds: HashMap<u64, u64> = sequences.map(|sequence| (shape.ring_index(sequence), sequence)).collect();
+    let holds: HashMap<u64, u64> =
+        sequences.map(|sequence| (geometry.ring_index(sequence), sequence)).collect();
     found.retain(|batch| {
-        let sequence = shape.sequence(batch.lsn);
-        holds.get(&shape.ring_index(sequence)).is_none_or(|holds| *holds == sequence)
+        let sequence = geometry.sequence(batch.lsn);
+        holds.get(&geometry.ring_index(sequence)).is_none_or(|holds| *holds == sequence)
     });
 }

@@ -26,7 +26,7 @@ impl std::fmt::Display for Lsn {
 
 /// Where a log lies and how it is cut. Constant over its life.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shape {
+pub struct LogGeometry {
     /// Where the region begins on its disk, in whole blocks.
     pub at: ByteOffset,
     /// Its size in bytes; what is left behind the last whole segment is not used. At least four segments.
@@ -39,7 +39,7 @@ pub struct Shape {
 
 /// Why a region cannot hold a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ShapeError {
+pub enum GeometryError {
     /// The segment's size is not a power of two from 8 KiB to 64 MiB.
     #[error("segment size {0} is out of range (a power of two from 8 KiB to 64 MiB)")]
     Segment(u32),
@@ -64,7 +64,7 @@ pub enum ShapeError {
     },
 }
 
-impl Shape {
+impl LogGeometry {
     /// The first place of a log, where everything of a new one is still to come.
     pub fn first(&self) -> Lsn {
         self.begin_of(1)
@@ -85,19 +85,19 @@ impl Shape {
         ByteOffset(self.ring_offset(self.ring_index(self.sequence(lsn))).0 + self.offset_in_segment(lsn))
     }
 
-    pub(crate) fn check(&self, dev: &dyn BlockDev) -> Result<(), ShapeError> {
-        let Shape { at, bytes, segment_bytes, .. } = *self;
+    pub(crate) fn check(&self, dev: &dyn BlockDev) -> Result<(), GeometryError> {
+        let LogGeometry { at, bytes, segment_bytes, .. } = *self;
         if !segment_bytes.is_power_of_two() || !(2 * BLOCK as u32..=64 << 20).contains(&segment_bytes) {
-            return Err(ShapeError::Segment(segment_bytes));
+            return Err(GeometryError::Segment(segment_bytes));
         }
         if !at.0.is_multiple_of(BLOCK) {
-            return Err(ShapeError::Unaligned(at.0));
+            return Err(GeometryError::Unaligned(at.0));
         }
         if self.segments() < SEGMENTS_MIN {
-            return Err(ShapeError::TooSmall { bytes, segment_bytes });
+            return Err(GeometryError::TooSmall { bytes, segment_bytes });
         }
         if at.0.checked_add(bytes).is_none_or(|end| end > dev.geometry().bytes) {
-            return Err(ShapeError::OverTheEnd { at: at.0, bytes });
+            return Err(GeometryError::OverTheEnd { at: at.0, bytes });
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ mod recovery;
 mod scan;
 
 pub use batch::{Batch, BatchFull, Record, Records};
-pub use format::{Lsn, Shape, ShapeError};
+pub use format::{GeometryError, LogGeometry, Lsn};
 pub use log::{Append, AppendError, Log, Room, Usage};
 pub use recovery::{OpenError, RecoveredBatch, Recovery, Start};
 

@@ -1,7 +1,7 @@
 //! Appending to a log.
 
 use crate::batch::{Batch, BatchLinks, NOTHING, padded};
-use crate::format::{Lsn, Shape};
+use crate::format::{LogGeometry, Lsn};
 use crate::recovery::{OpenError, Past, Recovery, Start, blank, find};
 use device::{BlockDev, Durability, IoClass, IoFuture};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ const RESERVE: u64 = 2;
 /// A log that is open. Shared by reference; appends are ordered by the calls.
 pub struct Log {
     dev: Arc<dyn BlockDev>,
-    shape: Shape,
+    geometry: LogGeometry,
     tail: Mutex<Tail>,
 }
 
@@ -37,8 +37,8 @@ struct Tail {
 impl Tail {
     /// Gives segments back. A restart has to see from what is left that the rest was durable, not lost: so a segment
     /// stays until a durable batch says so.
-    fn release(&mut self, shape: &Shape) {
-        let first = shape.sequence(self.needed.min(self.carried));
+    fn release(&mut self, geometry: &LogGeometry) {
+        let first = geometry.sequence(self.needed.min(self.carried));
         while self.live.len() > 1 && self.live.front().is_some_and(|oldest| *oldest < first) {
             self.live.pop_front();
         }
@@ -97,10 +97,10 @@ pub struct Usage {
 }
 
 impl Log {
-    /// Makes an empty log of the region: zeroes it, durably. It is opened from [`Shape::first`] on.
-    pub async fn format(dev: &dyn BlockDev, shape: &Shape) -> Result<(), OpenError> {
-        shape.check(dev)?;
-        blank(dev, shape).await
+    /// Makes an empty log of the region: zeroes it, durably. It is opened from [`LogGeometry::first`] on.
+    pub async fn format(dev: &dyn BlockDev, geometry: &LogGeometry) -> Result<(), OpenError> {
+        geometry.check(dev)?;
+        blank(dev, geometry).await
     }
 
     /// Opens a log and gives what it holds.
@@ -111,19 +111,19 @@ impl Log {
     /// [`Log::end`].
     pub async fn open(
         dev: Arc<dyn BlockDev>,
-        shape: Shape,
+        geometry: LogGeometry,
         start: Start,
     ) -> Result<(Log, Recovery), OpenError> {
-        let (recovery, past) = find(Arc::clone(&dev), shape, start).await?;
-        let disk = |source| OpenError::Disk { at: shape.at, source };
+        let (recovery, past) = find(Arc::clone(&dev), geometry, start).await?;
+        let disk = |source| OpenError::Disk { at: geometry.at, source };
         dev.flush().await.map_err(disk)?;
-        let sequence = fresh_sequence(&shape, &past).ok_or(OpenError::Exhausted)?;
-        let lsn = shape.begin_of(sequence);
+        let sequence = fresh_sequence(&geometry, &past).ok_or(OpenError::Exhausted)?;
+        let lsn = geometry.begin_of(sequence);
         let place =
             BatchLinks { flushed: past.flushed, previous: past.last.unwrap_or(NOTHING), needed: past.needed };
-        let opening = Batch::new(&shape).seal(&shape.uuid, lsn, place);
+        let opening = Batch::new(&geometry).seal(&geometry.uuid, lsn, place);
         let next = Lsn(lsn.0 + opening.len() as u64);
-        let written = dev.write(shape.offset_of(lsn), vec![opening], Durability::Durable, IoClass::Log);
+        let written = dev.write(geometry.offset_of(lsn), vec![opening], Durability::Durable, IoClass::Log);
         written.await.map_err(disk)?;
         let mut live = VecDeque::from(past.live);
         live.push_back(sequence);
@@ -136,17 +136,17 @@ impl Log {
             carried: past.flushed,
             needed: past.needed,
         });
-        Ok((Log { dev, shape, tail }, recovery))
+        Ok((Log { dev, geometry, tail }, recovery))
     }
 
     /// Its shape.
-    pub fn shape(&self) -> &Shape {
-        &self.shape
+    pub fn geometry(&self) -> &LogGeometry {
+        &self.geometry
     }
 
     /// An empty batch for it.
     pub fn batch(&self) -> Batch {
-        Batch::new(&self.shape)
+        Batch::new(&self.geometry)
     }
 
     /// Submits a batch behind all earlier ones. Several may be in flight: after a crash a batch counts only if all
@@ -156,14 +156,14 @@ impl Log {
     /// below it was durable.
     pub fn append(&self, batch: Batch, sync: Durability, room: Room) -> Result<Append, AppendError> {
         let (bytes, stamp) = (batch.stored_bytes(), batch.is_empty());
-        if bytes > u64::from(self.shape.segment_bytes) {
+        if bytes > u64::from(self.geometry.segment_bytes) {
             return Err(AppendError::TooLarge { bytes });
         }
         // The write is submitted under the lock: batches reach the disk's queue in their order.
         let mut tail = self.tail.lock();
         let (lsn, fresh) = self.place(&tail, bytes, stamp, room)?;
         let place = BatchLinks { flushed: tail.flushed, previous: tail.previous, needed: tail.needed };
-        let buf = batch.seal(&self.shape.uuid, lsn, place);
+        let buf = batch.seal(&self.geometry.uuid, lsn, place);
         let end = Lsn(lsn.0 + padded(buf.len() as u32));
         if let Some(sequence) = fresh {
             tail.live.push_back(sequence);
@@ -172,7 +172,7 @@ impl Log {
         tail.previous = lsn;
         let mark = tail.flushed;
         tail.sent.push_back((end, mark));
-        let written = self.dev.write(self.shape.offset_of(lsn), vec![buf], sync, IoClass::Log);
+        let written = self.dev.write(self.geometry.offset_of(lsn), vec![buf], sync, IoClass::Log);
         drop(tail);
         Ok(Append { lsn, end, written: Box::pin(async move { written.await.map(drop) }) })
     }
@@ -186,9 +186,9 @@ impl Log {
         room: Room,
     ) -> Result<(Lsn, Option<u64>), AppendError> {
         let current = tail.live.back().copied().unwrap_or_default();
-        let used = tail.next.0 - self.shape.begin_of(current).0;
-        let fits = used + bytes <= u64::from(self.shape.segment_bytes);
-        let (live, segments) = (tail.live.len() as u64, self.shape.segments());
+        let used = tail.next.0 - self.geometry.begin_of(current).0;
+        let fits = used + bytes <= u64::from(self.geometry.segment_bytes);
+        let (live, segments) = (tail.live.len() as u64, self.geometry.segments());
         let needed = live + u64::from(!fits);
         let left = match room {
             Room::Ordinary => RESERVE,
@@ -202,10 +202,10 @@ impl Log {
         if fits {
             return Ok((tail.next, None));
         }
-        if current >= self.shape.sequence_max() {
+        if current >= self.geometry.sequence_max() {
             return Err(AppendError::Exhausted);
         }
-        Ok((self.shape.begin_of(current + 1), Some(current + 1)))
+        Ok((self.geometry.begin_of(current + 1), Some(current + 1)))
     }
 
     /// Tells that everything below `lsn` is durable: the end of a batch whose write, and that of all before it, had
@@ -219,7 +219,7 @@ impl Log {
             tail.carried = mark;
             tail.sent.pop_front();
         }
-        tail.release(&self.shape);
+        tail.release(&self.geometry);
     }
 
     /// The mark that the next batch carries.
@@ -239,19 +239,19 @@ impl Log {
         let mut tail = self.tail.lock();
         assert!(lsn <= tail.flushed, "what is not known to be durable is still needed");
         tail.needed = tail.needed.max(lsn);
-        tail.release(&self.shape);
+        tail.release(&self.geometry);
     }
 
     /// The oldest place that is still kept.
     pub fn oldest(&self) -> Lsn {
-        self.shape.begin_of(self.tail.lock().live.front().copied().unwrap_or_default())
+        self.geometry.begin_of(self.tail.lock().live.front().copied().unwrap_or_default())
     }
 
     /// How full it is.
     pub fn usage(&self) -> Usage {
-        let segment = u64::from(self.shape.segment_bytes);
+        let segment = u64::from(self.geometry.segment_bytes);
         let live = self.tail.lock().live.len() as u64;
-        Usage { used: live * segment, capacity: (self.shape.segments() - RESERVE) * segment }
+        Usage { used: live * segment, capacity: (self.geometry.segments() - RESERVE) * segment }
     }
 }
 
@@ -260,12 +260,12 @@ impl Log {
 /// Sequence numbers grow by one from a segment whose first batch was durable before anything else was written in it
 /// (the opening), and at most all segments of the region can have been entered since the newest one that is known. So
 /// a batch that was lost or torn, and is not known, is at most that far above.
-fn fresh_sequence(shape: &Shape, past: &Past) -> Option<u64> {
-    let segments = shape.segments();
+fn fresh_sequence(geometry: &LogGeometry, past: &Past) -> Option<u64> {
+    let segments = geometry.segments();
     let above = past.sequence.checked_add(segments + 1)?;
-    let ahead = (past.next_index + segments - shape.ring_index(above)) % segments;
+    let ahead = (past.next_index + segments - geometry.ring_index(above)) % segments;
     let sequence = above.checked_add(ahead)?;
-    (sequence < shape.sequence_max()).then_some(sequence)
+    (sequence < geometry.sequence_max()).then_some(sequence)
 }
 
 const _: () = assert!(crate::batch::HEADER as u64 <= BLOCK, "a header is in one block");

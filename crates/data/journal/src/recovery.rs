@@ -2,7 +2,7 @@
 
 use crate::batch::{Header, Records, padded};
 use crate::chain::{Beginning, Chain, Missing, link};
-use crate::format::{Lsn, Shape, ShapeError};
+use crate::format::{GeometryError, LogGeometry, Lsn};
 use crate::scan::{Found, READ_MAX, Unreadable, read, scan};
 use device::{BlockDev, IoBuf, IoError};
 use std::collections::HashMap;
@@ -12,7 +12,7 @@ use types::{BLOCK, ByteOffset};
 /// From where on a log is needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// From a known place on, which is where a batch began or ended, or [`Shape::first`].
+    /// From a known place on, which is where a batch began or ended, or [`LogGeometry::first`].
     At {
         /// Everything before it was freed, or may be.
         start: Lsn,
@@ -30,7 +30,7 @@ pub enum Start {
 pub enum OpenError {
     /// The region cannot hold a log.
     #[error(transparent)]
-    Shape(#[from] ShapeError),
+    Shape(#[from] GeometryError),
     /// A batch that was durable is missing or damaged.
     #[error("the log is damaged at byte {} of the disk ({lsn}), although it was flushed up to {flushed}", .at.0)]
     Damaged {
@@ -71,7 +71,7 @@ impl From<Unreadable> for OpenError {
 /// The batches of a log, oldest first, and how its end looked.
 pub struct Recovery {
     dev: Arc<dyn BlockDev>,
-    shape: Shape,
+    geometry: LogGeometry,
     batches: std::vec::IntoIter<Header>,
     flushed: Lsn,
     end: Lsn,
@@ -106,8 +106,12 @@ impl RecoveredBatch {
 
 impl Recovery {
     /// Reads a log without opening it: nothing is written, so a torn tail is still there afterwards.
-    pub async fn read(dev: Arc<dyn BlockDev>, shape: Shape, start: Start) -> Result<Recovery, OpenError> {
-        Ok(find(dev, shape, start).await?.0)
+    pub async fn read(
+        dev: Arc<dyn BlockDev>,
+        geometry: LogGeometry,
+        start: Start,
+    ) -> Result<Recovery, OpenError> {
+        Ok(find(dev, geometry, start).await?.0)
     }
 
     /// The highest mark found (or given): all below it was durable before the restart. Batches that end above it may
@@ -135,10 +139,10 @@ impl Recovery {
     pub async fn next(&mut self) -> Result<Option<RecoveredBatch>, OpenError> {
         let Some(header) = self.batches.next() else { return Ok(None) };
         let lsn = header.lsn;
-        let at = self.shape.offset_of(lsn);
+        let at = self.geometry.offset_of(lsn);
         let mut bytes = self.fetch(&header).await?;
         // It was whole a moment ago: a disk that answers differently now is damaged.
-        if Header::read(&self.shape, &bytes) != Some(header) || !header.proves(&bytes) {
+        if Header::read(&self.geometry, &bytes) != Some(header) || !header.proves(&bytes) {
             return Err(OpenError::Damaged { at, lsn, flushed: self.flushed });
         }
         if !header.well_formed(&bytes) {
@@ -150,14 +154,16 @@ impl Recovery {
 
     /// The blocks of a batch, and as much behind them in its segment as is read at once.
     async fn fetch(&mut self, header: &Header) -> Result<Vec<u8>, OpenError> {
-        let (at, len) = (self.shape.offset_of(header.lsn), padded(header.len));
-        if let Some(segment) = self.segments.get(&self.shape.ring_index(self.shape.sequence(header.lsn))) {
-            let begin = self.shape.offset_in_segment(header.lsn) as usize;
+        let (at, len) = (self.geometry.offset_of(header.lsn), padded(header.len));
+        if let Some(segment) =
+            self.segments.get(&self.geometry.ring_index(self.geometry.sequence(header.lsn)))
+        {
+            let begin = self.geometry.offset_in_segment(header.lsn) as usize;
             return Ok(segment[begin..begin + len as usize].to_vec());
         }
         let (from, have) = (self.window.0.0, self.window.1.len() as u64);
         if at.0 < from || at.0 + len > from + have {
-            let left = u64::from(self.shape.segment_bytes) - self.shape.offset_in_segment(header.lsn);
+            let left = u64::from(self.geometry.segment_bytes) - self.geometry.offset_in_segment(header.lsn);
             self.window = (at, read(&*self.dev, at, READ_MAX.min(left).max(len)).await?);
         }
         let begin = (at.0 - self.window.0.0) as usize;
@@ -182,13 +188,13 @@ pub(crate) struct Past {
 
 pub(crate) async fn find(
     dev: Arc<dyn BlockDev>,
-    shape: Shape,
+    geometry: LogGeometry,
     start: Start,
 ) -> Result<(Recovery, Past), OpenError> {
-    shape.check(&*dev)?;
+    geometry.check(&*dev)?;
     let (start, durable, begins) = match start {
         Start::At { start, flushed } => {
-            (start, flushed.max(start), Beginning::Segment(shape.sequence(start).max(1)))
+            (start, flushed.max(start), Beginning::Segment(geometry.sequence(start).max(1)))
         }
         Start::Oldest => (Lsn::default(), Lsn::default(), Beginning::Anywhere),
     };
@@ -196,57 +202,57 @@ pub(crate) async fn find(
         Beginning::Segment(first) => first,
         Beginning::Anywhere => 1,
     };
-    let Found { batches, sequence, segments } = scan(&*dev, &shape, wanted).await?;
-    let chain = link(&shape, batches, begins, durable);
+    let Found { batches, sequence, segments } = scan(&*dev, &geometry, wanted).await?;
+    let chain = link(&geometry, batches, begins, durable);
     let Chain { batches, flushed, needed, dropped } = chain.map_err(|Missing { at, flushed }| {
-        OpenError::Damaged { at: shape.offset_of(at), lsn: at, flushed }
+        OpenError::Damaged { at: geometry.offset_of(at), lsn: at, flushed }
     })?;
     let end = batches.last().map_or(start, Header::end);
     // Stamps at the end say nothing more than the mark, which is carried on: their segments can be used again.
     let with_records = batches.iter().rposition(|batch| !batch.is_empty()).map_or(0, |n| n + 1);
     let mut kept = batches;
     kept.truncate(with_records);
-    let live = live_segments(&shape, &mut kept);
+    let live = live_segments(&geometry, &mut kept);
     let start = start.max(needed);
     let past = Past {
         flushed,
         needed: start,
         last: kept.last().map(|batch| batch.lsn),
-        next_index: live
-            .last()
-            .map_or(shape.ring_index(shape.sequence(start).max(1)), |last| shape.ring_index(last + 1)),
+        next_index: live.last().map_or(geometry.ring_index(geometry.sequence(start).max(1)), |last| {
+            geometry.ring_index(last + 1)
+        }),
         live,
-        sequence: sequence.max(shape.sequence(durable)),
+        sequence: sequence.max(geometry.sequence(durable)),
     };
     kept.retain(|batch| batch.lsn >= start);
     let window = (ByteOffset(0), IoBuf::zeroed(0));
     let batches = kept.into_iter();
-    Ok((Recovery { dev, shape, batches, flushed, end, dropped, segments, window }, past))
+    Ok((Recovery { dev, geometry, batches, flushed, end, dropped, segments, window }, past))
 }
 
 /// The segments of a log. Appends always leave one free, so if all are found, the oldest had been given back and its
 /// batches are dropped.
-fn live_segments(shape: &Shape, batches: &mut Vec<Header>) -> Vec<u64> {
+fn live_segments(geometry: &LogGeometry, batches: &mut Vec<Header>) -> Vec<u64> {
     let segments = |batches: &[Header]| {
-        let mut segments: Vec<u64> = batches.iter().map(|batch| shape.sequence(batch.lsn)).collect();
+        let mut segments: Vec<u64> = batches.iter().map(|batch| geometry.sequence(batch.lsn)).collect();
         segments.dedup();
         segments
     };
     let mut live = segments(batches);
-    if live.len() as u64 >= shape.segments() {
-        let spare = live.len() - (shape.segments() as usize - 1);
+    if live.len() as u64 >= geometry.segments() {
+        let spare = live.len() - (geometry.segments() as usize - 1);
         live.drain(..spare);
         let first = live[0];
-        batches.retain(|batch| shape.sequence(batch.lsn) >= first);
+        batches.retain(|batch| geometry.sequence(batch.lsn) >= first);
     }
     live
 }
 
 /// Zeroes a region, durably. A block of it that was never written would cost the filesystem a commit when it is.
-pub(crate) async fn blank(dev: &dyn BlockDev, shape: &Shape) -> Result<(), OpenError> {
+pub(crate) async fn blank(dev: &dyn BlockDev, geometry: &LogGeometry) -> Result<(), OpenError> {
     let step = u64::from(dev.geometry().max_io).min(1 << 20);
-    let end = shape.at.0 + shape.bytes - shape.bytes % BLOCK;
-    let mut at = shape.at.0;
+    let end = geometry.at.0 + geometry.bytes - geometry.bytes % BLOCK;
+    let mut at = geometry.at.0;
     let mut zeros = Vec::new();
     while at < end {
         let len = step.min(end - at);
@@ -258,5 +264,5 @@ pub(crate) async fn blank(dev: &dyn BlockDev, shape: &Shape) -> Result<(), OpenE
         zeros = written.map_err(|source| OpenError::Disk { at: place, source })?;
         at += len;
     }
-    dev.flush().await.map_err(|source| OpenError::Disk { at: shape.at, source })
+    dev.flush().await.map_err(|source| OpenError::Disk { at: geometry.at, source })
 }

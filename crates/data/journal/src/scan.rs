@@ -1,7 +1,7 @@
 //! Finding every whole batch that a region holds.
 
 use crate::batch::{Header, padded};
-use crate::format::Shape;
+use crate::format::LogGeometry;
 use device::{BlockDev, IoBuf, IoClass, IoError};
 use std::collections::{BTreeSet, HashMap};
 use types::{BLOCK, ByteOffset};
@@ -41,53 +41,58 @@ enum Opening {
 }
 
 /// Finds the whole batches of all segments whose sequence number is at least `wanted`, and that are needed.
-pub(crate) async fn scan(dev: &dyn BlockDev, shape: &Shape, wanted: u64) -> Result<Found, Unreadable> {
+pub(crate) async fn scan(
+    dev: &dyn BlockDev,
+    geometry: &LogGeometry,
+    wanted: u64,
+) -> Result<Found, Unreadable> {
     let mut found = Found::default();
     let mut blank = BTreeSet::new();
     let mut looked = BTreeSet::new();
-    let mut openings = Vec::with_capacity(shape.segments() as usize);
-    for ring_index in 0..shape.segments() {
-        openings.push(opening(dev, shape, ring_index).await?);
+    let mut openings = Vec::with_capacity(geometry.segments() as usize);
+    for ring_index in 0..geometry.segments() {
+        openings.push(opening(dev, geometry, ring_index).await?);
     }
     // What any whole batch calls needless was made durable elsewhere before that was written.
     let needed = openings.iter().filter_map(|opening| match opening {
-        Opening::Whole(header) => Some(shape.sequence(header.needed)),
+        Opening::Whole(header) => Some(geometry.sequence(header.needed)),
         _ => None,
     });
     let wanted = needed.fold(wanted, u64::max);
     for (ring_index, opening) in (0..).zip(openings) {
         match opening {
-            Opening::Whole(header) if shape.sequence(header.lsn) < wanted => {
-                found.sequence = found.sequence.max(shape.sequence(header.lsn));
+            Opening::Whole(header) if geometry.sequence(header.lsn) < wanted => {
+                found.sequence = found.sequence.max(geometry.sequence(header.lsn));
             }
             Opening::Blank => {
                 blank.insert(ring_index);
             }
             Opening::Whole(_) | Opening::Look => {
-                look(dev, shape, ring_index, wanted, &mut found).await?;
+                look(dev, geometry, ring_index, wanted, &mut found).await?;
                 looked.insert(ring_index);
             }
         }
     }
     // Where a log's last segment is followed by zeros, batches may lie behind a first one that was lost.
     let mut next: Vec<u64> =
-        looked.iter().copied().chain([shape.ring_index(wanted.wrapping_sub(1))]).collect();
+        looked.iter().copied().chain([geometry.ring_index(wanted.wrapping_sub(1))]).collect();
     while let Some(ring_index) = next.pop() {
-        let after = shape.ring_index(ring_index + 1);
-        if blank.remove(&after) && look(dev, shape, after, wanted, &mut found).await? {
+        let after = geometry.ring_index(ring_index + 1);
+        if blank.remove(&after) && look(dev, geometry, after, wanted, &mut found).await? {
             next.push(after);
         }
     }
     Ok(found)
 }
 
-async fn opening(dev: &dyn BlockDev, shape: &Shape, ring_index: u64) -> Result<Opening, Unreadable> {
-    let at = shape.ring_offset(ring_index);
+async fn opening(dev: &dyn BlockDev, geometry: &LogGeometry, ring_index: u64) -> Result<Opening, Unreadable> {
+    let at = geometry.ring_offset(ring_index);
     let block = read(dev, at, BLOCK).await?;
     if block.iter().all(|byte| *byte == 0) {
         return Ok(Opening::Blank);
     }
-    let Some(header) = Header::read(shape, &block).filter(|header| belongs(shape, header, ring_index, 0))
+    let Some(header) =
+        Header::read(geometry, &block).filter(|header| belongs(geometry, header, ring_index, 0))
     else {
         return Ok(Opening::Look);
     };
@@ -100,27 +105,27 @@ async fn opening(dev: &dyn BlockDev, shape: &Shape, ring_index: u64) -> Result<O
 }
 
 /// Whether a batch may be at this offset of this segment.
-fn belongs(shape: &Shape, header: &Header, ring_index: u64, offset: u64) -> bool {
-    let sequence = shape.sequence(header.lsn);
-    (1..=shape.sequence_max()).contains(&sequence)
-        && shape.ring_index(sequence) == ring_index
-        && shape.offset_in_segment(header.lsn) == offset
-        && offset + padded(header.len) <= u64::from(shape.segment_bytes)
+fn belongs(geometry: &LogGeometry, header: &Header, ring_index: u64, offset: u64) -> bool {
+    let sequence = geometry.sequence(header.lsn);
+    (1..=geometry.sequence_max()).contains(&sequence)
+        && geometry.ring_index(sequence) == ring_index
+        && geometry.offset_in_segment(header.lsn) == offset
+        && offset + padded(header.len) <= u64::from(geometry.segment_bytes)
 }
 
 /// Looks at each block of a segment for a batch; says whether there was one.
 async fn look(
     dev: &dyn BlockDev,
-    shape: &Shape,
+    geometry: &LogGeometry,
     ring_index: u64,
     wanted: u64,
     found: &mut Found,
 ) -> Result<bool, Unreadable> {
-    let mut segment = Vec::with_capacity(shape.segment_bytes as usize);
+    let mut segment = Vec::with_capacity(geometry.segment_bytes as usize);
     let mut buf = IoBuf::zeroed(0);
-    while segment.len() < shape.segment_bytes as usize {
-        let at = ByteOffset(shape.ring_offset(ring_index).0 + segment.len() as u64);
-        let len = READ_MAX.min(u64::from(shape.segment_bytes) - segment.len() as u64);
+    while segment.len() < geometry.segment_bytes as usize {
+        let at = ByteOffset(geometry.ring_offset(ring_index).0 + segment.len() as u64);
+        let len = READ_MAX.min(u64::from(geometry.segment_bytes) - segment.len() as u64);
         if buf.len() as u64 != len {
             buf = IoBuf::zeroed(len as usize);
         }
@@ -131,13 +136,13 @@ async fn look(
     let mut offset = 0;
     while offset < segment.len() {
         let bytes = &segment[offset..];
-        let header = Header::read(shape, bytes)
-            .filter(|header| belongs(shape, header, ring_index, offset as u64) && header.proves(bytes));
+        let header = Header::read(geometry, bytes)
+            .filter(|header| belongs(geometry, header, ring_index, offset as u64) && header.proves(bytes));
         let Some(header) = header else {
             offset += BLOCK as usize;
             continue;
         };
-        let sequence = shape.sequence(header.lsn);
+        let sequence = geometry.sequence(header.lsn);
         found.sequence = found.sequence.max(sequence);
         if sequence >= wanted {
             found.batches.push(header);

@@ -1,6 +1,6 @@
 //! What the log's parts have to do together, on a simulated disk.
 
-use crate::{AppendError, Batch, Log, Lsn, OpenError, Recovery, Room, Shape, Start};
+use crate::{AppendError, Batch, Log, LogGeometry, Lsn, OpenError, Recovery, Room, Start};
 use device::{BlockDev, Durability, Fault, Keep, SimDisk};
 use std::future::Future;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ mod fixture;
 
 const SEGMENT: u32 = 16 << 10;
 
-pub(crate) fn shape(segments: u64) -> Shape {
-    Shape {
+pub(crate) fn geometry(segments: u64) -> LogGeometry {
+    LogGeometry {
         at: ByteOffset(8192),
         bytes: segments * u64::from(SEGMENT),
         uuid: *b"a log of a test!",
@@ -32,12 +32,12 @@ pub(crate) fn now<T>(future: impl Future<Output = T>) -> T {
 
 pub(crate) fn fresh(segments: u64) -> SimDisk {
     let disk = SimDisk::new(1 << 20);
-    now(Log::format(&disk, &shape(segments))).expect("format");
+    now(Log::format(&disk, &geometry(segments))).expect("format");
     disk
 }
 
 pub(crate) fn from_first(segments: u64) -> Start {
-    Start::At { start: shape(segments).first(), flushed: Lsn::default() }
+    Start::At { start: geometry(segments).first(), flushed: Lsn::default() }
 }
 
 pub(crate) fn open(
@@ -46,7 +46,7 @@ pub(crate) fn open(
     start: Start,
 ) -> Result<(Log, Vec<Vec<u8>>, Recovery), OpenError> {
     let dev: Arc<dyn BlockDev> = Arc::new(disk.clone());
-    let (log, mut recovery) = now(Log::open(dev, shape(segments), start))?;
+    let (log, mut recovery) = now(Log::open(dev, geometry(segments), start))?;
     let records = drain(&mut recovery)?;
     Ok((log, records, recovery))
 }
@@ -88,7 +88,7 @@ fn records_come_back_in_order_with_kind_and_flags() {
     assert_eq!(append.end.0 - append.lsn.0, 8192);
     now(append.written).expect("write");
     let mut recovery =
-        now(Recovery::read(Arc::new(disk.after_power_cut(0, Keep::Nothing)), shape(4), from_first(4)))
+        now(Recovery::read(Arc::new(disk.after_power_cut(0, Keep::Nothing)), geometry(4), from_first(4)))
             .expect("read");
     let batch = loop {
         let batch = now(recovery.next()).expect("whole").expect("one with records");
@@ -105,7 +105,7 @@ fn records_come_back_in_order_with_kind_and_flags() {
 
 #[test]
 fn a_batch_refuses_what_it_has_no_room_for() {
-    let mut batch = Batch::new(&shape(4));
+    let mut batch = Batch::new(&geometry(4));
     let room = batch.room();
     assert_eq!(room, SEGMENT as usize - 64 - 8);
     assert!(batch.push(1, 0, &vec![0; room + 1]).is_err());
@@ -159,7 +159,7 @@ fn a_full_log_refuses_before_it_writes_and_can_always_be_opened() {
 fn a_log_goes_round_its_region_for_ever() {
     let disk = fresh(5);
     let (mut log, ..) = open(&disk, 5, from_first(5)).expect("open");
-    let mut start = shape(5).first();
+    let mut start = geometry(5).first();
     let mut kept: Vec<(Lsn, Vec<u8>)> = Vec::new();
     for n in 0..600_u32 {
         let body = [n.to_le_bytes().to_vec(), vec![n as u8; n as usize * 37 % 9000]].concat();
@@ -185,7 +185,7 @@ fn a_log_goes_round_its_region_for_ever() {
             log.free_before(start);
         }
     }
-    assert!(shape(5).sequence(log.end()) > 1000, "openings leap over all that can have been written");
+    assert!(geometry(5).sequence(log.end()) > 1000, "openings leap over all that can have been written");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_stamp_carries_the_mark() {
         log.append(batch_of(&log, &[b"x".to_vec()]), Durability::Buffered, Room::Ordinary).expect("append");
     now(append.written).expect("write");
     let mark = |disk: &SimDisk| {
-        now(Recovery::read(Arc::new(disk.clone()), shape(4), from_first(4))).expect("read").flushed()
+        now(Recovery::read(Arc::new(disk.clone()), geometry(4), from_first(4))).expect("read").flushed()
     };
     now(disk.flush()).expect("flush");
     assert!(mark(&disk) < append.end);
@@ -210,20 +210,23 @@ fn a_stamp_carries_the_mark() {
 #[test]
 fn a_region_that_cannot_hold_a_log_is_refused() {
     let disk = SimDisk::new(1 << 20);
-    let refuse = |change: fn(&mut Shape)| {
-        let mut shape = shape(4);
-        change(&mut shape);
-        assert!(matches!(now(Log::format(&disk, &shape)), Err(OpenError::Shape(_))), "{shape:?}");
+    let refuse = |change: fn(&mut LogGeometry)| {
+        let mut geometry = geometry(4);
+        change(&mut geometry);
+        assert!(matches!(now(Log::format(&disk, &geometry)), Err(OpenError::Shape(_))), "{geometry:?}");
         let dev: Arc<dyn BlockDev> = Arc::new(disk.clone());
-        assert!(matches!(now(Log::open(dev, shape, Start::Oldest)), Err(OpenError::Shape(_))), "{shape:?}");
+        assert!(
+            matches!(now(Log::open(dev, geometry, Start::Oldest)), Err(OpenError::Shape(_))),
+            "{geometry:?}"
+        );
     };
-    refuse(|shape| shape.segment_bytes = 4096);
-    refuse(|shape| shape.segment_bytes = 12 << 10);
-    refuse(|shape| shape.segment_bytes = 0);
-    refuse(|shape| shape.at = ByteOffset(1));
-    refuse(|shape| shape.bytes -= 1);
-    refuse(|shape| shape.bytes = 1 << 20);
-    refuse(|shape| shape.bytes = u64::MAX);
+    refuse(|geometry| geometry.segment_bytes = 4096);
+    refuse(|geometry| geometry.segment_bytes = 12 << 10);
+    refuse(|geometry| geometry.segment_bytes = 0);
+    refuse(|geometry| geometry.at = ByteOffset(1));
+    refuse(|geometry| geometry.bytes -= 1);
+    refuse(|geometry| geometry.bytes = 1 << 20);
+    refuse(|geometry| geometry.bytes = u64::MAX);
     assert_eq!(disk.operations(), 0);
 }
 
@@ -232,7 +235,7 @@ fn a_read_error_is_never_the_end() {
     let disk = fresh(5);
     let (log, ..) = open(&disk, 5, from_first(5)).expect("open");
     let last = (0..7).map(|n| append(&log, &[n; 3000]).expect("append")).last().expect("seven");
-    let at = shape(5).offset_of(last);
+    let at = geometry(5).offset_of(last);
     disk.inject(Fault::Unreadable(at));
     for start in [from_first(5), Start::Oldest] {
         assert!(matches!(open(&disk, 5, start), Err(OpenError::Disk { .. })));
@@ -279,7 +282,7 @@ fn a_log_that_is_formatted_again_is_empty() {
     let disk = fresh(4);
     let (log, ..) = open(&disk, 4, from_first(4)).expect("open");
     append(&log, b"old").expect("append");
-    now(Log::format(&disk, &shape(4))).expect("format");
+    now(Log::format(&disk, &geometry(4))).expect("format");
     let (_, records, _) = open(&disk.after_power_cut(0, Keep::Nothing), 4, Start::Oldest).expect("open");
     assert!(records.is_empty());
 }
@@ -287,11 +290,11 @@ fn a_log_that_is_formatted_again_is_empty() {
 #[test]
 fn a_log_larger_than_what_is_kept_of_it_is_read_back() {
     // 32 MiB of segments stay in memory from the search for batches; the others are read again.
-    let shape = Shape { segment_bytes: 8 << 20, bytes: 10 * (8 << 20), ..shape(4) };
+    let geometry = LogGeometry { segment_bytes: 8 << 20, bytes: 10 * (8 << 20), ..geometry(4) };
     let disk = SimDisk::new(96 << 20);
-    now(Log::format(&disk, &shape)).expect("format");
-    let start = Start::At { start: shape.first(), flushed: Lsn::default() };
-    let (log, _) = now(Log::open(Arc::new(disk.clone()), shape, start)).expect("open");
+    now(Log::format(&disk, &geometry)).expect("format");
+    let start = Start::At { start: geometry.first(), flushed: Lsn::default() };
+    let (log, _) = now(Log::open(Arc::new(disk.clone()), geometry, start)).expect("open");
     let mut written = Vec::new();
     while log.usage().used < 48 << 20 {
         let n = written.len();
@@ -299,6 +302,6 @@ fn a_log_larger_than_what_is_kept_of_it_is_read_back() {
         append(&log, &body).expect("append");
         written.push(body);
     }
-    let mut recovery = now(Recovery::read(Arc::new(disk), shape, start)).expect("read");
+    let mut recovery = now(Recovery::read(Arc::new(disk), geometry, start)).expect("read");
     assert!(drain(&mut recovery).expect("whole batches") == written);
 }

@@ -46,7 +46,7 @@ impl Beat {
     pub(crate) fn checkpoint_is_due(&self, log: &Log) -> bool {
         let usage = log.usage();
         let much = self.checkpoint.load(Ordering::Relaxed).max(REPLAYED).min(usage.capacity / 2);
-        usage.used >= much.max(2 * u64::from(log.shape().segment_bytes))
+        usage.used >= much.max(2 * u64::from(log.geometry().segment_bytes))
     }
 }
 

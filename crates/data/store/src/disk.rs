@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clock::Clock;
 use device::{BlockDev, Durability, IoBuf, IoClass, IoError};
-use journal::{Log, Shape};
+use journal::{Log, LogGeometry};
 use types::{BLOCK, ByteOffset, ByteSize, FragmentId};
 
 use crate::checkpointer::no_checkpoint;
@@ -185,8 +185,8 @@ fn check_writable(superblock: &Superblock) -> Result<(), OpenError> {
 }
 
 /// Where the journal lies and how it is cut.
-pub(crate) fn shape_of(layout: &Layout, disk: DiskId, segment_bytes: u32) -> Shape {
-    Shape { at: ByteOffset(layout.journal.at), bytes: layout.journal.len, uuid: disk.0, segment_bytes }
+pub(crate) fn shape_of(layout: &Layout, disk: DiskId, segment_bytes: u32) -> LogGeometry {
+    LogGeometry { at: ByteOffset(layout.journal.at), bytes: layout.journal.len, uuid: disk.0, segment_bytes }
 }
 
 /// What the journal's error means for the disk.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clock::SimClock;
 use device::{Fault, Keep, OpKind, SimDisk};
-use journal::{Log, Shape};
+use journal::{Log, LogGeometry};
 use meta_raft::{
     CheckpointPolicy, Executor, JournalLog, Namespace, ONLY, Partition, Setup, SimRows, SimView,
 };
@@ -30,8 +30,12 @@ const SLOTS: usize = 3;
 const ROUNDS: u64 = 30;
 
 /// The log: small, so that it is purged and used again and again.
-const SHAPE: Shape =
-    Shape { at: ByteOffset(0), bytes: 10 * (16 << 10), uuid: *b"a simulated log.", segment_bytes: 16 << 10 };
+const SHAPE: LogGeometry = LogGeometry {
+    at: ByteOffset(0),
+    bytes: 10 * (16 << 10),
+    uuid: *b"a simulated log.",
+    segment_bytes: 16 << 10,
+};
 
 /// A command that was sent in the recorded run.
 struct Sent {

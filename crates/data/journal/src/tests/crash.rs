@@ -1,6 +1,6 @@
 //! A power cut at every operation, and what the log owes afterwards.
 
-use super::{batch_of, drain, fresh, from_first, now, open, shape};
+use super::{batch_of, drain, fresh, from_first, geometry, now, open};
 use crate::{Log, Lsn, Recovery, Room, Start};
 use device::{BlockDev, Durability, Keep, SimDisk};
 use random::Random;
@@ -94,9 +94,9 @@ fn check(cut: &SimDisk, story: &Story, operation: u64, about: &str) -> (Log, usi
         .starts
         .iter()
         .rfind(|(at, ..)| *at < operation)
-        .map_or((shape(SEGMENTS).first(), 0), |(_, lsn, skipped)| (*lsn, *skipped));
+        .map_or((geometry(SEGMENTS).first(), 0), |(_, lsn, skipped)| (*lsn, *skipped));
     // Without knowing where to begin, at least as much is found, and the same.
-    let mut oldest = now(Recovery::read(Arc::new(cut.fork()), shape(SEGMENTS), Start::Oldest))
+    let mut oldest = now(Recovery::read(Arc::new(cut.fork()), geometry(SEGMENTS), Start::Oldest))
         .unwrap_or_else(|error| panic!("{about}, from the oldest on: {error}"));
     let oldest = drain(&mut oldest).unwrap_or_else(|error| panic!("{about}, from the oldest on: {error}"));
     let owed = story.durable.iter().rfind(|(at, _)| *at < operation).map_or(0, |(_, records)| *records);
@@ -168,7 +168,7 @@ fn what_was_dropped_never_comes_back() {
                 let _ = open(
                     &again,
                     SEGMENTS,
-                    Start::At { start: shape(SEGMENTS).first(), flushed: Lsn::default() },
+                    Start::At { start: geometry(SEGMENTS).first(), flushed: Lsn::default() },
                 );
                 let again = again.after_power_cut(last, Keep::Any);
                 let (log, same) =

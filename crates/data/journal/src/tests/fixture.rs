@@ -1,6 +1,6 @@
 //! The bytes of docs/FORMATS/log.md.
 
-use super::{drain, fresh, from_first, now, shape};
+use super::{drain, fresh, from_first, geometry, now};
 use crate::batch::{BatchLinks, NOTHING};
 use crate::{Batch, Lsn, OpenError, Recovery};
 use std::sync::Arc;
@@ -20,12 +20,12 @@ fn fixture() -> Vec<u8> {
 
 #[test]
 fn a_batch_is_written_as_the_page_draws_it() {
-    let mut batch = Batch::new(&shape(4));
+    let mut batch = Batch::new(&geometry(4));
     batch.push(7, 1, b"hello").expect("room");
     batch.push(9, 0, b"ord").expect("room");
-    let first = shape(4).first();
+    let first = geometry(4).first();
     let place = BatchLinks { flushed: first, previous: NOTHING, needed: first };
-    let bytes = batch.seal(&shape(4).uuid, first, place);
+    let bytes = batch.seal(&geometry(4).uuid, first, place);
     let text: String = bytes[..96].iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(text, fixture().iter().map(|byte| format!("{byte:02x}")).collect::<String>());
     assert_eq!(bytes.len(), 4096);
@@ -35,9 +35,9 @@ fn a_batch_is_written_as_the_page_draws_it() {
 #[test]
 fn a_written_batch_is_read_and_one_that_says_too_much_is_not() {
     let disk = fresh(4);
-    let at = shape(4).offset_of(shape(4).first()).0;
+    let at = geometry(4).offset_of(geometry(4).first()).0;
     disk.poke(at, &fixture());
-    let read = || now(Recovery::read(Arc::new(disk.clone()), shape(4), from_first(4)));
+    let read = || now(Recovery::read(Arc::new(disk.clone()), geometry(4), from_first(4)));
     let mut recovery = read().expect("whole");
     assert_eq!(recovery.end(), Lsn(0x5000));
     assert_eq!(drain(&mut recovery).expect("records"), [b"hello".to_vec(), b"ord".to_vec()]);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use device::{BlockDev, Durability};
-use journal::{AppendError, Batch, Log, Lsn, Recovery, Room, Shape, Start};
+use journal::{AppendError, Batch, Log, LogGeometry, Lsn, Recovery, Room, Start};
 
 use super::{LogBackend, LogError, Recovered};
 use crate::rows::FormatError;
@@ -21,7 +21,7 @@ impl JournalLog {
     /// Any other missing or damaged data is an error.
     pub async fn open(
         dev: Arc<dyn BlockDev>,
-        shape: Shape,
+        shape: LogGeometry,
     ) -> Result<(JournalLog, Vec<Recovered>), LogError> {
         let (log, recovery) = Log::open(dev, shape, Start::Oldest).await?;
         let records = read_all(recovery).await?;
@@ -31,7 +31,7 @@ impl JournalLog {
     }
 
     /// Reads all records of a log without writing to it.
-    pub async fn read(dev: Arc<dyn BlockDev>, shape: Shape) -> Result<Vec<Recovered>, LogError> {
+    pub async fn read(dev: Arc<dyn BlockDev>, shape: LogGeometry) -> Result<Vec<Recovered>, LogError> {
         read_all(Recovery::read(dev, shape, Start::Oldest).await?).await
     }
 
@@ -112,6 +112,6 @@ impl LogBackend for JournalLog {
     }
 
     fn record_max(&self) -> usize {
-        self.log.shape().batch_max() as usize - OVERHEAD
+        self.log.geometry().batch_max() as usize - OVERHEAD
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use device::{Keep, SimDisk};
-use journal::{Log, Shape};
+use journal::{Log, LogGeometry};
 use meta_raft::{
     CheckpointPolicy, Group, Host, JournalLog, LogBackend, LogError, Namespace, Setup, SimRows, draw, open,
     sleep,
@@ -18,8 +18,12 @@ use types::{ByteOffset, Nanos};
 use super::net::{Net, Seen};
 
 /// The log: small, so that it is purged, and a replica that was away needs a snapshot.
-const SHAPE: Shape =
-    Shape { at: ByteOffset(0), bytes: 24 * (64 << 10), uuid: *b"a simulated log.", segment_bytes: 64 << 10 };
+const SHAPE: LogGeometry = LogGeometry {
+    at: ByteOffset(0),
+    bytes: 24 * (64 << 10),
+    uuid: *b"a simulated log.",
+    segment_bytes: 64 << 10,
+};
 
 /// What went wrong on any machine.
 pub type Trouble = Arc<Mutex<Option<String>>>;
