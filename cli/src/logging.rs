@@ -1,5 +1,7 @@
 //! Logging to standard error: human-readable on a terminal, JSON lines otherwise.
 
+mod targets;
+
 use std::io::{self, IsTerminal, Write};
 
 use request_id::RequestId;
@@ -13,7 +15,10 @@ const NEVER: &str = "s3s=off";
 
 /// Starts logging for this process. `HOLDFAST_LOG` chooses what is shown, as `info` or `vfs=debug,info`.
 pub fn start() {
-    let filter = EnvFilter::try_from_env("HOLDFAST_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT));
+    let filter = std::env::var("HOLDFAST_LOG")
+        .ok()
+        .and_then(|filter| EnvFilter::try_new(targets::translate(&filter)).ok())
+        .unwrap_or_else(|| EnvFilter::new(DEFAULT));
     let filter = filter.add_directive(NEVER.parse().expect("a valid directive"));
     let is_json = !io::stderr().is_terminal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Stderr { is_json });
