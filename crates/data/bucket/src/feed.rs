@@ -1,7 +1,10 @@
-//! What has changed in the metadata since the last cut, and which extents wait for their upload.
+//! Tracks the rows that have changed since the last cut, and the extents that wait for their upload.
 //!
-//! The feed sees every batch of rows before it becomes visible. A cut takes the changed rows and the waiting extents under one lock, so
-//! it has exactly the extents that its rows need.
+//! The feed sees every batch of rows before it becomes visible. A cut, the instant that a recovery point captures, takes the
+//! changed rows and the waiting extents under one lock. It therefore gets exactly the extents that its rows need.
+//!
+//! Both sets are bounded. If too many rows change, the feed stops recording, and the leader later reads them from the journal of
+//! changed keys. If too many extents wait, it drops them, and a *search* (a scan of each mirrored volume's extents) finds them again.
 
 mod clones;
 
@@ -17,19 +20,19 @@ pub(crate) use self::clones::Sources;
 use crate::blob;
 use crate::changes::Located;
 
-/// So many bytes of changed rows are uploaded without waiting for a cut.
+/// Changed rows are uploaded without waiting for a cut once they take this many bytes.
 pub(crate) const SPILL: usize = 16 << 20;
 
-/// Beyond so many, the feed drops them and stops recording.
+/// Above this many bytes, the feed drops the changed rows and stops recording.
 const CHANGES_MAX: usize = 64 << 20;
 
-/// What a changed row takes in memory beside its bytes.
+/// The memory that a changed row takes in addition to its key and value.
 const ROW_OVERHEAD: usize = 96;
 
-/// Beyond so many waiting extents, their volumes are searched again later.
+/// The most waiting extents. Above it they are dropped, and their volumes are searched again.
 const PENDING_MAX: usize = 1 << 20;
 
-/// A search pauses while so many extents wait.
+/// The search of a volume pauses while this many of its extents wait.
 const SEARCH_PAUSES: usize = 1 << 14;
 
 pub(crate) type Rows = BTreeMap<Vec<u8>, Write>;
@@ -41,10 +44,10 @@ type Sizes = BTreeMap<ExtentId, u32>;
 #[derive(Default)]
 pub(crate) struct Cut {
     waiting: Sizes,
-    /// Those that have died since. They go first, because they hold up reclaim.
+    /// Waiting extents that files have stopped using since the cut. They are uploaded first, because they delay reclaim.
     dead: Sizes,
     pub(crate) located: Located,
-    /// The rows of objects that have changed since.
+    /// The rows of bucket objects that have changed since the cut.
     pub(crate) objects: Rows,
 }
 
@@ -62,7 +65,7 @@ pub(crate) struct NextBlob {
     pub(crate) is_full: bool,
 }
 
-/// How far the search for a mirrored volume's existing extents is.
+/// The progress of the search for a mirrored volume's existing extents.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Search {
     After(Option<ExtentId>),
@@ -73,7 +76,7 @@ pub(crate) enum Search {
 
 #[derive(Default)]
 pub(crate) struct Feed {
-    /// `None` while they are not recorded.
+    /// The changed rows; `None` while they are not recorded.
     changes: Option<Rows>,
     changed_bytes: usize,
     /// Wakes the task that uploads the changed rows.
@@ -84,11 +87,11 @@ pub(crate) struct Feed {
     /// Volumes whose waiting extents are known without a search, from the rows that have changed since the last root.
     pub(crate) inherited: BTreeSet<VolumeId>,
     pub(crate) sources: Sources,
-    /// Rises when a search has to begin again.
+    /// Counts how often the waiting extents were dropped, which restarts all searches.
     pub(crate) overflows: u64,
     pending: Sizes,
     pending_bytes: u64,
-    /// Extents that are being uploaded, or whose disks are away.
+    /// Extents that are being uploaded, or whose disks are unavailable.
     pub(crate) taken: BTreeSet<ExtentId>,
     pub(crate) cut: Option<Cut>,
 }
@@ -167,7 +170,7 @@ impl Feed {
         }
     }
 
-    /// Has an extent uploaded. If too many wait already, all are dropped, and found again by a search.
+    /// Queues an extent for upload. If too many wait already, all are dropped, and a search finds them again.
     pub(crate) fn queue(&mut self, id: ExtentId, stored_len: u32) {
         if self.pending.len() >= PENDING_MAX {
             (self.pending, self.pending_bytes, self.overflows) = (Sizes::new(), 0, self.overflows + 1);
@@ -182,7 +185,7 @@ impl Feed {
         self.pending_bytes -= self.pending.remove(&id).map_or(0, u64::from);
     }
 
-    /// Nothing waits for an extent any more.
+    /// Stops waiting for an extent, because it no longer exists or cannot be read.
     pub(crate) fn give_up(&mut self, id: ExtentId) {
         self.unqueue(id);
         self.cut.as_mut().map(|cut| cut.remove(id));
@@ -235,7 +238,7 @@ impl Feed {
         Some(next)
     }
 
-    /// Whether it has every row that has changed since they were last taken.
+    /// Whether the feed has every row that has changed since the last [`Feed::take_rows`].
     pub(crate) fn is_recording(&self) -> bool {
         self.changes.is_some()
     }
@@ -279,7 +282,7 @@ impl Feed {
         self.cut.as_ref().is_some_and(|cut| cut.waiting.contains_key(&id) || cut.dead.contains_key(&id))
     }
 
-    /// Whether the cut waits for any.
+    /// Whether the cut still waits for any extent.
     pub(crate) fn is_waiting(&self) -> bool {
         self.cut.as_ref().is_some_and(|cut| !cut.waiting.is_empty() || !cut.dead.is_empty())
     }

@@ -4,6 +4,16 @@
 //! A [`LocalMover`] moves extents between the disks and the bucket. The [`BucketSync`] runs on the metadata leader: it has extents
 //! uploaded, makes recovery points and deletes garbage. A [`Recovery`] reads a recovery point for a rebuild.
 //!
+//! # Terms
+//!
+//! - A *blob* is an object with extents of one volume. Every blob and metadata object has a metadata row, in which it is *open*
+//!   (being uploaded, or in use as metadata), *stored* (a blob that extents refer to) or *dead* (waiting for its deletion).
+//! - A *cut* is the instant whose state a recovery point captures. Cuts are numbered.
+//! - A *root* is one of four objects with fixed names. It holds a [`RecoveryPoint`], which lists the metadata objects to read.
+//! - A volume is *covered* once recovery points wait for all of its data.
+//! - The *owner* is the one installation that may write under the prefix. It proves that in a *turn* before it writes or deletes.
+//! - A *generation* is a number that rises with each takeover of the prefix, so that object names never repeat.
+//!
 //! | module | has |
 //! |---|---|
 //! | `objects`, `recovery_point` | the names of objects; the roots |

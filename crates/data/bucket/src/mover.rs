@@ -144,7 +144,7 @@ impl Inner {
         got
     }
 
-    /// The same for a range that must exist.
+    /// Sends a GET for a range that must exist, and reports the blob as damaged if it does not.
     async fn get(&self, object: ObjectId, range: Range<u64>) -> Result<Vec<u8>, BucketError> {
         self.request(object, range).await.map_err(|error| match error {
             ObjectError::Unavailable(why) => BucketError::Unavailable(why),
@@ -171,7 +171,7 @@ impl Inner {
         Err(self.damaged(at.object, "an extent has a wrong checksum"))
     }
 
-    /// The same from the GET of a run. A client has named the run, so only a GET of the extent itself can show damage.
+    /// The verified entry of an extent, from the shared GET of its run. A client has named the run, so only a GET of the extent itself can show damage.
     async fn fetch_in(
         &self,
         run: &Arc<Run>,
@@ -249,8 +249,8 @@ impl Inner {
         Ok(if bytes.len() * 2 > entry.len() { entry.slice_ref(bytes) } else { Bytes::copy_from_slice(bytes) })
     }
 
-    /// The stored bytes of one extent on the disks, or of several of one blob, which one GET brings. An extent that cannot be read has
-    /// whether it may be later.
+    /// Reads the stored bytes of one extent from the disks, or of several extents from one blob with one GET. The error of an extent
+    /// says whether it may be readable later.
     async fn gather(&self, extents: Vec<(Checksummed, Origin)>) -> Vec<(ExtentId, Result<Vec<u8>, bool>)> {
         let mut entries = Vec::new();
         for (extent, origin) in &extents {

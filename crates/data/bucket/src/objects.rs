@@ -14,13 +14,13 @@ use crate::blob;
 use crate::owner::{OWNER, Owner};
 pub use crate::recovery_point::RecoveryPoint;
 
-/// The number of roots, which take turns.
+/// The number of root objects. Each new recovery point replaces the oldest ones.
 pub const ROOTS: usize = 4;
 
 /// The version of the owner and of a root.
 pub(crate) const FORMAT: u32 = 1;
 
-/// What is under the name of a root.
+/// The content of one root object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Slot {
     Empty,

@@ -27,7 +27,7 @@ const ATTEMPTS_MAX: usize = 10;
 /// In so many of them it insists on reading both objects, so that a brief fault does not hide a running owner's write.
 const STRICT_ATTEMPTS: usize = 3;
 
-/// Generations, each with the number below which it may have written objects.
+/// Maps each generation to its reservation: the number below which it may have written objects.
 pub(crate) type Generations = BTreeMap<u32, u32>;
 
 /// Who may write under the prefix.
@@ -73,7 +73,7 @@ impl Owner {
     }
 }
 
-/// Both objects. Each is `None` if it is missing or damaged.
+/// The contents of [`OWNER`] and [`CLAIM`]. Each is `None` if its object is missing or damaged.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Registers {
     pub(crate) owner: Option<Owner>,

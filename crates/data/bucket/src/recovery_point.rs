@@ -8,9 +8,9 @@ use uuid::Uuid;
 pub struct RecoveryPoint {
     /// The version of its format.
     pub format: u32,
-    /// Whose it is.
+    /// The cluster that has written it.
     pub cluster: Uuid,
-    /// Its number, which rises across generations.
+    /// The number of its cut, which rises with each recovery point, also across generations.
     pub cut: u64,
     /// When its rows were taken, in seconds since 1970.
     pub time: u64,

@@ -44,7 +44,7 @@ pub use self::ownership::OrderError;
 use crate::feed::Feed;
 use crate::objects::Bucket;
 
-/// The pause of a task that has nothing to do, and after a failure.
+/// The pause of a task that has nothing to do, and the pause after a failure.
 const IDLE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -56,10 +56,10 @@ pub type Observer = Box<dyn Fn(&Batch) + Send + Sync>;
 
 /// The rows of the metadata service.
 pub trait MetadataSource: Send + Sync + 'static {
-    /// Shows `observer` all batches from now on.
+    /// Passes every later batch to `observer`.
     fn observe(&self, observer: Observer);
 
-    /// The bytes of a backup of the rows as they are now. An empty part ends it; without one it has failed.
+    /// Streams a backup of the current rows. An empty part marks its end; if the channel closes before that, the backup has failed.
     fn backup(&self) -> mpsc::Receiver<Vec<u8>>;
 
     /// The present values of all rows that were written from the batch of this cut on. An empty batch ends them; without one
@@ -74,9 +74,9 @@ pub trait MetadataSource: Send + Sync + 'static {
 pub struct Settings {
     /// The recovery point objective.
     pub rpo: Duration,
-    /// The time for which a dead object stays, and before which a blob is not compacted. No PUT takes effect this late.
+    /// How long a dead object stays, and how old a blob must be to be compacted. No PUT is assumed to arrive later than this.
     pub grace: Duration,
-    /// The time for which a dead blob stays, for the sake of older metadata backups. It has no effect below `grace`.
+    /// How long a dead blob stays, so that older metadata backups can read it. A value below `grace` has no effect.
     pub keep_deleted: Duration,
     /// The time between two garbage collections.
     pub collect_every: Duration,
@@ -85,7 +85,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Those for a recovery point objective.
+    /// The default settings for a recovery point objective.
     pub fn with_rpo(rpo: Duration) -> Settings {
         Settings {
             rpo,
@@ -122,10 +122,10 @@ pub struct Parts {
 /// Why a step has failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 enum Trouble {
-    /// It can be retried.
+    /// A transient failure, after which the step is retried.
     #[error("{0}")]
     Passing(String),
-    /// The same, once the bucket has room.
+    /// The bucket is full. The step is retried too.
     #[error("{0}")]
     Full(String),
     /// The prefix must not be written.
@@ -148,7 +148,7 @@ impl From<CallError> for Trouble {
     }
 }
 
-/// A task, which remembers its last failure.
+/// Identifies a task, so that the status can show its last failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Task {
     Claim,
@@ -250,7 +250,7 @@ impl Drop for BucketSync {
 }
 
 impl Shared {
-    /// Works for as long as the prefix is this cluster's, and claims it again whenever it is not.
+    /// Claims the prefix and runs all tasks that write. If one finds another writer, all stop, and the claim is repeated.
     async fn keep(&self) -> Infallible {
         loop {
             let claimed = match self.claim().await {
@@ -284,7 +284,7 @@ impl Shared {
         }
     }
 
-    /// Notes how a step has ended: `None` if it is to be retried, and an error if the prefix must not be written.
+    /// Records the outcome of a step for the status. Returns `None` if it must be retried, and an error if the prefix must not be written.
     fn judge<T>(&self, task: Task, outcome: Result<T, Trouble>) -> Result<Option<T>, String> {
         let mut stats = self.stats();
         stats.is_full.insert(task, matches!(outcome, Err(Trouble::Full(_))));
@@ -328,7 +328,7 @@ impl Shared {
         }
     }
 
-    /// On return, every batch that the feed has seen, or has missed, is visible.
+    /// Commits an empty change. On return, all earlier batches are visible to queries. It fails on a deposed leader.
     async fn barrier(&self) -> Result<(), Trouble> {
         self.change(BucketChange::Abandon { objects: Vec::new() }).await
     }

@@ -1,4 +1,4 @@
-//! Garbage collection and compaction. Both go by the rows, and neither by a listing.
+//! Garbage collection and compaction. Both find their objects in the metadata rows, and never list the bucket.
 
 mod delete;
 
@@ -13,7 +13,7 @@ use super::{RETRY, Shared, Task, Trouble};
 use crate::presence::Presence;
 use crate::{blob, seconds};
 
-/// A blob of less than this part of a full one is small. Those of a volume are merged once there are so many.
+/// A blob is small below 1/`SMALL` of the full size. The small blobs of a volume are merged once there are `MERGED_MIN`.
 const SMALL: u64 = 32;
 const MERGED_MIN: usize = 16;
 

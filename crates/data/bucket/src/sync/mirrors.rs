@@ -1,7 +1,7 @@
-//! Which volumes are mirrored, and the search for those of their extents that the feed has not seen.
+//! Follows which volumes are mirrored, and searches each for the extents that it had before the feed watched it.
 //!
-//! A volume is *covered* once a search has ended. From then on recovery points wait for its data, under later leaders too.
-//! A clone is not covered before those of its ancestors that are mirrored.
+//! A volume is *covered* once its search has ended. From then on, recovery points wait for its data, under later leaders too.
+//! A clone reads extents of its ancestors, so it is covered only after those ancestors that are mirrored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -7,8 +7,8 @@
 //! | `names` | the names of new objects |
 //! | `refusal`, `orders` | why a prefix is not written, and the administrator's ways out |
 //!
-//! The owner names the numbers that a generation may use before any of them is used. So a rebuilt cluster knows every object that its
-//! recovery point does not, and needs no listing.
+//! The owner object reserves the object numbers of a generation before they are used. A rebuilt cluster can therefore find every
+//! object that was written after its recovery point, without a listing.
 
 mod decision;
 mod names;
@@ -44,7 +44,7 @@ use crate::owner::probe::{self, Liveness};
 use crate::owner::{CLAIM, Generations, OWNER, Registers};
 use crate::seconds;
 
-/// The state of this module.
+/// What a leader knows about its ownership of the prefix.
 #[derive(Default)]
 pub(super) struct Tenure {
     turns: tokio::sync::Mutex<Turns>,
@@ -267,7 +267,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Notes a refusal for the administrator's orders.
+    /// Turns the outcome of a claim or a turn into that of a task. A refusal is remembered, because it decides which order of the
+    /// administrator is accepted.
     async fn conclude(&self, outcome: Result<(), Failure>) -> Result<(), Trouble> {
         let refusal = match outcome {
             Ok(()) => return Ok(()),

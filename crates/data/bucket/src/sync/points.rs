@@ -1,13 +1,15 @@
-//! Recovery points.
+//! Makes recovery points.
 //!
-//! Three loops run side by side, so that none waits for a long upload of another:
+//! A recovery point consists of a *base*, usually a full backup of the metadata, and a part of the *stream* of rows that have
+//! changed since. Three loops run concurrently, so that none waits for a long upload of another:
 //!
-//! - `stream` uploads changed rows in order, whenever a cut or their size asks for it.
-//! - `base` uploads a backup, to which the stream applies from the position that it had when the backup began.
-//! - This module makes the points. A cut ends a part of the stream, and notes the extents that its rows need and the bucket
-//!   lacks. Reclaim spares those. When both are uploaded, a root names the base, that part, and the places of the extents.
+//! - `stream` uploads changed rows in order, at each cut and whenever enough have accumulated.
+//! - `base` uploads a new backup. The stream applies to it from the position that the stream had when the backup began.
+//! - This module takes a cut, which fixes a position in the stream and the extents that those rows need but the bucket lacks.
+//!   Reclaim spares these extents until they are uploaded. It then writes a root that lists the base, the stream up to that
+//!   position, and the *places*: the blobs and offsets that the extents have received since the cut.
 //!
-//! `chain` has the state that they share, and `sealed` stores and repairs the objects.
+//! `chain` holds the state that the loops share, and `sealed` stores and repairs the encrypted objects.
 
 mod base;
 mod chain;
@@ -33,10 +35,11 @@ use crate::changes;
 use crate::objects::{self, FORMAT, RecoveryPoint, Slot};
 use crate::seconds;
 
-/// A cut is given up when no upload has succeeded for so long, or for the recovery point objective.
+/// A cut is abandoned when none of its uploads has succeeded for this long. While uploads fail, the objective is the limit if it
+/// is shorter.
 const STALLED: Duration = Duration::from_secs(120);
 
-/// The attempts to write a root before its cut is given up.
+/// The attempts to write a root before its cut is abandoned.
 const ROOT_ATTEMPTS: u32 = 3;
 
 /// The state of the recovery points. The chain is locked before the figures, and never together with the feed.
@@ -75,7 +78,7 @@ impl Shared {
         self.points.chain.lock()
     }
 
-    /// Whether the last root has every change.
+    /// Whether the newest recovery point contains every change.
     pub(super) fn is_current(&self) -> bool {
         let has_last_cut = self.stats().has_last_cut;
         has_last_cut && !self.feed().is_dirty
@@ -112,14 +115,14 @@ impl Shared {
         }
     }
 
-    /// `None` while there is none, or the stream has a gap.
+    /// The base for the next recovery point; `None` while there is none, or while the stream has a gap.
     fn usable_base(&self) -> Option<Arc<Base>> {
         let is_recording = self.feed().is_recording();
         let chain = self.chain();
         chain.base.clone().filter(|_| is_recording && chain.is_whole)
     }
 
-    /// `slots` has the cut of each root, as far as this leader knows.
+    /// Makes one recovery point. `slots` holds the cut number in each root, as far as this leader knows.
     async fn make_point(&self, slots: &mut Vec<u64>) -> Result<(), Trouble> {
         self.renew_if_outgrown();
         // Earlier rows go first, so that cuts do not pile up in memory during an outage.
@@ -153,7 +156,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Asks for a new backup if one is due. Not while points fail, because the bucket may be full, and not in an idle cluster.
+    /// Requests a new backup if the changes have outgrown the last one. An idle cluster needs none, and while recovery points
+    /// fail, the bucket may be full.
     fn renew_if_outgrown(&self) {
         let has_last_cut = self.stats().has_last_cut;
         let may_renew = has_last_cut && self.feed().is_dirty;
@@ -239,10 +243,10 @@ impl Shared {
         let mut attempts = 1;
         loop {
             self.confirm_owner().await?;
-            // A deposed leader fails here. A root that is later than this could name objects that are gone by then.
+            // A deposed leader fails here. Otherwise its root could list objects that its successor has deleted.
             self.barrier().await?;
             self.check_cut(cut)?;
-            // Even if the PUT fails: it may still take effect, and must not replace a newer root then.
+            // Recorded before the PUT: one that fails may still arrive, so the next recovery point must not choose this root.
             *known = cut.number;
             let written = self.parts.bucket.put_root(&self.parts.key, slot, root).await;
             if written.is_ok() || attempts == ROOT_ATTEMPTS {
@@ -294,8 +298,8 @@ impl Shared {
         }
     }
 
-    /// Fails if the cut must not get a root any more. What it needs may be deleted a grace period after it has died, so the root
-    /// must be written well before.
+    /// Fails if it is too late to write a root for the cut. An object that it needs may be deleted one grace period after its
+    /// death, so the root must be written well before that.
     fn check_cut(&self, cut: &OpenCut<'_>) -> Result<(), Trouble> {
         if self.chain().restarts != cut.restarts {
             return Err(Trouble::Passing(

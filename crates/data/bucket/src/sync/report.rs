@@ -30,13 +30,13 @@ pub(super) struct SyncStats {
     /// Whether the last step of each task has failed for lack of room in the bucket.
     pub(super) is_full: BTreeMap<Task, bool>,
     pub(super) failures: u64,
-    /// Whether the last cut has its root.
+    /// Whether the root for the last cut has been written.
     pub(super) has_last_cut: bool,
     /// The latest time at which the newest root had every change.
     pub(super) current_at: Option<Duration>,
     /// Recovery points are made without a pause.
     pub(super) is_hurried: bool,
-    /// So many are made even if nothing changes, because old roots hold garbage back.
+    /// This many roots are written even if nothing changes, to replace lost ones or those that keep garbage from being deleted.
     pub(super) roots_wanted: usize,
     /// The roots may differ from those that this leader has written.
     pub(super) are_roots_stale: bool,

@@ -1,4 +1,4 @@
-//! Has movers pack waiting extents into blobs.
+//! Assigns waiting extents to blobs, asks the movers to upload them, and records the result.
 
 mod schedule;
 
@@ -22,7 +22,7 @@ use crate::mover::uploads_max;
 /// The most full blobs that a cluster uploads at a time.
 const SLOTS_MAX: usize = 32;
 
-/// An extent counts as lost after so many failed reads in a row. One may only have met a move.
+/// An extent counts as lost after this many failed reads in a row. A single read may fail because the extent has just moved.
 const READS_MAX: u32 = 3;
 
 /// Uploads that have failed for this long count as stalled, which can cost a volume its place in the trash. A write waits twice
@@ -83,7 +83,7 @@ impl Shared {
         }
     }
 
-    /// Takes the extents that placement wants uploaded, and tells it whose are waiting. Returns whether the disks need room.
+    /// Takes the extents that placement wants uploaded, and tells it which volumes have a backlog. Returns whether the disks need room.
     fn exchange_backlog(&self, is_stalled: bool) -> bool {
         let mut offload = self.parts.driver.offload();
         let mut feed = self.feed();

@@ -1,4 +1,4 @@
-//! Verifies that the bucket still has what a rebuild needs, and has lost objects replaced.
+//! Verifies that the bucket still contains what a rebuild needs, and replaces lost objects.
 //!
 //! A *round* runs once per recovery point objective. It reads the owner and the roots, and then a bounded number of the objects with
 //! metadata and of the blobs, each time the next ones. So a small prefix is verified in every round, and a large one at a fixed cost.
@@ -85,7 +85,7 @@ impl Walk {
         }
     }
 
-    /// Turns a failure that lasts into damage. Any other failure is left to the next round.
+    /// Counts an object as damaged once its GET has failed [`FAILURES_MAX`] times. Until then, the next round tries it again.
     fn settle(
         &mut self,
         id: ObjectId,
@@ -168,7 +168,7 @@ impl Shared {
         self.stats().findings.lost_objects += 1;
     }
 
-    /// Has at least so many roots written, even if nothing changes.
+    /// Requests at least `count` new roots, even if nothing changes.
     pub(super) fn want_roots(&self, count: usize) {
         let mut stats = self.stats();
         (stats.roots_wanted, stats.are_roots_stale) = (stats.roots_wanted.max(count), true);

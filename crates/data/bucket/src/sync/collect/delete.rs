@@ -1,4 +1,5 @@
-//! Deletes dead objects: those that no root can name, and in a full bucket also those that hold up the next root.
+//! Deletes dead objects that no recovery point needs. In a full bucket it also deletes file data that old recovery points still
+//! refer to, because no new one would fit otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,8 @@ const DENIED_MAX: usize = 1 << 18;
 /// The most objects that one collection deletes to make room.
 const EXPENDABLE_MAX: usize = 1 << 14;
 
-/// An idle cluster writes new roots for the sake of dead metadata only if it is more than this many objects, because roots leave some.
+/// An idle cluster writes new roots to free dead metadata objects only if there are more than this many. Each new root leaves
+/// some dead objects itself, so a lower limit would keep the cluster writing forever.
 const LEFTOVERS_MAX: usize = 4 * ROOTS;
 
 /// What one collection leaves to the next.
@@ -28,7 +30,7 @@ const LEFTOVERS_MAX: usize = 4 * ROOTS;
 pub(super) struct State {
     /// When each denied deletion is tried again.
     denied: BTreeMap<ObjectId, Duration>,
-    /// The oldest root, if it has held garbage back.
+    /// The cut of the oldest root at the last collection, if there was garbage.
     blocked_by: Option<u64>,
     /// The bytes that the last collection has tried to free in a full bucket.
     needed: u64,
@@ -41,7 +43,7 @@ pub(super) struct Sweep {
     roots: Option<(u64, BTreeSet<ObjectId>)>,
     /// Dead objects that roots may name: blobs, and others.
     held_back: (usize, usize),
-    /// Those of them that may go if the bucket is full, by the cut at which they died, with their sizes.
+    /// The held-back objects that may be deleted if the bucket is full, ordered by the cut at which they died, with their sizes.
     expendable: BTreeMap<(u64, ObjectId), u32>,
     denied: u64,
     /// The last failure that was no denial.
@@ -49,7 +51,8 @@ pub(super) struct Sweep {
 }
 
 impl Shared {
-    /// The oldest cut is 0 unless all roots are this cluster's and can be read.
+    /// Returns the cut of the oldest root, and the objects that any root lists. The cut is 0, which protects everything, unless all
+    /// roots are this cluster's and can be read.
     async fn survey_roots(&self) -> Result<(u64, BTreeSet<ObjectId>), Trouble> {
         let (mut cuts, mut named) = (Vec::new(), BTreeSet::new());
         for slot in objects::roots(self.parts.bucket.store.as_ref(), &self.parts.key).await? {
@@ -163,7 +166,7 @@ impl Shared {
                 self.change(BucketChange::Forget { objects: gone }).await?;
             }
             if has_failed {
-                // This ends the collection if the store is away.
+                // This ends the collection if the whole store is unavailable.
                 self.confirm_owner().await?;
             }
         }

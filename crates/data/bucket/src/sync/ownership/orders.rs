@@ -1,4 +1,5 @@
-//! The administrator's ways out of a refusal. An order is in memory only, and the next claim carries it out.
+//! `bucket take-over` and `bucket change-key`, the orders by which an administrator ends a refusal. An order is kept only in
+//! memory, and the next claim of the prefix carries it out.
 
 use std::sync::Arc;
 

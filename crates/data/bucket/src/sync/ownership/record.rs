@@ -1,4 +1,5 @@
-//! What the rows remember about this installation's turns. A new leader or a restarted process continues from it.
+//! The replicated record of this installation's turns, by which it tells its own stamps in the owner objects from those of a copy.
+//! A new leader or a restarted process continues from it.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -40,7 +41,7 @@ impl Series {
 pub(super) struct Record {
     /// The generation in which this installation writes.
     pub(super) generation: u32,
-    /// The current one is the last.
+    /// The recent series. The last one is the current one.
     series: Vec<Series>,
     /// The fingerprint of the recovery key in the prefix of the current series.
     pub(super) key: Option<u64>,

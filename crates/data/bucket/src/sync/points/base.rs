@@ -1,4 +1,4 @@
-//! Gives the chain its base: the newest recovery point of an earlier leader, or a new backup.
+//! Provides the base to which the stream of changes applies: the newest recovery point of an earlier leader, or a new backup.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -89,7 +89,7 @@ impl Shared {
             let chain = self.chain();
             (chain.end, chain.restarts)
         };
-        // The backup must have all that the stream has before `from`.
+        // The backup must contain every change that the stream has before `from`.
         self.persist(Task::Backup, || self.barrier()).await?;
         let (mut parts, mut backup) = (self.parts.source.backup(), Vec::new());
         let (mut full, mut piece, mut is_last) = (Vec::new(), Vec::new(), false);

@@ -7,8 +7,8 @@ use super::sealed::Piece;
 use crate::changes::{self, Located};
 use crate::feed::Rows;
 
-/// A new backup is due when the changes are more objects than both this and the backup, or outweigh both the backup and this
-/// many bytes. So the backups of a growing cluster cost no more than its changes.
+/// A new backup is due when the changes exceed both the backup and these minimums, in pieces or in bytes. The backups of a growing
+/// cluster thus cost no more than its changes.
 const CHANGES_MAX: usize = 2_048;
 const CHANGED_BYTES_MIN: u64 = 1 << 20;
 
@@ -35,7 +35,7 @@ impl Pieces {
 /// What the stream applies to: a new backup, or the recovery point of an earlier leader.
 pub(super) struct Base {
     pub(super) pieces: Pieces,
-    /// The position in the stream from which it needs the pieces.
+    /// The position of the first piece of the stream that applies to it.
     pub(super) from: u64,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Chain {
     pub(super) complete_to: Option<u64>,
     /// The stream and the feed together have every change, unless the feed has overflowed since.
     pub(super) is_whole: bool,
-    /// Rises when the base and the stream are given up.
+    /// Counts how often the base and the stream were discarded.
     pub(super) restarts: u64,
     pub(super) wants_backup: bool,
     /// The pieces of the newest root, which must stay open for the next leader.
@@ -102,7 +102,7 @@ impl Chain {
         of_base.chain(&self.sent).any(|piece| piece.objects().any(|id| id == object))
     }
 
-    /// Gives up the base, the stream so far, and a backup that is being uploaded.
+    /// Discards the base, the stream so far, and any backup that is being uploaded.
     pub(super) fn restart(&mut self) {
         (self.base, self.first, self.restarts) = (None, self.sent_end(), self.restarts + 1);
         self.sent.clear();

@@ -17,8 +17,8 @@ use crate::sync::{RETRY, Shared, Task, Trouble};
 /// The pieces that one task gathers before it uploads them.
 pub(super) const AT_ONCE: usize = 4;
 
-/// Objects are uploaded together only as far as the link took their bytes in this time. On a slow link, many large PUTs at
-/// once would all time out.
+/// Concurrent uploads are limited to the bytes that the link has recently carried in this time. On a slow link, many large PUTs
+/// at once would all time out.
 const ROUND: Duration = Duration::from_secs(4);
 
 /// A part of a backup or of the changes. Its objects stay open until it is dropped.
@@ -98,7 +98,7 @@ impl Shared {
         Ok((held, sealed.len() as u64))
     }
 
-    /// `is_late`: time has passed since the object got its row, so another leader or cluster may have deleted it.
+    /// `is_late`: the object got its row some time ago, so another leader or installation may have taken over and deleted it.
     async fn put_sealed(&self, name: &str, sealed: Vec<u8>, is_late: bool) -> Result<(), Trouble> {
         if is_late {
             self.barrier().await?;

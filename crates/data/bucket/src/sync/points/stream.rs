@@ -59,7 +59,7 @@ impl Shared {
         }
     }
 
-    /// Has the feed record, and uploads what it has missed. If that is unknown, the chain begins again with a new backup.
+    /// Makes the feed record again, and uploads the rows that it has missed. If those are unknown, a new backup is needed.
     async fn fill_gap(&self) -> Result<(), String> {
         self.chain().is_whole = false;
         self.inherit_coverage().await;
@@ -100,7 +100,7 @@ impl Shared {
         feed.inherited = inherited;
     }
 
-    /// Returns whether the source knew all those rows.
+    /// Uploads the rows that have changed since `cut`. Returns false if the journal of changed keys does not reach back that far.
     async fn send_changed_since(&self, cut: u64) -> Result<bool, String> {
         let (mut batches, mut rows, mut bytes) = (self.parts.source.changed_since(cut), Rows::new(), 0);
         while let Some(batch) = batches.recv().await {

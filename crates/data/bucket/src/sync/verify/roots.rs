@@ -93,7 +93,7 @@ impl Shared {
         replaced.and(outcome)
     }
 
-    /// Has every slot filled. A slot that never had a root is no loss.
+    /// Requests new roots for the slots that are missing, damaged or outdated. A slot that never had a root does not count as lost.
     fn verify_slots(&self, state: &mut State, slots: &Slots) {
         // A late PUT, or a bucket that was rolled back, can put older roots in place of the newest.
         let is_set_back = state.cuts.iter().any(|cut| *cut > newest_cut(slots));
