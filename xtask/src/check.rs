@@ -36,8 +36,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let known = dev_build::crates()?;
     let mut packages = Vec::new();
     for name in &args.crates {
-        let name =
-            FORMER_NAMES.iter().find(|(old, _)| *old == name.as_str()).map_or(name.as_str(), |(_, new)| *new);
+        let name = FORMER_NAMES
+            .iter()
+            .find(|(old, _)| *old == name.replace('_', "-"))
+            .map_or(name.as_str(), |(_, new)| *new);
         let found = known.iter().find(|known| known.is_named(name)).with_context(|| {
             let names: Vec<&str> = known.iter().map(|known| known.directory.as_str()).collect();
             format!("there is no crate {name}; the crates are {}", names.join(", "))

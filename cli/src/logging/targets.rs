@@ -1,15 +1,18 @@
 //! Keeps released `HOLDFAST_LOG` filters working after crates and modules are renamed.
 
-/// Each log target of release 0.2 that has moved, with its present name. Code that logs nothing is not listed.
+/// The crates of release 0.2 that have moved, and the moved modules that log, each with its present name.
 const MOVED: &[(&str, &str)] = &[
     ("bucket::gateway", "bucket::mover"),
     ("bucket::keeper", "bucket::sync"),
     ("metadata::served", "metadata::rpc_service"),
+    ("nfs3", "nfs::v3"),
     ("nfs4", "nfs::v4"),
     ("placement::fill", "placement::backfill"),
     ("placement::providing", "placement::provisioner"),
     ("replication", "one_way"),
+    ("two_way_merge", "two_way::algorithm"),
     ("web_console", "admin_api::console"),
+    ("xdr", "onc_rpc::xdr"),
 ];
 
 /// Repeats each directive that names a former target, with the present name of that target.

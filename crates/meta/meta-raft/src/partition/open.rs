@@ -240,7 +240,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         slots: slots.clone(),
         stop: stop.clone(),
     };
-    let beater = Checkpointer {
+    let checkpointer = Checkpointer {
         raft: raft.clone(),
         rows: rows.clone(),
         storage: storage.clone(),
@@ -254,7 +254,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         stop: stop.clone(),
     };
     Rt::spawn(batcher.run());
-    Rt::spawn(beater.run());
+    Rt::spawn(checkpointer.run());
     Rt::spawn(watch_raft(raft.clone(), stop.clone()));
     let (asks, ask_queue) = mpsc::channel(ASKS);
     let space = OwnSpace::default();
