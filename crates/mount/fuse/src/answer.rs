@@ -1,4 +1,4 @@
-//! Replies of operations: the trait that a channel implements.
+//! The trait through which the result of an operation is sent to the kernel.
 
 use std::sync::Arc;
 
@@ -8,24 +8,26 @@ use vfs::{Abandonment, Listed, Op, Outcome};
 
 use crate::server::Server;
 
-/// A reply that waits for its outcome. Sending it answers what the figures count: bytes moved, or the error told.
+/// The pending reply to one operation.
 pub(crate) trait Answer: Send + 'static {
-    /// The operation does not end at once. May be told twice.
+    /// Called when the operation cannot complete immediately. It may be called twice.
     fn waits(&mut self) {}
 
-    /// For a read that waits: what ends it if its caller goes away.
+    /// For a waiting read: the signal that cancels it if its caller goes away.
     fn abandonment(&self) -> Option<Arc<Abandonment>> {
         None
     }
 
-    /// Tells the kernel that it worked; an outcome of the wrong kind is a bug of the filesystem and told as `EIO`.
+    /// Sends a successful outcome. Returns what the metrics record: the bytes transferred, or the error that was sent
+    /// instead. An outcome of the wrong kind is a filesystem bug, and is sent as `EIO`.
     fn succeed(self, outcome: Outcome) -> Result<u64, Errno>;
 
-    /// Tells the kernel that it failed.
+    /// Sends an error reply.
     fn fail(self, error: Errno);
 }
 
-/// Logs an outcome that does not answer its operation. Only its kind: outcomes hold people's data.
+/// Logs an outcome whose kind does not match its operation, and returns `EIO`. Only the kind is logged, because
+/// outcomes contain user data.
 pub(crate) fn mismatch(outcome: &Outcome) -> Errno {
     let kind = match outcome {
         Outcome::Done => "Done",
@@ -48,7 +50,7 @@ pub(crate) fn mismatch(outcome: &Outcome) -> Errno {
     Errno::EIO
 }
 
-/// FORGET has no reply.
+/// Discards the result of an operation that has no reply, such as FORGET.
 pub(crate) struct NoReply;
 
 impl Answer for NoReply {
@@ -62,7 +64,7 @@ impl Answer for NoReply {
     fn fail(self, _error: Errno) {}
 }
 
-/// Gives back the references of entries that the kernel was not told of.
+/// Releases the lookup references of directory entries that were never sent to the kernel.
 pub(crate) fn forget(server: &Arc<Server>, untold: &[Listed]) {
     let untold = untold.iter().map(|listed| &listed.entry);
     for entry in untold.filter(|entry| !is_dot(entry) && entry.attr.is_some()) {
@@ -74,7 +76,8 @@ fn is_dot(entry: &DirEntry) -> bool {
     matches!(entry.name.as_slice(), b"." | b"..")
 }
 
-/// What stands for the attributes of `.` and `..`: the kernel takes only number and type of these, and no reference.
+/// Dummy attributes for `.` and `..`. The kernel uses only their inode number and type, and takes no lookup
+/// reference.
 pub(crate) fn placeholder(entry: &DirEntry) -> Option<Attr> {
     is_dot(entry).then(|| Attr::blank(entry.ino, FileKind::Directory))
 }

@@ -26,26 +26,28 @@ const RAISE_ABOVE: usize = 32;
 /// The limit returns to its initial value when no more reads than this wait.
 const RESTORE_AT: usize = 8;
 
-/// A raised limit leaves room for at least this many other requests, and for at most four times as many.
+/// A raised limit leaves room for at least this many requests besides the waiting reads, and for at most four times
+/// as many.
 const HEADROOM: usize = BACKGROUND_MAX as usize;
 
 /// The highest limit.
 const LIMIT_MAX: u16 = 16_384;
 
-/// The highest limit where each waiting request has a slot. A slot is a memory mapping, and a process has only 65,530.
+/// The highest limit on mounts that save requests in slots. Each slot is a memory mapping, and a process can have
+/// only 65,530.
 const LIMIT_MAX_WITH_SLOTS: u16 = 2_048;
 
-/// The time between two samples; and after the limit was raised, when more callers are likely to sleep.
+/// The sampling interval. The shorter one applies right after a raise, when more callers are likely to be blocked.
 const INTERVAL: Duration = Duration::from_millis(5);
 const INTERVAL_WHILE_RISING: Duration = Duration::from_millis(1);
 
 /// The pause after `fusectl` has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// The waiting reads of one mount.
+/// Counts the waiting reads of one mount, and adjusts the kernel's background limit to match.
 pub(crate) struct BackgroundLimit {
     reads: AtomicUsize,
-    /// The task runs, or must not be started yet.
+    /// Whether the adjusting task is running, or must not start yet because a failover is in progress.
     is_busy: AtomicBool,
     device: OwnedFd,
     dev: (u32, u32),
@@ -143,14 +145,15 @@ impl BackgroundRoom {
         BackgroundRoom { limit, requests: AtomicUsize::new(0) }
     }
 
-    /// Counts so many requests as waiting reads, in the place of the last number. The limit is raised before this returns, because
-    /// a raise does not send the requests that the kernel has queued already (`fuse_conn_max_background_write` in fs/fuse/control.c).
+    /// Counts `requests` extra waiting requests, replacing the previous number. The limit is raised before this
+    /// returns, because a later raise would not release requests that the kernel has already queued
+    /// (`fuse_conn_max_background_write` in fs/fuse/control.c).
     pub fn set(&self, requests: usize) {
         let before = self.requests.swap(requests, Ordering::SeqCst);
         let Some(limit) = self.limit.upgrade() else { return };
         (requests..before).for_each(|_| limit.end_read());
         (before..requests).for_each(|_| limit.begin_read());
-        // The task reports a failure.
+        // Errors are ignored here, because the adjusting task logs them.
         if requests > before
             && let Ok(mut control) = BackgroundControl::open(limit.device.as_fd(), limit.dev)
         {
@@ -162,7 +165,7 @@ impl BackgroundRoom {
     }
 }
 
-/// The cause is the same for all mounts, and lasts as long as the process.
+/// Warns only once per process, because the cause is permanent and the same for all mounts.
 fn warn_once(error: &io::Error) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     if !HAS_WARNED.swap(true, Ordering::Relaxed) {
@@ -174,7 +177,8 @@ fn warn_once(error: &io::Error) {
     }
 }
 
-/// The limit for so many waiting reads. It changes in steps, so that a steady load rarely changes it.
+/// Computes the background limit for `reads` waiting reads. It moves in steps, so that a steady load rarely changes
+/// it.
 fn next_limit(limit: u16, reads: usize, max: u16) -> u16 {
     if reads <= if limit == BACKGROUND_MAX { RAISE_ABOVE } else { RESTORE_AT } {
         BACKGROUND_MAX

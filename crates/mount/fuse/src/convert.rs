@@ -1,10 +1,10 @@
-//! The flags and modes of system calls, as the kernel's requests have them.
+//! Converts the flags and modes of system calls, as FUSE requests carry them, to vfs types.
 
 use namespace::{FallocateMode, NewKind, XattrMode};
 use types::Errno;
 use vfs::{OpenFlags, ReadFlags, RenameFlags, SeekTo, WriteFlags};
 
-/// What mknod(2) shall make; `rdev` stays in the kernel's 32-bit encoding, which its replies use too.
+/// The type of file that mknod(2) creates. `rdev` keeps the kernel's 32-bit encoding, which replies use too.
 pub(crate) fn new_kind(mode: u32, rdev: u32) -> Result<NewKind, Errno> {
     match mode & libc::S_IFMT {
         0 | libc::S_IFREG => Ok(NewKind::File),
@@ -16,7 +16,8 @@ pub(crate) fn new_kind(mode: u32, rdev: u32) -> Result<NewKind, Errno> {
     }
 }
 
-/// The flags of open(2). Access mode 3 is the kernel's "both may be checked".
+/// Converts the flags of open(2). Access mode 3 makes the kernel check both permissions, so it counts as read and
+/// write.
 pub(crate) fn open_flags(flags: i32) -> OpenFlags {
     let access = flags & libc::O_ACCMODE;
     OpenFlags {
@@ -31,7 +32,7 @@ pub(crate) fn open_flags(flags: i32) -> OpenFlags {
     }
 }
 
-/// Whether a call passes the kernel's pages, by the flags of its open file.
+/// Whether the open file's flags make I/O bypass the page cache.
 fn is_direct(flags: i32) -> bool {
     flags & libc::O_DIRECT != 0
 }
@@ -40,12 +41,14 @@ fn keeps_atime(flags: i32) -> bool {
     flags & libc::O_NOATIME != 0
 }
 
-/// How one read is done, by the flags of its open file. `fills_pages`: it is not on behalf of a process.
+/// Converts the open file's flags for one read. `fills_pages` says that the read fills the page cache instead of
+/// serving a process directly.
 pub(crate) fn read_flags(flags: i32, fills_pages: bool) -> ReadFlags {
     ReadFlags { direct: is_direct(flags), keeps_atime: keeps_atime(flags), fills_pages, vectored: true }
 }
 
-/// How one write is done. `flags`: those of the open file, and what this call adds by itself (pwritev2(2), io_submit(2)).
+/// Converts the flags for one write. `flags` combines those of the open file with per-call flags from pwritev2(2) or
+/// io_submit(2).
 pub(crate) fn write_flags(kill_priv: bool, write_back: bool, flags: i32) -> WriteFlags {
     WriteFlags {
         kill_priv,
@@ -68,7 +71,7 @@ pub(crate) fn rename_flags(flags: u32) -> Result<RenameFlags, Errno> {
     })
 }
 
-/// The mode of fallocate(2); collapsing, inserting, unsharing and what is not known yet are `EOPNOTSUPP`.
+/// Converts the mode of fallocate(2). Collapse, insert, unshare and unknown modes fail with `EOPNOTSUPP`.
 pub(crate) fn fallocate_mode(mode: i32) -> Result<FallocateMode, Errno> {
     const KEEP: i32 = libc::FALLOC_FL_KEEP_SIZE;
     const PUNCH_KEEP: i32 = libc::FALLOC_FL_PUNCH_HOLE | KEEP;
@@ -84,7 +87,7 @@ pub(crate) fn fallocate_mode(mode: i32) -> Result<FallocateMode, Errno> {
     }
 }
 
-/// What lseek(2) looks for, and from where on. Before the file's beginning there is neither data nor a hole.
+/// Converts the arguments of lseek(2) for `SEEK_DATA` and `SEEK_HOLE`. A negative offset fails with `ENXIO`.
 pub(crate) fn seek(offset: i64, whence: i32) -> Result<(u64, SeekTo), Errno> {
     let to = match whence {
         libc::SEEK_DATA => SeekTo::Data,

@@ -1,13 +1,13 @@
-//! How many names are asked for when the kernel reads a directory.
+//! Estimates how many directory entries to fetch for one READDIR request.
 //!
-//! The kernel says how large its buffer is, and how many names fit depends on their lengths. So the
-//! first request of a mount guesses, and later ones go by what has fitted: asking for too many costs only work, and
-//! for too few only another request. Entries with attributes that were fetched but did not fit count references that
-//! the kernel knows nothing of; they are forgotten at once.
+//! The kernel gives only the size of its buffer, and the number of entries that fit depends on their name lengths. So
+//! the first request of a mount uses a guess, and later requests use the number that fitted before. A wrong estimate
+//! costs only extra work or an extra request. Entries with attributes that were fetched but did not fit hold lookup
+//! references that the kernel does not know of, and these are released at once.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The smallest and largest number asked for.
+/// The lower and upper limit of the estimate.
 const BOUNDS: (u32, u32) = (16, 1024);
 
 /// A running estimate of how many names fit into the kernel's buffer.
@@ -23,7 +23,8 @@ impl Estimate {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Learns that of `asked` names `got` came and `fitted` fitted.
+    /// Updates the estimate after a listing: `asked` entries were requested, `got` were returned, and `fitted` fitted
+    /// in the buffer.
     pub(crate) fn learn(&self, asked: u32, got: u32, fitted: u32) {
         let next = if fitted < got {
             fitted + fitted / 8 + 1

@@ -1,18 +1,24 @@
-//! Keeps the kernel's page cache coherent where the kernel does not.
+//! Keeps the page cache of an exclusive mount coherent in three cases that the kernel does not handle.
 //!
-//! Before a write with O_DIRECT the kernel drops its pages of that range, and after it once more; but not after one
-//! that ends later than its system call (io_submit(2), io_uring(7)). A read through the page cache meanwhile leaves
-//! stale pages there for good. So before such a write is answered the kernel is told to drop them, if the page cache
-//! of the file was used lately.
+//! # Asynchronous direct writes
+//!
+//! The kernel drops the cached pages of a range before and after an O_DIRECT write. But it skips the second drop if
+//! the write completes after its system call (io_submit(2), io_uring(7)). A concurrent buffered read would then leave
+//! stale pages forever. So if the file's page cache was used recently, the range is invalidated before the write is
+//! answered.
+//!
+//! # Failed buffered writes
 //!
 //! A buffered write is copied into the page cache before it is sent. If it fails or is short, Linux 7.3 keeps those
-//! bytes, and reads would return what was never stored. So the kernel is told to drop them: whole pages before the reply, and
-//! a partial last page right after it, since the write may have that one locked.
+//! bytes, and reads would return data that was never stored. So they are invalidated: whole pages before the reply,
+//! and a partial last page right after it, because the write may hold that page's lock.
 //!
-//! Stores through a shared mapping are not seen until the kernel writes them: at msync(2), munmap(2), or half a
-//! minute later. What is a hole here may have data there, which a copy by holes (cp(1), `tar -S`) would leave out. So
-//! before a hole is found in a file that may be mapped, and before a whole mount is synced, the kernel is told to
-//! write its dirty pages.
+//! # Dirty shared mappings
+//!
+//! The filesystem does not see stores to a shared mapping until the kernel writes them back: at msync(2), at
+//! munmap(2), or after about 30 seconds. A range that looks like a hole may therefore contain data, which a sparse
+//! copy (cp(1), `tar -S`) would skip. So the kernel is made to write back its dirty pages before a hole is reported
+//! in a file that may be mapped, and before the whole mount is synced.
 
 use std::collections::HashMap;
 use std::io;
@@ -30,23 +36,24 @@ use vfs::{Ctx, Filesystem, Handle, Op, OpFuture, Outcome, SeekTo, StaleKernelSta
 
 use crate::channel::{drop_pages, forget_attributes};
 
-/// A write is under way for less than that, as a rule by far. Pages that were filled before it began are dropped by then.
+/// How long a use of the page cache counts as recent. Writes normally take far less time, and the kernel itself drops
+/// pages that were filled before a write began.
 const LATELY: Duration = Duration::from_secs(60);
 
-/// So many files are remembered. Of any other it is not known whether its pages were used.
+/// The maximum number of files whose page cache use is tracked. An untracked file is assumed to have cached pages.
 const FILES_MAX: usize = 4096;
 
-/// The kernel waits for reads that fill the pages, and these may wait for room among background requests, which is
-/// taken by writes that wait for this. Then a write ends first.
+/// How long a write waits for an invalidation before it completes anyway. This breaks a deadlock: the invalidation
+/// waits for reads, which may wait for background slots that are held by the waiting writes.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What the kernel has at least of a file.
+/// The smallest page size, and so the smallest part of a file that the kernel caches.
 const PAGE: u64 = 4096;
 
-/// How many ranges are dropped at once: each may wait for a read.
+/// The number of invalidation threads. There are several because each invalidation may wait for a read.
 const THREADS: usize = 4;
 
-/// A range to be dropped, and the sender that is told when it is.
+/// A request to invalidate a file range, with the channel that reports its completion.
 struct Job {
     ino: Ino,
     offset: u64,
@@ -54,19 +61,19 @@ struct Job {
     done: oneshot::Sender<()>,
 }
 
-/// A filesystem of which the kernel has nothing old.
+/// A filesystem wrapper that keeps the kernel's page cache coherent with the inner filesystem.
 pub(crate) struct PageCoherence {
     inner: Arc<dyn Filesystem>,
     /// The [notifier](fuse_mount::notifier) of the mount.
     device: Arc<OwnedFd>,
-    /// Files that are written directly, and when their pages were used last since.
+    /// The files that are written with O_DIRECT, each with the time of its last page cache use.
     files: Mutex<HashMap<Ino, Option<Instant>>>,
-    /// Pages to be dropped when a request is answered, by its `unique`.
+    /// The ranges to invalidate once a request has been answered, by request ID.
     after_reply: Mutex<HashMap<u64, (Ino, Range<u64>)>>,
     jobs: OnceLock<Option<Sender<Job>>>,
-    /// One flush of the kernel's pages at a time.
+    /// Allows only one write-back of the kernel's dirty pages at a time.
     writing: tokio::sync::Mutex<()>,
-    /// How many writes there were, of whatever file.
+    /// The number of writes so far to any file. It shows whether a write-back produced any writes.
     writes: AtomicU64,
 }
 
@@ -83,7 +90,8 @@ impl PageCoherence {
         }
     }
 
-    /// A file is opened to be written directly. What the kernel has of it now it drops by itself.
+    /// Starts tracking a file that was opened for direct writes. The kernel itself drops the pages that it has cached
+    /// so far.
     fn is_opened(&self, ino: Ino) {
         let mut files = self.files.lock();
         if files.len() >= FILES_MAX {
@@ -92,32 +100,32 @@ impl PageCoherence {
         files.entry(ino).or_insert(None);
     }
 
-    /// The kernel fills or changes pages of a file.
+    /// Records that the kernel is filling or changing cached pages of a file.
     fn uses_pages(&self, ino: Ino) {
         if let Some(used) = self.files.lock().get_mut(&ino) {
             *used = Some(Instant::now());
         }
     }
 
-    /// Whether pages may have been filled while a write was under way that began `since`.
+    /// Whether stale pages may have been cached during a direct write that started at `since`.
     fn may_be_old(&self, ino: Ino, since: Instant) -> bool {
         let mut files = self.files.lock();
         if files.len() >= FILES_MAX {
             files.clear();
         }
-        // Of a file that an earlier engine opened nothing is known.
+        // An untracked file, such as one that an earlier engine opened, is assumed to have cached pages.
         let used = files.entry(ino).or_insert(Some(since));
         used.is_some_and(|used| since.saturating_duration_since(used) < LATELY)
     }
 
-    /// Has the kernel drop its pages of a range, for a write that waits for it.
+    /// Invalidates a range on behalf of a write that waits for it. Gives up after `PATIENCE`.
     async fn drop_pages(&self, ino: Ino, offset: u64, len: u64) {
         if tokio::time::timeout(PATIENCE, self.ask(ino, offset..offset + len)).await.is_err() {
             tracing::warn!(ino = ino.0, "timed out invalidating the page cache; completing the write anyway");
         }
     }
 
-    /// Has the kernel drop the bytes that the buffered write `unique` did not store.
+    /// Invalidates the cached bytes that the buffered write `unique` failed to store.
     ///
     /// The last page stays locked until the reply if the write fills it in part and it was not cached (`fuse_fill_write_pages` in
     /// fs/fuse/file.c). A thread that waited for it could not be killed, and would keep the mount from ending.
@@ -132,19 +140,20 @@ impl PageCoherence {
         }
     }
 
-    /// Has the kernel write what was stored into its pages of a range. That may take long: direct writes are to find a thread.
+    /// Makes the kernel write back its dirty pages of a range. That can be slow, so only one runs at a time, which
+    /// leaves threads for direct writes.
     async fn write_pages(&self, ino: Ino, range: Range<u64>) {
         let _one = self.writing.lock().await;
         self.ask(ino, range).await;
     }
 
-    /// Has the kernel write and drop its pages of a range, and waits for that.
+    /// Makes the kernel write back and drop its cached pages of a range, and waits for that.
     async fn ask(&self, ino: Ino, range: Range<u64>) {
-        // An error says that the threads have ended, with the mount.
+        // An error means that the invalidation threads have exited with the mount.
         let _ = self.submit(ino, range).await;
     }
 
-    /// Queues that for the threads.
+    /// Queues the invalidation of a range for the worker threads.
     fn submit(&self, ino: Ino, range: Range<u64>) -> oneshot::Receiver<()> {
         let (done, ended) = oneshot::channel();
         if let Some(jobs) = self.jobs.get_or_init(|| start(&self.device)) {
@@ -153,7 +162,8 @@ impl PageCoherence {
         ended
     }
 
-    /// Finds data, or a hole of which the kernel has nothing that is still to be written.
+    /// Runs `SEEK_DATA` or `SEEK_HOLE`, and makes sure that no dirty mapped pages hide in a range that it reports as
+    /// a hole.
     async fn seek(
         &self,
         (ino, handle): (Ino, Handle),
@@ -168,7 +178,7 @@ impl PageCoherence {
             let hole = match (to, &found) {
                 (SeekTo::Data, Ok(Outcome::Offset(data))) => offset..*data,
                 (SeekTo::Data, Err(Errno::ENXIO)) => offset..FILE_SIZE_MAX,
-                // Whatever comes behind its first byte, it begins there.
+                // Only the hole's first byte matters, because only its start is reported.
                 (SeekTo::Hole, Ok(Outcome::Offset(hole))) => *hole..hole + 1,
                 _ => return found,
             };
@@ -177,7 +187,7 @@ impl PageCoherence {
             }
             written = hole.start..hole.end.max(hole.start.saturating_add(window).min(FILE_SIZE_MAX));
             let before = self.writes.load(Ordering::SeqCst);
-            // The kernel has the file locked for this caller, but not against what it writes now.
+            // The kernel holds the inode lock for this caller, but write-back does not need that lock.
             self.write_pages(ino, written.clone()).await;
             if self.writes.load(Ordering::SeqCst) == before {
                 return found;
@@ -216,7 +226,7 @@ impl Filesystem for PageCoherence {
                     Ok(outcome)
                 });
             }
-            // Its pages cannot be dropped before the reply, and msync(2) tells of a failure.
+            // These pages cannot be dropped before the reply. msync(2) reports a failed write-back.
             Op::Write { ino, flags, .. } if flags.write_back => self.uses_pages(*ino),
             Op::Write { ino, offset, data, .. } => {
                 let (ino, mut refused) = (*ino, *offset..offset.saturating_add(data.len() as u64));
@@ -245,8 +255,8 @@ impl Filesystem for PageCoherence {
                     Arc::clone(&self.inner).handle(op, ctx).await
                 });
             }
-            // What is read from its own pages moves no time that the kernel has. It has the inode until this is answered, so
-            // nothing is waited for.
+            // Reads from the page cache do not update the kernel's cached atime, so invalidate the attributes. This
+            // cannot block, because the kernel holds the inode until this request is answered.
             Op::Release { ino, .. } if self.inner.atime_moved(*ino) => {
                 forget_attributes(self.device.as_fd(), *ino);
             }
@@ -300,7 +310,8 @@ fn page_size() -> u64 {
     u64::try_from(size).unwrap_or(PAGE)
 }
 
-/// Starts the threads that ask the kernel, which end with the sender. `None` if there are none.
+/// Starts the invalidation threads, which exit when the returned sender is dropped. Returns `None` if they cannot be
+/// started.
 fn start(device: &Arc<OwnedFd>) -> Option<Sender<Job>> {
     let (jobs, taken) = channel();
     let (ended, told) = channel::<oneshot::Sender<()>>();
@@ -311,7 +322,8 @@ fn start(device: &Arc<OwnedFd>) -> Option<Sender<Job>> {
     });
     let threads: io::Result<Vec<_>> = threads.collect();
     drop(ended);
-    // The threads that stand apart have none of the descriptors by which tasks are woken.
+    // The workers have private descriptor tables and cannot wake async tasks, so this ordinary thread reports their
+    // completions.
     let tell = std::thread::Builder::new().name("fuse-pages".to_string());
     let started = threads.and_then(|threads| {
         tell.spawn(move || {
@@ -328,7 +340,7 @@ fn start(device: &Arc<OwnedFd>) -> Option<Sender<Job>> {
     }
 }
 
-/// Does jobs until no more come.
+/// Runs invalidation jobs until the queue is closed.
 fn work(device: BorrowedFd<'_>, jobs: &Mutex<Receiver<Job>>, ended: &Sender<oneshot::Sender<()>>) {
     let next = || jobs.lock().recv();
     while let Ok(Job { ino, offset, len, done }) = next() {

@@ -1,16 +1,16 @@
-//! Prefaulting: memory that the kernel can copy from and to without a page fault.
+//! Prefaulting, so that the kernel can copy to and from a buffer without a page fault.
 //!
-//! A fault in the middle of reading a request or of writing a reply fails once the process is killed, and the request
-//! then ends with `EIO`: docs/design/takeover.md has what was tried.
+//! Once a process has been killed, a page fault while it reads a request or writes a reply fails the request with
+//! `EIO`. docs/design/takeover.md describes the experiments.
 
 const PAGE: usize = 4096;
 
-/// Makes each page of a reply's bytes one that this process has written: a page of a fresh zeroed allocation is not
-/// there yet. The bytes stay what they are.
+/// Writes to every page of `bytes` without changing the content. The pages of a new zeroed allocation are not present
+/// until then.
 pub(crate) fn touch_pages(bytes: &mut [u8]) {
     for page in bytes.chunks_mut(PAGE) {
         store(page, 0);
-        // Where the allocation does not begin at a page's start, a chunk ends in the next page.
+        // If the buffer is not page-aligned, each chunk ends in the next page.
         store(page, page.len() - 1);
     }
 }
@@ -23,7 +23,7 @@ fn store(bytes: &mut [u8], at: usize) {
 mod tests {
     use super::{PAGE, touch_pages};
 
-    /// Which pages of a range are in memory: bit 63 of their entries, see proc_pid_pagemap(5).
+    /// Returns whether each page of a buffer is present in memory (bit 63 in proc_pid_pagemap(5)).
     fn present(bytes: &[u8]) -> Vec<bool> {
         use std::os::unix::fs::FileExt;
         let map = std::fs::File::open("/proc/self/pagemap").expect("the page map");
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn pages_of_a_fresh_allocation_are_there_after_prefaulting() {
-        // Greater than any that was freed before, so that it is new to the process.
+        // The allocation is larger than any freed before, so that it gets fresh pages.
         let mut reply = vec![0; 40 << 20];
         assert!(present(&reply).contains(&false), "there is nothing to prefault");
         touch_pages(&mut reply);

@@ -1,8 +1,8 @@
-//! Resent requests after a failover (FUSE_NOTIFY_RESEND), and the moment when no more of them come.
+//! Tracks the requests that the kernel resends after a failover (FUSE_NOTIFY_RESEND), and detects the last of them.
 //!
-//! The kernel puts them before all others, so one thread reads until it meets another request, or none. Only then is it
-//! known which requests of the dead server are answered: with several readers one could have such a request and not have
-//! begun it when another reads what follows.
+//! The kernel queues resent requests ahead of all others. So a single thread reads until it gets a new request or
+//! finds the queue empty. Only then is it known which of the dead engine's requests were already answered. With
+//! several readers, one could hold a resent request that it has not started while another already reads a new one.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,12 +11,12 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use vfs::{Ctx, Filesystem, Op};
 
-/// How often a waiting thread checks whether the reader lives.
+/// How often a waiting thread checks whether the reader is still alive.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The requests that have come again and have no reply yet.
+/// The resent requests that have not been answered yet.
 pub(crate) struct ResentRequests {
-    /// No more of them come.
+    /// Whether all resent requests have arrived.
     over: AtomicBool,
     running: Mutex<BTreeSet<u64>>,
     came: AtomicU64,
@@ -24,7 +24,7 @@ pub(crate) struct ResentRequests {
 }
 
 impl ResentRequests {
-    /// `are_expected`: an earlier engine served the mount.
+    /// `are_expected` says whether an earlier engine served the mount, so that resent requests may arrive.
     pub(crate) fn new(are_expected: bool) -> ResentRequests {
         ResentRequests {
             over: AtomicBool::new(!are_expected),
@@ -38,9 +38,9 @@ impl ResentRequests {
         self.over.load(Ordering::Acquire)
     }
 
-    /// An operation of a request begins.
+    /// Records the start of an operation. The first request that is not resent ends the resend phase.
     pub(crate) fn begin(&self, filesystem: &dyn Filesystem, op: &Op, ctx: &Ctx) {
-        // The kernel puts these before all others, resent or not: they tell nothing.
+        // Ignore internal operations, and FORGET requests, which the kernel may send ahead of resent requests.
         let says_nothing = ctx.unique == 0 || matches!(op, Op::Forget { .. });
         if self.is_over() || says_nothing {
             return;
@@ -53,14 +53,15 @@ impl ResentRequests {
         }
     }
 
-    /// A request has its reply.
+    /// Records that a request has been answered.
     pub(crate) fn answered(&self, ctx: &Ctx) {
         if ctx.resent {
             self.running.lock().remove(&ctx.unique);
         }
     }
 
-    /// All have come. Called again it does nothing.
+    /// Ends the resend phase, and tells the filesystem which resent requests are still running. Later calls do
+    /// nothing.
     pub(crate) fn end(&self, filesystem: &dyn Filesystem) {
         let running = self.running.lock();
         if self.is_over() {
@@ -74,7 +75,7 @@ impl ResentRequests {
         self.changed.notify_all();
     }
 
-    /// Waits until all have come, or `is_gone` says that they are not read any more; it is asked now and then.
+    /// Waits until the resend phase is over, or until `is_gone`, which is polled, reports that the reader has exited.
     pub(crate) fn wait(&self, is_gone: impl Fn() -> bool) {
         let mut running = self.running.lock();
         while !self.is_over() && !is_gone() {

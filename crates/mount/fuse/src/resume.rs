@@ -1,4 +1,4 @@
-//! A mount whose device another process holds, served after the death of its last engine.
+//! A mount whose device the holder keeps open, and which a new engine resumes after the previous one died.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -9,35 +9,34 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 /// A mount whose device another process keeps open.
 #[derive(Debug)]
 pub struct HeldMount {
-    /// A copy of the device, or of one of its clones.
+    /// A duplicate of the FUSE device, or of one of its clones.
     pub device: OwnedFd,
-    /// Where the mount is.
+    /// The mount point.
     pub place: MountPoint,
-    /// What its kernel was answered.
+    /// The parameters that were negotiated with the kernel in FUSE_INIT.
     pub agreed: NegotiatedInit,
-    /// It may have been served before, and have requests that were read and not answered.
+    /// Whether an earlier engine may have served the mount, and so may have left requests unanswered.
     pub was_served: bool,
-    /// Where requests are read to, so that they outlive this process: [`request_memory`], which the holder keeps
-    /// beside the device.
-    /// For kernels that do not give them [again](Agreed::resends).
+    /// Shared memory from [`request_memory`] into which requests are read, so that they outlive this process. The
+    /// holder keeps it with the device. It is needed only if the kernel cannot resend requests safely.
     pub requests: Option<OwnedFd>,
 }
 
 impl From<fuse_mount::NewMount> for HeldMount {
-    /// A new mount, over a kernel that gives requests again.
+    /// Wraps a new mount that relies on the kernel to resend requests.
     fn from(begun: fuse_mount::NewMount) -> HeldMount {
         let fuse_mount::NewMount { device, place, agreed } = begun;
         HeldMount { device, place, agreed, was_served: false, requests: None }
     }
 }
 
-/// Empty memory for [`HeldMount::requests`].
+/// Creates an empty memory file for [`HeldMount::requests`].
 pub fn request_memory() -> io::Result<OwnedFd> {
     Ok(rustix::fs::memfd_create("holdfast-requests", rustix::fs::MemfdFlags::CLOEXEC)?)
 }
 
 impl HeldMount {
-    /// Whether no caller is left waiting for ever.
+    /// Fails if resuming would leave callers blocked forever, because the kernel cannot resend their requests.
     pub(crate) fn check(&self) -> Result<(), ResumeError> {
         match (self.agreed.resends(), self.was_served) {
             (true, _) => Ok(()),
@@ -52,20 +51,21 @@ impl HeldMount {
         }
     }
 
-    /// Has what an earlier server left unanswered come again. To be called before anything is read.
+    /// Asks the kernel to resend the requests that an earlier engine left unanswered. Call this before reading any
+    /// request.
     pub(crate) fn ask_for_resend(&self) -> Result<(), ResumeError> {
         if !self.was_served {
             return Ok(());
         }
         match fuse_mount::ask_for_resend(self.device.as_fd()) {
-            // Newer kernels refuse it of a mount that is gone. The first read tells that.
+            // Newer kernels refuse the resend if the mount is gone. The first read then reports the unmount.
             Err(_) if self.is_gone() => Ok(()),
             asked => asked
                 .map_err(|error| ResumeError::System { call: "FUSE_NOTIFY_RESEND", source: error.into() }),
         }
     }
 
-    /// Whether the mount was taken away.
+    /// Whether the FUSE connection has ended.
     fn is_gone(&self) -> bool {
         let mut watched = [PollFd::new(&self.device, PollFlags::IN)];
         let polled = rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
@@ -73,16 +73,16 @@ impl HeldMount {
     }
 }
 
-/// Why a kept mount cannot be served.
+/// The reason why a held mount cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ResumeError {
-    /// What a dead process had read would never be answered.
+    /// The kernel cannot resend requests, so those that a dead engine had read would never be answered.
     #[error("the kernel cannot resend FUSE requests after an engine failure (this needs Linux 6.9 or later)")]
     NoResend,
-    /// What is kept of requests cannot be read.
+    /// The requests that the previous engine saved cannot be read.
     #[error("cannot open the requests saved by the previous engine")]
     Requests(#[source] io::Error),
-    /// The mount was begun by a newer program.
+    /// A newer release created the mount, with FUSE features that this release does not support.
     #[error(
         "the mount uses FUSE features that this release does not support; use the release that mounted it, or a newer one"
     )]
@@ -90,9 +90,9 @@ pub enum ResumeError {
     /// A system call on the device failed.
     #[error("{call} failed on the FUSE device")]
     System {
-        /// What failed.
+        /// The name of the call that failed.
         call: &'static str,
-        /// How.
+        /// The error that it returned.
         #[source]
         source: io::Error,
     },

@@ -1,12 +1,12 @@
 //! Runs operations and sends their replies.
 //!
-//! On the thread that read the request as far as it goes without waiting; what has to wait moves to the runtime with
-//! its reply, so that the thread reads on. How many wait at once is bounded by the kernel: each is a system call of a
-//! waiting process, or counts against the [background limit](crate::background).
+//! An operation runs on the thread that read its request until it has to wait. It then moves to the async runtime
+//! with its reply, and the thread reads the next request. The kernel bounds the number of waiting operations: each is
+//! either a blocked system call, or counts against the [background limit](crate::background).
 //!
-//! One sync at a time is waited for on the thread that read it, which does the work of the tasks that it waits for:
-//! that is quicker than to wake them. The other threads read on meanwhile, and syncs that come meanwhile are done as
-//! everything else.
+//! One sync at a time stays on its reader thread instead. That thread polls the tasks that the sync waits for, which
+//! is faster than waking their threads. The other readers continue meanwhile, and handle further syncs like any other
+//! operation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,19 +26,19 @@ use crate::listing::Estimate;
 use crate::resent_requests::ResentRequests;
 use crate::stats::{FuseStats, OpKind};
 
-/// What serves the requests of one mount.
+/// Runs the operations of one mount.
 pub(crate) struct Server {
     shared: Arc<Shared>,
     runtime: Runtime,
     pub(crate) names_fit: Estimate,
     pub(crate) plus_fit: Estimate,
-    /// A thread that reads requests waits for a sync.
+    /// Whether a reader thread is currently waiting for a sync.
     waits: AtomicBool,
-    /// Whether another thread reads meanwhile.
+    /// Whether there are other reader threads, so that one may wait for a sync.
     may_wait: bool,
 }
 
-/// What an operation needs to its end.
+/// The state that an operation needs until it completes, even after moving to the runtime.
 struct Shared {
     filesystem: Arc<dyn Filesystem>,
     stats: Arc<FuseStats>,
@@ -46,19 +46,19 @@ struct Shared {
     resent_requests: ResentRequests,
 }
 
-/// An operation that is run.
+/// The bookkeeping of an operation in progress.
 struct Running {
     request_id: RequestId,
     kind: OpKind,
     start: Instant,
     ctx: Ctx,
     is_non_idempotent: bool,
-    /// Whether the figures count it as waiting.
+    /// Whether the metrics count this operation as waiting.
     is_waiting: bool,
 }
 
 impl Server {
-    /// `threads` read requests. `resumes`: an earlier engine served the mount.
+    /// `threads` is the minimum number of reader threads. `resumes` says whether an earlier engine served the mount.
     pub(crate) fn new(
         filesystem: Arc<dyn Filesystem>,
         runtime: Runtime,
@@ -75,7 +75,7 @@ impl Server {
                 resent_requests: ResentRequests::new(resumes),
             }),
             runtime,
-            // What a buffer of 32 KiB, which C libraries use, holds of names of a dozen letters.
+            // The number of 12-character names that fit in the 32 KiB buffer that C libraries use.
             names_fit: Estimate::new(700),
             plus_fit: Estimate::new(180),
             waits: AtomicBool::new(false),
@@ -83,7 +83,8 @@ impl Server {
         }
     }
 
-    /// Runs an operation and sends its answer, now if it is ready.
+    /// Runs an operation and sends its reply: on this thread if it completes without waiting, and otherwise from the
+    /// runtime.
     pub(crate) fn run(&self, ctx: Ctx, op: Op, mut answer: impl Answer) {
         let shared = &self.shared;
         let request_id = RequestId::generate();
@@ -105,18 +106,18 @@ impl Server {
         let mut future = request_id.during(|| Arc::clone(&shared.filesystem).handle(op, ctx));
         let mut poll = || request_id.during(|| future.as_mut().poll(&mut Context::from_waker(Waker::noop())));
         let place = is_sync.then(|| SyncPermit::take(self)).flatten();
-        // Ends after the reply: what it wakes then has time.
+        // The scope ends after the reply is sent, so that the wake-ups that it has deferred do not delay the reply.
         let scope = place.as_ref().map(|_| {
             answer.waits();
             running.note_wait(shared);
             Scope::enter()
         });
         let mut polled = poll();
-        // Where nothing is left to help with, another thread is polling it.
+        // Stop when there is no task left to help with. Another thread is then doing the work.
         while polled.is_pending() && scope.as_ref().is_some_and(Scope::help) {
             polled = poll();
         }
-        // Before the reply, after which the next sync may come at once, to another thread.
+        // Release the permit before replying, because the next sync may then arrive at once on another thread.
         drop(place);
         match polled {
             Poll::Ready(result) => shared.finish(&running, result, answer),
@@ -133,7 +134,7 @@ impl Server {
         }
     }
 
-    /// What comes again after a take-over.
+    /// The tracker of the requests that are resent after a failover.
     pub(crate) fn resent_requests(&self) -> &ResentRequests {
         &self.shared.resent_requests
     }
@@ -143,23 +144,23 @@ impl Server {
         self.shared.background.resume();
     }
 
-    /// No request is there to be read: all have come that come again.
+    /// Ends the resend phase, because no more resent requests are queued.
     pub(crate) fn resends_ended(&self) {
         self.shared.resent_requests.end(self.shared.filesystem.as_ref());
     }
 
-    /// What is to be put right with the kernel after a take-over.
+    /// The kernel cache entries that must be invalidated after a failover.
     pub(crate) fn stale_kernel_state(&self) -> StaleKernelState {
         self.shared.filesystem.stale_kernel_state()
     }
 
-    /// The caller of a change is gone: see [`Filesystem::interrupt`].
+    /// Tells the filesystem that a request's caller was interrupted; see [`Filesystem::interrupt`].
     pub(crate) fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
         self.shared.filesystem.interrupt(unique, is_killed)
     }
 }
 
-/// The one place of a thread that waits.
+/// The right to wait for a sync on a reader thread. Only one thread of a mount has it at a time.
 struct SyncPermit<'a>(&'a AtomicBool);
 
 impl SyncPermit<'_> {
@@ -227,7 +228,7 @@ impl Running {
     }
 }
 
-/// The context of operations of the adapter itself.
+/// The context for operations that the FUSE layer issues itself, without a kernel request.
 pub(crate) fn internal() -> Ctx {
     Ctx { cred: Cred { uid: 0, gid: 0 }, pid: 0, unique: 0, resent: false }
 }

@@ -1,4 +1,4 @@
-//! A mount from its beginning to its end.
+//! The lifecycle of a mount: serving, syncing and unmounting it.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -19,10 +19,10 @@ use crate::server::Server;
 use crate::stats::FuseStats;
 use crate::users::{self, User};
 
-/// Why no more requests come.
+/// The reason why a mount receives no more requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ended {
-    /// It was unmounted, and its last open file is closed.
+    /// The mount was unmounted, and its last open file is closed.
     Unmounted,
     /// The connection was aborted; the mount is still in the table and answers `ENOTCONN`.
     Aborted,
@@ -30,15 +30,15 @@ pub enum Ended {
     Failed(String),
 }
 
-/// Why a mount is still there.
+/// The reason why a mount could not be unmounted.
 #[derive(Debug, thiserror::Error)]
 pub enum UnmountError {
-    /// It is in use.
+    /// The mount is in use.
     #[error("{} is in use{}", .dir.display(), list(.users))]
     Busy {
         /// The mount point.
         dir: PathBuf,
-        /// The processes that use it, as far as can be seen.
+        /// The processes and mounts that use it, as far as they are visible.
         users: Vec<User>,
     },
     /// The system call, or fusermount3, failed.
@@ -46,7 +46,7 @@ pub enum UnmountError {
     System {
         /// The mount point.
         dir: PathBuf,
-        /// How.
+        /// The error that the unmount returned.
         #[source]
         source: io::Error,
     },
@@ -70,16 +70,15 @@ pub struct Session {
 }
 
 impl Session {
-    /// Serves a mount whose device another process keeps, with at least one thread that reads requests. To be called
-    /// when the engine that served it before is dead, its last thread included: requests that it had read come again,
-    /// marked as [resent](vfs::Ctx), and `filesystem` has to know which of them were run. When it returns the mount
-    /// can be used.
+    /// Starts serving a mount whose device another process keeps open, with at least one reader thread. Any previous
+    /// engine must be completely dead. The requests that it had read arrive again, marked as [resent](vfs::Ctx), and
+    /// `filesystem` must know which of them were already run. The mount is usable on return.
     ///
     /// Operations that must wait are spawned on `runtime`, which needs at least one worker thread of its own and must
     /// live as long as the session.
     ///
-    /// The mount is not taken away by an error, by dropping the session or by the process's death. After an error
-    /// nothing was read from the device, so another try loses nothing.
+    /// Neither an error, nor dropping the session, nor the death of the process unmounts the mount. After an error no
+    /// request has been read, so a retry loses nothing.
     pub fn resume(
         filesystem: Arc<dyn Filesystem>,
         kept: &HeldMount,
@@ -109,7 +108,7 @@ impl Session {
         Ok(Session { place: kept.place.clone(), stats, ended, filesystem, background: limit })
     }
 
-    /// A means to raise the kernel's limit on background requests.
+    /// Returns a handle for raising the kernel's limit on background requests.
     pub fn background_room(&self) -> BackgroundRoom {
         BackgroundRoom::new(Weak::clone(&self.background))
     }
@@ -126,12 +125,12 @@ impl Session {
         &self.place.dir
     }
 
-    /// What was counted since the mount.
+    /// The operation metrics of this session.
     pub fn stats(&self) -> &Arc<FuseStats> {
         &self.stats
     }
 
-    /// Resolves when no more requests come, however the mount was taken away. Dropping it has no effect.
+    /// Waits until the connection ends, for whatever reason. Dropping the future has no effect.
     pub async fn ended(&self) -> Ended {
         let mut ended = self.ended.clone();
         match ended.wait_for(Option::is_some).await {
@@ -148,12 +147,12 @@ impl Session {
         self.take_away(false)
     }
 
-    /// Takes the mount out of the tree at once; what is open stays usable as long as this process serves it.
+    /// Unmounts lazily. Open files stay usable as long as this process serves the mount.
     pub fn detach(&self) -> Result<(), UnmountError> {
         self.take_away(true)
     }
 
-    /// The processes that use the mount, as far as can be seen.
+    /// The processes and mounts that keep this mount busy, as far as they are visible.
     pub fn users(&self) -> Vec<User> {
         users::find(&self.place)
     }
@@ -169,7 +168,7 @@ impl Session {
         match self.place.look().map_err(system)? {
             MountState::Gone => return Ok(()),
             MountState::There => {}
-            // umount2 would take the upper one away.
+            // umount2(2) would remove the covering mount instead of this one.
             MountState::Covered => {
                 return Err(UnmountError::Busy { dir: dir(), users: vec![User::Mount { path: dir() }] });
             }

@@ -4,7 +4,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 const SHARDS: usize = 16;
 
-/// One value for each group of requests.
+/// One separately locked value for each shard of request IDs.
 #[derive(Default)]
 pub(crate) struct Shards<T>([Shard<T>; SHARDS]);
 

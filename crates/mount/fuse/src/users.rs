@@ -1,8 +1,8 @@
 //! The processes and mounts that keep a mount busy.
 //!
-//! Nothing is asked of any file system on the way: descriptors name their mount in /proc/PID/fdinfo, mapped files
-//! their superblock in /proc/PID/maps, and the three links of a process are looked at with `AT_STATX_DONT_SYNC`, which
-//! FUSE and network mounts answer from memory. So a hung mount elsewhere does not hold up the search.
+//! The search sends no request to any filesystem, so a hung mount elsewhere cannot block it. Descriptors name their
+//! mount in /proc/PID/fdinfo, and mapped files name their superblock in /proc/PID/maps. A process's `cwd`, `root` and
+//! `exe` links are examined with `AT_STATX_DONT_SYNC`, which FUSE and network mounts answer from their cache.
 
 use std::fmt;
 use std::fs;
@@ -11,21 +11,21 @@ use std::path::{Path, PathBuf};
 use fuse_mount::{MountPoint, rows};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-/// One thing that a mount cannot be unmounted under.
+/// A process or mount that prevents an unmount.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum User {
-    /// A process with an open or mapped file, its working directory, its root or its program there.
+    /// A process that has an open or mapped file, its working directory, its root or its executable on the mount.
     Process {
-        /// Its id.
+        /// The process ID.
         pid: u32,
-        /// Its name, as ps(1) shows it.
+        /// The process name, as ps(1) shows it.
         command: String,
-        /// What it holds.
+        /// The path that the process uses.
         path: PathBuf,
     },
-    /// Another mount on or below it.
+    /// Another filesystem that is mounted on or below the mount point.
     Mount {
-        /// Where.
+        /// The mount point of that filesystem.
         path: PathBuf,
     },
 }
@@ -41,8 +41,8 @@ impl fmt::Display for User {
     }
 }
 
-/// The users of a mount, one for each process and path, in order. Processes of other users are seen only by root;
-/// those of other pid namespaces are not seen.
+/// Returns the users of a mount, sorted, with one entry for each process and path. Only root sees the processes of
+/// other users, and processes outside this PID namespace are not seen.
 pub(crate) fn find(place: &MountPoint) -> Vec<User> {
     let rows = rows().unwrap_or_default();
     // The same superblock may be mounted elsewhere too (bind mounts); those do not keep this one busy.
@@ -123,7 +123,7 @@ fn mappings(proc: &Path, place: &MountPoint) -> Vec<PathBuf> {
     String::from_utf8_lossy(&maps)
         .lines()
         .filter_map(|line| {
-            // address perms offset dev inode path
+            // The fields are: address, permissions, offset, device, inode and path.
             let mut fields = line.splitn(6, ' ');
             let dev = fields.nth(3)?;
             (dev == wanted).then(|| PathBuf::from(fields.nth(1).unwrap_or_default().trim_start()))

@@ -13,24 +13,24 @@ use crate::answer::{Answer, NoReply, forget};
 use crate::prefault;
 use crate::server::internal;
 
-/// What becomes of an operation whose caller was killed.
+/// The class of an operation, which decides how it is handled if its caller is killed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Manner {
-    /// It is finished first.
+    /// The operation must run to completion before it is answered.
     Finish,
-    /// It has no effect but those that its outcome shows.
+    /// A query that can be answered early. Its only side effects are visible in its outcome, and can be undone.
     Look,
-    /// It reads file data, and stops waiting for it.
+    /// A read of file data, which is cancelled when it is answered early.
     Read { fills_pages: bool },
-    /// It opens the inode.
+    /// An open of this file, which is undone by a release.
     Open(Ino),
-    /// It opens the directory.
+    /// An open of this directory, which is undone by a release.
     OpenDir(Ino),
-    /// It may return a write-back error, which is returned only once.
+    /// A sync. Its reply may carry a write-back error that is reported only once, and so must not be lost.
     Sync,
-    /// It knows itself whether it has begun to change something.
+    /// A modification. Only the filesystem knows whether it has started to take effect.
     Change,
-    /// It waits for a lock.
+    /// A blocking request for a file lock.
     Lock,
 }
 
@@ -58,8 +58,8 @@ impl From<&Op> for Manner {
     }
 }
 
-/// The reply to one request. If it is dropped unanswered the request stays the kernel's, which gives it to the next reader
-/// of the connection that asks for it, or ends it with the connection.
+/// The pending reply to one request. If it is dropped unsent, the request stays pending in the kernel, until the next
+/// engine asks for a resend or the connection ends.
 pub(super) struct Reply {
     connection: Arc<Connection>,
     ticket: Ticket,
@@ -91,12 +91,13 @@ impl Reply {
         }
     }
 
-    /// Whether it was not answered by an interruption.
+    /// Claims the right to reply. Returns `false` if the request was already answered because of an interrupt.
     fn is_ours(&self) -> bool {
         !self.waits || self.connection.waiting.end(self.request)
     }
 
-    /// What takes back that the kernel has one more reference or open file, if it was not told of an outcome.
+    /// The operations that release the lookup reference or open file in `outcome`, for when the kernel never receives
+    /// it.
     fn undoing(&self, outcome: &Outcome) -> [Option<Op>; 2] {
         match (self.manner, outcome) {
             (_, Outcome::Entry { nodeid, .. }) => [Some(Op::UndoLookup { ino: *nodeid }), None],
@@ -119,7 +120,8 @@ impl Reply {
         undoing.into_iter().flatten().for_each(|op| server.run(internal(), op, NoReply));
     }
 
-    /// Lets the next listing ask for as many names as fit. An error if not even one did: an empty answer would be the end.
+    /// Updates the estimate of how many entries fit in a listing. Fails if not even one entry fitted, because the
+    /// kernel would take an empty reply for the end of the directory.
     fn learn(&self, listed: &Told) -> Result<(), Errno> {
         let server = &self.connection.server;
         let (got, told) = (listed.entries.len() as u32, listed.told as u32);
@@ -182,7 +184,8 @@ impl Answer for Reply {
         }
         prefault::touch_pages(&mut body.bytes);
         let entries = body.listed.map(|mut listed| {
-            // Before the reply, or it would make the next listing's attributes doubtful.
+            // Release the unsent entries before replying. Doing it later would cast doubt on the attributes in the
+            // next listing.
             forget(&self.connection.server, &listed.entries[listed.told..]);
             listed.entries.truncate(listed.told);
             listed.entries

@@ -1,4 +1,4 @@
-//! Attributes as replies carry them.
+//! Encodes inode attributes for FUSE replies.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use vfs::TimeToLive;
 
 use super::wire::Message;
 
-/// The best size of a read or write, in bytes.
+/// The preferred I/O size in bytes (`st_blksize`).
 const BLOCK: u32 = types::BLOCK as u32;
 
-/// What statx(2) was answered with: `STATX_BASIC_STATS | STATX_BTIME`.
+/// The fields that a statx(2) reply contains: `STATX_BASIC_STATS | STATX_BTIME`.
 const STATX_MASK: u32 = 0x7ff | 0x800;
 
 /// The type bits of `st_mode`, see inode(7).
@@ -31,7 +31,7 @@ fn mode(attr: &Attr) -> u32 {
     type_bits(attr.kind) | attr.mode & 0o7777
 }
 
-/// `fuse_attr`, 88 bytes.
+/// Appends a `fuse_attr` (88 bytes).
 fn fuse_attr(message: &mut Message, attr: &Attr) {
     message.u64(attr.ino.0).u64(attr.size).u64(attr.allocated.div_ceil(512));
     let times = [attr.atime, attr.mtime, attr.ctime];
@@ -40,25 +40,25 @@ fn fuse_attr(message: &mut Message, attr: &Attr) {
     message.u32(mode(attr)).u32(attr.nlink).u32(attr.uid).u32(attr.gid).u32(attr.rdev).u32(BLOCK).u32(0);
 }
 
-/// `fuse_entry_out`, 128 bytes. A node ID never stands for another inode: generation 0.
+/// Appends a `fuse_entry_out` (128 bytes). Node IDs are never reused, so the generation is always 0.
 pub(super) fn entry(message: &mut Message, nodeid: Ino, attr: &Attr, ttl: TimeToLive) {
     message.u64(nodeid.0).u64(0).u64(ttl.entry.as_secs()).u64(ttl.attr.as_secs());
     message.u32(ttl.entry.subsec_nanos()).u32(ttl.attr.subsec_nanos());
     fuse_attr(message, attr);
 }
 
-/// `fuse_entry_out` with node id 0: the kernel remembers for `ttl` that there is nothing.
+/// Appends a negative `fuse_entry_out` (node ID 0). The kernel caches the absence of the name for `ttl`.
 pub(super) fn no_entry(message: &mut Message, ttl: Duration) {
     message.u64(0).u64(0).u64(ttl.as_secs()).u64(0).u32(ttl.subsec_nanos()).u32(0).zeros(88);
 }
 
-/// `fuse_attr_out`, 104 bytes.
+/// Appends a `fuse_attr_out` (104 bytes).
 pub(super) fn attr_out(message: &mut Message, attr: &Attr, ttl: Duration) {
     message.u64(ttl.as_secs()).u32(ttl.subsec_nanos()).u32(0);
     fuse_attr(message, attr);
 }
 
-/// `fuse_statx_out`, 288 bytes.
+/// Appends a `fuse_statx_out` (288 bytes).
 pub(super) fn statx_out(message: &mut Message, attr: &Attr, ttl: Duration) {
     message.u64(ttl.as_secs()).u32(ttl.subsec_nanos()).u32(0).zeros(16);
     message.u32(STATX_MASK).u32(BLOCK).u64(0).u32(attr.nlink).u32(attr.uid).u32(attr.gid);
@@ -75,7 +75,7 @@ fn statx_time(message: &mut Message, time: Nanos) {
     message.u64(time.secs() as u64).u32(time.subsec_nanos()).u32(0);
 }
 
-/// Major and minor of what linux/kdev_t.h's `new_encode_dev` made.
+/// Splits a device number, as encoded by `new_encode_dev` in linux/kdev_t.h, into major and minor.
 fn device(encoded: u32) -> (u32, u32) {
     (encoded >> 8 & 0xfff, encoded & 0xff | encoded >> 12 & 0xf_ff00)
 }

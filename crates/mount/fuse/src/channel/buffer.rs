@@ -4,21 +4,22 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use super::wire::{HEADER_LEN, WRITE_LEN};
 
-/// What comes before the data of a WRITE. All that is behind it lands in memory of its own, so that the data can be handed
-/// on as it is.
+/// The size of the headers before the data of a WRITE. The rest of a request is read into a separate allocation, so
+/// that write data can be passed on without a copy.
 pub(super) const HEAD: usize = HEADER_LEN + WRITE_LEN;
 
-/// Data of this many bytes are handed on in the memory they were read into; less is copied, and the memory is used again.
+/// Write data of at least this size is passed on in its receive buffer. Smaller data is copied, and the buffer is
+/// reused.
 const HANDED_ON: usize = 128 << 10;
 
 const PAGE: usize = 4096;
 
-/// Within one page: the kernel copies to each page by itself.
+/// The request headers, aligned so that they lie within one page, because the kernel copies page by page.
 #[repr(align(128))]
 struct Head([u8; HEAD]);
 
-/// Memory for one request. All pages of it are there before the kernel writes to them: a fault in the middle of that ends
-/// the request with `EIO` once the process is killed (docs/design/takeover.md).
+/// The receive buffer for one request. All its pages are faulted in beforehand. If the process is killed, a page
+/// fault during the kernel's copy would fail the request with `EIO` (docs/design/takeover.md).
 pub(super) struct Buffer {
     head: Head,
     tail: Vec<u8>,
@@ -28,7 +29,7 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
-    /// For connections whose WRITEs carry up to `max_write` bytes.
+    /// Creates a buffer for WRITE requests of up to `max_write` bytes.
     pub(super) fn new(max_write: u32) -> Buffer {
         let tail_max = (max_write as usize).max(16 << 10);
         Buffer { head: Head([0; HEAD]), tail: Vec::new(), tail_max, joined: Vec::new(), received: 0 }
@@ -44,8 +45,8 @@ impl Buffer {
             libc::iovec { iov_base: self.head.0.as_mut_ptr().cast(), iov_len: HEAD },
             libc::iovec { iov_base: self.tail.as_mut_ptr().cast(), iov_len: self.tail_max },
         ];
-        // SAFETY: both parts are memory of this value, borrowed mutably for the call: an array of HEAD bytes, and a vector
-        // with room for `tail_max`. The kernel only writes to them.
+        // SAFETY: both iovecs point into `self`, which is mutably borrowed for the call: an array of HEAD bytes, and
+        // a vector with a capacity of at least `tail_max`. The kernel only writes to them.
         #[allow(unsafe_code)]
         let received = unsafe { libc::readv(device.as_raw_fd(), parts.as_ptr(), parts.len() as i32) };
         let Ok(received) = usize::try_from(received) else {
@@ -54,8 +55,8 @@ impl Buffer {
         };
         self.received = received;
         let behind = received.saturating_sub(HEAD).min(self.tail_max);
-        // SAFETY: the kernel fills the parts in their order, so this many bytes of the second one are written; they are
-        // within what was reserved.
+        // SAFETY: the kernel fills the iovecs in order, so the first `behind` bytes of the vector are initialized.
+        // That length is within its capacity.
         #[allow(unsafe_code)]
         unsafe {
             self.tail.set_len(behind);
@@ -63,7 +64,7 @@ impl Buffer {
         Ok(())
     }
 
-    /// Takes a request that was read to somewhere else.
+    /// Copies in a request that was read into a request slot.
     pub(super) fn fill(&mut self, request: &[u8]) {
         let (head, tail) = request.split_at(request.len().min(HEAD));
         self.head.0[..head.len()].copy_from_slice(head);
@@ -72,17 +73,17 @@ impl Buffer {
         self.received = request.len();
     }
 
-    /// How many bytes came.
+    /// The length of the current request in bytes.
     pub(super) fn received(&self) -> usize {
         self.received
     }
 
-    /// Their beginning: all that comes before the data of a WRITE.
+    /// The start of the request, up to where the data of a WRITE would begin.
     pub(super) fn head(&self) -> &[u8] {
         &self.head.0[..self.received.min(HEAD)]
     }
 
-    /// All of them.
+    /// The whole request as one slice. This copies it if it is longer than the headers.
     pub(super) fn whole(&mut self) -> &[u8] {
         if self.received <= HEAD {
             return self.head();
@@ -93,18 +94,18 @@ impl Buffer {
         &self.joined
     }
 
-    /// The data of a WRITE, out of the buffer.
+    /// Takes the data of a WRITE request out of the buffer.
     pub(super) fn take_data(&mut self) -> Vec<u8> {
         if self.tail.len() >= HANDED_ON { std::mem::take(&mut self.tail) } else { self.tail.clone() }
     }
 }
 
-/// New memory, each of whose pages this process has written.
+/// Allocates `bytes` of capacity, and writes to each page so that all pages are present.
 fn fresh(bytes: usize) -> Vec<u8> {
     let mut memory = Vec::with_capacity(bytes);
     let room = memory.spare_capacity_mut();
     room.chunks_mut(PAGE).for_each(|page| _ = page[0].write(0));
-    // Where it does not begin at a page's start, its last page has no chunk's beginning.
+    // If the allocation is not page-aligned, the loop above may miss its last page.
     room.last_mut().map(|last| last.write(0));
     memory
 }

@@ -13,29 +13,30 @@ use super::slots::{Purpose, RequestSlot};
 use super::waiting::Waiting;
 use crate::server::Server;
 
-/// The kernel takes no errno from here on.
+/// The kernel rejects replies with an errno of this value or higher.
 const ERRNO_END: i32 = 512;
 
-/// Of a request's number: it is that of its FUSE_INTERRUPT.
+/// The bit that turns a request ID into the ID of that request's FUSE_INTERRUPT.
 const INTERRUPTION: u64 = 1;
 
 /// Length of `fuse_out_header`.
 const HEADER_LEN: usize = 16;
 
-/// Replies up to this length are copied behind their header: that is cheaper than to tell the kernel of two places.
+/// Replies up to this size are copied into one buffer with their header, which is cheaper than writev(2).
 const SMALL: usize = 512;
 
-/// The request that a reply is to.
+/// Identifies the request that a reply belongs to.
 #[derive(Clone)]
 pub(super) struct Ticket {
-    /// Its number as it came.
+    /// The request ID as it was received, including the resend bit.
     pub(super) unique: u64,
-    /// Where it is kept until it has its reply, if it does not come again.
+    /// The slot that saves the request until it is answered. `None` if the kernel can resend it instead.
     pub(super) slot: Option<Arc<RequestSlot>>,
 }
 
 impl Ticket {
-    /// The thread that has read the request goes on without it.
+    /// Moves the request out of its reader thread's slot, so that the thread can read the next request while this one
+    /// waits.
     pub(super) fn leaves_its_reader(&mut self) {
         let Some(slot) = self.slot.as_ref().filter(|slot| slot.purpose == Purpose::Reading) else { return };
         match slot.move_out() {
@@ -48,7 +49,7 @@ impl Ticket {
         }
     }
 
-    /// The request needs no reply any more.
+    /// Marks the request as finished, so that the next engine does not run it again.
     pub(super) fn ends(&self) {
         if let Some(slot) = &self.slot {
             slot.end();
@@ -56,7 +57,7 @@ impl Ticket {
     }
 }
 
-/// One connection, and what serves it.
+/// The FUSE connection of one mount, with the server that runs its requests.
 pub(super) struct Connection {
     device: OwnedFd,
     pub(super) agreed: NegotiatedInit,
@@ -73,13 +74,14 @@ impl Connection {
         self.device.as_fd()
     }
 
-    /// Whether the kernel waits for the reply to a request.
+    /// Whether the kernel still waits for the reply to request `unique`.
     pub(super) fn is_awaited(&self, unique: u64) -> bool {
-        // Said of its interruption, a reply tells no more than that.
+        // An empty reply to the request's FUSE_INTERRUPT has no effect, but fails with `ENOENT` if the request is
+        // unknown.
         !matches!(send(self.device(), unique | INTERRUPTION, Ok(&[])), Err(error) if error.raw_os_error() == Some(libc::ENOENT))
     }
 
-    /// Answers a request. `false` if the kernel did not wait for that.
+    /// Sends the reply to a request. Returns `false` if the kernel did not accept it.
     pub(super) fn reply(&self, ticket: &Ticket, result: Result<&[u8], Errno>) -> bool {
         Connection::end(ticket, send(self.device(), ticket.unique, result))
     }
@@ -94,7 +96,7 @@ impl Connection {
         ticket.ends();
         match sent {
             Ok(()) => return true,
-            // It was answered by an earlier engine, or was aborted.
+            // An earlier engine has already answered the request, or it was aborted.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {
                 tracing::debug!(unique, "the kernel is no longer waiting for this reply");
             }
@@ -107,7 +109,7 @@ impl Connection {
     }
 }
 
-/// Writes one reply: `fuse_out_header` and what follows it, in one call, as the kernel wants it.
+/// Writes one reply. The kernel requires the `fuse_out_header` and the body in a single system call.
 pub(super) fn send(device: BorrowedFd<'_>, unique: u64, result: Result<&[u8], Errno>) -> io::Result<()> {
     let body = result.unwrap_or_default();
     let error =
@@ -135,7 +137,7 @@ fn send_chunks(device: BorrowedFd<'_>, unique: u64, chunks: &Chunks) -> io::Resu
     Ok(retry_on_intr(|| rustix::io::writev(device, &slices)).map(drop)?)
 }
 
-/// `fuse_out_header`.
+/// Encodes a `fuse_out_header`.
 fn out_header(unique: u64, errno: i32, body_len: usize) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
     header[..4].copy_from_slice(&((HEADER_LEN + body_len) as u32).to_ne_bytes());

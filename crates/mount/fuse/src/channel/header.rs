@@ -1,4 +1,4 @@
-//! `fuse_in_header`: what each request begins with.
+//! The header of a FUSE request (`fuse_in_header`).
 
 use std::ops::Range;
 
@@ -8,22 +8,22 @@ use vfs::Ctx;
 
 use super::wire::{Fields, HEADER_LEN, Malformed};
 
-/// `fuse_in_header`.
+/// A parsed `fuse_in_header`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Header {
-    /// All bytes of the request.
+    /// The total length of the request in bytes.
     len: u32,
     pub(super) opcode: u32,
-    /// As it came: its reply carries the same.
+    /// The request ID as it was received, including the resend bit. The reply must carry the same value.
     pub(super) unique: u64,
     pub(super) node: Ino,
     pub(super) uid: u32,
     gid: u32,
-    /// The thread that waits for the reply, 0 if it is not visible from where the mount was made.
+    /// The ID of the calling thread, or 0 if it is not visible in the mount's PID namespace.
     pub(super) pid: u32,
-    /// An earlier reader of the connection was given it already.
+    /// Whether an earlier engine had already read this request.
     pub(super) resent: bool,
-    /// Bytes of extensions, which end the request. None is negotiated, so they are skipped.
+    /// The length of the extensions at the end of the request. None are negotiated, so they are skipped.
     extensions: usize,
 }
 
@@ -46,7 +46,7 @@ impl Header {
         Ok(header)
     }
 
-    /// Where in the request its fields are, if it is as long as it says.
+    /// Returns the byte range of the request's body, after checking the declared length against the `received` bytes.
     pub(super) fn body(&self, received: usize) -> Result<Range<usize>, Malformed> {
         let length = Malformed::Length { said: u64::from(self.len), came: received as u64 };
         if self.len as usize != received {
@@ -58,7 +58,7 @@ impl Header {
         }
     }
 
-    /// The number of the request, without the resend bit.
+    /// The request ID without the resend bit.
     pub(super) fn request(&self) -> u64 {
         self.unique & !fuse_mount::RESENT
     }

@@ -16,10 +16,10 @@ const INVAL_ENTRY: i32 = 3;
 const STORE: i32 = 4;
 const PRUNE: i32 = 9;
 
-/// The most inodes of one `PRUNE`.
+/// The maximum number of inodes in one `PRUNE` notification.
 const PRUNED_MAX: usize = 4_096;
 
-/// `FUSE_EXPIRE_ONLY`: the name is asked for again, and mounts below it stay.
+/// `FUSE_EXPIRE_ONLY`: the kernel looks the name up again, but keeps any mounts below it.
 const EXPIRE_ONLY: u32 = 1;
 
 /// Invalidates all of it. Waits for changes that are under way in a directory, so no request may wait for this.
@@ -39,7 +39,7 @@ pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
         inodes
     });
     match told {
-        // The kernel has sent their FORGET to the dead engine.
+        // The kernel no longer has these inodes, so it sent their FORGET to the dead engine.
         Ok(forgotten) => forgotten.into_iter().for_each(|ino| {
             connection.server.run(internal(), Op::Forget { ino, count: u64::MAX }, NoReply);
         }),
@@ -69,7 +69,7 @@ pub fn send_notices(device: BorrowedFd<'_>, notices: &[Notice]) -> io::Result<Ve
     })
 }
 
-/// Raises the size that the kernel has for a file.
+/// Raises the kernel's cached size of a file.
 ///
 /// No notification does only that. A store raises the size before it copies its data (`fuse_notify_store` in fs/fuse), so the last
 /// byte is stored from an address that cannot be read: the copy fails, and no page changes.
@@ -81,7 +81,7 @@ fn extend(device: BorrowedFd<'_>, ino: Ino, size: u64) {
         libc::iovec { iov_base: message.as_mut_ptr().cast(), iov_len: message.len() },
         libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
     ];
-    // SAFETY: the kernel only reads the parts. It reports the second one as EFAULT, which is expected.
+    // SAFETY: the kernel only reads from the iovecs. The null pointer in the second one causes the intended `EFAULT`.
     #[allow(unsafe_code)]
     unsafe {
         libc::writev(device.as_raw_fd(), parts.as_ptr(), parts.len() as i32);
@@ -134,40 +134,41 @@ fn invalidate_entry(device: BorrowedFd<'_>, parent: Ino, name: &[u8], flags: u32
     body[12..16].copy_from_slice(&flags.to_ne_bytes());
     body.extend_from_slice(name);
     body.push(0);
-    // An error means that it remembers nothing of the name.
+    // An error means that the kernel has not cached the name.
     let _ = notify(device, INVAL_ENTRY, &body);
 }
 
-/// The kernel remembers no names of the directory as a listing has them.
+/// Drops the kernel's cached listing of a directory.
 fn forget_listing(device: BorrowedFd<'_>, dir: Ino) {
     let whole_length = [0; 16];
-    // An error means that it does not know the directory.
+    // An error means that the kernel has not cached the directory.
     let _ = notify(device, INVAL_INODE, &[&dir.0.to_ne_bytes()[..], &whole_length].concat());
 }
 
-/// The kernel drops its pages of a range, once those are filled that are read now. To be called apart.
+/// Drops the kernel's cached pages of a file range, after waiting for reads that are filling them. This can block, so
+/// call it on a thread from [`fuse_mount::apart`].
 pub(crate) fn drop_pages(device: BorrowedFd<'_>, ino: Ino, offset: u64, len: u64) {
     let body = [ino.0.to_ne_bytes(), offset.to_ne_bytes(), len.to_ne_bytes()].concat();
-    // An error means that it does not know the inode.
+    // An error means that the kernel has not cached the inode.
     let _ = notify(device, INVAL_INODE, &body);
 }
 
-/// The kernel asks for the attributes of an inode again. Waits for nothing if it has the inode.
+/// Invalidates the kernel's cached attributes of an inode. Does not block as long as the kernel holds the inode.
 pub(crate) fn forget_attributes(device: BorrowedFd<'_>, ino: Ino) {
     is_known(device, ino);
 }
 
-/// Those of these inodes to which the kernel of a mount still refers. Blocks.
+/// Returns the inodes in `inos` that the kernel still references. Blocks.
 ///
 /// # Errors
-/// There is no thread to ask on.
+/// No thread could be started.
 pub fn still_known(device: BorrowedFd<'_>, inos: Vec<Ino>) -> io::Result<Vec<Ino>> {
     notify_apart(device, |device| inos.into_iter().filter(|ino| is_known(device, *ino)).collect())
 }
 
-/// Whether the kernel has an inode. It asks for its attributes again then.
+/// Whether the kernel has cached an inode. As a side effect, this invalidates the inode's cached attributes.
 fn is_known(device: BorrowedFd<'_>, ino: Ino) -> bool {
-    // No page is dropped from a negative offset on.
+    // A negative offset invalidates only the attributes, and drops no pages.
     let body = [ino.0.to_ne_bytes(), (-1_i64).to_ne_bytes(), 0_i64.to_ne_bytes()].concat();
     !matches!(notify(device, INVAL_INODE, &body), Err(error) if error.raw_os_error() == Some(libc::ENOENT))
 }
@@ -177,7 +178,7 @@ fn notify(device: BorrowedFd<'_>, code: i32, body: &[u8]) -> io::Result<()> {
         .map(drop)?)
 }
 
-/// `fuse_out_header` without a request, for a notification of `len` more bytes.
+/// Encodes the `fuse_out_header` of a notification whose body has `len` bytes.
 fn header(code: i32, len: usize) -> [u8; 16] {
     let mut header = [0; 16];
     header[..4].copy_from_slice(&(16 + len as u32).to_ne_bytes());

@@ -1,18 +1,18 @@
-//! Our channel to the kernel: FUSE 7.31 to 7.45, read from and written to the device by ourselves.
+//! The FUSE protocol, versions 7.31 to 7.45, implemented directly on the device.
 //!
 //! | module | has |
 //! |---|---|
-//! | `wire`, `header`, `parse` | requests as operations, without I/O |
-//! | `reply`, `attr` | outcomes as replies, without I/O |
+//! | `wire`, `header`, `parse` | decoding of requests into operations, without I/O |
+//! | `reply`, `attr` | encoding of outcomes as replies, without I/O |
 //! | `buffer`, `connection` | reading and writing the device |
-//! | `slots` | requests that outlive this process, where the kernel does not give them again |
-//! | `answer` | a reply that waits for its outcome |
-//! | `waiting` | callers that are killed while their request waits |
+//! | `slots` | saving requests for the next engine, where the kernel cannot resend them |
+//! | `answer` | the pending reply to a request |
+//! | `waiting` | requests whose caller is killed while they wait |
 //! | `invalidate` | notifications that invalidate the kernel's caches |
-//! | `session`, `readers` | the threads; how many of them read |
+//! | `session`, `readers` | the reader threads, and how many of them run |
 //!
-//! A request that an earlier reader of the connection was given already (bit 63 of its number) is run as any other, and
-//! answered under the number that it came with; operations are told the number without that bit.
+//! A resent request has bit 63 of its ID set. It is run like any other, and its reply carries the same ID. Operations
+//! see the ID without that bit.
 
 mod answer;
 mod attr;

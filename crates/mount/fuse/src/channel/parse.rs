@@ -1,4 +1,4 @@
-//! Requests as operations. Nothing here does I/O, and no bytes make it panic.
+//! Decodes FUSE requests into operations. This module does no I/O, and no input makes it panic.
 
 use namespace::{Lock, LockKind, LockOwner, LockRange, NewKind, SetAttr, SetTime};
 use types::{Errno, Ino, Nanos};
@@ -12,34 +12,34 @@ use super::wire::{
 };
 use crate::convert;
 
-/// What is to be done with a request.
+/// The action that a decoded request calls for.
 #[derive(PartialEq, Debug)]
 pub(super) enum Call {
-    /// Run it, and answer in this shape.
+    /// Run the operation, and encode its outcome in this format.
     Run(Op, Shape),
-    /// Answer with the error.
+    /// Reply with this error.
     Refuse(Errno),
-    /// Answer that it is done.
+    /// Reply with success and an empty body.
     Done,
-    /// Drop references of inodes; no reply.
+    /// Drop the given number of lookup references of each inode. There is no reply.
     Forget(Vec<(Ino, u64)>),
-    /// FUSE_INTERRUPT: cancel the request of this number; no reply.
+    /// FUSE_INTERRUPT: the caller of the request with this ID has received a signal. There is no reply.
     Interrupt(u64),
-    /// No reply.
+    /// Do nothing, and send no reply.
     Ignore,
 }
 
-/// What a request means beyond its bytes.
+/// The connection state that is needed to decode a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
-    /// How many names are asked for, without and with attributes.
+    /// How many directory entries to fetch for a READDIR (`names`) and for a READDIRPLUS (`plus`).
     pub(super) names: u32,
     pub(super) plus: u32,
     /// SETXATTR says more: see [`fuse_mount::NegotiatedInit::tells_groups`].
     pub(super) tells_groups: bool,
 }
 
-/// Any request but WRITE.
+/// Decodes any request except WRITE.
 pub(super) fn request(header: &Header, body: &[u8], asked: Asked) -> Result<Call, Malformed> {
     let mut fields = Fields(body);
     let (call, ino) = (&mut fields, header.node);
@@ -78,12 +78,13 @@ pub(super) fn request(header: &Header, body: &[u8], asked: Asked) -> Result<Call
         code::SYNCFS => run(Op::SyncFs, Shape::Empty),
         code::IOCTL => ioctl(call),
         code::GETLK | code::SETLK | code::SETLKW => lock(header, call),
-        // ENOSYS makes the kernel remember and do it itself (poll: always ready).
+        // After `ENOSYS` the kernel stops sending this opcode and uses its default. For example, poll(2) then always
+        // reports ready.
         _ => Ok(Call::Refuse(Errno::ENOSYS)),
     }
 }
 
-/// A WRITE: its fields, and its data, which need not lie behind them.
+/// Decodes a WRITE request. `data` supplies its payload, which may be in a separate buffer.
 pub(super) fn write(header: &Header, body: &[u8], data: impl FnOnce() -> Vec<u8>) -> Result<Call, Malformed> {
     let mut fields = Fields(body);
     let handle = Handle(fields.u64()?);
@@ -105,7 +106,7 @@ fn run(op: Op, shape: Shape) -> Result<Call, Malformed> {
     Ok(Call::Run(op, shape))
 }
 
-/// An operation, unless one of its arguments is refused.
+/// Runs the operation, or replies with the error if one of its arguments was invalid.
 fn run_if(op: Result<Op, Errno>, shape: Shape) -> Result<Call, Malformed> {
     Ok(op.map_or_else(Call::Refuse, |op| Call::Run(op, shape)))
 }
@@ -148,8 +149,9 @@ fn setattr(ino: Ino, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
         atime: time(fattr::ATIME, fattr::ATIME_NOW, secs.0, nanos.0),
         mtime: time(fattr::MTIME, fattr::MTIME_NOW, secs.1, nanos.1),
     };
-    // Under HANDLE_KILLPRIV_V2 dropping set-id bits is ours: where the kernel says so, and at each chown, which older
-    // ones do not flag. A request that sets nothing says nothing of them: the kernel has not checked its caller.
+    // With HANDLE_KILLPRIV_V2 the filesystem must clear the set-ID bits: when the kernel flags it, and on every
+    // chown, which older kernels do not flag. A request that sets nothing must not clear them, because the kernel has
+    // not checked its caller's permission.
     let kill_priv = given(fattr::KILL_SUIDGID) || given(fattr::UID | fattr::GID);
     let by_path = given(fattr::SIZE) && !given(fattr::FH);
     run(Op::SetAttr { ino, set, kill_priv, by_path }, Shape::Attr)
@@ -192,7 +194,7 @@ fn create(header: &Header, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
 fn create_nameless(parent: Ino, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
     let open = convert::open_flags(fields.u32()? as i32);
     let (mode, umask) = (fields.u32()?, fields.u32()?);
-    fields.skip::<4>()?; // what follows is a name that says nothing
+    fields.skip::<4>()?; // A dummy name follows, which is ignored.
     run(Op::CreateNameless { parent, mode: mode & 0o7777, umask, open }, Shape::Created)
 }
 
@@ -291,7 +293,7 @@ fn ioctl(fields: &mut Fields<'_>) -> Result<Call, Malformed> {
     }
 }
 
-/// Locks come only from mounts of shared volumes: where a volume has one mount the kernel's own are exact.
+/// Decodes a file lock request. Only shared mounts get these; on an exclusive mount the kernel's own locks suffice.
 fn lock(header: &Header, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
     let (ino, handle, id) = (header.node, fields.u64()?, fields.u64()?);
     let (start, last, mode, pid) = (fields.u64()?, fields.u64()?, fields.u32()?, fields.u32()?);
@@ -332,7 +334,7 @@ fn copy(header: &Header, fields: &mut Fields<'_>) -> Result<Call, Malformed> {
         to_offset: fields.u64()?,
         len: fields.u64()?,
     };
-    fields.skip::<8>()?; // flags: the kernel refuses all that there are
+    fields.skip::<8>()?; // flags, which the kernel requires to be zero
     let wide = header.opcode == code::COPY_FILE_RANGE_64;
     run(op, if wide { Shape::Copied } else { Shape::Written })
 }

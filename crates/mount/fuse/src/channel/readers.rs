@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// No more readers than this wait on the device, unless the mount began with more.
+/// The maximum number of idle readers that wait on the device, unless the mount's minimum is higher.
 const IDLE_MAX: usize = 4;
 
 /// How long a reader stays parked before it exits.
 const PARKED_FOR: Duration = Duration::from_secs(5);
 
-/// The readers of all mounts.
+/// The number of reader threads of all mounts in this process.
 static OF_PROCESS: AtomicUsize = AtomicUsize::new(0);
 
 /// How many threads read the requests of a mount. Each has a buffer for the largest request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReaderLimits {
-    /// The readers that the mount always has; 0 counts as 1.
+    /// The number of readers that the mount always has; 0 counts as 1.
     pub min: usize,
-    /// The most readers while all are busy.
+    /// The maximum number of readers under load.
     pub max: usize,
     /// No reader is added while all mounts of the process together have this many.
     pub of_process: usize,
@@ -43,7 +43,7 @@ pub(super) struct Readers {
     parked_for: Duration,
     /// Readers that wait on the device, or are about to.
     idle: AtomicUsize,
-    /// Readers that are not parked. It changes only under the lock.
+    /// The number of readers that are not parked. It changes only under the `state` lock.
     active: AtomicUsize,
     state: Mutex<State>,
     changed: Condvar,
@@ -87,7 +87,7 @@ impl Readers {
         if state.is_stopped || is_saturated() {
             return;
         }
-        // First, because a new reader may take a request at once.
+        // Count the new reader as idle before starting it, because it may take a request at once.
         self.idle.fetch_add(1, Ordering::AcqRel);
         if state.count > self.active.load(Ordering::Relaxed) {
             state.wakeups += 1;
@@ -100,6 +100,7 @@ impl Readers {
             return;
         }
         self.active.fetch_add(1, Ordering::Relaxed);
+        debug_assert!(self.active.load(Ordering::Relaxed) <= state.count, "every active reader has a thread");
     }
 
     /// Notes that a reader is done with its request, and parks it if enough others are idle. Returns `false` if the

@@ -1,4 +1,4 @@
-//! Outcomes as the bytes of replies. Nothing here does I/O.
+//! Encodes the outcomes of operations as FUSE replies. This module does no I/O.
 
 use std::time::Duration;
 
@@ -12,68 +12,70 @@ use super::attr::{attr_out, entry, no_entry, statx_out, type_bits};
 use super::wire::{LOCK_EXCLUSIVE, LOCK_NONE, LOCK_SHARED, Message, fopen};
 use crate::answer::{mismatch, placeholder};
 
-/// The most buffers of one reply. writev(2) takes 1,024, including the header.
+/// The maximum number of data buffers in one reply. writev(2) accepts 1,024, including the header.
 const CHUNKS_MAX: usize = 1023;
 
-/// What a request is answered with.
+/// The format of the reply that a request expects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Shape {
-    /// Only that it worked.
+    /// Success, without a body.
     Empty,
-    /// The same of ioctl(2).
+    /// Success of an ioctl(2), with return value 0.
     Ioctl,
-    /// A name and its inode.
+    /// A directory entry with the attributes of its inode.
     Entry,
-    /// Attributes.
+    /// The attributes of an inode.
     Attr,
-    /// Attributes with the time of birth.
+    /// The attributes of an inode, including its creation time.
     Statx,
-    /// A new file that is open.
+    /// The directory entry and the handle of a newly created file.
     Created,
-    /// An open file.
+    /// The handle of an opened file or directory.
     Open,
-    /// Bytes.
+    /// Raw bytes: file data or the target of a symbolic link.
     Bytes,
-    /// How many bytes were written, in 32 bits.
+    /// The number of bytes written, as a 32-bit integer.
     Written,
-    /// The same in 64 bits.
+    /// The number of bytes copied, as a 64-bit integer.
     Copied,
-    /// An offset.
+    /// The file offset that lseek(2) found.
     Offset,
-    /// Free space.
+    /// The filesystem's size and free space.
     StatFs,
-    /// A lock that is in the way, or none.
+    /// A conflicting file lock, or none.
     Lock,
-    /// A value, or the list of names, of extended attributes: up to `size` bytes; with 0 only how many there are.
+    /// An extended attribute's value or the list of attribute names, of up to `size` bytes. If `size` is 0, only the
+    /// length is returned.
     Value { size: u32 },
-    /// As many names as fit into `size` bytes, of `asked`.
+    /// As many directory entries as fit in `size` bytes. `asked` entries were requested from the filesystem.
     Listing { size: u32, asked: u32 },
-    /// The same with attributes.
+    /// Like `Listing`, but each entry includes its attributes.
     ListingPlus { size: u32, asked: u32 },
 }
 
-/// A reply behind its header.
+/// The body of a reply, without its header.
 #[derive(Default, Debug)]
 pub(super) struct Body {
     pub(super) bytes: Vec<u8>,
     /// The data of a read, which is sent instead of `bytes`.
     pub(super) chunks: Option<Chunks>,
-    /// Bytes of files that were moved.
+    /// The number of file bytes that were read, written or copied, for the metrics.
     pub(super) moved: u64,
-    /// What came of a listing.
+    /// For a directory listing: the entries that were fetched, and how many were sent.
     pub(super) listed: Option<Told>,
 }
 
-/// How much of a listing was told.
+/// The directory entries that were fetched for a listing.
 #[derive(Debug)]
 pub(super) struct Told {
     pub(super) entries: Vec<Listed>,
-    /// How many of them, from the first on.
+    /// How many of the entries, from the first, fitted in the reply.
     pub(super) told: usize,
 }
 
-/// The reply that tells an outcome. `ERANGE` if a value is larger than asked for; an outcome of the wrong kind is a bug of
-/// the filesystem: `EIO`. `has_locks`: the filesystem keeps the file locks.
+/// Encodes an outcome as a reply body. Fails with `ERANGE` if an extended attribute does not fit, and with `EIO` for
+/// an outcome of the wrong kind, which is a filesystem bug. `has_locks` says that the filesystem, not the kernel,
+/// manages file locks.
 pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<Body, Errno> {
     let outcome = match (shape, outcome) {
         (Shape::Bytes, Outcome::Chunks(chunks)) if chunks.slices().len() <= CHUNKS_MAX => {
@@ -141,9 +143,9 @@ pub(super) fn encode(shape: Shape, outcome: Outcome, has_locks: bool) -> Result<
     Ok(Body { bytes: message.0, chunks: None, moved, listed: None })
 }
 
-/// `fuse_open_out`.
+/// Appends a `fuse_open_out`.
 fn open_out(message: &mut Message, handle: Handle, keep_cache: bool, direct: bool, has_locks: bool) {
-    // Only a close after a write has errors to report; on a shared mount, locks go with each.
+    // A close needs a FLUSH only to report write errors or, on a shared mount, to release file locks.
     let noflush = if handle.writes() || direct || has_locks { 0 } else { fopen::NOFLUSH };
     let keep_cache = if keep_cache { fopen::KEEP_CACHE } else { 0 };
     let cached = if direct { fopen::DIRECT_IO } else { fopen::CACHE_DIR };
@@ -162,7 +164,7 @@ fn value(value: Vec<u8>, size: u32) -> Result<Message, Errno> {
     }
 }
 
-/// `fuse_dirent`s, or `fuse_direntplus`es, as many as fit.
+/// Encodes as many entries as fit in `size` bytes, as `fuse_dirent` or, with `plus`, as `fuse_direntplus`.
 fn listing(entries: Vec<Listed>, size: u32, plus: bool) -> Result<Body, Errno> {
     let mut message = Message::with_room(size.min(1 << 20) as usize);
     let mut told = 0;
@@ -176,7 +178,7 @@ fn listing(entries: Vec<Listed>, size: u32, plus: bool) -> Result<Body, Errno> {
         if plus {
             match listed.attr.or_else(|| placeholder(listed)) {
                 Some(attr) => entry(&mut message, attr.ino, &attr, *ttl),
-                // The kernel takes only the name of an entry without a node ID.
+                // The kernel uses only the name of an entry whose node ID is 0.
                 None => no_entry(&mut message, Duration::ZERO),
             }
         }
@@ -185,10 +187,11 @@ fn listing(entries: Vec<Listed>, size: u32, plus: bool) -> Result<Body, Errno> {
         message.zeros(padded - len);
         told += 1;
     }
+    debug_assert!(message.0.len() <= size as usize, "a listing fits in the kernel's buffer");
     Ok(Body { bytes: message.0, chunks: None, moved: 0, listed: Some(Told { entries, told }) })
 }
 
-/// `fuse_write_out`.
+/// Encodes a `fuse_write_out`.
 pub(super) fn written(bytes: u32) -> Vec<u8> {
     [bytes.to_ne_bytes(), [0; 4]].concat()
 }

@@ -1,4 +1,23 @@
-//! The threads that serve a connection.
+//! The threads that serve a FUSE connection, and the steps by which an engine takes over a mount.
+//!
+//! # Taking over from a dead engine
+//!
+//! The dead engine may have read requests that it never answered, and their callers are still blocked. The filesystem
+//! must see all of these before any new request, to learn which of the dead engine's operations are still pending.
+//!
+//! 1. The unanswered requests are recovered. Either the kernel is asked to resend them, or they are found in the
+//!    request slots (`slots.rs`).
+//! 2. A single thread runs them, while the other readers wait (`resent_requests.rs`).
+//! 3. After the last one has started, the other readers begin. A separate thread invalidates the kernel cache entries
+//!    that the failover may have left stale; it can block on requests, so no reader may do this.
+//!
+//! No thread reads from the device until all threads have been started. So a failed start consumes no request, and
+//! can be retried.
+//!
+//! # Serving
+//!
+//! Each reader decodes a request and runs it until it has to wait. One more thread watches for callers that are
+//! killed while their request waits (`waiting.rs`). The session ends when the last reader exits.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -28,8 +47,8 @@ use crate::resume::{HeldMount, ResumeError};
 use crate::server::Server;
 use crate::session::Ended;
 
-/// Serves a mount whose device another process keeps, and asks for what its last reader left unanswered. After an error
-/// nothing was read.
+/// Starts serving a mount whose device the holder keeps open, and recovers the requests that the previous engine left
+/// unanswered. After an error, no request has been read.
 pub(crate) fn take_over(
     server: Server,
     kept: &HeldMount,
@@ -56,8 +75,9 @@ pub(crate) fn take_over(
     serve(server, device, kept.agreed, limits, slots).map_err(failed("clone(2)"))
 }
 
-/// Serves a connection on threads of its own, until no more requests come. The handshake is over. `slots`: where requests
-/// are kept, and those that were left there. After an error nothing was read.
+/// Spawns the threads that serve a connection until it ends. FUSE_INIT must have been answered. `slots` holds the
+/// request slots, if they are used, and the requests that the previous engine left in them. After an error, no
+/// request has been read.
 fn serve(
     server: Server,
     device: OwnedFd,
@@ -71,7 +91,7 @@ fn serve(
     let (readers, why) = (Readers::new(limits), Mutex::new(None));
     let pool = Arc::new(Pool { connection: Arc::clone(&connection), slots, readers, why, tell });
     let may_read = Arc::new(RwLock::new(false));
-    // No thread reads before all are there.
+    // No thread may read until all threads have been spawned.
     let mut gate = may_read.write();
     for at in 0..limits.min.max(1) {
         let (pool, may_read) = (Arc::clone(&pool), Arc::clone(&may_read));
@@ -119,7 +139,7 @@ fn thread(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name(name).spawn(run).map(drop)
 }
 
-/// Whatever ends the thread that reads first, the others do not wait for it.
+/// A guard that ends the resend phase when dropped, so that the other readers start even if the first one panics.
 struct ResendsEnded<'a>(&'a Connection);
 
 impl Drop for ResendsEnded<'_> {
@@ -128,7 +148,8 @@ impl Drop for ResendsEnded<'_> {
     }
 }
 
-/// What the readers of a connection share. Its drop reports the end of the last one, also after a panic.
+/// The state that a connection's readers share. It is dropped when the last reader exits, even by a panic, and then
+/// reports the end of the session.
 struct Pool {
     connection: Arc<Connection>,
     slots: Option<Arc<RequestSlots>>,
@@ -164,7 +185,7 @@ impl Pool {
             && start().inspect_err(|error| warn_limited!(%error, "cannot start another FUSE thread")).is_ok()
     }
 
-    /// A thread ended. All see that the mount is gone; what only one of them saw comes first.
+    /// Records why a reader stopped. A failure takes precedence over an unmount, which all readers see.
     fn note(&self, why: Ended) {
         if let Ended::Failed(error) = &why {
             tracing::error!(error, "a FUSE thread failed");
@@ -185,8 +206,8 @@ impl Drop for Pool {
     }
 }
 
-/// Runs what an earlier engine has left and the kernel waits for. Anything else was answered, or has ended with an error when that
-/// engine died in the middle of reading it.
+/// Runs the requests that the previous engine left in slots, if the kernel still waits for them. The others were
+/// already answered, or failed because that engine died while reading them.
 fn finish(connection: &Arc<Connection>, buffer: &mut Buffer, left: Vec<RequestSlot>) {
     let found = left.len();
     let mut awaited = 0;
@@ -222,7 +243,7 @@ fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSl
                     return None;
                 }
             }
-            // A signal, or a request that was taken back while it was read.
+            // A signal interrupted the read, or the kernel withdrew the request during the read.
             Err(SystemErrno::INTR | SystemErrno::NOENT) => {}
             Err(SystemErrno::AGAIN) => {
                 let device = connection.device();
@@ -230,7 +251,8 @@ fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSl
                 tracing::trace!(?waited, "polled the nonblocking FUSE device");
             }
             Err(SystemErrno::NODEV) => return Some(Ended::Unmounted),
-            // So does a read that met the last request of a mount just as that was taken away: the next one tells.
+            // A read that races with an ordinary unmount can also return this error once. The next read tells the two
+            // cases apart.
             Err(SystemErrno::CONNABORTED) if !aborted => aborted = true,
             Err(SystemErrno::CONNABORTED) => return Some(Ended::Aborted),
             Err(error) => return Some(Ended::Failed(io::Error::from(error).to_string())),
@@ -238,20 +260,20 @@ fn read_on(pool: &Arc<Pool>, buffer: &mut Buffer, reading: Option<&Arc<RequestSl
     }
 }
 
-/// Whether a read would not wait.
+/// Whether a request can be read without blocking.
 fn has_more(connection: &Connection) -> bool {
     let device = connection.device();
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     let found = rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&at_once));
-    // One that failed says nothing: the next request will.
+    // If poll(2) fails, assume that there is one. The next request then shows whether the resends are over.
     !matches!(found, Ok(0))
 }
 
-/// Runs the request in the buffer. `slot`: where it is kept.
+/// Decodes and runs the request in `buffer`. `slot` is the request slot that saves it, if any.
 fn take(connection: &Arc<Connection>, buffer: &mut Buffer, slot: Option<&Arc<RequestSlot>>) {
     let mut header = match Header::parse(buffer.head()) {
         Ok(header) => header,
-        // Without a number it cannot be answered.
+        // Without its request ID, the request cannot be answered.
         Err(error) => {
             let bytes = buffer.received();
             return tracing::error!(bytes, %error, "cannot parse the header of a FUSE request");

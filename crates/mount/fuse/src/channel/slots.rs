@@ -1,7 +1,25 @@
-//! Requests in memory that outlives this process, for kernels that give each request to one reader only (before Linux 6.9).
+//! Request slots: shared memory that saves requests for the next engine, on kernels that cannot resend them (before
+//! Linux 6.9) or cannot do so safely.
 //!
-//! A slot holds one request from before it is read until it has its reply: docs/FORMATS/requests.md draws it. A new engine runs
-//! what it finds in slots and the kernel still waits for, before it reads.
+//! Without resending, a request that a dead engine had read would never be answered, and its caller would hang. So
+//! the kernel writes each request directly into a slot of a memory file that the holder keeps open. The layout is in
+//! docs/FORMATS/requests.md.
+//!
+//! Each reader thread owns one slot. If a request has to wait, it is copied to another slot, and the reader
+//! continues. The first word of a slot is the request's length, and 0 means that the slot is empty.
+//!
+//! # Invariants
+//!
+//! - From the moment it is read until it is answered, a request is in at least one slot.
+//! - A copy becomes valid only when it is complete, because its length is written last. The original is cleared after
+//!   that.
+//! - A slot is reused only when it is empty.
+//!
+//! # Recovery
+//!
+//! A new engine runs the saved requests before it reads any. A crash during a copy leaves a request in two slots, so
+//! duplicates are dropped by request ID. A crash right after a reply leaves an answered request, so the engine first
+//! asks the kernel whether it still waits for each one.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,7 +37,8 @@ use crate::prefault;
 
 const MAGIC: [u8; 8] = *b"HFREQS\x01\x00";
 
-/// The largest page that a kernel has. Slots begin at a multiple of it, and so does the first one.
+/// The largest page size of any supported kernel. Every slot starts at a multiple of it, and the file header takes up
+/// one such page.
 const PAGE: usize = 64 << 10;
 
 /// All slots of a mount.
@@ -31,20 +50,21 @@ pub(super) struct RequestSlots {
 
 #[derive(Default)]
 struct State {
-    /// The free slots, each with the number of leading bytes that are known to have pages.
+    /// The free slots, each with the number of leading bytes that are known to be backed by memory.
     free: Vec<(Mapping, usize)>,
-    /// How many the memory has.
+    /// The total number of slots in the memory file.
     count: u64,
 }
 
-/// One slot, in use. It is free again once it is dropped, unless its request has no reply: then it waits for the next engine.
+/// A slot that is in use. Dropping it frees the slot, unless its request is unanswered and must stay for the next
+/// engine.
 pub(super) struct RequestSlot {
-    /// `None` only while it is dropped.
+    /// The slot's memory. It is `None` only during `drop`.
     mapping: Option<Mapping>,
     slots: Arc<RequestSlots>,
-    /// So many bytes of it may have pages.
+    /// An upper bound on the number of leading bytes that are backed by memory.
     settled: usize,
-    /// So many leading bytes of it do have pages.
+    /// The number of leading bytes that are known to be backed by memory.
     allocated: usize,
     pub(super) purpose: Purpose,
 }
@@ -52,17 +72,17 @@ pub(super) struct RequestSlot {
 /// What a slot is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
-    /// Requests are read to it.
+    /// A reader thread reads requests into the slot.
     Reading,
-    /// A request waits in it, so that the next one can be read.
+    /// The slot holds a waiting request that was moved out of a reader's slot.
     Waiting,
-    /// An earlier engine had read the request.
+    /// The slot holds a request that an earlier engine had read.
     Left,
 }
 
 impl RequestSlots {
-    /// The slots in `memory`, made now if it is empty, and those that an earlier engine has left. `max_write` is that of the
-    /// mount.
+    /// Opens the slots in `memory`, and initializes it if it is empty. Also returns the slots in which an earlier
+    /// engine left requests. `max_write` is the mount's maximum WRITE size.
     pub(super) fn open(memory: OwnedFd, max_write: u32) -> io::Result<(Arc<RequestSlots>, Vec<RequestSlot>)> {
         let slot_len = (HEAD + max_write as usize).next_multiple_of(PAGE);
         let head = [&MAGIC[..], &(slot_len as u64).to_ne_bytes()].concat();
@@ -88,7 +108,7 @@ impl RequestSlots {
             };
             match slot.request().get(8..16) {
                 Some(unique) if known.insert(unique.to_vec()) => left.push(slot),
-                // Two hold a request if an engine died while it moved that.
+                // The slot is empty or a duplicate. Duplicates occur if an engine died while moving a request.
                 _ => slot.end(),
             }
         }
@@ -103,8 +123,9 @@ impl RequestSlots {
         Mapping::new(self.memory.as_fd(), PAGE as u64 + at * self.slot_len as u64, self.slot_len)
     }
 
-    /// An empty slot with memory for so many bytes.
+    /// Takes an empty slot, and allocates memory for its first `bytes` bytes.
     fn take(self: &Arc<RequestSlots>, bytes: usize, purpose: Purpose) -> io::Result<RequestSlot> {
+        debug_assert!(bytes <= self.slot_len, "every request fits in one slot");
         let mut state = self.state();
         let (mapping, allocated) = match state.free.pop() {
             Some(free) => free,
@@ -124,8 +145,8 @@ impl RequestSlots {
             allocated,
             purpose,
         };
-        // Otherwise the first store to it would end this process where there is no memory.
-        // The call locks the whole file, so it is avoided when the pages are there.
+        // Allocate now, because a store to a missing page would kill this process if memory is exhausted.
+        // fallocate(2) locks the whole file, so skip it if the pages exist.
         if bytes > allocated {
             fallocate(&self.memory, FallocateFlags::KEEP_SIZE, offset, bytes as u64)?;
             slot.allocated = bytes;
@@ -133,7 +154,8 @@ impl RequestSlots {
         Ok(slot)
     }
 
-    /// A slot that requests are read to, one after the other. All pages of it are there: see [`super::buffer`].
+    /// Takes a slot for a reader thread to read requests into. All its pages are faulted in, for the reason given in
+    /// [`super::buffer`].
     pub(super) fn reading(self: &Arc<RequestSlots>) -> io::Result<Arc<RequestSlot>> {
         let mut slot = self.take(self.slot_len, Purpose::Reading)?;
         if let Some(mapping) = &mut slot.mapping {
@@ -148,7 +170,7 @@ impl RequestSlot {
         self.mapping.as_ref().expect("only a dropped slot has none")
     }
 
-    /// Its request needs no reply any more.
+    /// Marks the slot as empty, because its request needs no reply any more.
     pub(super) fn end(&self) {
         self.mapping().length().store(0, Ordering::Release);
     }
@@ -157,31 +179,31 @@ impl RequestSlot {
     pub(super) fn read(&self, device: BorrowedFd<'_>) -> Result<&[u8], rustix::io::Errno> {
         self.end();
         let Mapping { at, len, .. } = self.mapping();
-        // SAFETY: the mapping is this long. Only the thread that reads to a slot looks at its requests, and it has copied the
-        // last one.
+        // SAFETY: the mapping is `len` bytes long. Only this reader thread accesses the slot's request, and it has
+        // already copied the previous one.
         #[allow(unsafe_code)]
         let read = unsafe { libc::read(device.as_raw_fd(), at.as_ptr().cast(), *len) };
         if read < 0 {
             let error = io::Error::last_os_error();
-            // The kernel may have begun to write one that it took back.
+            // The kernel may have written part of a request before withdrawing it.
             self.end();
             return Err(rustix::io::Errno::from_io_error(&error).unwrap_or(rustix::io::Errno::IO));
         }
         Ok(self.mapping().bytes(read as usize))
     }
 
-    /// The request; empty if there is none.
+    /// The saved request, or an empty slice if the slot is empty.
     pub(super) fn request(&self) -> &[u8] {
         let mapping = self.mapping();
         mapping.bytes(mapping.length().load(Ordering::Acquire) as usize)
     }
 
-    /// Another slot with the request, so that the next one can be read to this one.
+    /// Moves the request to a new slot, so that the next request can be read into this one.
     pub(super) fn move_out(&self) -> io::Result<RequestSlot> {
         let request = self.request();
         let mut slot = self.slots.take(request.len(), Purpose::Waiting)?;
         if let Some(mapping) = &mut slot.mapping {
-            // Its length last: until then there is none.
+            // Write the length last, so that the slot counts as empty until the copy is complete.
             let (length, rest) = request.split_at(4.min(request.len()));
             mapping.bytes_mut()[length.len()..request.len()].copy_from_slice(rest);
             mapping.length().store(request.len() as u32, Ordering::Release);
@@ -196,7 +218,7 @@ impl Drop for RequestSlot {
         let has_ended = self.request().is_empty();
         let Some(mapping) = self.mapping.take().filter(|_| has_ended) else { return };
         if self.settled > PAGE {
-            // The rest stays for the next request, which seldom needs more.
+            // Release all memory except the first page, which is enough for most requests.
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             let (at, len) = (mapping.offset + PAGE as u64, mapping.len - PAGE);
             if let Err(error) = fallocate(&self.slots.memory, flags, at, len as u64) {
@@ -211,40 +233,40 @@ impl Drop for RequestSlot {
 struct Mapping {
     at: NonNull<u8>,
     len: usize,
-    /// Where in the whole it is.
+    /// The slot's offset in the memory file.
     offset: u64,
 }
 
-// SAFETY: it is memory as any other, which no thread owns.
+// SAFETY: the mapping is plain memory that is not tied to any thread.
 #[allow(unsafe_code)]
 unsafe impl Send for Mapping {}
-// SAFETY: what several threads look at is the length, which is atomic; the rest is read and written only by the thread that has
-// the slot's request in hands.
+// SAFETY: threads share only the length word, which is atomic. The other bytes are accessed only by the thread that
+// is handling the slot's request.
 #[allow(unsafe_code)]
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
     fn new(memory: BorrowedFd<'_>, offset: u64, len: usize) -> io::Result<Mapping> {
         let access = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: a new mapping, where the kernel finds room.
+        // SAFETY: the kernel chooses the address, so the new mapping overlaps no existing memory.
         #[allow(unsafe_code)]
         let at = unsafe { mmap(std::ptr::null_mut(), len, access, MapFlags::SHARED, memory, offset)? };
         let at = NonNull::new(at.cast()).ok_or_else(|| io::Error::other("mmap returned a null address"))?;
         Ok(Mapping { at, len, offset })
     }
 
-    /// The request's first word.
+    /// The slot's first word: the length of its request, or 0 if the slot is empty.
     fn length(&self) -> &AtomicU32 {
-        // SAFETY: the mapping begins at a page and has at least one.
+        // SAFETY: the mapping is page-aligned and at least one page long.
         #[allow(unsafe_code)]
         unsafe {
             AtomicU32::from_ptr(self.at.as_ptr().cast())
         }
     }
 
-    /// The first `len` bytes, or all.
+    /// The first `len` bytes of the slot, capped at its size.
     fn bytes(&self, len: usize) -> &[u8] {
-        // SAFETY: within the mapping, which lives as long as this.
+        // SAFETY: the slice lies within the mapping, which lives as long as `self`.
         #[allow(unsafe_code)]
         unsafe {
             std::slice::from_raw_parts(self.at.as_ptr(), len.min(self.len))
@@ -252,7 +274,8 @@ impl Mapping {
     }
 
     fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: all of the mapping, which lives as long as this, and which is borrowed mutably.
+        // SAFETY: the slice covers exactly the mapping, which lives as long as `self`, and `self` is mutably
+        // borrowed.
         #[allow(unsafe_code)]
         unsafe {
             std::slice::from_raw_parts_mut(self.at.as_ptr(), self.len)

@@ -1,24 +1,29 @@
-//! Interrupted requests: callers that were killed while their request waits.
+//! Interrupted requests: releases callers that are killed while their request waits.
 //!
-//! A caller that a signal reaches tells us by FUSE_INTERRUPT, once, and goes on waiting for its answer: a killed
-//! process stays until it comes. A read with O_DIRECT sends none: the kernel reads on behalf of the caller, which
-//! waits for that. So callers of requests that wait for long are checked anyway. Of any signal but a deadly one the
-//! caller must see nothing, as on every disk: programs do not expect `EINTR` from stat(2). So a request is answered
-//! with `EINTR` only
+//! When a caller receives a signal, the kernel sends one FUSE_INTERRUPT and keeps waiting for the reply. Even a
+//! killed process cannot exit until that reply comes. But a caller that survives the signal must notice nothing, as
+//! on a local disk: programs do not expect `EINTR` from stat(2). So a request is answered early with `EINTR` only if
+//! both of these hold:
 //!
-//! - if it has no effect that could be missed: looking up, reading, opening, listing, and syncs. What it began runs
-//!   on, and what came of it is undone: references and open files that the kernel was not told of;
-//! - and if SIGKILL is pending for its caller, as /proc tells (a signal that ends a process without a core dump is
-//!   turned into SIGKILL by the kernel). A caller in a pid namespace that is not visible from here shows nothing; it
-//!   is answered [`GRACE`] after the interruption, whatever the signal was. A sync is not, because its reply may
-//!   carry a write-back error.
+//! - It has no effect that the caller could miss. This covers lookups, reads, opens, listings and syncs. The
+//!   operation keeps running, and any lookup references and open files that it produces are released.
+//! - SIGKILL is pending for the caller, according to /proc. The kernel turns any fatal signal without a core dump
+//!   into SIGKILL.
 //!
-//! A read through the page cache is different: its killed caller exits at once, and the request stays. It is answered once
-//! its caller, having been seen, no longer exists. Another program that waits for those pages then reads them itself. Any
-//! read that is answered early also stops waiting for its data.
+//! # Special cases
 //!
-//! What changes something is told ([`vfs::Filesystem::interrupt`]): it alone knows whether it has begun, and what it comes
-//! to. So is what waits for a lock, of every signal: fcntl(2) and flock(2) say that it ends them. Closing is finished.
+//! - An O_DIRECT read sends no FUSE_INTERRUPT, because the kernel issues it on the caller's behalf. So the callers of
+//!   all requests that wait for long are checked, interrupted or not.
+//! - A caller in an invisible PID namespace cannot be checked. It is answered [`GRACE`] after the interrupt, whatever
+//!   the signal was. Syncs are excluded, because their reply may carry a write-back error.
+//! - The killed caller of a page cache read exits at once, and leaves the request behind. The request is answered
+//!   once a caller that was seen alive no longer exists. Other programs that wait for those pages then read them
+//!   again. Any read that is answered early also stops waiting for its data.
+//! - A modification is passed to [`vfs::Filesystem::interrupt`], because only the filesystem knows whether it has
+//!   started and what its result is.
+//! - A wait for a file lock is passed there on every signal, because fcntl(2) and flock(2) are documented to be
+//!   interruptible.
+//! - Closing a file always runs to completion.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -33,62 +38,63 @@ use super::connection::Ticket;
 use super::reply::Shape;
 use crate::shards::Shards;
 
-/// How often callers are looked at, as long as anything waits.
+/// How often callers are checked while any request waits.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Callers that nothing is known to have reached are looked at after their request waited this long.
+/// A caller that sent no interrupt is checked once its request has waited this long.
 const LONG: Duration = Duration::from_millis(300);
 
-/// Of callers that wait for locks, every so many looks.
+/// Callers that wait for a file lock are checked only in every `SELDOM`-th round, unless they were interrupted.
 const SELDOM: u64 = 20;
 
-/// How long a request of an invisible caller goes on after it was interrupted.
+/// How long an interrupted request continues before it is answered, if its caller cannot be checked.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// So many requests may run on without a caller. Beyond, callers wait.
+/// The maximum number of operations that keep running after an early reply. Beyond that, killed callers must wait.
 const ABANDONED_MAX: usize = 1024;
 
-/// Each shard remembers so many interruptions of requests that do not wait yet: another thread has read them, and runs them.
+/// How many interrupts each shard remembers for requests that are not waiting yet, because another thread has only
+/// just read them.
 const EARLY_MAX: usize = 64;
 
-/// What is known of a caller.
+/// The state of a calling thread, according to /proc.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Caller {
     /// SIGKILL is pending.
     Killed,
-    /// It is not.
+    /// The thread exists, and no SIGKILL is pending.
     Alive,
     /// No such thread exists here. It has exited, or belongs to another pid namespace.
     Missing,
-    /// Nothing.
+    /// The state is unknown, because the request has no PID or /proc cannot be read.
     Unseen,
 }
 
-/// What becomes of a request whose caller is gone.
+/// How a waiting request is handled when its caller is killed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mode {
-    /// It is answered with `EINTR`.
+    /// Reply with `EINTR`.
     Answer,
-    /// The same, also if its caller has exited.
+    /// Reply with `EINTR`, also if the caller has already exited. For reads that fill the page cache.
     FillsPages,
-    /// The same, but only if its caller is seen to be killed.
+    /// Reply with `EINTR`, but only if SIGKILL is known to be pending.
     IfKilled,
-    /// It is told, and says whether there is an answer yet.
+    /// Notify the filesystem, which decides whether there is a reply yet.
     Ask,
-    /// It is told of each signal at once, and ends by itself: its caller expects `EINTR`.
+    /// Notify the filesystem of every signal at once. The operation ends itself, and its caller expects `EINTR`.
     Tell,
 }
 
-/// A request that waits and may end early.
+/// A waiting request that may be answered early.
 #[derive(Clone)]
 pub(super) struct Waiter {
     pub(super) ticket: Ticket,
-    /// The thread that waits for it, 0 if it is not visible.
+    /// The ID of the calling thread, or 0 if it is not visible.
     pub(super) pid: u32,
     pub(super) mode: Mode,
-    /// What its answer looks like.
+    /// The format of the request's reply.
     pub(super) shape: Shape,
-    /// Ends a read that was answered early.
+    /// Cancels the read once it has been answered early.
     pub(super) abandonment: Option<Arc<Abandonment>>,
 }
 
@@ -97,30 +103,30 @@ struct Wait {
     waiter: Waiter,
     since: Instant,
     interrupted: Option<Instant>,
-    /// It fills pages, and its caller was seen alive.
+    /// Whether this is a page cache read whose caller was once seen alive.
     was_seen: bool,
 }
 
 #[derive(Default)]
 struct Table {
-    /// By number without the bit of a resent one.
+    /// The waiting requests, by request ID without the resend bit.
     waits: HashMap<u64, Wait>,
     early: VecDeque<u64>,
 }
 
-/// What the watching thread is told.
+/// The flags that wake or stop the watcher thread.
 #[derive(Default)]
 struct Signal {
     is_woken: bool,
     is_over: bool,
 }
 
-/// The requests of a connection that wait.
+/// The waiting requests of one connection.
 #[derive(Default)]
 pub(super) struct Waiting {
     tables: Shards<Table>,
     abandoned: AtomicUsize,
-    /// The watching thread sleeps until something waits.
+    /// Whether the watcher thread is asleep until a request starts to wait.
     is_idle: AtomicBool,
     signal: Mutex<Signal>,
     changed: Condvar,
@@ -132,7 +138,7 @@ impl Waiting {
         self.changed.notify_one();
     }
 
-    /// A request begins to wait.
+    /// Registers a request that has started to wait.
     pub(super) fn begin(&self, request: u64, waiter: Waiter) {
         let since = Instant::now();
         let mut table = self.tables.of(request);
@@ -148,17 +154,17 @@ impl Waiting {
         }
     }
 
-    /// It waits no longer. `false`: it was answered meanwhile.
+    /// Unregisters a request whose operation has finished. Returns `false` if it was already answered early.
     pub(super) fn end(&self, request: u64) -> bool {
         let waited = self.tables.of(request).waits.remove(&request).is_some();
         if !waited {
-            // Not below 0, should the kernel ever send a request twice to the same reader.
+            // Avoid an underflow in case the kernel ever sends a request twice to the same engine.
             _ = self.abandoned.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |count| count.checked_sub(1));
         }
         waited
     }
 
-    /// The kernel says that a signal reached the caller of a request.
+    /// Handles a FUSE_INTERRUPT, which says that the caller of `request` has received a signal.
     pub(super) fn interrupt(&self, request: u64) {
         let mut table = self.tables.of(request);
         match table.waits.get_mut(&request) {
@@ -175,15 +181,15 @@ impl Waiting {
         self.wake();
     }
 
-    /// No more requests come.
+    /// Stops the watcher thread, because the connection has ended.
     pub(super) fn stop(&self) {
         self.signal.lock().is_over = true;
         self.changed.notify_one();
     }
 
-    /// Sleeps until the next look is due. Returns `false` if no more requests come.
+    /// Sleeps until the next check of the callers is due. Returns `false` once the connection has ended.
     fn pause(&self) -> bool {
-        // Set before the check, so that a request that the check misses sees it.
+        // Set the flag before checking, so that a request that the check misses sees the flag and wakes this thread.
         self.is_idle.store(true, Ordering::SeqCst);
         let is_empty = self.tables.each().all(|table| table.waits.is_empty());
         self.is_idle.store(is_empty, Ordering::SeqCst);
@@ -199,8 +205,9 @@ impl Waiting {
         !signal.is_over
     }
 
-    /// Has `answer` answer each request whose caller need not wait any longer, until the end. `ask` is told of each that is to be,
-    /// and whether its caller is killed for sure, and says how it is answered, if it is. `look` says what is known of a caller.
+    /// Runs the watcher loop until the connection ends. `look` returns the state of a caller, and `answer` sends an
+    /// early reply. For modifications and lock waits, `ask` gets the request ID and whether the caller is known to be
+    /// killed, and returns the early reply if there is one.
     pub(super) fn watch(
         &self,
         look: impl Fn(u32) -> Caller,
@@ -210,8 +217,8 @@ impl Waiting {
         let mut round = 0_u64;
         while self.pause() {
             round += 1;
-            // Many may wait for locks, for hours. The kernel tells of each signal that reaches them, but an engine that is dead may
-            // be the one that was told.
+            // Check lock waiters rarely, because many may wait for hours and the kernel reports their signals anyway.
+            // They must still be checked, because the interrupt may have gone to an engine that has since died.
             let has_turn = |mode| mode != Mode::Tell || round.is_multiple_of(SELDOM);
             let suspect = |wait: &Wait| {
                 wait.interrupted.is_some() || (has_turn(wait.waiter.mode) && wait.since.elapsed() >= LONG)
@@ -221,7 +228,7 @@ impl Waiting {
                 let found = table.waits.iter().filter(|(_, wait)| suspect(wait));
                 suspects.extend(found.map(|(request, wait)| (*request, wait.clone())));
             }
-            // A caller with a deep queue has thousands of requests.
+            // Look up each caller only once. A caller with a deep queue has thousands of requests.
             let mut callers = HashMap::new();
             for (request, Wait { waiter, interrupted, was_seen, .. }) in suspects {
                 let caller = *callers.entry(waiter.pid).or_insert_with(|| look(waiter.pid));
@@ -245,8 +252,8 @@ impl Waiting {
         }
     }
 
-    /// Has the request answered, if it still waits and is ours to answer. [`Waiting::end`] blocks meanwhile: before
-    /// the reply is out, the record that the request was run must stay.
+    /// Calls `answer` if the request still waits and the limit on abandoned operations allows it. [`Waiting::end`]
+    /// blocks meanwhile, because the record that the request was run must be kept until the reply is sent.
     fn take(&self, request: u64, answer: impl FnOnce()) -> bool {
         let mut table = self.tables.of(request);
         let taken =
@@ -259,7 +266,8 @@ impl Waiting {
     }
 }
 
-/// `interrupted`: how long ago, if it was.
+/// Whether a request should be answered early or passed to the filesystem now. `interrupted` is the time since its
+/// interrupt, if there was one.
 fn is_due(mode: Mode, caller: Caller, interrupted: Option<Duration>) -> bool {
     match caller {
         _ if mode == Mode::Tell && interrupted.is_some() => true,
@@ -271,7 +279,7 @@ fn is_due(mode: Mode, caller: Caller, interrupted: Option<Duration>) -> bool {
     }
 }
 
-/// What /proc tells of a thread: see proc_pid_status(5).
+/// Reads the state of a thread from /proc; see proc_pid_status(5).
 pub(super) fn look(pid: u32) -> Caller {
     if pid == 0 {
         return Caller::Unseen;
@@ -302,7 +310,7 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    /// The request of a write that is accepted.
+    /// The request ID of a write that the mock filesystem has already accepted.
     const DURABLE: u64 = 1000;
 
     fn waiter(unique: u64) -> Waiter {
@@ -310,7 +318,8 @@ mod tests {
         Waiter { ticket, pid: 7, mode: Mode::Answer, shape: Shape::Written, abandonment: None }
     }
 
-    /// What is answered while `then` runs.
+    /// Runs the watcher while `then` runs. `then` receives the IDs of the answered requests, and ID + 1 for each call
+    /// to the filesystem.
     fn answered(waiting: &Waiting, caller: Caller, then: impl FnOnce(&mpsc::Receiver<u64>)) {
         let (tell, told) = mpsc::channel();
         std::thread::scope(|scope| {
@@ -428,7 +437,8 @@ mod tests {
     fn only_a_read_of_pages_is_answered_when_its_caller_has_exited() {
         let (waiting, was_seen, (tell, told)) = (Waiting::default(), AtomicBool::new(false), mpsc::channel());
         let pages = |unique| Waiter { mode: Mode::FillsPages, ..waiter(unique) };
-        // Asynchronous direct I/O outlives the thread that began it, and a caller that was never seen may be alive.
+        // Asynchronous direct I/O can outlive the thread that submitted it, and a caller that was never seen may
+        // still be alive.
         waiting.begin(2, waiter(2));
         waiting.begin(4, Waiter { pid: 8, ..pages(4) });
         waiting.begin(6, pages(6));

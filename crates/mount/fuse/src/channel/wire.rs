@@ -1,7 +1,7 @@
-//! The numbers of the protocol, as linux/fuse.h has them, and the fields of a message. They are in the byte order of
-//! the machine.
+//! The constants of the FUSE protocol from linux/fuse.h, and helpers to read and write message fields in native byte
+//! order.
 
-/// What a request asks for.
+/// The opcodes of FUSE requests.
 pub(super) mod opcode {
     pub const LOOKUP: u32 = 1;
     pub const FORGET: u32 = 2;
@@ -50,7 +50,7 @@ pub(super) mod opcode {
     pub const COPY_FILE_RANGE_64: u32 = 53;
 }
 
-/// What SETATTR sets.
+/// The bits that say which attributes a SETATTR request sets.
 pub(super) mod fattr {
     pub const MODE: u32 = 1 << 0;
     pub const UID: u32 = 1 << 1;
@@ -64,13 +64,13 @@ pub(super) mod fattr {
     pub const KILL_SUIDGID: u32 = 1 << 11;
 }
 
-/// How an open file behaves, as the reply to OPEN, OPENDIR and CREATE says it.
+/// The flags in the reply to OPEN, OPENDIR and CREATE, which control how the kernel treats the open file.
 pub(super) mod fopen {
-    /// Reads and writes go past the page cache.
+    /// Reads and writes bypass the page cache.
     pub const DIRECT_IO: u32 = 1 << 0;
-    /// Pages that are cached stay valid.
+    /// The file's cached pages stay valid across this open.
     pub const KEEP_CACHE: u32 = 1 << 1;
-    /// Of a directory: its names may be cached until it is changed.
+    /// The kernel may cache the directory's listing until the directory changes.
     pub const CACHE_DIR: u32 = 1 << 3;
     /// A close sends no FLUSH (Linux 5.16).
     pub const NOFLUSH: u32 = 1 << 5;
@@ -78,57 +78,57 @@ pub(super) mod fopen {
     pub const PASSTHROUGH: u32 = 1 << 7;
 }
 
-/// Of READ: it is on behalf of a process. The kernel fills its page cache without this.
+/// A READ flag: the read is made directly for a process. Reads that fill the page cache lack it.
 pub(super) const READ_LOCKOWNER: u32 = 1 << 1;
-/// Of WRITE: it is the write-back of dirty pages.
+/// A WRITE flag: the request writes back dirty pages.
 pub(super) const WRITE_CACHE: u32 = 1 << 0;
 
-/// Of WRITE: the writer may not keep set-id bits.
+/// A WRITE flag: the write must clear the file's set-ID bits.
 pub(super) const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 
-/// Of SETXATTR: set-group-id goes, because the caller that sets an access control list is not in the file's group.
+/// A SETXATTR flag: clear the set-group-ID bit, because the caller that sets an ACL is not in the file's group.
 pub(super) const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
 
-/// How a range is locked: `F_RDLCK`, `F_WRLCK`, `F_UNLCK`.
+/// The lock types `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
 pub(super) const LOCK_SHARED: u32 = 0;
 pub(super) const LOCK_EXCLUSIVE: u32 = 1;
 pub(super) const LOCK_NONE: u32 = 2;
 
-/// Of SETLK and SETLKW: flock(2) asks.
+/// A SETLK and SETLKW flag: the request comes from flock(2).
 pub(super) const LK_FLOCK: u32 = 1 << 0;
 
-/// Of FSYNC and FSYNCDIR: fdatasync(2).
+/// An FSYNC and FSYNCDIR flag: the request comes from fdatasync(2).
 pub(super) const FSYNC_FDATASYNC: u32 = 1 << 0;
 
-/// Length of what each request begins with.
+/// The size of a request's header (`fuse_in_header`).
 pub(super) const HEADER_LEN: usize = 40;
 
-/// Length of what follows the header of a WRITE, before its data.
+/// The size of the fields between the header of a WRITE and its data (`fuse_write_in`).
 pub(super) const WRITE_LEN: usize = 40;
 
-/// Why a request cannot be understood.
+/// An error in decoding a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Malformed {
-    /// Its last field is not all there.
+    /// The request ends in the middle of a field.
     #[error("the request is truncated")]
     Short,
-    /// A name without the byte that ends it.
+    /// A name lacks its terminating NUL byte.
     #[error("a name in the request is not terminated")]
     Endless,
-    /// A name of no bytes.
+    /// A name is empty.
     #[error("a name in the request is empty")]
     Nameless,
-    /// A length in it and the number of bytes do not agree.
+    /// A length field does not match the amount of data.
     #[error("the request declares {said} bytes but contains {came}")]
     Length {
-        /// What it says.
+        /// The declared length.
         said: u64,
-        /// What there is.
+        /// The actual length.
         came: u64,
     },
 }
 
-/// The fields of a message, taken from its front.
+/// A cursor that reads the fields of a message in order.
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -150,12 +150,12 @@ impl<'a> Fields<'a> {
         self.array().map(u64::from_ne_bytes)
     }
 
-    /// Fields that are not used.
+    /// Skips `N` bytes of unused fields.
     pub(super) fn skip<const N: usize>(&mut self) -> Result<(), Malformed> {
         self.array::<N>().map(|_| ())
     }
 
-    /// Bytes up to a zero, which is no part of them.
+    /// Reads a NUL-terminated name, and returns it without the terminator.
     pub(super) fn name(&mut self) -> Result<Vec<u8>, Malformed> {
         let end = self.0.iter().position(|byte| *byte == 0).ok_or(Malformed::Endless)?;
         if end == 0 {
@@ -176,7 +176,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A message that is put together, field by field.
+/// A message that is being encoded field by field.
 #[derive(Default, Debug)]
 pub(super) struct Message(pub(super) Vec<u8>);
 
@@ -200,7 +200,7 @@ impl Message {
         self
     }
 
-    /// Zeros: what is reserved.
+    /// Appends `count` zero bytes, for padding and reserved fields.
     pub(super) fn zeros(&mut self, count: usize) -> &mut Message {
         self.0.resize(self.0.len() + count, 0);
         self

@@ -1,4 +1,4 @@
-//! Bytes: large, direct, mapped; and what the kernel does by itself.
+//! Tests of file data: large, direct and mapped I/O, and the calls that the kernel handles without a request.
 
 use std::fs::{self, File};
 use std::io::{IoSlice, Read, Write as _};
@@ -18,7 +18,7 @@ fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at * 31 + at / 4096) as u8).collect()
 }
 
-/// Page-aligned memory of a vector's.
+/// Returns a page-aligned slice of `len` bytes within `space`.
 fn aligned(space: &mut [u8], len: usize) -> &mut [u8] {
     let skip = space.as_ptr().align_offset(4096);
     &mut space[skip..skip + len]
@@ -50,7 +50,7 @@ fn large_writes_and_reads_move_a_mebibyte_at_a_time() {
     let reads = mount.memory.asked(|op, _| matches!(op, Op::Read { ino, .. } if *ino == other).then_some(()));
     assert!(!reads.is_empty());
     let read = || mount.session.stats().snapshot().into_iter().find(|f| f.kind == fuse::OpKind::Read);
-    // An operation is counted when it was answered.
+    // The metrics count an operation only after its reply is sent.
     wait_until("all bytes are counted", || read().is_some_and(|read| read.bytes == 5 << 20));
 }
 
@@ -126,7 +126,7 @@ fn a_mount_is_synced_through_any_of_its_files() {
     assert_eq!(elsewhere.raw_os_error(), Some(libc::ENOTTY));
 }
 
-/// A shared mapping of a file. It has to go before its mount does: the kernel writes it then.
+/// A shared mapping of a file. Drop it before the mount, because the kernel writes its pages back on unmapping.
 struct Mapping {
     at: *mut u8,
     len: usize,
@@ -136,14 +136,14 @@ struct Mapping {
 impl Mapping {
     fn new(file: &File, len: usize) -> Mapping {
         let prot = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: the kernel chooses where, and the mapping is this value's until it is dropped.
+        // SAFETY: the kernel chooses the address, and this value owns the mapping until it is dropped.
         let at = unsafe { mmap(std::ptr::null_mut(), len, prot, MapFlags::SHARED, file, 0) };
         Mapping { at: at.expect("mmap").cast(), len }
     }
 
     fn store(&self, at: usize, byte: u8) {
         assert!(at < self.len);
-        // SAFETY: it is within the mapping, which has no other user.
+        // SAFETY: the offset is within the mapping, which has no other user.
         unsafe { self.at.add(at).write(byte) }
     }
 }
@@ -151,7 +151,7 @@ impl Mapping {
 #[allow(unsafe_code)]
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: no reference to it is left.
+        // SAFETY: no reference to the mapping remains.
         unsafe { munmap(self.at.cast(), self.len) }.expect("munmap");
     }
 }
@@ -234,7 +234,7 @@ fn what_is_stored_through_a_mapping_is_no_hole() {
     assert_eq!(seek(SeekFrom::Hole(5 * PAGE)), Ok(8 * PAGE), "the end");
 }
 
-/// The kernel's own ways, which docs/reference/semantics.md has to tell.
+/// Checks a kernel behavior that docs/reference/semantics.md must describe.
 #[test]
 #[allow(unsafe_code)]
 fn a_mapping_is_written_up_to_the_end_and_after_a_time_that_was_set() {
@@ -286,7 +286,7 @@ fn what_is_not_built_is_left_to_the_kernel() {
     let Some(mount) = fixture() else { return };
     mount.memory.tree().put(b"g", b"some");
     let file = File::open(mount.path("g")).expect("open");
-    // locks: between two open files, and no request
+    // File locks work between two open files without any request.
     let other = File::open(mount.path("g")).expect("open");
     flock(&file, FlockOperation::LockExclusive).expect("lock");
     assert_eq!(flock(&other, FlockOperation::NonBlockingLockShared), Err(rustix::io::Errno::WOULDBLOCK));
@@ -333,7 +333,7 @@ fn statx_shows_the_time_of_birth() {
 #[test]
 fn what_a_write_did_not_store_is_not_read_from_the_page_cache() {
     let Some(mount) = fixture() else { return };
-    // Where, how many bytes fit, and how many more do not.
+    // Each case is the offset, the number of bytes that fit, and the number of further bytes that do not.
     let writes =
         [(0, 0, 256 << 10), (100, 0, 200_000), (8_192, 0, 200_001), (5_000, 0, 10), (0, 5_000, 150_000)];
     for is_cached in [false, true] {

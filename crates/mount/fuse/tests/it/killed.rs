@@ -1,4 +1,4 @@
-//! Processes that are killed while their request waits, over our own channel: they are gone within a second.
+//! Tests that a process that is killed while its request waits exits within a second.
 
 use std::fs::{self, File};
 use std::os::fd::{AsFd, OwnedFd};
@@ -15,13 +15,13 @@ use vfs::{Op, Outcome};
 use crate::memory::Memory;
 use crate::{ALONE, Fixture, able, fixture, folder, wait_until};
 
-/// A program with its arguments, whose request waits. It is killed if the test fails.
+/// A child process whose request is stalled. It is killed if the test fails.
 struct Waiter(Child);
 
 impl Waiter {
-    /// Starts it, and waits until its request does.
+    /// Starts the program, and waits until its request is stalled.
     fn start(mount: &Fixture, program: &str, arguments: &[&str]) -> Waiter {
-        // Not by how many wait now: an earlier request may end meanwhile.
+        // Use the total number of stalls and not the current one, because an earlier request may finish meanwhile.
         let before = mount.memory.stalls();
         let mut command = Command::new(program);
         command.args(arguments).current_dir(&mount.dir).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -44,7 +44,7 @@ impl Waiter {
         self.0.try_wait().expect("waitpid").is_none()
     }
 
-    /// Kills it, and sees that it is gone within a second.
+    /// Kills the process, and checks that it exits within a second.
     fn ends_at_once(&mut self, what: &str) {
         let start = Instant::now();
         self.signal(Signal::KILL);
@@ -58,7 +58,7 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        // What has ended already cannot be killed.
+        // The kill fails if the process has already exited.
         let _ = self.0.kill();
     }
 }
@@ -67,7 +67,8 @@ fn is_forget(op: &Op, unique: u64) -> bool {
     unique == 0 && matches!(op, Op::UndoLookup { .. })
 }
 
-/// What waits, the operation that does, and whether what it is answered with later is what its caller was never told of.
+/// A test case: a program, its arguments, the operation to stall, and a check for the operation that undoes a result
+/// that the caller never received.
 type Case = (&'static str, &'static [&'static str], fn(&Op) -> bool, Option<fn(&Op, u64) -> bool>);
 
 const CASES: [Case; 6] = [
@@ -164,20 +165,20 @@ fn a_signal_that_does_not_kill_is_not_seen_by_a_program() {
     mount.memory.stall(|op| matches!(op, Op::Lookup { .. } | Op::StatFs { .. }));
     let mut stopped = Waiter::start(&mount, "stat", &["f"]);
     stopped.signal(Signal::STOP);
-    // While this one is found to be killed, the other one is looked at too.
+    // The check that finds this process killed also examines the stopped process.
     Waiter::start(&mount, "stat", &["-f", "."]).ends_at_once("stat -f");
     assert!(stopped.is_there() && mount.memory.waiting() == 2);
     stopped.signal(Signal::CONT);
     mount.memory.gate.add_permits(2);
     let status = stopped.0.wait().expect("waitpid");
     assert!(status.success(), "{status}");
-    // What was interrupted by a harmless signal first dies of a deadly one all the same.
+    // A process that first gets a harmless signal must still exit on a later fatal one.
     let mut stopped = Waiter::start(&mount, "stat", &["-f", "."]);
     stopped.signal(Signal::STOP);
     stopped.ends_at_once("after a stop");
 }
 
-/// A mount that was made in a pid namespace of its own, so that requests do not name their caller.
+/// Mounts from a separate PID namespace, so that requests do not identify their caller.
 fn from_elsewhere() -> Option<Fixture> {
     if !able() {
         return None;

@@ -1,4 +1,4 @@
-//! A write that ends later than its system call (io_submit(2)).
+//! An asynchronous write, which completes after its system call has returned (io_submit(2)).
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -35,7 +35,7 @@ struct Event {
     result2: i64,
 }
 
-/// A write under way, of bytes that stay borrowed until it is over.
+/// An asynchronous write in progress. Its buffer stays borrowed until it completes.
 pub struct Write<'a> {
     context: libc::c_ulong,
     _bytes: &'a [u8],
@@ -63,7 +63,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Waits for it. How many bytes were written.
+    /// Waits for the write to complete, and returns the number of bytes written.
     pub fn end(self) -> io::Result<i64> {
         let mut event = Event::default();
         // SAFETY: the kernel writes one event.
@@ -81,7 +81,7 @@ impl<'a> Write<'a> {
 
 impl Drop for Write<'_> {
     fn drop(&mut self) {
-        // SAFETY: it is this value's own, and is not used after this.
+        // SAFETY: this value owns the AIO context, which is not used again.
         unsafe { libc::syscall(libc::SYS_io_destroy, self.context) };
     }
 }

@@ -1,4 +1,4 @@
-//! A mount begins, serves and ends.
+//! Tests of mounting, serving and unmounting.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -70,7 +70,7 @@ fn dead_mounts_are_detached_first() {
     let Some(mount) = fixture() else { return };
     let (_folder, dir) = folder();
     for _ in 0..2 {
-        // What a process leaves that dies with its mount: no other process has the device open.
+        // Create a stale mount, as a dead process leaves it: no process has its device open.
         let device = File::options().read(true).write(true).open("/dev/fuse").expect("/dev/fuse");
         use std::os::fd::AsRawFd;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());

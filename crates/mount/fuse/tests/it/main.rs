@@ -1,6 +1,7 @@
-//! Real mounts of a small tree in memory: what the kernel asks, and what it makes of the answers.
+//! Integration tests that mount a small in-memory filesystem, and check the kernel's requests and its handling of the
+//! replies.
 //!
-//! As root with /dev/fuse; elsewhere each test says that it was skipped.
+//! They need root and /dev/fuse, and are skipped otherwise.
 
 mod data;
 mod killed;
@@ -22,10 +23,11 @@ use memory::Memory;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 
-/// One mount at a time: a child that another test forks would for a moment hold this test's open files.
+/// Allows only one mount at a time, because a child that another test forks would briefly hold this test's open
+/// files.
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// A mounted tree, taken away at the end of the test.
+/// A mounted in-memory filesystem, which is unmounted at the end of the test.
 struct Fixture {
     memory: Arc<Memory>,
     session: Session,
@@ -35,7 +37,7 @@ struct Fixture {
     _alone: MutexGuard<'static, ()>,
 }
 
-/// A folder that every user may enter, as its path in the mount table.
+/// Creates a temporary directory that every user may enter, and returns it with its canonical path.
 fn folder() -> (tempfile::TempDir, PathBuf) {
     use std::os::unix::fs::PermissionsExt;
     let folder = tempfile::tempdir().expect("a folder");
@@ -59,7 +61,8 @@ fn runtime() -> Runtime {
     runtime.worker_threads(1).enable_time().build().expect("a runtime")
 }
 
-/// Mounts with one thread, so that whatever blocks it would be seen; `None` where that cannot be.
+/// Mounts with a single thread, so that any blocking of that thread shows. Returns `None` if this machine cannot
+/// mount.
 fn fixture() -> Option<Fixture> {
     if !able() {
         return None;
@@ -82,14 +85,14 @@ impl Fixture {
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        self.memory.gate.close(); // whatever still waits is answered
+        self.memory.gate.close(); // Releases all stalled operations.
         if let Err(error) = self.session.detach() {
             eprintln!("{}: {error}", self.dir.display());
         }
     }
 }
 
-/// Waits until `holds`, or fails after ten seconds.
+/// Waits until `holds` returns true, and panics after ten seconds.
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {

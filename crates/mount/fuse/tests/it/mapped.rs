@@ -1,4 +1,4 @@
-//! A mount that shows other owners than are stored: what pods with user namespaces are given.
+//! Tests of ID-mapped mounts, which show other owners than are stored. Pods with user namespaces use them.
 #![allow(unsafe_code)]
 
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ use vfs::Op;
 
 use crate::{fixture, wait_until};
 
-/// Ids as they are stored, and as the mount shows them.
+/// The user ID as it is stored, and as the ID-mapped mount shows it.
 const STORED: u32 = 1000;
 const SHOWN: u32 = 3000;
 
@@ -64,7 +64,7 @@ fn map_ids(tree: &OwnedFd, namespace: &File) -> io::Result<()> {
         propagation: 0,
         user_namespace: namespace.as_raw_fd() as u64,
     };
-    // SAFETY: the path is an empty string, and the kernel reads as many bytes of `change` as it has.
+    // SAFETY: the path is an empty C string, and the kernel reads only `size_of::<Change>()` bytes of `change`.
     let result = unsafe {
         let (path, size) = (c"".as_ptr(), size_of::<Change>());
         let flags = libc::AT_EMPTY_PATH;
@@ -77,7 +77,7 @@ fn map_ids(tree: &OwnedFd, namespace: &File) -> io::Result<()> {
 fn a_mount_may_show_other_owners() {
     let Some(mount) = fixture() else { return };
     mount.memory.tree().put(b"f", b"some");
-    // Where the owner is not mapped nothing may be written.
+    // A directory whose owner is not mapped cannot be written to.
     fs::create_dir(mount.path("d")).expect("mkdir");
     fs::set_permissions(mount.path("d"), PermissionsExt::from_mode(0o777)).expect("chmod");
     for name in ["f", "d"] {
@@ -91,7 +91,7 @@ fn a_mount_may_show_other_owners() {
     assert_eq!((shown("f").st_uid, shown("f").st_gid), (SHOWN, SHOWN));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // SAFETY: they change the ids of this thread alone, with which it uses files.
+            // SAFETY: these calls change only the filesystem IDs of this thread.
             unsafe {
                 libc::setfsgid(SHOWN);
                 libc::setfsuid(SHOWN);

@@ -1,4 +1,4 @@
-//! A file tree in memory that notes what it is asked.
+//! An in-memory filesystem that records the operations that it receives.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use types::{Errno, Ino, Nanos};
 use vfs::{Ctx, Filesystem, Handle, Listed, Op, OpFuture, Outcome, SeekTo, StatFs, TimeToLive};
 
-/// A write that ends with these is done up to the first of them, as on a disk that fills up.
+/// A write whose data ends with these bytes is cut short at the first of them, as if the disk had filled up.
 pub const NO_ROOM: [u8; 8] = [b'!'; 8];
 
 /// Lookups of this name wait for [`Memory::gate`].
@@ -35,7 +35,8 @@ pub struct Memory {
     tree: Mutex<Tree>,
     pub gate: Semaphore,
     stalled: Mutex<fn(&Op) -> bool>,
-    /// The early replies to killed callers of a change that waits; after an error it is left undone.
+    /// The early reply for a killed caller of a stalled modification. If it is an error, the modification is not
+    /// applied.
     pub told: Mutex<Option<Result<Outcome, Errno>>>,
     unwanted: Mutex<HashSet<u64>>,
     waiting: AtomicUsize,
@@ -66,22 +67,23 @@ impl Memory {
         self.tree.lock()
     }
 
-    /// From now on such operations wait for [`Memory::gate`] before they are answered; those of this process itself never.
+    /// Makes the matching operations wait for [`Memory::gate`] from now on. Requests from this process are never
+    /// stalled.
     pub fn stall(&self, stalled: fn(&Op) -> bool) {
         *self.stalled.lock() = stalled;
     }
 
-    /// How many are waiting.
+    /// The number of operations that are stalled now.
     pub fn waiting(&self) -> usize {
         self.waiting.load(Ordering::SeqCst)
     }
 
-    /// How many have begun to wait, those that have ended included: it only grows.
+    /// The total number of operations that have been stalled, including finished ones.
     pub fn stalls(&self) -> usize {
         self.stalls.load(Ordering::SeqCst)
     }
 
-    /// The operations so far that `wanted` picks something from.
+    /// Applies `wanted` to every recorded operation, and returns the values that it produces.
     pub fn asked<T>(&self, wanted: impl Fn(&Op, &Ctx) -> Option<T>) -> Vec<T> {
         self.tree().asked.iter().filter_map(|(op, ctx)| wanted(op, ctx)).collect()
     }
@@ -217,7 +219,7 @@ impl Tree {
                     |names: &[(Vec<u8>, Ino)], name: &[u8]| names.iter().position(|(known, _)| known == name);
                 let from = at(&self.node(parent).names, &name).ok_or(Errno::ENOENT)?;
                 if flags.exchange || flags.whiteout {
-                    return Err(Errno::EXDEV); // noted, and refused with an errno of its own
+                    return Err(Errno::EXDEV); // Recorded, then refused with a distinctive errno.
                 }
                 let (_, moved) = self.node(parent).names.remove(from);
                 self.node(new_parent).names.retain(|(known, _)| *known != new_name);
@@ -337,7 +339,7 @@ impl Filesystem for Memory {
             if matches!(&op, Op::Lookup { name, .. } if name == SLOW) {
                 self.tree().asked.push((op, ctx));
                 self.gate.acquire().await.map_err(|_| Errno::EIO)?.forget();
-                return Err(Errno::EACCES); // so that an answer from here cannot be taken for another
+                return Err(Errno::EACCES); // A distinctive errno, so that tests can recognize this path.
             }
             let stalled = *self.stalled.lock();
             if ctx.unique != 0 && stalled(&op) {

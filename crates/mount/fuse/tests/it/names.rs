@@ -1,4 +1,5 @@
-//! Names and attributes: each argument of the system call arrives, each part of the answer comes back.
+//! Tests of names and attributes: every system call argument reaches the filesystem, and every reply field reaches
+//! the caller.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -53,7 +54,8 @@ fn nodes_of_every_kind_keep_their_type_and_number() {
     ] {
         mknodat(CWD, mount.path(name), kind, Mode::from_raw_mode(0o640), rdev).expect(name);
     }
-    // linux/kdev_t.h new_encode_dev: minor 8 low bits, major, the minor's other bits
+    // As in `new_encode_dev` (linux/kdev_t.h): the minor's low 8 bits, then the major, then the minor's remaining
+    // bits.
     let encoded = 70_000 & 0xff | 259 << 8 | (70_000 & !0xff) << 12;
     let kinds = mount.memory.asked(|op, _| match op {
         Op::Create { kind, .. } => Some(kind.clone()),
@@ -234,11 +236,11 @@ fn five_thousand_names_are_listed_once_each_and_no_reference_is_lost() {
     for entry in fs::read_dir(&mount.dir).expect("readdir") {
         let entry = entry.expect("an entry");
         assert!(entry.file_type().expect("its type").is_file());
-        entry.metadata().expect("its attributes"); // so that the kernel keeps asking for them
+        entry.metadata().expect("its attributes"); // Keeps the kernel using READDIRPLUS.
         assert!(listed.insert(entry.file_name().into_string().expect("text")), "told twice: {entry:?}");
     }
     assert_eq!(listed, names);
-    // What was answered with attributes but not told to the kernel must have been forgotten.
+    // Entries that were fetched with attributes but not sent to the kernel must have had their references released.
     let asked = mount.memory.asked(|op, _| match op {
         Op::ReadDir { after, max, plus, .. } => Some((*after, u64::from(*max), *plus)),
         _ => None,

@@ -1,6 +1,6 @@
-//! What an engine finds in kept requests, byte by byte as docs/FORMATS/requests.md draws them.
+//! Tests the recovery of saved requests, with request slots built byte by byte from docs/FORMATS/requests.md.
 //!
-//! The device is a socket, at whose other end the test is the kernel.
+//! A socket stands in for the FUSE device, and the test plays the kernel at its other end.
 
 use std::fs::File;
 use std::mem::ManuallyDrop;
@@ -24,7 +24,7 @@ const SLOT: usize = 3 * PAGE;
 const MKDIR: u32 = 9;
 const READDIRPLUS: u32 = 44;
 
-/// The beginning of the memory, as a mount with [`MAX_WRITE`] has it.
+/// The header of the request memory for a mount whose maximum write size is [`MAX_WRITE`].
 fn head() -> Vec<u8> {
     padded([&b"HFREQS\x01\x00"[..], &(SLOT as u64).to_ne_bytes()].concat(), PAGE)
 }
@@ -51,7 +51,7 @@ fn mkdir(unique: u64, name: &str) -> Vec<u8> {
     request(MKDIR, unique, &[&[0; 8], name.as_bytes(), b"\0"].concat())
 }
 
-/// Number and error of the next reply.
+/// Reads the next reply, and returns its request ID and error.
 fn reply(kernel: &OwnedFd) -> (u64, i32) {
     let mut reply = vec![0; 64 << 10];
     let (len, _) = recv(kernel, &mut reply, RecvFlags::empty()).expect("a reply");
@@ -60,7 +60,7 @@ fn reply(kernel: &OwnedFd) -> (u64, i32) {
     (u64::from_ne_bytes(reply[8..16].try_into().expect("eight")), error)
 }
 
-/// An engine that finds something in kept requests.
+/// A session that was resumed from prepared request slots.
 struct Resumed {
     filesystem: Arc<Memory>,
     memory: File,
@@ -79,7 +79,8 @@ impl Resumed {
         Resumed { filesystem, memory, session, _runtime: runtime }
     }
 
-    /// Over a socket, whose other end is the kernel's. That is never closed: no kernel does it, and the engine's threads read on.
+    /// Resumes a session over a socket, and returns the kernel's end. That end is never closed: a real kernel never
+    /// closes it, and the engine's threads keep reading.
     fn over_socket(found: &[u8]) -> (Resumed, ManuallyDrop<OwnedFd>) {
         let pair = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None);
         let (device, kernel) = pair.expect("a pair");
@@ -95,7 +96,7 @@ impl Resumed {
         (Resumed::new(device, place, agreed, found), ManuallyDrop::new(kernel))
     }
 
-    /// Numbers of the requests in the first so many slots, 0 where there is none.
+    /// The ID of the request in each slot, or 0 for an empty slot.
     fn kept(&self) -> Vec<u64> {
         let len = self.memory.metadata().expect("its length").len() as usize;
         let slots = (PAGE..len).step_by(SLOT).map(|at| {
@@ -114,7 +115,7 @@ fn what_is_left_is_run_once() {
         [head(), slot(mkdir(6, "open")), slot(Vec::new()), slot(mkdir(6, "open")), slot(mkdir(8, "other"))];
     let (resumed, kernel) = Resumed::over_socket(&left.concat());
     assert!(resumed.session.is_ok());
-    // A question, which this kernel says yes to, and the reply.
+    // For each request, the engine first asks whether the kernel still waits for it, and then replies.
     let told = [(); 4].map(|()| reply(&kernel));
     assert_eq!(told, [(7, 0), (6, 0), (9, 0), (8, 0)]);
     let made = resumed.filesystem.asked(|op, ctx| match op {
@@ -135,7 +136,7 @@ fn a_request_is_kept_until_it_has_its_reply() {
     resumed.filesystem.stall(|op| matches!(op, Op::Create { .. }));
     send(&*kernel, &mkdir(8, "slow"), SendFlags::empty()).expect("sent");
     wait_until("it has moved out of the way", || resumed.kept() == [0, 8]);
-    // Answered at once, though another one waits.
+    // This request is answered at once, although another is stalled.
     send(&*kernel, &request(READDIRPLUS, 10, &[0; 40]), SendFlags::empty()).expect("sent");
     assert_eq!(reply(&kernel).0, 10);
     wait_until("that is over", || resumed.kept() == [0, 8]);
@@ -144,7 +145,7 @@ fn a_request_is_kept_until_it_has_its_reply() {
     wait_until("it is gone", || resumed.kept() == [0, 0]);
 }
 
-/// The kernel knows no request of these numbers.
+/// Saved requests whose IDs the kernel no longer knows must not be run.
 #[test]
 fn what_was_answered_is_not_run() {
     if !crate::able() {

@@ -1,7 +1,7 @@
-//! A mount is kept while the processes that serve it are killed: no application sees it.
+//! Tests that applications notice nothing when the processes that serve a mount are killed.
 //!
-//! The test's own process keeps the device and touches no file of the mount: a process that does must not start
-//! others while no engine serves. So this program runs itself as server and as application.
+//! The test process keeps the device open and never touches the mount, because a process that uses the mount must not
+//! spawn others while no engine serves. So the test binary runs itself as the server and as the application.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
@@ -23,7 +23,7 @@ use crate::{ALONE, able, folder, wait_until};
 
 const KILLS: usize = 40;
 
-/// What runs in another process: its name, and the folder of the test.
+/// The environment variables that give a helper process its role and its test directory.
 const PART: &str = "FUSE_TEST_PART";
 const FOLDER: &str = "FUSE_TEST_FOLDER";
 
@@ -31,8 +31,8 @@ const FOLDER: &str = "FUSE_TEST_FOLDER";
 const SIZE: usize = 2 << 20;
 const FILES: usize = 3;
 
-/// The memory of the servers, which outlives them: the files' data, the `unique` of each request that came, and how
-/// many came again.
+/// State that outlives the servers: the file data, the ID of every request received, and the number of resent
+/// requests.
 struct Durable {
     file: File,
     names: Arc<Memory>,
@@ -58,7 +58,7 @@ impl Durable {
 
     fn word(&self, at: u64) -> u64 {
         let mut word = [0; 8];
-        // Behind what was ever written there are zeros.
+        // A read past the end of the file leaves the word zero.
         let _ = self.file.read_at(&mut word, at).expect("the servers' memory");
         u64::from_ne_bytes(word)
     }
@@ -79,7 +79,7 @@ impl Filesystem for Durable {
         let place = |ino: Ino, offset: u64| (ino.0 - 2) * SIZE as u64 + offset;
         match op {
             Op::Read { ino, offset, len, .. } => Box::pin(async move {
-                // So that there is a request in flight when a kill comes.
+                // Delay the reply, so that a request is likely to be in flight when the server is killed.
                 tokio::time::sleep(Duration::from_micros(ctx.unique % 7 * 300)).await;
                 let mut bytes = vec![0; (len as usize).min(SIZE.saturating_sub(offset as usize))];
                 let _ = self.file.read_at(&mut bytes, place(ino, offset)).expect("read");
@@ -96,7 +96,7 @@ impl Filesystem for Durable {
     }
 }
 
-/// Places, numbers and flags as text, for the server's process.
+/// Writes the mount's identity and negotiated parameters to a text file for the server process.
 fn write_kept(folder: &Path, place: &MountPoint, agreed: &NegotiatedInit) {
     let NegotiatedInit { minor, max_readahead, offered, flags, max_write } = agreed;
     let text = format!("{minor} {max_readahead} {offered} {flags} {max_write} {} {}", place.dev.1, place.id);
@@ -129,7 +129,7 @@ fn start(part: &str, folder: &Path, input: Stdio) -> Child {
     command.stdin(input).stdout(Stdio::null()).spawn().expect("a process")
 }
 
-/// Not a test by itself: what the other processes run.
+/// The entry point of the helper processes. It does nothing when run as an ordinary test.
 #[test]
 fn part() {
     let (Ok(part), Ok(folder)) = (std::env::var(PART), std::env::var(FOLDER)) else { return };
@@ -154,7 +154,7 @@ fn serve(folder: &Path, filesystem: Arc<dyn Filesystem>) {
     runtime.block_on(session.ended());
 }
 
-/// Writes and reads back one of the files until it is told to stop. Each error ends it badly.
+/// Writes one of the files and reads it back until asked to stop. Any error makes the process fail.
 fn apply(folder: &Path, which: usize) {
     let path = folder.join("mount").join(format!("f{which}"));
     let mut options = OpenOptions::new();
@@ -181,7 +181,7 @@ fn apply(folder: &Path, which: usize) {
     }
 }
 
-/// Writes to parts of pages that are not cached, which the kernel keeps locked meanwhile. Each write is refused.
+/// Writes to parts of uncached pages, which the kernel keeps locked during the write. Every write is refused.
 fn be_refused(folder: &Path) {
     let file = OpenOptions::new().write(true).open(folder.join("mount/f0")).expect("opened");
     for round in 0_u64.. {
@@ -190,7 +190,7 @@ fn be_refused(folder: &Path) {
     }
 }
 
-/// Never answers a mkdir(2), and has the kernel drop a name of the directory that it has locked.
+/// A filesystem that never answers a mkdir(2), and invalidates a name in the directory that the mkdir has locked.
 struct Stuck(Arc<Durable>);
 
 impl Filesystem for Stuck {
@@ -201,7 +201,7 @@ impl Filesystem for Stuck {
     }
 }
 
-/// Memory as O_DIRECT wants it.
+/// A buffer that is aligned for O_DIRECT.
 struct Aligned(Vec<u8>, usize);
 
 impl Aligned {
@@ -225,7 +225,7 @@ fn rounds(folder: &Path) -> u64 {
     (0..FILES).filter_map(of).sum()
 }
 
-/// Takes the mount away and ends the processes, whatever becomes of the test.
+/// A guard that unmounts and kills the helper processes, even if the test fails.
 struct Running {
     place: MountPoint,
     server: Child,
@@ -250,13 +250,13 @@ fn no_application_sees_that_the_server_is_killed() {
     kill_servers(false);
 }
 
-/// Over a kernel as those before Linux 6.9.
+/// Uses request slots, as on kernels before Linux 6.9.
 #[test]
 fn no_application_sees_it_where_requests_do_not_come_again() {
     kill_servers(true);
 }
 
-/// `keep`: requests are kept, and the kernel is not asked for them.
+/// With `keep`, requests are saved in slots instead of being resent by the kernel.
 fn kill_servers(keep: bool) {
     if !able() {
         return;
@@ -296,7 +296,7 @@ fn kill_servers(keep: bool) {
     eprintln!("requests kept {keep}: {KILLS} kills, {again} requests came again, {} rounds", rounds(&folder));
 }
 
-/// A server and an application on a new mount, and a descriptor of its device.
+/// Starts a server and an application on a new mount. Also returns a descriptor of the mount's device.
 fn start_both(folder: &Path, server: &str, application: &str) -> (Running, OwnedFd) {
     fs::create_dir(folder.join("mount")).expect("a mount point");
     let begun = fuse_mount::begin(&folder.join("mount"), "holdfast:kept").expect("a mount");
@@ -360,7 +360,7 @@ fn a_mount_is_not_resumed_as_something_else() {
     let old = resume(NegotiatedInit { offered: 0, ..agreed });
     let right = resume(agreed);
     let listed = right.as_ref().ok().map(|_| fs::read_dir(&dir).map(Iterator::count));
-    // Dropped, it serves on, and the mount stays until it is taken away.
+    // Dropping the session neither stops its threads nor unmounts.
     drop(right);
     let again = fs::read_dir(&dir).map(Iterator::count);
     let gone = place.unmount(true);

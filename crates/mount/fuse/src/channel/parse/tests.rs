@@ -12,7 +12,7 @@ use super::{Asked, Call, request, write};
 
 const ASKED: Asked = Asked { names: 700, plus: 180, tells_groups: false };
 
-/// A request as the kernel writes it: node 9, user 5, group 6, thread 77, number 4.
+/// Encodes a request as the kernel would, with node 9, user 5, group 6, thread 77 and request ID 4.
 fn bytes(opcode: u32, body: &[u8]) -> Vec<u8> {
     let mut message = Message::default();
     message.u32((HEADER_LEN + body.len()) as u32).u32(opcode).u64(4).u64(9).u32(5).u32(6).u32(77).u32(0);
@@ -30,7 +30,7 @@ fn parse(request_bytes: &[u8]) -> Result<Call, Malformed> {
     request(&header, body, ASKED)
 }
 
-/// The fields of a body, and what follows them.
+/// Builds a request body from the fields that `fill` writes, followed by `names`.
 fn body(fill: impl FnOnce(&mut Message), names: &[u8]) -> Vec<u8> {
     let mut message = Message::default();
     fill(&mut message);
@@ -46,7 +46,7 @@ fn handle_body() -> Vec<u8> {
     fields(|m| _ = m.u64(3).u32(1).u32(0).u64(8))
 }
 
-/// Owner 8 asks through the open file 3, and is process 78.
+/// The body of a lock request from lock owner 8 in process 78, through file handle 3.
 fn lock_body(mode: i32, flags: u32) -> Vec<u8> {
     fields(|m| _ = m.u64(3).u64(8).u64(10).u64(20).u32(mode as u32).u32(78).u32(flags).u32(0))
 }
@@ -103,7 +103,7 @@ fn a_length_that_is_not_the_requests_own_is_told() {
     assert_eq!(error, Malformed::Length { said: 24, came: 56 });
 }
 
-/// Each request that names an operation, its body, and what it becomes.
+/// The test cases: each opcode with a request body, and the expected operation and reply format.
 #[allow(clippy::too_many_lines)]
 fn table() -> Vec<(u32, Vec<u8>, Op, Shape)> {
     let name = || b"n".to_vec();
@@ -222,7 +222,7 @@ fn table() -> Vec<(u32, Vec<u8>, Op, Shape)> {
         ),
         (
             code::WRITE,
-            // What pwritev2(2) asks for comes among the flags of the open file.
+            // The per-call flags of pwritev2(2) arrive together with the open file's flags.
             body(|m| _ = m.u64(3).u64(50).u32(4).u32(0).u64(0).u32(libc::O_DSYNC as u32 | 2).u32(0), b"data"),
             write_of(WriteFlags { sync: true, ..WriteFlags::default() }),
             Shape::Written,
@@ -317,7 +317,7 @@ fn each_request_becomes_its_operation() {
 
 #[test]
 fn a_request_that_is_cut_off_anywhere_is_malformed() {
-    // These two carry nothing that is looked at.
+    // The parser ignores the bodies of these requests.
     let untouched = [code::GETATTR, code::STATX, code::OPENDIR, code::READLINK, code::STATFS];
     // The last field of an open or a setxattr is not read.
     let unread = |opcode| if opcode == code::OPEN { 4 } else { 0 };
@@ -392,7 +392,7 @@ fn requests_without_an_operation() {
     for (opcode, mode) in [(code::GETLK, libc::F_UNLCK), (code::GETLK, 7), (code::SETLK, 7)] {
         assert_eq!(call(opcode, &lock_body(mode, 0)), Ok(Call::Refuse(Errno::EINVAL)));
     }
-    // ACCESS, BMAP, POLL, SETUPMAPPING, REMOVEMAPPING, and what comes one day
+    // ACCESS, BMAP, POLL, SETUPMAPPING, REMOVEMAPPING, and two opcodes that do not exist yet.
     for unserved in [34, 37, 40, 48, 49, 54, 4096] {
         assert_eq!(call(unserved, b""), Ok(Call::Refuse(Errno::ENOSYS)), "{unserved}");
     }

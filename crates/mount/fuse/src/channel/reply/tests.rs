@@ -31,7 +31,7 @@ fn bytes(shape: Shape, outcome: Outcome) -> Vec<u8> {
     encoded(shape, outcome).expect("they fit").bytes
 }
 
-/// Numbers of 64 and 32 bits as they follow each other.
+/// Decodes consecutive integers. Each digit of `widths` is the size of one integer in bytes.
 fn words(bytes: &[u8], widths: &str) -> Vec<u64> {
     let mut fields = Fields(bytes);
     let words = widths.bytes().map(|width| match width {
@@ -208,7 +208,7 @@ proptest! {
     }
 }
 
-/// The reply on an exclusive mount.
+/// Encodes a reply as an exclusive mount would.
 fn encoded(shape: Shape, outcome: Outcome) -> Result<super::Body, Errno> {
     super::encode(shape, outcome, false)
 }
