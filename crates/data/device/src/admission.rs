@@ -1,4 +1,4 @@
-//! Decides which operations of a disk start, and which wait. Pure.
+//! Decides which operations of a disk start, and which wait. Performs no I/O.
 //!
 //! A device serves what it has been given in its own order, so priorities work only while its queue is short. Operations start
 //! while the cost of those in flight is below a window, and otherwise wait here, in one queue for each [`IoClass`]:
@@ -15,43 +15,44 @@ use std::time::{Duration, Instant};
 
 use crate::IoClass::{self, Background, Log, Read, Write};
 
-/// An operation costs its bytes, but at least this much.
+/// The minimum cost of an operation. Larger operations cost their length in bytes.
 const COST_MIN: u64 = 128 << 10;
 
-/// The bounds of the window: 32 to 256 small operations.
+/// The bounds of the admission window, which limits the cost in flight: 32 to 256 small operations.
 const WINDOW_MIN: u64 = 4 << 20;
 const WINDOW_MAX: u64 = 32 << 20;
 
-/// The cost in flight at which even `Log` waits.
+/// The total cost in flight above which even log operations must wait.
 const LOG_WINDOW: u64 = WINDOW_MAX + (16 << 20);
 
-/// The most operations in flight.
+/// The maximum number of operations in flight.
 pub(crate) const IN_FLIGHT_MAX: u32 = (LOG_WINDOW / COST_MIN) as u32;
 
-/// The cost that `Background` may always have in flight.
+/// The cost that background I/O may have in flight even while applications use the disk.
 const BACKGROUND_MIN: u64 = 1 << 20;
 
-/// An operation that takes longer shrinks the window.
+/// An operation that takes longer than this shrinks the admission window.
 const SLOW: Duration = Duration::from_millis(250);
 
 /// Applications count as using the disk for this long after their last operation.
 const RECENT: Duration = Duration::from_millis(100);
 
-/// The place of an operation in the window, until it is given to [`Admission::end`].
+/// An admitted operation's share of the admission window. [`Admission::end`] releases it.
 pub(crate) struct Ticket {
     class: IoClass,
     cost: u64,
     began: Instant,
 }
 
-/// The waiting operations of one disk. Their callers bound them: the store limits puts and copies, and servers limit calls.
+/// The queues of operations that wait for one disk. The callers bound their length: the store limits puts and
+/// copies, and servers limit calls.
 pub(crate) struct Admission<T> {
-    /// By class, each with its cost.
+    /// One queue for each priority class. Each operation is stored with its cost.
     queues: [VecDeque<(u64, T)>; 4],
     /// The cost in flight, by class.
     running: [u64; 4],
     window: u64,
-    /// When a `Read` or `Write` last ended.
+    /// When the last foreground read or write completed.
     last_foreground: Option<Instant>,
 }
 
@@ -65,7 +66,8 @@ impl<T> Admission<T> {
         self.queues[class as usize].push_back((len.max(COST_MIN), operation));
     }
 
-    /// The next operation that may start. If one has to wait, another is in flight, after whose end this must be called again.
+    /// Returns the next operation that may start. Operations wait only while another is in flight, so the
+    /// caller must call this again after each completion.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<(Ticket, T)> {
         let class = self.next_class(now)?;
         let (cost, operation) = self.queues[class as usize].pop_front()?;
@@ -73,7 +75,7 @@ impl<T> Admission<T> {
         Some((Ticket { class, cost, began: now }, operation))
     }
 
-    /// An operation has ended.
+    /// Releases a completed operation's share of the window, and resizes the window based on its latency.
     pub(crate) fn end(&mut self, ticket: Ticket, now: Instant) {
         if now.saturating_duration_since(ticket.began) > SLOW {
             self.window = self.window.saturating_sub(ticket.cost).max(WINDOW_MIN);
@@ -86,7 +88,7 @@ impl<T> Admission<T> {
         self.cancel(ticket);
     }
 
-    /// An operation was not started after all.
+    /// Releases a ticket's share of the window without resizing it, as for an operation that never started.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         self.running[ticket.class as usize] -= ticket.cost;
     }

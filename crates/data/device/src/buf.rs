@@ -1,4 +1,4 @@
-//! Buffers that a disk can read and write without a copy.
+//! Aligned buffers that a disk can read and write without copying.
 
 mod pool;
 
@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Bytes in whole blocks, aligned to a block as O_DIRECT requires. Clones share the bytes until one of them is changed. Large
-/// buffers come from a pool, and return to it with their last clone or slice.
+/// A buffer of whole blocks, block-aligned as O_DIRECT requires. Clones are copy-on-write. Large buffers come
+/// from a pool, and return to it when their last clone or slice is dropped.
 #[derive(Clone)]
 pub struct IoBuf {
     blocks: Arc<Blocks>,
@@ -22,7 +22,7 @@ struct Block([u8; 4096]);
 struct Blocks(Vec<Block>);
 
 impl Blocks {
-    /// No blocks, with capacity for `count`.
+    /// Returns an empty buffer with capacity for `count` blocks.
     fn with_capacity(count: usize) -> Blocks {
         let mut blocks = pool::take(count);
         blocks.clear();
@@ -69,7 +69,7 @@ impl IoBuf {
 
     /// A buffer that holds `bytes`, padded with zeros to whole blocks.
     pub fn from_bytes(bytes: &[u8]) -> IoBuf {
-        // Not zeros first: a large write would touch its memory twice.
+        // Copy without zeroing first, so that a large write touches its memory only once.
         let (whole, rest) = bytes.as_chunks();
         let mut blocks = Blocks::with_capacity(bytes.len().div_ceil(4096));
         blocks.0.extend(whole.iter().map(|block| Block(*block)));
@@ -81,7 +81,8 @@ impl IoBuf {
         IoBuf { blocks: Arc::new(blocks) }
     }
 
-    /// The bytes of `range`, without a copy. They keep the whole buffer in memory. `None` if the range is not within it.
+    /// Returns the bytes of `range` without copying, or `None` if the range is out of bounds. The slice keeps
+    /// the whole buffer in memory.
     pub fn slice(&self, range: Range<usize>) -> Option<Bytes> {
         self.get(range.clone())?;
         Some(Bytes::from_owner(self.clone()).slice(range))

@@ -1,4 +1,4 @@
-//! An operation as system calls of the thread that does it.
+//! Performs a disk operation with blocking system calls on the current thread.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::file_disk::Shared;
 use crate::request::{Request, Step, Waiter};
 use crate::{Durability, IoError};
 
-/// Between two calls that found the device busy.
+/// The pause before retrying a system call that found the device busy.
 const BUSY: Duration = Duration::from_millis(1);
 
 impl Shared {
-    /// Does an operation on the calling thread and completes its future. Gives back the next flush, if one is
-    /// waiting.
+    /// Performs an operation on the calling thread and completes its future. If it was a flush and other
+    /// callers are waiting for one, returns the next flush to run.
     pub(crate) fn complete(&self, mut request: Request) -> Option<Request> {
         let result = self.refusal().and_then(|()| {
             let _in_kernel = self.hangs.begin();
@@ -43,7 +43,7 @@ impl Shared {
         }
     }
 
-    /// One system call: bytes done, or a negative errno.
+    /// Makes one system call for the request. Returns the bytes transferred, or a negative errno.
     fn call(&self, request: &mut Request) -> i64 {
         let file = &self.file;
         let at = request.at + request.done;

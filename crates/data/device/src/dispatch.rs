@@ -11,23 +11,23 @@ use crate::file_disk::Shared;
 use crate::request::Request;
 use crate::{ring, threads};
 
-/// Where admitted requests go.
+/// The backends that execute admitted requests.
 pub(crate) struct Backends {
-    /// For reads and long writes.
+    /// The io_uring backend, for reads and long writes.
     pub(crate) ring: Option<Weak<ring::Core>>,
-    /// For everything else.
+    /// The thread pool, for all requests that io_uring does not take.
     pub(crate) threads: Weak<threads::Queue>,
 }
 
 impl Shared {
-    /// Starts these reads and writes, now or when it is their turn.
+    /// Queues reads and writes, and starts those that admission control lets through.
     pub(crate) fn enqueue(&self, requests: impl IntoIterator<Item = Request>) {
         let mut admission = self.admission.lock();
         requests.into_iter().for_each(|request| admission.push(request.class, request.len, request));
         self.start_admitted(admission, Instant::now());
     }
 
-    /// Gives the place of a request that has ended to the next ones.
+    /// Releases a completed request's share of the admission window, and starts waiting requests.
     pub(crate) fn release(&self, ticket: Ticket) {
         let (mut admission, now) = (self.admission.lock(), Instant::now());
         admission.end(ticket, now);
@@ -40,7 +40,8 @@ impl Shared {
     }
 
     fn start_admitted(&self, mut admission: MutexGuard<'_, Admission<Request>>, now: Instant) {
-        // Under the lock: a disk that fails later finds these requests in the queues.
+        // Check for failure under the queue lock. If the disk fails after this check, the failure handler
+        // still finds these requests in the queues.
         if self.refusal().is_err() {
             let refused = admission.drain();
             drop(admission);
@@ -63,7 +64,8 @@ impl Shared {
         }
     }
 
-    /// Without a backend the disk is closed, and dropping a request answers [`IoError::Gone`].
+    /// Submits admitted requests to io_uring or the thread pool. If the disk is closed, the requests are
+    /// dropped, which completes them with [`IoError::Gone`].
     fn start(&self, mut requests: Vec<Request>) {
         let Some(backends) = self.backends.get() else { return };
         if let Some(ring) = backends.ring.as_ref().and_then(Weak::upgrade) {

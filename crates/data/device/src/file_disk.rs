@@ -1,4 +1,27 @@
 //! A block device or preallocated file, driven by io_uring or by threads.
+//!
+//! # Path of an operation
+//!
+//! A call checks alignment and bounds, and queues the request by priority class (`admission`). Admitted reads
+//! and long writes go to io_uring if it is available, and all others to a thread pool (`dispatch`). Flushes
+//! bypass admission control. A caller that would otherwise sleep may perform a short write or a flush on its
+//! own thread (`inline_poll`).
+//!
+//! # Invariants
+//!
+//! - At most one flush is in the kernel. Linux reports a write-back error only once, so one of two concurrent
+//!   flushes could wrongly succeed. Flushes requested meanwhile share the next one.
+//! - A failed write or flush poisons the disk: every queued or later operation fails. After such an error the
+//!   page cache and the medium may disagree, so a read would prove nothing.
+//! - An operation that completes after the disk was poisoned fails too, even if its system call succeeded.
+//! - A failed read does not poison the disk. A failed merged read is split and retried, so that a bad sector
+//!   fails only the read that covers it.
+//!
+//! # Closing
+//!
+//! Dropping the disk waits for the submitted operations and then releases the exclusive lock. If an operation
+//! hangs, the lock is kept until the process exits, because the write could still land after another process
+//! has opened the disk.
 
 use crate::admission::Admission;
 use crate::dispatch::Backends;
@@ -18,23 +41,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use types::{BLOCK, ByteOffset, Errno};
 
-/// The most bytes that one operation carries.
+/// The maximum size of one read or write, in bytes.
 pub(crate) const MAX_IO: u32 = 2 << 20;
 
-/// Threads beside a ring.
+/// The size of the thread pool when io_uring handles reads and long writes.
 const SHORT_THREADS: usize = 4;
-/// Threads without a ring.
+/// The size of the thread pool when io_uring is unavailable.
 const ALL_THREADS: usize = 8;
 
 /// How a disk's operations reach the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backend {
-    /// io_uring where the kernel and its seccomp profile let us, else threads.
+    /// Use io_uring if the kernel and the seccomp profile allow it, and threads otherwise.
     Auto,
-    /// io_uring, submitted by the caller and reaped by one thread, for reads and long writes; four threads for short
-    /// writes and flushes. The kernel ends an asynchronous write that is durable on completion, or that is the first
-    /// one to its block, on a worker of its own, and all others on the thread that submitted them, which is busy or
-    /// asleep: a thread that waits for its own write is quicker.
+    /// Use io_uring for reads and long writes, and four threads for short writes and flushes. Callers submit
+    /// to the ring, and one thread reaps completions.
+    ///
+    /// A blocking system call is faster for short writes. The kernel completes an asynchronous write on one
+    /// of its workers if it is synchronous (`RWF_DSYNC`) or the first to its block. It completes all others
+    /// on the submitting thread, which may be busy or asleep.
     IoUring,
     /// Eight threads with preadv2 and pwritev2.
     Threads,
@@ -42,26 +67,27 @@ pub enum Backend {
 
 /// A block device or file that this process holds exclusively.
 ///
-/// After a write or flush failed it is poisoned: every later operation answers [`IoError::Gone`], because what reads
-/// return then may not be what the disk keeps. A call never waits for other operations: they queue by [`IoClass`].
-/// Dropping it waits for what was submitted, then releases the disk; one that hangs is released when the process ends.
+/// A failed write or flush poisons the disk: every later operation returns [`IoError::Gone`], because reads
+/// might return data that is not on the medium. Calls never block on other operations, which queue by
+/// [`IoClass`]. Dropping the disk waits for the submitted operations and then releases it. A hung disk is
+/// released only when the process exits.
 pub struct FileDisk {
     shared: Arc<Shared>,
-    /// For what is long.
+    /// The io_uring backend, for reads and long writes.
     ring: Option<Ring>,
-    /// For what is short, and without a ring for everything.
+    /// The thread pool, for short writes and flushes, or for all operations if io_uring is unavailable.
     threads: Threads,
     direct: bool,
-    /// Carries the lock. Never given to a ring, which may keep a file referenced a moment longer than its operations
-    /// take: closing this one releases the disk at once.
+    /// The descriptor that holds the exclusive lock. It is never passed to io_uring, which may keep a file
+    /// referenced briefly after its operations complete. Closing it therefore releases the disk at once.
     claim: Option<File>,
 }
 
-/// What the disk's threads need of it.
+/// The state that a disk shares with its I/O threads.
 pub(crate) struct Shared {
     pub(crate) file: File,
     bytes: u64,
-    /// Not a block device.
+    /// Whether the disk is a regular file instead of a block device.
     is_file: bool,
     poisoned: AtomicBool,
     pub(crate) hangs: Arc<Hangs>,
@@ -70,8 +96,8 @@ pub(crate) struct Shared {
     pub(crate) backends: OnceLock<Backends>,
 }
 
-/// At most one flush is in the kernel: it reports a write-back error to one caller only, so of two at once one could
-/// miss it. Flushes that are asked for meanwhile share the next one (group commit).
+/// Serializes flushes. The kernel reports a write-back error to only one caller, so one of two concurrent
+/// flushes could miss it. Flushes requested while one is running share the next one (group commit).
 #[derive(Default)]
 struct Flushes {
     running: bool,
@@ -86,18 +112,19 @@ impl Shared {
         Ok(Shared { file, bytes, is_file, poisoned, hangs, flushes, admission, backends })
     }
 
-    /// Why an operation must not start any more, if so.
+    /// Returns an error if the disk is poisoned, in which case no operation may start.
     pub(crate) fn refusal(&self) -> Result<(), IoError> {
         if self.poisoned.load(Ordering::Acquire) { Err(IoError::Gone) } else { Ok(()) }
     }
 
-    /// Fails every operation that has not started, now and later.
+    /// Marks the disk as failed, so that all queued and future operations fail.
     pub(crate) fn poison(&self) {
         self.poisoned.store(true, Ordering::Release);
         self.take_waiting().into_iter().for_each(|request| request.finish(Err(IoError::Gone)));
     }
 
-    /// Answers `request` and gives back the next flush, if it was a flush and another one is waiting.
+    /// Completes `request`, and poisons the disk if a write or flush failed. If the request was a flush and
+    /// other callers are waiting for one, returns the next flush to run.
     pub(crate) fn finish(&self, mut request: Request, result: Result<(), IoError>) -> Option<Request> {
         if result.is_err() && request.poisons() && !self.poisoned.swap(true, Ordering::AcqRel) {
             tracing::error!(
@@ -115,7 +142,7 @@ impl Shared {
             self.enqueue(merge::split(request));
             return None;
         }
-        // What succeeded beside a failure proves nothing.
+        // If another operation has poisoned the disk meanwhile, this one's success cannot be trusted.
         let result = result.and_then(|()| self.refusal());
         let was_flush = matches!(request.waiter, Waiter::Flush(_));
         request.finish(result);
@@ -146,6 +173,7 @@ impl Shared {
 
     fn next_flush(&self) -> Option<Request> {
         let mut flushes = self.flushes.lock();
+        debug_assert!(flushes.running, "only the running flush starts the next one");
         let waiting = std::mem::take(&mut flushes.waiting);
         flushes.running = !waiting.is_empty();
         flushes.running.then(|| Request::flush(waiting))
@@ -182,18 +210,19 @@ impl FileDisk {
     /// The time between two calls of [`FileDisk::tick`].
     pub const TICK: Duration = Duration::from_secs(5);
 
-    /// Looks for operations that the kernel does not end: whether one began more than 30 s ago. Time in the disk's own queues
-    /// does not count. What hangs keeps its buffers, and may still take effect.
+    /// Advances the hang watchdog, and returns whether an operation has been in the kernel for more than 30
+    /// s. Time in the disk's own queues does not count. A hung operation keeps its buffers and may still take
+    /// effect.
     pub fn tick(&self) -> bool {
         self.shared.hangs.tick()
     }
 
-    /// Which backend serves it: never [`Backend::Auto`].
+    /// Returns the backend in use, which is never [`Backend::Auto`].
     pub fn backend(&self) -> Backend {
         if self.ring.is_some() { Backend::IoUring } else { Backend::Threads }
     }
 
-    /// Whether it is read and written around the page cache (O_DIRECT).
+    /// Returns whether I/O bypasses the page cache (O_DIRECT).
     pub fn is_direct(&self) -> bool {
         self.direct
     }
@@ -201,13 +230,13 @@ impl FileDisk {
     fn submit(&self, request: Request) {
         match request.waiter {
             _ if request.is_short() && inline_poll::waits_here() => self.serve_here(request),
-            // There is only one at a time.
+            // Flushes bypass admission control, because only one runs at a time.
             Waiter::Flush(_) => self.threads.queue.submit(request),
             _ => self.shared.enqueue([request]),
         }
     }
 
-    /// The request for a read, unless it is refused, and its result.
+    /// Builds a read request and the future for its result. An invalid read gets no request, only an error.
     fn prepare_read(&self, at: ByteOffset, buf: IoBuf, class: IoClass) -> (Option<Request>, IoFuture<IoBuf>) {
         if let Err(error) = check_fit(self.shared.bytes, at.0, buf.len() as u64) {
             return (None, ready(Err(error)));
@@ -216,11 +245,11 @@ impl FileDisk {
         (Some(Request::new(Waiter::Read(vec![promise]), at.0, vec![buf], class)), answer)
     }
 
-    /// Does an operation before this returns.
+    /// Performs an operation synchronously on the calling thread.
     fn serve_here(&self, request: Request) {
         inline_poll::before_waiting();
         if let Some(next) = self.shared.complete(request) {
-            // The flush that others wait for is not for this thread to wait for.
+            // The next flush belongs to other callers, so a pool thread runs it instead of this thread.
             self.threads.queue.submit(next);
         }
     }
@@ -231,7 +260,7 @@ fn cannot_reserve(part: &Range<u64>, error: &std::io::Error) -> IoError {
     IoError::Failed { op: "reserve", at: part.start, len: part.end - part.start, errno }
 }
 
-/// Refuses what is not in whole blocks, too long, or over the end of a disk of `bytes`.
+/// Rejects a range that is unaligned, empty, too long, or extends past the end of a disk of `bytes`.
 pub(crate) fn check_fit(bytes: u64, at: u64, len: u64) -> Result<(), IoError> {
     let aligned = at.is_multiple_of(BLOCK) && len.is_multiple_of(BLOCK);
     let inside = at.checked_add(len).is_some_and(|end| end <= bytes);
@@ -242,7 +271,7 @@ pub(crate) fn check_fit(bytes: u64, at: u64, len: u64) -> Result<(), IoError> {
     }
 }
 
-/// The length of a write, refused if it does not fit or has an empty buffer.
+/// Rejects a write that has an empty buffer, or whose range fails [`check_fit`].
 pub(crate) fn check_write(bytes: u64, at: u64, bufs: &IoVec) -> Result<(), IoError> {
     let len = bufs.iter().map(|buf| buf.len() as u64).sum();
     if bufs.iter().any(|buf| buf.is_empty()) {
@@ -315,7 +344,8 @@ impl BlockDev for FileDisk {
     fn reserve(&self, part: Range<u64>) -> IoFuture<bool> {
         let (promise, answer) = promise();
         let shared = Arc::clone(&self.shared);
-        // It is rare, and may wait for the filesystem's journal: the threads that write have other things to do.
+        // Preallocation is rare and may block on the filesystem's journal, so it gets its own thread instead
+        // of occupying an I/O thread.
         let reserving = std::thread::Builder::new().name("disk-room".into()).spawn(move || {
             let in_kernel = shared.hangs.begin();
             let reserved = shared.reserve(part);
@@ -338,16 +368,17 @@ impl BlockDev for FileDisk {
 
 impl Drop for FileDisk {
     fn drop(&mut self) {
-        // The threads take the whole backlog, and finish it before they end.
+        // Move all queued requests to the thread pool, which finishes them before it exits.
         self.shared.take_waiting().into_iter().for_each(|request| self.threads.queue.submit(request));
         if let Some(ring) = &mut self.ring {
             ring.close();
         }
         self.threads.close();
-        // What was not begun never will be.
+        // Fail any operation that has not started yet.
         self.shared.poison();
         if self.shared.hangs.is_hung() {
-            // A write that hangs may still reach the disk, which must not be another one's by then.
+            // A hung write may still reach the disk. Leak the lock, so that no other process can open the
+            // disk before this one exits.
             std::mem::forget(self.claim.take());
         }
     }
@@ -370,7 +401,7 @@ mod tests {
             let claim = file.try_clone().expect("a descriptor");
             let disk = FileDisk::start(file, claim, 8192, false, backend).expect("a disk");
             let read = || disk.read(ByteOffset(0), IoBuf::zeroed(4096), IoClass::Read);
-            // Takes the whole window, as operations on a slow disk do.
+            // Fill the whole admission window, as operations on a slow disk would.
             let occupy = || {
                 let mut admission = disk.shared.admission.lock();
                 admission.push(IoClass::Write, 32 << 20, Request::flush(Vec::new()));
@@ -400,11 +431,11 @@ mod tests {
         let claim = file.try_clone().expect("a descriptor");
         let disk = FileDisk::start(file, claim, 8192, false, Backend::Threads).expect("a disk");
         let mut cx = Context::from_waker(Waker::noop());
-        // The one that runs is in our hands, so that nothing ends it too early.
+        // Simulate a running flush, so that the test controls when it completes.
         disk.shared.flushes.lock().running = true;
         let (promise, mut first) = oneshot::promise();
         let running = Request::flush(vec![promise]);
-        // What was written since it began is not in it.
+        // The running flush does not cover writes made after it began, so this call needs its own flush.
         let mut second = disk.flush();
         assert!(second.as_mut().poll(&mut cx).is_pending());
         let next = disk.shared.finish(running, Ok(())).expect("another flush");

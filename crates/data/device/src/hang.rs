@@ -1,40 +1,40 @@
-//! Detection of operations that the kernel does not end: a dying disk, or a broken path to one, may answer with neither success
-//! nor an error.
+//! Detects hung I/O. A dying disk, or a broken path to one, may never complete an operation.
 //!
-//! Time is counted in ticks of the caller and not by a clock: a process that was stopped for a while had no ticks, and finds its
-//! operations done.
+//! Time is measured in watchdog ticks instead of by a clock. A process that was suspended gets no ticks
+//! meanwhile, so it does not mistake the pause for a hang.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// An operation that began so many ticks ago hangs.
+/// An operation counts as hung once it has been in the kernel for more than this many ticks.
 const TICKS: usize = 6;
 
-/// The operations of a disk that are with the kernel, by the tick at which each began.
+/// Counts a disk's operations in the kernel, grouped by the watchdog tick at which they started.
 #[derive(Default)]
 pub(crate) struct Hangs {
-    /// Operations in flight that began at a tick, in a ring.
+    /// A ring buffer with one slot for each recent tick, which counts the unfinished operations of that tick.
     begun: [AtomicUsize; TICKS + 1],
     now: AtomicUsize,
     is_hung: AtomicBool,
 }
 
-/// An operation that is with the kernel until this is dropped.
+/// A guard that counts one operation as being in the kernel until it is dropped.
 pub(crate) struct InKernel {
     hangs: Arc<Hangs>,
     tick: usize,
 }
 
 impl Hangs {
-    /// The kernel gets an operation.
+    /// Records that an operation is being submitted to the kernel.
     pub(crate) fn begin(self: &Arc<Self>) -> InKernel {
         let tick = self.now.load(Ordering::Relaxed);
         self.begun[tick].fetch_add(1, Ordering::Relaxed);
         InKernel { hangs: Arc::clone(self), tick }
     }
 
-    /// Counts a tick, unless an operation is as old as the ring is long: then the disk hangs, and the next ticks look whether it
-    /// goes on.
+    /// Advances the watchdog by one tick, and returns whether the disk is hung. It is hung if the oldest slot
+    /// still has an unfinished operation. The ring buffer then stays in place, and later ticks check that
+    /// slot again.
     pub(crate) fn tick(&self) -> bool {
         let next = (self.now.load(Ordering::Relaxed) + 1) % self.begun.len();
         let is_hung = self.begun[next].load(Ordering::Relaxed) > 0;
@@ -45,7 +45,7 @@ impl Hangs {
         is_hung
     }
 
-    /// What the last tick found.
+    /// Returns whether the last tick found a hung operation.
     pub(crate) fn is_hung(&self) -> bool {
         self.is_hung.load(Ordering::Relaxed)
     }

@@ -1,7 +1,7 @@
-//! A short write that is done when it is awaited.
+//! A short write that is deferred until its future is polled.
 //!
-//! A thread that waits for a sync does short operations itself, and it may ask for a write while it holds a lock, whose other
-//! users must not wait for a disk.
+//! A thread that waits for a sync performs short operations itself. It may request a write while it holds a
+//! lock, and deferring the write keeps the lock's other users from waiting for the disk.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,10 +12,10 @@ use crate::file_disk::Shared;
 use crate::request::Request;
 use crate::{IoError, IoFuture, IoVec};
 
-/// A write that the thread does which polls it first.
+/// A deferred write, performed synchronously by the first thread that polls it.
 pub(crate) struct Later {
     shared: Arc<Shared>,
-    /// Until it was polled.
+    /// The write to perform. The first poll takes it.
     request: Option<Request>,
     answer: IoFuture<IoVec>,
 }

@@ -3,9 +3,9 @@
 //! | module | has |
 //! |---|---|
 //! | `file_disk`, `open` | a disk, which fails permanently after a write error; opening, creating and growing devices and disk files |
-//! | `admission`, `dispatch`, `merge` | the queues by class; handing operations to a backend; merging neighboring reads |
+//! | `admission`, `dispatch`, `merge` | the queues by class; dispatch to a backend; merging neighboring reads |
 //! | `ring`, `threads`, `call` | the io_uring backend; the thread backend; its system calls |
-//! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; a result |
+//! | `request`, `later`, `oneshot` | an operation in flight; a short write that the caller performs inline; the channel for a result |
 //! | `hang` | detection of hung operations |
 //! | `buf` | buffers aligned for O_DIRECT, and their pool |
 //! | `room` | preallocation of disk files that grow |
@@ -42,26 +42,28 @@ use std::ops::Range;
 use std::pin::Pin;
 use types::ByteOffset;
 
-/// Several buffers written behind one another.
+/// Buffers that are written contiguously in one vectored write.
 pub type IoVec = Vec<IoBuf>;
 
-/// The result of one operation. The operation is submitted by the call that returned the future, not by polling it;
-/// dropping the future does not cancel a write, and leaves its buffers to the device. But in a [`inline_poll::Scope`] a short
-/// write of a real disk is done when the future is first polled, and not at all if it never is: the caller may hold a
-/// lock.
+/// The result of one disk operation.
+///
+/// The call that returns the future submits the operation; polling does not. Dropping the future does not
+/// cancel a write, and the device keeps the buffers. The exception is a short write to a real disk inside an
+/// [`inline_poll::Scope`]. Because the caller may hold a lock, that write runs when the future is first
+/// polled, and never if it is not polled.
 pub type IoFuture<T> = Pin<Box<dyn Future<Output = Result<T, IoError>> + Send>>;
 
-/// What a disk is like.
+/// The size and write characteristics of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Geometry {
-    /// Its size in bytes, a multiple of a block.
+    /// The disk's size in bytes, a multiple of the block size.
     pub bytes: u64,
-    /// The most bytes that one operation may carry.
+    /// The maximum size of one read or write, in bytes.
     pub max_io: u32,
     /// Whether writes may stay in a volatile cache until a flush.
     pub volatile_cache: bool,
-    /// Whether the first write to each block takes longer to become durable than later ones, as in a preallocated file:
-    /// its filesystem journals that there is something now.
+    /// Whether the first write to a block takes longer to become durable than later writes. This is true of a
+    /// preallocated file, whose filesystem must journal that the block now contains data.
     pub first_writes_cost: bool,
 }
 
@@ -74,7 +76,7 @@ pub enum Durability {
     Durable,
 }
 
-/// Whose work an operation is; the order is the order of urgency.
+/// The priority class of an operation, from most to least urgent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum IoClass {
     /// Log writes, which callers wait for.
@@ -90,66 +92,69 @@ pub enum IoClass {
 /// Why an operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IoError {
-    /// The disk answered with an error.
+    /// The disk returned an error.
     #[error("{op} of {len} bytes at offset {at} failed: {errno}")]
     Failed {
         /// `read`, `write`, `flush` or `reserve`.
         op: &'static str,
-        /// Where.
+        /// The byte offset of the operation.
         at: u64,
-        /// How much.
+        /// The length of the operation in bytes.
         len: u64,
-        /// With what.
+        /// The error code.
         errno: types::Errno,
     },
-    /// Offset, length or buffer are not aligned to blocks, or reach over the end of the disk.
+    /// The offset, length or buffer is not block-aligned, or the range extends past the end of the disk.
     #[error("I/O of {len} bytes at offset {at} is unaligned or past the end of the disk")]
     Misfit {
-        /// Where.
+        /// The byte offset of the operation.
         at: u64,
-        /// How much.
+        /// The length of the operation in bytes.
         len: u64,
     },
-    /// The disk was lost: poisoned by an earlier failure, closed, or cut off by a simulated power cut.
+    /// The disk is unusable: an earlier write or flush failed, it was closed, or a simulated power cut hit
+    /// it.
     #[error("the disk is unavailable")]
     Gone,
 }
 
-/// A disk: a block device, or a preallocated file. Offsets and lengths are multiples of 4,096 bytes.
+/// A disk: a block device or a preallocated file. Offsets and lengths are multiples of 4,096 bytes.
 ///
-/// An operation that failed says nothing of what is on the disk afterwards. A flush covers the writes that had
-/// completed before it was called, and no others (fsync(2)).
+/// After a failed operation, the content of the affected range is undefined. A flush covers only the writes
+/// that had completed before it was called (see fsync(2)).
 pub trait BlockDev: Send + Sync + 'static {
-    /// What the disk is like. Constant while it is open.
+    /// Returns the disk's size and write characteristics, which are constant while it is open.
     fn geometry(&self) -> Geometry;
 
-    /// Fills `buf` from `at` on. A short read is an error.
+    /// Fills `buf` with the bytes that start at offset `at`. A short read is an error.
     fn read(&self, at: ByteOffset, buf: IoBuf, class: IoClass) -> IoFuture<IoBuf>;
 
-    /// As [`BlockDev::read`] for each of `reads`, in one submission. Neighbors may share an operation, but each read fails alone.
+    /// Submits several reads at once, each like [`BlockDev::read`]. Adjacent reads may be merged into one
+    /// operation, but each succeeds or fails independently.
     fn read_many(&self, reads: Vec<(ByteOffset, IoBuf)>, class: IoClass) -> Vec<IoFuture<IoBuf>> {
         reads.into_iter().map(|(at, buf)| self.read(at, buf, class)).collect()
     }
 
-    /// Writes `bufs` behind one another from `at` on and gives them back.
+    /// Writes `bufs` contiguously, starting at offset `at`, and returns the buffers.
     fn write(&self, at: ByteOffset, bufs: IoVec, sync: Durability, class: IoClass) -> IoFuture<IoVec>;
 
     /// Makes every write that has completed durable (`fdatasync`).
     fn flush(&self) -> IoFuture<()>;
 
-    /// Where the first byte of a part lies that has no room of its own yet, so that a write to it may fail for want of it;
-    /// the end of the part if all of it has. Only a file that grows by itself has such bytes; they read as zeros.
+    /// Returns the offset of the first byte in the range that has no preallocated space, or the end of the
+    /// range if all of it is preallocated. Only a sparse disk file that grows on demand has such holes. They
+    /// read as zeros, and a write to them can fail with `ENOSPC`.
     fn reserved_end(&self, part: Range<u64>) -> Result<u64, IoError> {
         Ok(part.end)
     }
 
-    /// Gives a part its room, for good: writes to it do not fail for want of it any more. `false` if there is none; then some
-    /// of the part may have it.
+    /// Permanently preallocates a byte range, so that writes to it cannot fail for lack of space. Returns
+    /// `false` if the filesystem is too full, in which case the range may be partly preallocated.
     fn reserve(&self, _part: Range<u64>) -> IoFuture<bool> {
         Box::pin(std::future::ready(Ok(true)))
     }
 
-    /// How many bytes [`BlockDev::reserve`] could still find room for.
+    /// Returns how many more bytes [`BlockDev::reserve`] could preallocate.
     fn unreserved(&self) -> u64 {
         0
     }

@@ -8,7 +8,7 @@ use crate::{IoBuf, IoError};
 /// A gap of up to this many bytes is read and thrown away, which is cheaper than another operation.
 const GAP_MAX: u64 = 16 << 10;
 
-/// The same reads in fewer requests, in the order of their offsets. All are of one class.
+/// Merges nearby reads into fewer requests, sorted by offset. All reads must have the same priority class.
 pub(crate) fn merged(mut reads: Vec<Request>) -> Vec<Request> {
     reads.sort_by_key(|read| read.at);
     let mut merged: Vec<Request> = Vec::with_capacity(reads.len());
@@ -41,12 +41,13 @@ fn append(first: &mut Request, next: Request) {
     first.len += next.len;
 }
 
-/// Whether a request that ended like this is to be [`split`] and tried again, so that a bad sector fails only its own read.
+/// Returns whether a request is a failed merged read. Its parts are then retried separately (see [`split`]),
+/// so that a bad sector fails only the read that covers it.
 pub(crate) fn is_to_be_split(request: &Request, result: &Result<(), IoError>) -> bool {
     matches!((&request.waiter, result), (Waiter::Read(parts), Err(IoError::Failed { .. })) if parts.len() > 1)
 }
 
-/// The parts of a merged read.
+/// Splits a merged read back into its individual reads.
 pub(crate) fn split(request: Request) -> Vec<Request> {
     let Request { waiter: Waiter::Read(promises), mut at, bufs, class, .. } = request else {
         unreachable!("only reads are merged");

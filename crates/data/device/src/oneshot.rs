@@ -23,7 +23,8 @@ impl<T> Shared<T> {
     }
 }
 
-/// The side that answers. Dropped without an answer it answers [`IoError::Gone`].
+/// The sending half of the channel. Dropping it without a result completes the future with
+/// [`IoError::Gone`].
 pub(crate) struct Promise<T>(Arc<Shared<T>>);
 
 struct Answer<T>(Arc<Shared<T>>);
@@ -34,7 +35,7 @@ pub(crate) fn promise<T: Send + 'static>() -> (Promise<T>, IoFuture<T>) {
     (Promise(Arc::clone(&shared)), Box::pin(Answer(shared)))
 }
 
-/// A future that is ready.
+/// Returns a future that completes immediately with `result`.
 pub(crate) fn ready<T: Send + 'static>(result: Result<T, IoError>) -> IoFuture<T> {
     Box::pin(std::future::ready(result))
 }

@@ -1,4 +1,4 @@
-//! Finding, claiming, creating and growing the disks that files and block devices are.
+//! Opens, locks, creates and grows the files and block devices that serve as disks.
 
 use crate::file_disk::{Backend, FileDisk};
 use crate::room::{is_full, reserve, reserved_end};
@@ -16,9 +16,9 @@ use types::{BLOCK, ByteSize};
 pub struct OpenOptions {
     /// How operations reach the kernel.
     pub backend: Backend,
-    /// Ask for O_DIRECT; where the filesystem refuses, the page cache serves, with the same flushes.
+    /// Whether to try O_DIRECT. If the filesystem rejects it, I/O uses the page cache, with the same flushes.
     pub direct: bool,
-    /// A smaller disk is refused.
+    /// The minimum disk size in bytes. A smaller disk is rejected.
     pub min_bytes: u64,
 }
 
@@ -37,41 +37,41 @@ pub enum OpenError {
         /// The path.
         path: PathBuf,
     },
-    /// Another process, or another disk of this one, holds it.
+    /// The disk is already open, in this process or another.
     #[error("{} is in use by another process", .path.display())]
     Held {
         /// The path.
         path: PathBuf,
     },
-    /// A folder, pipe, socket or character device.
+    /// The path is a directory, pipe, socket or character device.
     #[error("{} is neither a file nor a block device", .path.display())]
     NotADisk {
         /// The path.
         path: PathBuf,
     },
-    /// We may not read and write it.
+    /// The process lacks permission to read and write the disk.
     #[error("this user has no permission to read and write {}", .path.display())]
     Permission {
         /// The path.
         path: PathBuf,
     },
-    /// It is on a read-only filesystem, or is a read-only device.
+    /// The disk is a read-only device, or a file on a read-only filesystem.
     #[error("{} is read-only", .path.display())]
     ReadOnly {
         /// The path.
         path: PathBuf,
     },
-    /// It is smaller than [`OpenOptions::min_bytes`].
+    /// The disk is smaller than [`OpenOptions::min_bytes`].
     #[error("{} is too small: its size is {bytes}, but a disk needs at least {needed}", .path.display())]
     TooSmall {
         /// The path.
         path: PathBuf,
-        /// Its size.
+        /// The disk's actual size.
         bytes: ByteSize,
-        /// The least size.
+        /// The minimum size.
         needed: ByteSize,
     },
-    /// The path was replaced between two looks at it.
+    /// The path referred to a different file when it was opened for I/O than when it was locked.
     #[error("{} was replaced while it was being opened", .path.display())]
     Replaced {
         /// The path.
@@ -82,25 +82,26 @@ pub enum OpenError {
     NoSpace {
         /// The path.
         path: PathBuf,
-        /// How much was asked of the filesystem.
+        /// The additional space that was requested from the filesystem.
         needed: ByteSize,
     },
-    /// The backend that was asked for is not to be had (seccomp, `kernel.io_uring_disabled`, limits).
+    /// The requested I/O backend is unavailable, because of seccomp, `kernel.io_uring_disabled` or resource
+    /// limits.
     #[error("{}: cannot set up the I/O queue", .path.display())]
     Backend {
         /// The path.
         path: PathBuf,
-        /// What the kernel answered.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// Any other answer of the system.
+    /// Another system call failed.
     #[error("{}: cannot {doing}", .path.display())]
     Io {
         /// The path.
         path: PathBuf,
-        /// What was tried.
+        /// The action that failed.
         doing: &'static str,
-        /// What the kernel answered.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
@@ -119,40 +120,40 @@ impl OpenError {
     }
 }
 
-/// Why a disk file was not created. Nothing is left at the path that was not there before.
+/// Why a disk file was not created. No partial file is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
-    /// Something is there already; it was not touched.
+    /// The path already exists, and was not modified.
     #[error("{} already exists", .path.display())]
     Exists {
         /// The path.
         path: PathBuf,
     },
-    /// The filesystem cannot hold it.
+    /// The filesystem has too little free space for the file.
     #[error("not enough space to create {}: the disk needs {needed}, but only {free} is free", .path.display())]
     NoSpace {
         /// The path.
         path: PathBuf,
-        /// The size asked for.
+        /// The requested size.
         needed: ByteSize,
-        /// What the filesystem says is free.
+        /// The free space that the filesystem reports.
         free: ByteSize,
     },
-    /// Any other answer of the system.
+    /// Another system call failed.
     #[error("{}: cannot {doing}", .path.display())]
     Io {
         /// The path.
         path: PathBuf,
-        /// What was tried.
+        /// The action that failed.
         doing: &'static str,
-        /// What the kernel answered.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
 
-/// Opens the file or block device at `path`, for this process alone until the disk is dropped.
+/// Opens the file or block device at `path`, and locks it exclusively until the disk is dropped.
 ///
-/// A file's size is rounded down to whole blocks. Blocks: call it where blocking is allowed.
+/// A file's size is rounded down to whole blocks. This function blocks the calling thread.
 pub fn open_disk(path: &Path, options: OpenOptions) -> Result<FileDisk, OpenError> {
     let (claim, bytes) = claim(path)?;
     if bytes < options.min_bytes.max(BLOCK) {
@@ -170,13 +171,14 @@ pub fn open_disk(path: &Path, options: OpenOptions) -> Result<FileDisk, OpenErro
         .map_err(|source| OpenError::Backend { path: path.to_path_buf(), source })
 }
 
-/// Creates a file of `bytes`, rounded down to whole blocks, with every block reserved and zero. It is durable on return.
-/// Only its owner may open it: it will hold the content of files whatever their permissions are.
+/// Creates a zeroed, fully preallocated file of `bytes`, rounded down to whole blocks. The file is durable on
+/// return. Its mode is 0600, because it will hold users' file data regardless of their permissions.
 pub fn create_disk_file(path: &Path, bytes: u64) -> Result<(), CreateError> {
     create(path, bytes, |file, bytes| reserve(file, 0..bytes))
 }
 
-/// As [`create_disk_file`], without any block reserved: the disk reserves what it needs before it writes there.
+/// Like [`create_disk_file`], but creates a sparse file. Space is preallocated on demand before each range is
+/// written.
 pub fn create_growing_disk_file(path: &Path, bytes: u64) -> Result<(), CreateError> {
     create(path, bytes, File::set_len)
 }
@@ -198,7 +200,7 @@ fn create(
     overwrite_in_place(&file);
     let created = fill(&file, bytes).and_then(|()| file.sync_all()).and_then(|()| sync_parent(path));
     created.map_err(|error| {
-        // The file is ours alone and of no use; the error that counts is the first one.
+        // Remove the useless partial file. If that fails too, still report the original error.
         let _ = std::fs::remove_file(path);
         if is_full(&error) {
             let (needed, free) = (ByteSize(bytes), ByteSize(free_near(path)));
@@ -208,9 +210,9 @@ fn create(
     })
 }
 
-/// Grows the disk file at `path`, which must not be open, to `bytes`, rounded down to whole blocks. All of it is
-/// reserved on return, and the new part is zero and durable. A size that it has already is fine; a smaller one is
-/// [`OpenError::TooSmall`].
+/// Grows the disk file at `path` to `bytes`, rounded down to whole blocks. The disk must not be open. On
+/// return the whole file is preallocated, and the new part is zeroed and durable. The current size is
+/// accepted; a smaller one fails with [`OpenError::TooSmall`].
 pub fn grow_disk_file(path: &Path, bytes: u64) -> Result<(), OpenError> {
     let bytes = bytes - bytes % BLOCK;
     let (file, before) = claim(path)?;
@@ -221,7 +223,7 @@ pub fn grow_disk_file(path: &Path, bytes: u64) -> Result<(), OpenError> {
             needed: ByteSize(before),
         });
     }
-    // Where all is reserved nothing is asked for again: some filesystems would want the room a second time.
+    // Skip the range that is already preallocated: some filesystems would need free space for it again.
     let reserved = reserved_end(&file, &(0..before));
     let reserved = reserved.map_err(|source| OpenError::Io {
         path: path.to_path_buf(),
@@ -230,7 +232,8 @@ pub fn grow_disk_file(path: &Path, bytes: u64) -> Result<(), OpenError> {
     })?;
     reserve(&file, reserved..bytes).and_then(|()| file.sync_all()).map_err(|source| {
         if is_full(&source) {
-            // A longer file without its blocks would be a promise that the filesystem cannot keep.
+            // Restore the old length, because writes to an extension without allocated blocks could fail
+            // later.
             let _ = file.set_len(before);
             return OpenError::NoSpace { path: path.to_path_buf(), needed: ByteSize(bytes - reserved) };
         }
@@ -238,13 +241,14 @@ pub fn grow_disk_file(path: &Path, bytes: u64) -> Result<(), OpenError> {
     })
 }
 
-/// How long a disk may be held by a process that is dead: the kernel closes its files one after the other.
-const LAST_HOLDER: Duration = Duration::from_secs(1);
+/// How long to retry a locked disk. The kernel closes a dead process's files one at a time, so its lock can
+/// briefly outlive it.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(2);
 
-/// Opens and locks; gives the size in whole blocks.
+/// Opens and locks the disk. Returns the descriptor and the size in bytes, rounded down to whole blocks.
 fn claim(path: &Path) -> Result<(File, u64), OpenError> {
-    let end = Instant::now() + LAST_HOLDER;
+    let end = Instant::now() + LOCK_TIMEOUT;
     loop {
         match claim_now(path) {
             Err(OpenError::Held { .. }) if Instant::now() < end => std::thread::sleep(RETRY),
@@ -258,7 +262,8 @@ fn claim_now(path: &Path) -> Result<(File, u64), OpenError> {
     let kind = FileType::from_raw_mode(rustix::fs::stat(path).map_err(fail("stat"))?.st_mode);
     let exclusive = match kind {
         FileType::RegularFile => OFlags::empty(),
-        // Fails with EBUSY while it is mounted, part of another device, or opened so by another process.
+        // O_EXCL fails with EBUSY if the device is mounted, part of another device, or already opened
+        // exclusively.
         FileType::BlockDevice => OFlags::EXCL,
         _ => return Err(OpenError::NotADisk { path: path.to_path_buf() }),
     };
@@ -275,14 +280,15 @@ fn claim_now(path: &Path) -> Result<(File, u64), OpenError> {
     Ok((file, bytes - bytes % BLOCK))
 }
 
-/// The descriptor that does the work, around the page cache if that is wanted and works.
+/// Opens the descriptor for I/O, with O_DIRECT if that is requested and works. Also returns whether it does.
 fn open_for_io(path: &Path, direct: bool) -> Result<(File, bool), OpenError> {
     let flags = OFlags::RDWR | OFlags::CLOEXEC;
     if direct {
         match rustix::fs::open(path, flags | OFlags::DIRECT, Mode::empty()) {
             Ok(file) => {
                 let file = File::from(file);
-                // Some filesystems take the flag and refuse the first read; devices may have sectors above a block.
+                // Test O_DIRECT with a read. Some filesystems accept the flag but reject the I/O, and a
+                // device's sectors may be larger than a block.
                 if file.read_at(&mut crate::IoBuf::zeroed(BLOCK as usize), 0).is_ok() {
                     return Ok((file, true));
                 }
@@ -300,12 +306,12 @@ fn same_file(one: &File, other: &File) -> Result<bool, Errno> {
     Ok((one.st_dev, one.st_ino, one.st_rdev) == (other.st_dev, other.st_ino, other.st_rdev))
 }
 
-/// Where a filesystem writes each block anew (btrfs), space that is reserved holds only until it is written: after that each
-/// overwrite may find no room. Only an empty file can be exempted.
+/// Disables copy-on-write for a file. On btrfs, preallocation covers only the first write to a block, so an
+/// overwrite could fail with `ENOSPC`. The flag can be set only while the file is empty.
 fn overwrite_in_place(file: &File) {
     let flagged = rustix::fs::ioctl_getflags(file)
         .and_then(|flags| rustix::fs::ioctl_setflags(file, flags | IFlags::NOCOW));
-    // Other filesystems do not know the flag, and overwrite in place anyway.
+    // Ignore failure: other filesystems do not support the flag, and overwrite in place anyway.
     tracing::debug!(?flagged, "requested in-place overwrites for a disk file");
 }
 

@@ -1,21 +1,21 @@
-//! One operation on its way through a real disk.
+//! The state of one operation on a real disk, from submission to completion.
 
 use crate::admission::Ticket;
 use crate::oneshot::Promise;
 use crate::{Durability, IoBuf, IoClass, IoError, IoVec};
 use types::Errno;
 
-/// So often io_uring may end an operation with EAGAIN, as it does where the device's queue is full (SCSI), before a plain call does
-/// it, which waits for a place.
+/// How many times an operation is resubmitted at once after EAGAIN, which io_uring returns when a SCSI
+/// device's queue is full. After that, a blocking system call performs it and waits for a queue slot.
 pub(crate) const BUSY_MAX: u32 = 8;
 
-/// So often there may be no place for it at all.
+/// How many transient failures an operation may have in total before it fails.
 const TRIES_MAX: u32 = 1000;
 
-/// The longest write that is short, in bytes.
+/// The maximum length of a write that counts as short and runs on a thread instead of io_uring, in bytes.
 const SHORT: u64 = 64 << 10;
 
-/// The future that waits for the operation, which also says what it is.
+/// The kind of an operation, with the promises that deliver its result.
 pub(crate) enum Waiter {
     /// One promise for each buffer.
     Read(Vec<Promise<IoBuf>>),
@@ -24,26 +24,27 @@ pub(crate) enum Waiter {
     Flush(Vec<Promise<()>>),
 }
 
-/// An operation, its buffers and how far it has come.
+/// An operation with its buffers and its progress.
 pub(crate) struct Request {
     pub(crate) waiter: Waiter,
     pub(crate) at: u64,
     pub(crate) bufs: IoVec,
-    /// Bytes that are done; a short read or write is resumed from here.
+    /// The bytes transferred so far. A partial read or write resumes from here.
     pub(crate) done: u64,
     pub(crate) len: u64,
-    /// How often there was no place for it.
+    /// How many times the operation failed transiently, for example because the device's queue was full.
     pub(crate) busy: u32,
     pub(crate) class: IoClass,
-    /// Set once it is admitted. Flushes, and writes that their caller performs, need none.
+    /// The request's share of the admission window, set when it is admitted. Flushes and inline writes have
+    /// none.
     pub(crate) ticket: Option<Ticket>,
 }
 
-/// What to do after the kernel answered one call.
+/// What to do with a request after a system call or io_uring completion.
 pub(crate) enum Step {
     Finished,
     Again,
-    /// The same, by a call that waits.
+    /// Retry with a blocking system call.
     AgainByCall,
     Failed(Errno),
 }
@@ -54,7 +55,7 @@ impl Request {
         Request { waiter, at, bufs, done: 0, len, busy: 0, class, ticket: None }
     }
 
-    /// One flush for all of these callers.
+    /// Creates one flush that completes all of these promises.
     pub(crate) fn flush(promises: Vec<Promise<()>>) -> Request {
         Request::new(Waiter::Flush(promises), 0, Vec::new(), IoClass::Log)
     }
@@ -72,7 +73,8 @@ impl Request {
         }
     }
 
-    /// Whether a thread of its own does it quicker than io_uring, and few threads are enough for all of them.
+    /// Returns whether this is a flush or a small write. A blocking thread performs those faster than
+    /// io_uring, and a few threads are enough for them.
     pub(crate) fn is_short(&self) -> bool {
         match self.waiter {
             Waiter::Read(_) => false,
@@ -81,22 +83,24 @@ impl Request {
         }
     }
 
-    /// A failed read leaves the disk as it was; a failed write or flush does not.
+    /// Returns whether a failure of this request poisons the disk. Failed writes and flushes do, because they
+    /// leave its content undefined. Failed reads do not.
     pub(crate) fn poisons(&self) -> bool {
         !matches!(self.waiter, Waiter::Read(_))
     }
 
-    /// Takes the result of a system call: bytes done, or a negative errno.
+    /// Applies the result of a system call (bytes transferred, or a negative errno), and returns the next
+    /// step.
     pub(crate) fn advance(&mut self, result: i64) -> Step {
         match result {
             _ if result == -i64::from(Errno::EINTR.0) => Step::Again,
-            _ if self.finds_no_place(result) && self.busy < TRIES_MAX => {
+            _ if self.is_retryable(result) && self.busy < TRIES_MAX => {
                 self.busy += 1;
                 if self.busy <= BUSY_MAX { Step::Again } else { Step::AgainByCall }
             }
             errno if errno < 0 => Step::Failed(Errno(-errno as i32)),
             _ if matches!(self.waiter, Waiter::Flush(_)) => Step::Finished,
-            // The end of the disk came too early: it shrank under us.
+            // Unexpected end of file: the disk shrank while it was open.
             0 => Step::Failed(Errno::EIO),
             bytes => {
                 self.done += bytes as u64;
@@ -105,11 +109,13 @@ impl Request {
         }
     }
 
-    /// Whether the device's queue was full, or the kernel short of memory for a moment, and nothing was done. What a flush did that
-    /// failed for want of memory is not known.
+    /// Returns whether the call had no effect and can be retried: the device's queue was full, or the kernel
+    /// was briefly out of memory. A flush that failed with ENOMEM is not retried, because its effect is
+    /// unknown.
     ///
-    /// io_uring also cancels the waiting operations of a thread that exits, as an idle FUSE reader does. That is no fault of the disk.
-    fn finds_no_place(&self, result: i64) -> bool {
+    /// io_uring also cancels the pending operations of a thread that exits, such as an idle FUSE reader. That
+    /// is not a disk failure either.
+    fn is_retryable(&self, result: i64) -> bool {
         let is_flush = matches!(self.waiter, Waiter::Flush(_));
         let is_transient = result == -i64::from(Errno::ENOMEM.0) || result == -i64::from(libc::ECANCELED);
         result == -i64::from(Errno::EAGAIN.0) || (is_transient && !is_flush)

@@ -1,4 +1,5 @@
-//! A disk's reads and long writes by io_uring: callers submit under a short lock, one thread reaps.
+//! The io_uring backend, for reads and long writes. Callers submit under a short lock, and one thread reaps
+//! completions.
 
 use crate::Durability;
 use crate::IoError;
@@ -13,9 +14,9 @@ use std::thread::JoinHandle;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Marks the entry that ends the reaper.
+/// The `user_data` of the no-op that wakes the completion thread for shutdown.
 const CLOSE: u64 = u64::MAX;
-/// Room in the submission queue. It is empty whenever the lock is free.
+/// The capacity of the submission queue. The queue is empty whenever the lock is not held.
 const ENTRIES: u32 = 64;
 
 pub(crate) struct Ring {
@@ -26,40 +27,41 @@ pub(crate) struct Ring {
 pub(crate) struct Core {
     shared: Arc<Shared>,
     ring: IoUring,
-    /// Also serialises the use of the submission queue.
+    /// The operations in flight. This lock also serializes access to the submission queue.
     in_flight: Mutex<InFlight>,
 }
 
-/// Operations that the kernel may be working on. Each stays here, and so its buffers, until its completion is reaped.
+/// The operations that the kernel may be working on. Each stays here, keeping its buffers alive, until its
+/// completion is reaped.
 #[derive(Default)]
 struct InFlight {
-    slots: Vec<Option<Flying>>,
+    slots: Vec<Option<Submitted>>,
     free: Vec<usize>,
     closed: bool,
-    /// The kernel refused to talk about the ring: nothing in flight will be reaped.
+    /// Set after `io_uring_enter` failed permanently. Operations in flight will never be reaped.
     broken: bool,
 }
 
-struct Flying {
+struct Submitted {
     request: Request,
-    /// What the kernel was told to read or write. It points into the request's buffers, whose memory does not move
-    /// with them.
+    /// The vectors passed to the kernel. They point into the request's buffers, whose heap memory stays in
+    /// place when the request is moved.
     iovecs: Vec<libc::iovec>,
     _in_kernel: InKernel,
 }
 
 // SAFETY: the pointers in `iovecs` point into buffers that the same value owns, and are used by the kernel only.
 #[allow(unsafe_code)]
-unsafe impl Send for Flying {}
+unsafe impl Send for Submitted {}
 
-impl Flying {
-    fn new(request: Request, in_kernel: InKernel) -> Flying {
-        let mut flying = Flying { request, iovecs: Vec::new(), _in_kernel: in_kernel };
+impl Submitted {
+    fn new(request: Request, in_kernel: InKernel) -> Submitted {
+        let mut flying = Submitted { request, iovecs: Vec::new(), _in_kernel: in_kernel };
         flying.point_at_rest();
         flying
     }
 
-    /// Points at what is not done yet.
+    /// Rebuilds the I/O vectors to cover the bytes that have not been transferred yet.
     fn point_at_rest(&mut self) {
         let mut skip = self.request.done as usize;
         self.iovecs.clear();
@@ -67,7 +69,8 @@ impl Flying {
             let skipped = skip.min(buf.len());
             skip -= skipped;
             let iov_len = buf.len() - skipped;
-            // The kernel only reads the buffer of a write, and a mutable pointer would copy one that is shared.
+            // Use a const pointer for writes: the kernel only reads the buffer, and mutable access would copy
+            // a shared one.
             let start = match self.request.waiter {
                 Waiter::Read(_) => buf[skipped..].as_mut_ptr(),
                 _ => buf[skipped..].as_ptr().cast_mut(),
@@ -101,16 +104,17 @@ impl InFlight {
         self.slots.len() - self.free.len()
     }
 
-    fn put(&mut self, flying: Flying) -> usize {
+    fn put(&mut self, flying: Submitted) -> usize {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.slots.len() - 1
         });
         self.slots[slot] = Some(flying);
+        debug_assert!(self.count() <= IN_FLIGHT_MAX as usize, "admission bounds the operations in flight");
         slot
     }
 
-    fn take(&mut self, slot: usize) -> Option<Flying> {
+    fn take(&mut self, slot: usize) -> Option<Submitted> {
         let flying = self.slots.get_mut(slot)?.take()?;
         self.free.push(slot);
         Some(flying)
@@ -132,18 +136,20 @@ impl Core {
         // SAFETY: the submission queue is used here only, and `_in_flight` is behind the lock that every caller holds, so
         // there is one user at a time.
         let mut queue = unsafe { self.ring.submission_shared() };
-        // SAFETY: what the entries point at lives in `in_flight` until their completions are reaped, or for ever; the file
-        // lives as long as `shared`, which the reaper keeps until nothing is in flight.
+        // SAFETY: the memory that the entries point to stays in `in_flight` until their completions are
+        // reaped, or is leaked. The file lives as long as `shared`, which the completion thread keeps until
+        // nothing is in flight.
         unsafe { queue.push_multiple(entries) }
             .map_err(|_| std::io::Error::from_raw_os_error(libc::EBUSY))?;
         drop(queue);
         let mut left = entries.len();
         while left > 0 {
             match self.ring.submit() {
-                // The kernel stops after an entry that fails at once.
+                // The kernel stops submitting after an entry that fails immediately, so loop for the rest.
                 Ok(taken) if taken > 0 => left = left.saturating_sub(taken),
                 Ok(_) => return Err(std::io::ErrorKind::WriteZero.into()),
-                // EAGAIN and EBUSY: the kernel is short of memory or of room for completions, which the reaper is emptying.
+                // EAGAIN and EBUSY are transient: the kernel is low on memory, or the completion queue is
+                // full until the completion thread drains it.
                 Err(error) => match error.raw_os_error() {
                     Some(libc::EINTR) => {}
                     Some(libc::EAGAIN | libc::EBUSY) => std::thread::yield_now(),
@@ -164,11 +170,11 @@ impl Core {
             return requests;
         }
         let hangs = &self.shared.hangs;
-        self.launch(in_flight, requests.into_iter().map(|request| Flying::new(request, hangs.begin())));
+        self.launch(in_flight, requests.into_iter().map(|request| Submitted::new(request, hangs.begin())));
         Vec::new()
     }
 
-    fn launch(&self, mut in_flight: MutexGuard<'_, InFlight>, all: impl IntoIterator<Item = Flying>) {
+    fn launch(&self, mut in_flight: MutexGuard<'_, InFlight>, all: impl IntoIterator<Item = Submitted>) {
         if in_flight.broken {
             drop(in_flight);
             return all.into_iter().for_each(|flying| flying.request.finish(Err(IoError::Gone)));
@@ -184,11 +190,12 @@ impl Core {
         }
     }
 
-    /// The ring does not work any more. Buffers that the kernel may still use are never freed.
+    /// Fails the disk and all operations in flight after io_uring itself has failed. Their buffers are
+    /// leaked, because the kernel may still use them.
     fn give_up(&self, mut in_flight: MutexGuard<'_, InFlight>, error: &std::io::Error) {
         tracing::error!(%error, "io_uring failed; the disk is now marked as failed");
         in_flight.broken = true;
-        let stuck: Vec<Flying> = in_flight.slots.drain(..).flatten().collect();
+        let stuck: Vec<Submitted> = in_flight.slots.drain(..).flatten().collect();
         in_flight.free.clear();
         drop(in_flight);
         self.shared.poison();
@@ -218,7 +225,7 @@ impl Core {
             );
             for (slot, result) in done.drain(..) {
                 if slot != CLOSE {
-                    self.landed(slot as usize, i64::from(result));
+                    self.handle_completion(slot as usize, i64::from(result));
                 }
             }
             let in_flight = self.in_flight();
@@ -228,7 +235,7 @@ impl Core {
         }
     }
 
-    fn landed(&self, slot: usize, result: i64) {
+    fn handle_completion(&self, slot: usize, result: i64) {
         let taken = self.in_flight().take(slot);
         let Some(mut flying) = taken else { return };
         let result = match flying.request.advance(result) {
@@ -238,8 +245,8 @@ impl Core {
                 return self.launch(self.in_flight(), [flying]);
             }
             Step::AgainByCall => {
-                // The kernel needs nothing of this thread for that, and with a busy device late completions cost
-                // little.
+                // Block the completion thread on the system call. The call does not depend on this thread,
+                // and delaying other completions costs little while the device is busy anyway.
                 let next = self.shared.complete(flying.request);
                 assert!(next.is_none(), "only a flush is followed by another one, and a flush is short");
                 return;
@@ -254,14 +261,15 @@ impl Core {
     }
 }
 
-/// `IORING_ENTER_GETEVENTS` of io_uring_enter(2), which the io-uring crate keeps to itself.
+/// `IORING_ENTER_GETEVENTS` from io_uring_enter(2), which the io-uring crate does not export.
 const fn libc_getevents() -> u32 {
     1
 }
 
 impl Ring {
     pub(crate) fn start(shared: Arc<Shared>) -> std::io::Result<Ring> {
-        // Every operation in flight has room for its completion, so none overflows.
+        // Size the completion queue for the maximum number of operations in flight, so that it cannot
+        // overflow.
         let ring = IoUring::builder().setup_cqsize(IN_FLIGHT_MAX + 1).dontfork().build(ENTRIES)?;
         let core = Arc::new(Core { shared, ring, in_flight: Mutex::new(InFlight::default()) });
         let reaped = Arc::clone(&core);
@@ -269,7 +277,8 @@ impl Ring {
         Ok(Ring { core, reaper: Some(reaper) })
     }
 
-    /// A future's waker may run code on the reaper's own thread, which must never wait for itself.
+    /// Returns whether the caller is the completion thread. A waker may drop the disk there, and the thread
+    /// must not join itself.
     fn on_reaper(&self) -> bool {
         self.reaper.as_ref().is_some_and(|reaper| reaper.thread().id() == std::thread::current().id())
     }
@@ -289,7 +298,8 @@ impl Ring {
         drop(in_flight);
         let on_reaper = self.on_reaper();
         if let Some(reaper) = self.reaper.take().filter(|_| !on_reaper && ends) {
-            // A panic in the reaper aborts a release and was printed in a test: there is nothing to add.
+            // Ignore a panic of the completion thread: it aborts a release build, and a test has already
+            // printed it.
             let _ = reaper.join();
         }
     }
@@ -297,7 +307,7 @@ impl Ring {
 
 #[cfg(test)]
 mod tests {
-    use super::{Flying, Ring};
+    use super::{Ring, Submitted};
     use crate::file_disk::Shared;
     use crate::request::{BUSY_MAX, Request, Waiter};
     use crate::{Durability, IoBuf, IoClass, oneshot};
@@ -315,8 +325,8 @@ mod tests {
         buf.fill(7);
         let waiter = Waiter::Write(Durability::Buffered, promise);
         let request = Request { busy: BUSY_MAX, ..Request::new(waiter, 4096, vec![buf], IoClass::Write) };
-        let slot = ring.core.in_flight().put(Flying::new(request, shared.hangs.begin()));
-        ring.core.landed(slot, -i64::from(libc::EAGAIN));
+        let slot = ring.core.in_flight().put(Submitted::new(request, shared.hangs.begin()));
+        ring.core.handle_completion(slot, -i64::from(libc::EAGAIN));
         let polled = answer.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         assert!(
             matches!(polled, std::task::Poll::Ready(Ok(_))),

@@ -1,7 +1,7 @@
-//! Which parts of a disk file have blocks of their filesystem, and how they get them.
+//! Finds the holes in a disk file and preallocates them.
 //!
-//! A file may be longer than what its filesystem has set aside for it. A write to such a hole can fail for want of room,
-//! so a disk that grows by itself reserves a part before it writes there.
+//! A write to a hole in a sparse file can fail with `ENOSPC`, so a disk that grows on demand preallocates
+//! each range before it writes there.
 
 use std::fs::File;
 use std::ops::Range;
@@ -13,10 +13,11 @@ use rustix::io::Errno;
 
 use crate::IoBuf;
 
-/// What stays free on the filesystem of a disk file that grows by itself, in bytes: the metadata's log and rows lie there.
+/// The free space, in bytes, that a growing disk file leaves on its filesystem for the metadata log and
+/// database.
 pub const KEPT_FREE: u64 = 256 << 20;
 
-/// Extents that one question is answered with.
+/// The maximum number of extents that one FIEMAP call returns.
 const BATCH: usize = 256;
 /// `FS_IOC_FIEMAP` of linux/fs.h.
 const FIEMAP: u32 = 0xC020_660B;
@@ -47,7 +48,8 @@ struct Extent {
     reserved: [u32; 3],
 }
 
-/// Where the first hole of a part begins; its end if there is none. Reserved blocks are no hole, written or not.
+/// Returns the offset of the first hole in a range, or the end of the range if it has none. Preallocated
+/// blocks do not count as holes, even if they are unwritten.
 pub(crate) fn reserved_end(file: &File, part: &Range<u64>) -> std::io::Result<u64> {
     let mut at = part.start;
     while at < part.end {
@@ -72,7 +74,7 @@ pub(crate) fn reserved_end(file: &File, part: &Range<u64>) -> std::io::Result<u6
     Ok(part.end)
 }
 
-/// The first extents of a part, as the filesystem maps it, and how many they are.
+/// Calls FIEMAP, and returns the first extents of a range and their count.
 #[allow(unsafe_code)]
 fn extents(file: &File, part: Range<u64>) -> Result<([Extent; BATCH], usize), Errno> {
     let mut map = Fiemap {
@@ -84,8 +86,8 @@ fn extents(file: &File, part: Range<u64>) -> Result<([Extent; BATCH], usize), Er
         reserved: 0,
         extents: [Extent::default(); BATCH],
     };
-    // SAFETY: the descriptor is open, and the kernel writes to `map` only: its header, and at most `count` extents, which
-    // it has. Any bytes are valid values of its fields.
+    // SAFETY: the descriptor is open. The kernel writes only to `map`: its header, and at most `count`
+    // extents, which fit its array. Any bytes are valid values of its fields.
     let answer = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP as _, &raw mut map) };
     if answer < 0 {
         let error = std::io::Error::last_os_error();
@@ -94,7 +96,8 @@ fn extents(file: &File, part: Range<u64>) -> Result<([Extent; BATCH], usize), Er
     Ok((map.extents, (map.mapped as usize).min(BATCH)))
 }
 
-/// The same where the filesystem tells only what was written: less may be known than is reserved.
+/// Finds the first hole with `SEEK_HOLE`, for filesystems without FIEMAP. It may report unwritten
+/// preallocated blocks as holes.
 fn written_end(file: &File, at: u64, end: u64) -> std::io::Result<u64> {
     match rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(at)) {
         Ok(hole) => Ok(hole.clamp(at, end)),
@@ -103,7 +106,7 @@ fn written_end(file: &File, at: u64, end: u64) -> std::io::Result<u64> {
     }
 }
 
-/// Preallocates a range, whose bytes stay what they are. It must not be written meanwhile.
+/// Preallocates a range without changing its content. The range must not be written concurrently.
 pub(crate) fn reserve(file: &File, part: Range<u64>) -> std::io::Result<()> {
     if part.is_empty() {
         return Ok(());
@@ -115,7 +118,7 @@ pub(crate) fn reserve(file: &File, part: Range<u64>) -> std::io::Result<()> {
     }
 }
 
-/// Writes what is there, holes as zeros.
+/// Allocates a range without `fallocate`, by rewriting its content. Holes are written as zeros.
 fn rewrite(file: &File, part: Range<u64>) -> std::io::Result<()> {
     let length = file.metadata()?.len();
     let mut at = part.start;
@@ -130,13 +133,13 @@ fn rewrite(file: &File, part: Range<u64>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// What its filesystem would still give a file, without what stays free.
+/// Returns the free bytes of the file's filesystem, minus [`KEPT_FREE`].
 pub(crate) fn left_for(file: &File) -> u64 {
     let free = rustix::fs::fstatvfs(file).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
     free.saturating_sub(KEPT_FREE)
 }
 
-/// Whether a filesystem, or a quota on it, is full.
+/// Returns whether an error means that the filesystem or a quota is full.
 pub(crate) fn is_full(error: &std::io::Error) -> bool {
     let full = [Errno::NOSPC, Errno::DQUOT].map(|errno| Some(errno.raw_os_error()));
     full.contains(&error.raw_os_error())
@@ -160,7 +163,7 @@ mod tests {
             (hole(0, 64 << 20), hole(4096, 1 << 20), hole(61 << 20, 64 << 20)),
             (8 << 20, 1 << 20, 64 << 20)
         );
-        // As on a filesystem that cannot reserve.
+        // Use the fallback for filesystems without `fallocate`.
         rewrite(&file, 4 << 20..12 << 20).expect("room");
         assert!(file.metadata().expect("stat").blocks() * 512 >= 16 << 20);
         let mut read = [0; 8193];
@@ -174,7 +177,7 @@ mod tests {
     #[test]
     fn a_file_in_many_pieces_is_followed_to_its_first_hole() {
         let file = tempfile::tempfile().expect("a file");
-        // Every second block is written, the others are reserved: more extents than one answer holds.
+        // Alternate written and unwritten blocks, to create more extents than one FIEMAP call returns.
         reserve(&file, 0..2000 * 4096).expect("room");
         for block in (0..2000).step_by(2) {
             file.write_all_at(&[1; 4096], block * 4096).expect("write");

@@ -1,4 +1,5 @@
-//! A disk behind threads with preadv2 and pwritev2: for what is short, and where io_uring is not to be had for everything.
+//! The thread pool backend, which uses preadv2 and pwritev2. It runs short writes and flushes, or all
+//! operations if io_uring is unavailable.
 
 use crate::IoClass;
 use crate::file_disk::Shared;
@@ -18,7 +19,7 @@ pub(crate) struct Threads {
 pub(crate) struct Queue {
     shared: Arc<Shared>,
     state: Mutex<State>,
-    /// Something came, or the queue closed.
+    /// Signaled when a request is queued or the queue is closed.
     filled: Condvar,
 }
 
@@ -95,9 +96,9 @@ impl Threads {
         }
         let this = std::thread::current().id();
         for worker in self.workers.drain(..) {
-            // Waking a task may drop the last owner of the disk on one of its own threads, which cannot wait for itself.
+            // A woken task may drop the disk on one of its worker threads, which cannot join itself.
             if worker.thread().id() != this {
-                // A panic in a worker aborts a release and was printed in a test: there is nothing to add.
+                // Ignore a worker's panic: it aborts a release build, and a test has already printed it.
                 let _ = worker.join();
             }
         }

@@ -1,4 +1,5 @@
-//! What every kind of disk has to do: the same suite for io_uring, threads and the simulated disk, then files and devices.
+//! One conformance suite for io_uring, threads and the simulated disk, followed by tests of disk files and
+//! devices.
 
 use device::{
     Backend, BlockDev, CreateError, Durability, FileDisk, IoBuf, IoClass, IoError, KEPT_FREE, OpenError,
@@ -15,7 +16,8 @@ fn options(backend: Backend) -> OpenOptions {
     OpenOptions { backend, ..OpenOptions::default() }
 }
 
-/// Backends that this machine has: where seccomp forbids io_uring, its half of the suite says so and threads run alone.
+/// Returns the backends available on this machine. If seccomp forbids io_uring, it prints a note and returns
+/// only threads.
 fn backends() -> Vec<Backend> {
     let (_folder, path) = file(MIB);
     match open_disk(&path, options(Backend::IoUring)) {
@@ -35,7 +37,7 @@ fn file(bytes: u64) -> (TempDir, PathBuf) {
     (folder, path)
 }
 
-/// Runs `check` on a disk of 8 MiB of every kind, around the page cache and through it.
+/// Runs `check` on an 8 MiB disk of every kind, with and without O_DIRECT.
 fn on_every_disk<F: Future<Output = ()>>(check: impl Fn(Arc<dyn BlockDev>) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(check(Arc::new(SimDisk::new(8 * MIB))));
@@ -130,7 +132,7 @@ fn many_operations_fly_at_once_and_none_needs_to_be_awaited() {
                 )
             })
             .collect();
-        // A third is dropped: those are written too.
+        // Drop every third future without awaiting it. Those writes must still happen.
         for (n, write) in writes {
             if n % 3 > 0 {
                 write.await.expect("write");
@@ -142,7 +144,8 @@ fn many_operations_fly_at_once_and_none_needs_to_be_awaited() {
         }
         let reads: Vec<_> = (0..600).map(|n| read(&*disk, n, 1)).collect();
         for (n, read) in reads.into_iter().enumerate() {
-            // A dropped write may still be under way: only awaited ones are known to be there.
+            // A write whose future was dropped may still be in flight, so only the awaited writes are
+            // certain.
             let buf = read.await.expect("read");
             assert!(buf[1] == n as u8 || (n % 3 == 0 && buf[1] == 0), "block {n}");
         }
@@ -218,7 +221,7 @@ fn a_disk_that_fails_a_write_is_gone() {
 
 #[test]
 fn a_disk_that_fails_a_read_goes_on() {
-    // A file that shrank answers reads with its end.
+    // Truncating the file makes reads hit end of file.
     for backend in backends() {
         let (_folder, path) = file(MIB);
         let disk = open_disk(&path, options(backend)).expect("open");
@@ -241,7 +244,7 @@ fn many_reads_each_get_their_own_blocks() {
         write(&*disk, 0, (0..=255).map(|n| filled(1, n)).collect(), Durability::Buffered)
             .await
             .expect("write");
-        // Neighbors, gaps and overlaps, out of order, and more operations than one submission takes.
+        // The reads are unsorted, include neighbors, gaps and overlaps, and exceed one io_uring submission.
         let places = [(9, 2), (0, 1), (1, 3), (6, 1), (2, 1), (2048, 1)].into_iter().chain([(200, 2); 300]);
         let reads = places.clone().map(|(block, blocks)| (ByteOffset(block * 4096), filled(blocks, 0xff)));
         for (read, (block, blocks)) in disk.read_many(reads.collect(), IoClass::Log).into_iter().zip(places) {
@@ -333,7 +336,7 @@ async fn a_disk_file_that_grows_tells_how_much_room_is_left_for_it() {
     assert_eq!(disk.reserved_end(0..64 * MIB), Ok(8 * MIB));
     let stat = rustix::fs::statvfs(&path).expect("its filesystem");
     let free = stat.f_bavail * stat.f_frsize - KEPT_FREE;
-    // Others write there too.
+    // Allow a wide margin, because other processes write to the same filesystem.
     assert!(disk.unreserved().abs_diff(free) < free / 2, "{} of {free} bytes", disk.unreserved());
 }
 
@@ -363,7 +366,8 @@ fn in_a_scope_a_short_write_is_done_when_it_is_awaited() {
     }
 }
 
-/// A filesystem that writes blocks anew, in a file of its own; `None` where that cannot be had.
+/// A btrfs filesystem on a loop device, to test copy-on-write. Creating it returns `None` if that is not
+/// possible here.
 struct Btrfs(TempDir);
 
 impl Btrfs {

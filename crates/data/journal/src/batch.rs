@@ -1,21 +1,21 @@
-//! Batches: their header, their records, and the check of both.
+//! Encodes, decodes and validates log batches and their records.
 
 use crate::format::{BATCH_MAX, LogGeometry, Lsn};
 use checksum::crc32c;
 use device::IoBuf;
 
 const MAGIC: &[u8; 4] = b"HFLB";
-/// Bytes before the first record.
+/// The size of a batch header in bytes.
 pub(crate) const HEADER: usize = 64;
-/// Bytes before a record's body.
+/// The size of a record header in bytes.
 const RECORD_HEADER: usize = 8;
-/// In `previous`: nothing before this batch is needed.
+/// The value of the `previous` link in a batch that has no predecessor.
 pub(crate) const NOTHING: Lsn = Lsn(0);
 
-/// Records that are appended together: all of them are there after a crash, or none.
+/// Records that are appended atomically: after a crash, either all are present or none is.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// Begins with room for the header.
+    /// The encoded batch, starting with space for the header.
     bytes: Vec<u8>,
     records: u32,
     limit: usize,
@@ -32,16 +32,16 @@ pub struct BatchFull {
 /// One record of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'a> {
-    /// Its type, defined by the log's user.
+    /// The record type, defined by the log's user.
     pub kind: u16,
-    /// Free for the log's user.
+    /// Flags whose meaning the log's user defines.
     pub flags: u16,
-    /// Its content.
+    /// The record's payload.
     pub body: &'a [u8],
 }
 
 impl Batch {
-    /// An empty batch for a log of this shape.
+    /// Creates an empty batch, whose size limit depends on the log's segment size.
     pub fn new(geometry: &LogGeometry) -> Batch {
         Batch { bytes: vec![0; HEADER], records: 0, limit: geometry.batch_max() as usize }
     }
@@ -60,27 +60,27 @@ impl Batch {
         Ok(())
     }
 
-    /// The longest body that it has room for.
+    /// Returns the length of the largest record body that still fits.
     pub fn room(&self) -> usize {
         (self.limit - self.bytes.len()).saturating_sub(RECORD_HEADER)
     }
 
-    /// How many records it has.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.records as usize
     }
 
-    /// Whether it has no record.
+    /// Returns whether the batch has no records.
     pub fn is_empty(&self) -> bool {
         self.records == 0
     }
 
-    /// Bytes that it takes in the log.
+    /// Returns the bytes that the batch occupies in the log, including padding.
     pub fn stored_bytes(&self) -> u64 {
         padded(self.bytes.len() as u32)
     }
 
-    /// The batch as it is written at `lsn`, padded to whole blocks.
+    /// Fills in the header and checksum for writing at `lsn`, and pads the batch to whole blocks.
     pub(crate) fn seal(mut self, uuid: &[u8; 16], lsn: Lsn, place: BatchLinks) -> IoBuf {
         let len = self.bytes.len() as u32;
         let header = &mut self.bytes[..HEADER];
@@ -98,23 +98,23 @@ impl Batch {
     }
 }
 
-/// What a batch says of the log before it.
+/// The header fields that describe the state of the log when a batch was appended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchLinks {
-    /// Everything below was durable.
+    /// The log was durable below this LSN.
     pub(crate) flushed: Lsn,
-    /// The batch before this one.
+    /// The LSN of the preceding batch.
     pub(crate) previous: Lsn,
-    /// Nothing below is needed.
+    /// Recovery does not need the log below this LSN.
     pub(crate) needed: Lsn,
 }
 
-/// Whole blocks for `len` bytes.
+/// Rounds `len` bytes up to whole blocks.
 pub(crate) fn padded(len: u32) -> u64 {
     u64::from(len).next_multiple_of(types::BLOCK)
 }
 
-/// A batch's header as it was read. Nothing is proven yet.
+/// A decoded batch header. Its checksum has not been verified yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     pub(crate) lsn: Lsn,
@@ -127,7 +127,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// The header at the start of `bytes`, if it is one of this log's.
+    /// Decodes the header at the start of `bytes`. Returns `None` if it is invalid or belongs to another log.
     pub(crate) fn read(geometry: &LogGeometry, bytes: &[u8]) -> Option<Header> {
         let header: &[u8; HEADER] = bytes.first_chunk()?;
         let u32_at =
@@ -149,13 +149,14 @@ impl Header {
         })
     }
 
-    /// Whether `bytes`, which begin with this header, are the whole batch as it was written.
+    /// Returns whether `bytes`, which start with this header, contain the complete batch with a valid
+    /// checksum.
     pub(crate) fn proves(&self, bytes: &[u8]) -> bool {
         let Some(batch) = bytes.get(..self.len as usize) else { return false };
         planted_bugs::is(planted_bugs::Bug::NoCrc) || crc32c(&batch[8..]) == self.crc
     }
 
-    /// Where the next batch may begin.
+    /// Returns the LSN just past this batch's last block.
     pub(crate) fn end(&self) -> Lsn {
         Lsn(self.lsn.0 + padded(self.len))
     }
@@ -164,7 +165,8 @@ impl Header {
         self.records == 0
     }
 
-    /// Whether the records of the batch in `bytes` are well formed: as many as the header says, padded with zeros.
+    /// Returns whether the batch in `bytes` has exactly as many records as the header says, each padded with
+    /// zeros.
     pub(crate) fn well_formed(&self, bytes: &[u8]) -> bool {
         let mut rest = &bytes[HEADER..self.len as usize];
         for _ in 0..self.records {
@@ -197,7 +199,7 @@ fn split_record(bytes: &[u8]) -> Option<(Record<'_>, &[u8])> {
 pub struct Records<'a>(&'a [u8]);
 
 impl<'a> Records<'a> {
-    /// Of a batch that is well formed.
+    /// Iterates over the records of a batch, which must already have been validated.
     pub(crate) fn of(batch: &'a [u8]) -> Records<'a> {
         Records(&batch[HEADER..])
     }

@@ -1,9 +1,31 @@
-//! Telling a torn tail from damage: which of the batches that were found are the log.
+//! Reconstructs the log from the valid batches on disk, and distinguishes a torn tail from corruption.
 //!
-//! Each batch names the one before it. The log is what the newest batch leads back to, if that reaches the log's
-//! beginning without a gap; else what the newest one before it does that so reaches it. So a batch that names one
-//! further back ends all between the two: this is how an opening drops what it found torn. It does not matter for
-//! what reason a batch did not come to be part of the log: none that was dropped can come back.
+//! # Problem
+//!
+//! Several batches can be in flight, and a power cut may keep any subset of them. The region also contains
+//! batches from earlier passes around the ring, and batches that an earlier recovery dropped. A valid
+//! checksum therefore does not show that a batch belongs to the log.
+//!
+//! # Method
+//!
+//! 1. Discard the batches in segments that are no longer needed, and leftovers from a segment's earlier use.
+//! 2. Each batch links to its predecessor. In LSN order, mark each batch whose links reach the start of the
+//!    log without a gap.
+//! 3. The newest marked batch is the end of the log. Following its links yields the log.
+//! 4. Compare that end with the highest flushed mark in any batch, or from the caller. If the log ends below
+//!    the mark, durable data is missing and recovery fails. Otherwise the batches after the end are a torn
+//!    tail, which was never acknowledged.
+//!
+//! # Dropped batches stay dropped
+//!
+//! Opening a log writes a batch with a higher LSN than any earlier one, which links to the last batch with
+//! records that was kept. Later recoveries follow that link and skip everything in between, whatever the
+//! reason it was dropped.
+//!
+//! # Limit
+//!
+//! Corruption above the highest flushed mark looks like a torn tail. Writers narrow that window by appending
+//! an empty batch, which records the current mark.
 
 use crate::batch::{Header, NOTHING};
 use crate::format::{LogGeometry, Lsn};
@@ -12,32 +34,33 @@ use std::collections::HashMap;
 /// Where the log begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Beginning {
-    /// Segments before this sequence number are not needed.
+    /// The log starts in the segment with this sequence number. Earlier segments are not needed.
     Segment(u64),
-    /// At the first batch of some segment, whatever was before.
+    /// The start is unknown: the log may start at the first batch of any segment.
     Anywhere,
 }
 
-/// The log, oldest batch first, and what was found beside it.
+/// The reconstructed log, oldest batch first, with the marks found while reconstructing it.
 #[derive(Debug)]
 pub(crate) struct Chain {
     pub(crate) batches: Vec<Header>,
-    /// The highest mark of any batch: what was below it when that was written was durable.
+    /// The highest flushed mark found. The log was durable below this LSN.
     pub(crate) flushed: Lsn,
-    /// Nothing below is needed.
+    /// Recovery does not need the log below this LSN.
     pub(crate) needed: Lsn,
-    /// Whole batches behind the end of the log that are not part of it.
+    /// The number of valid batches after the end of the log, which were dropped as part of a torn tail.
     pub(crate) dropped: usize,
 }
 
-/// Something below the mark is missing.
+/// A gap in the part of the log that was known to be durable.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Missing {
     pub(crate) at: Lsn,
     pub(crate) flushed: Lsn,
 }
 
-/// Picks the log out of `found`, whole batches in any order. Everything below `durable` is known to have been durable.
+/// Selects the batches that form the log from `found`, which holds valid batches in any order. The caller
+/// knows that the log was durable below `durable`.
 pub(crate) fn link(
     geometry: &LogGeometry,
     mut found: Vec<Header>,
@@ -56,14 +79,14 @@ pub(crate) fn link(
     let is_first = |batch: &Header| match begins {
         _ if batch.previous == NOTHING => true,
         Beginning::Segment(first) => batch.previous < geometry.begin_of(first),
-        // What came before was durable and leads no further back, so its segment was used again, if only to be torn
-        // by a crash. (Or it is damaged: a caller that opens with [`crate::Start::Oldest`] checks what the records
-        // say.)
+        // The predecessor was durable but no longer links to the start, so its segment has been reused,
+        // possibly by a write that a crash tore. It could also be corrupt, so a caller that opens with
+        // [`crate::Start::Oldest`] must check that the records start early enough.
         Beginning::Anywhere => geometry.offset_in_segment(batch.lsn) == 0 && batch.previous < flushed,
     };
     let (mut whole, mut first) = (vec![false; found.len()], vec![false; found.len()]);
     for (n, batch) in found.iter().enumerate() {
-        // A batch that names itself or a later one is not ours.
+        // A link is valid only if it points to an earlier batch, not to the batch itself or a later one.
         let links = index.get(&batch.previous).is_some_and(|before| *before < n && whole[*before]);
         first[n] = !links && is_first(batch);
         whole[n] = links || first[n];
@@ -83,14 +106,16 @@ pub(crate) fn link(
         next = if first[n] { None } else { index.get(&found[n].previous).copied() };
     }
     batches.reverse();
+    debug_assert!(batches.is_sorted_by_key(|batch| batch.lsn), "links point only to earlier batches");
     Ok(Chain { batches, flushed, needed, dropped: found.len() - newest.map_or(0, |newest| newest + 1) })
 }
 
-/// Drops what is left of older use behind a segment's first batch.
+/// Drops leftovers from a segment's earlier use: batches whose sequence number differs from that of the
+/// segment's first batch.
 fn drop_remnants(geometry: &LogGeometry, found: &mut Vec<Header>) {
     let is_opening = |batch: &&Header| geometry.offset_in_segment(batch.lsn) == 0;
     let sequences = found.iter().filter(is_opening).map(|batch| geometry.sequence(batch.lsn));
-    // One segment has one first block, so its ring index is named once.
+    // Each physical segment has only one first batch, so the keys of this map are unique.
     let holds: HashMap<u64, u64> =
         sequences.map(|sequence| (geometry.ring_index(sequence), sequence)).collect();
     found.retain(|batch| {

@@ -1,14 +1,15 @@
-//! Places in a log, and the region that holds it.
+//! Log sequence numbers, and the geometry of the disk region that holds a log.
 
 use device::BlockDev;
 use types::{BLOCK, ByteOffset};
 
-/// The most bytes of a batch, its header and padding included.
+/// The maximum size of a batch in bytes, including its header and padding.
 pub(crate) const BATCH_MAX: u32 = 1 << 20;
-/// Fewer segments could not keep two in reserve.
+/// The minimum number of segments in a log, of which two are kept in reserve.
 const SEGMENTS_MIN: u64 = 4;
 
-/// A place in a log: the sequence number of its segment and the offset in that. It grows for ever and never repeats.
+/// A log sequence number (LSN): a segment's sequence number combined with a byte offset in that segment. LSNs
+/// only increase and are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lsn(pub u64);
 
@@ -24,16 +25,16 @@ impl std::fmt::Display for Lsn {
     }
 }
 
-/// Where a log lies and how it is cut. Constant over its life.
+/// The location of a log on its disk and its segment size. They never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogGeometry {
-    /// Where the region begins on its disk, in whole blocks.
+    /// The block-aligned byte offset of the region on its disk.
     pub at: ByteOffset,
-    /// Its size in bytes; what is left behind the last whole segment is not used. At least four segments.
+    /// The region's size in bytes, at least four segments. A partial segment at the end is unused.
     pub bytes: u64,
-    /// Tells this log's batches from all others.
+    /// The log's unique ID, which distinguishes its batches from those of other logs.
     pub uuid: [u8; 16],
-    /// Bytes of a segment: a power of two from 8 KiB to 64 MiB, on a real disk 4 MiB.
+    /// The segment size in bytes: a power of two from 8 KiB to 64 MiB. Real disks use 4 MiB.
     pub segment_bytes: u32,
 }
 
@@ -43,44 +44,44 @@ pub enum GeometryError {
     /// The segment's size is not a power of two from 8 KiB to 64 MiB.
     #[error("segment size {0} is out of range (a power of two from 8 KiB to 64 MiB)")]
     Segment(u32),
-    /// The region does not begin at a block.
+    /// The region's offset is not block-aligned.
     #[error("log offset {0} is not a multiple of {BLOCK}")]
     Unaligned(u64),
     /// The region has room for fewer than four segments.
     #[error("a log of {bytes} bytes is too small for four segments of {segment_bytes} bytes")]
     TooSmall {
-        /// Its size.
+        /// The region's size in bytes.
         bytes: u64,
         /// The segment's size.
         segment_bytes: u32,
     },
-    /// The region reaches over the end of the disk.
+    /// The region extends past the end of the disk.
     #[error("a log of {bytes} bytes at offset {at} extends past the end of the disk")]
     OverTheEnd {
-        /// Where it begins.
+        /// The region's byte offset.
         at: u64,
-        /// Its size.
+        /// The region's size in bytes.
         bytes: u64,
     },
 }
 
 impl LogGeometry {
-    /// The first place of a log, where everything of a new one is still to come.
+    /// Returns the LSN at which a newly formatted log starts.
     pub fn first(&self) -> Lsn {
         self.begin_of(1)
     }
 
-    /// How many segments it has.
+    /// Returns the number of segments in the region.
     pub fn segments(&self) -> u64 {
         self.bytes / u64::from(self.segment_bytes)
     }
 
-    /// The most bytes of one batch, its header and padding included.
+    /// Returns the maximum size of a batch in bytes, including its header and padding.
     pub fn batch_max(&self) -> u32 {
         BATCH_MAX.min(self.segment_bytes)
     }
 
-    /// Where on the disk the byte at `lsn` is.
+    /// Returns the disk offset of the byte at `lsn`.
     pub fn offset_of(&self, lsn: Lsn) -> ByteOffset {
         ByteOffset(self.ring_offset(self.ring_index(self.sequence(lsn))).0 + self.offset_in_segment(lsn))
     }
@@ -114,7 +115,7 @@ impl LogGeometry {
         Lsn(sequence << self.bits())
     }
 
-    /// The largest sequence number whose places can be told.
+    /// Returns the largest segment sequence number whose LSNs all fit in 64 bits.
     pub(crate) fn sequence_max(&self) -> u64 {
         (u64::MAX >> self.bits()) - 1
     }
@@ -123,7 +124,7 @@ impl LogGeometry {
         lsn.0 & (u64::from(self.segment_bytes) - 1)
     }
 
-    /// Which segment of the region a sequence number uses.
+    /// Returns the index of the physical segment that holds the given sequence number.
     pub(crate) fn ring_index(&self, sequence: u64) -> u64 {
         sequence % self.segments()
     }

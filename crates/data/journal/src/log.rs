@@ -1,4 +1,29 @@
-//! Appending to a log.
+//! Opens a log, appends to it, and frees its segments.
+//!
+//! Segments have increasing sequence numbers, and number `n` occupies physical segment `n % segments`. A
+//! batch never spans two segments. LSNs are never reused, so a leftover from an earlier pass around the ring
+//! cannot be mistaken for a new batch.
+//!
+//! # Freeing segments
+//!
+//! A segment is reused only when both of these hold:
+//!
+//! - The caller no longer needs it ([`Log::free_before`]).
+//! - A durable batch carries a flushed mark beyond it. Without that evidence, recovery could not tell a
+//!   reused segment from one whose writes were lost.
+//!
+//! # Opening
+//!
+//! Writes from before a crash may be anywhere after the recovered end of the log. Opening therefore skips
+//! every sequence number that could have been written, and durably writes an empty batch at the start of a
+//! free segment. That batch links to the last recovered batch with records, so the torn tail can never
+//! reappear.
+//!
+//! # A full log
+//!
+//! Ordinary appends leave two segments free. Opening takes one. The other takes the records that undo a torn
+//! write, or the empty batch that allows segments to be freed. Trailing segments that contain only empty
+//! batches are reused by the next open, so repeated restarts cannot fill the log.
 
 use crate::batch::{Batch, BatchLinks, NOTHING, padded};
 use crate::format::{LogGeometry, Lsn};
@@ -9,10 +34,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use types::BLOCK;
 
-/// Free segments that ordinary appends leave: each opening takes one, and what it finds may have to be put right.
+/// The number of segments that ordinary appends leave free: one for the next open, and one for the records
+/// that recovery may write.
 const RESERVE: u64 = 2;
 
-/// A log that is open. Shared by reference; appends are ordered by the calls.
+/// An open log. It can be shared by reference, and batches are ordered as the calls to append them are.
 pub struct Log {
     dev: Arc<dyn BlockDev>,
     geometry: LogGeometry,
@@ -20,23 +46,24 @@ pub struct Log {
 }
 
 struct Tail {
-    /// Where the next batch goes, if the segment has room for it.
+    /// The LSN of the next batch, if it fits in the current segment.
     next: Lsn,
     previous: Lsn,
     flushed: Lsn,
     /// Sequence numbers of the segments in use, oldest first. The last one is being filled.
     live: VecDeque<u64>,
-    /// Batches that are not known to be durable: where each ends, and the mark that it carries.
+    /// The batches that are not yet known to be durable, each as its end LSN and the flushed mark in its
+    /// header.
     sent: VecDeque<(Lsn, Lsn)>,
-    /// The highest mark that a durable batch carries.
+    /// The highest flushed mark stored in a batch that is itself durable.
     carried: Lsn,
-    /// Below this nothing is needed.
+    /// Recovery does not need the log below this LSN.
     needed: Lsn,
 }
 
 impl Tail {
-    /// Gives segments back. A restart has to see from what is left that the rest was durable, not lost: so a segment
-    /// stays until a durable batch says so.
+    /// Frees the segments that are no longer needed. A segment is kept until a durable batch records that it
+    /// was flushed, so that recovery can tell a reused segment from lost writes.
     fn release(&mut self, geometry: &LogGeometry) {
         let first = geometry.sequence(self.needed.min(self.carried));
         while self.live.len() > 1 && self.live.front().is_some_and(|oldest| *oldest < first) {
@@ -48,38 +75,39 @@ impl Tail {
 /// Which space an append may take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Room {
-    /// All but the reserve.
+    /// Any free segment except the reserved ones.
     Ordinary,
-    /// Also what is kept for putting a restart right, so that a full log can be opened: a few batches, only while
-    /// recovering or to free space.
+    /// The reserved segments too, which ensure that a full log can be recovered. Use this only for a few
+    /// batches, during recovery or to free space.
     Reserve,
 }
 
-/// A batch on its way to the disk.
+/// A batch whose write has been submitted.
 pub struct Append {
-    /// Where it begins.
+    /// The LSN at which the batch starts.
     pub lsn: Lsn,
-    /// Where it ends: what [`Log::flushed`] is told once it is durable.
+    /// The LSN at which the batch ends. Pass it to [`Log::flushed`] once the batch is durable.
     pub end: Lsn,
-    /// Resolves when it is written, or durable if that was asked for. Nothing needs to poll it for the write to happen.
+    /// Resolves when the batch is written, or when it is durable if that was requested. See [`IoFuture`] for
+    /// when the write happens without polling.
     pub written: IoFuture<()>,
 }
 
 /// Why a batch was not appended. Nothing was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendError {
-    /// No segment is free: [`Log::free_before`] has to give some back first.
+    /// No segment is free. Call [`Log::free_before`] to free some.
     #[error("the log is full: {live} of {segments} segments are in use")]
     LogFull {
         /// Segments in use.
         live: u64,
-        /// All segments.
+        /// The total number of segments.
         segments: u64,
     },
     /// The batch was made for a log with larger segments.
     #[error("batch length {bytes} exceeds the segment size")]
     TooLarge {
-        /// Its size.
+        /// The batch's size in bytes.
         bytes: u64,
     },
     /// Sequence numbers ran out.
@@ -92,7 +120,7 @@ pub enum AppendError {
 pub struct Usage {
     /// Bytes of the segments in use.
     pub used: u64,
-    /// Bytes of all segments but the reserve: at this much ordinary appends are refused.
+    /// The bytes of all segments except the reserved ones. Ordinary appends cannot use more.
     pub capacity: u64,
 }
 
@@ -103,12 +131,12 @@ impl Log {
         blank(dev, geometry).await
     }
 
-    /// Opens a log and gives what it holds.
+    /// Opens a log, and returns it with a reader for the recovered batches.
     ///
-    /// What was found is made durable, and the log carries on in a fresh segment, whose sequence number is above any
-    /// that can have been written, with an empty batch that is durable on return: so nothing that was not found now
-    /// can be found later. The mark stays where it was: after recovery the caller moves it by [`Log::flushed`] with
-    /// [`Log::end`].
+    /// This flushes the recovered batches, and then durably writes an empty batch to a fresh segment whose
+    /// sequence number exceeds any that could have been written. A batch that this recovery did not find
+    /// therefore cannot appear in a later one. The flushed mark is unchanged: after its own recovery, the
+    /// caller advances it by passing [`Log::end`] to [`Log::flushed`].
     pub async fn open(
         dev: Arc<dyn BlockDev>,
         geometry: LogGeometry,
@@ -139,27 +167,27 @@ impl Log {
         Ok((Log { dev, geometry, tail }, recovery))
     }
 
-    /// Its shape.
+    /// Returns the log's location and segment size.
     pub fn geometry(&self) -> &LogGeometry {
         &self.geometry
     }
 
-    /// An empty batch for it.
+    /// Creates an empty batch for this log.
     pub fn batch(&self) -> Batch {
         Batch::new(&self.geometry)
     }
 
-    /// Submits a batch behind all earlier ones. Several may be in flight: after a crash a batch counts only if all
-    /// before it do.
+    /// Submits a batch after all earlier ones. Several may be in flight. After a crash, a batch is recovered
+    /// only if all earlier batches are.
     ///
-    /// An empty batch is a *stamp*: it carries the mark of [`Log::flushed`] to the disk when nothing else does, so that a restart can tell that what is
-    /// below it was durable.
+    /// An empty batch is called a *stamp*. It writes the mark from [`Log::flushed`] to the disk when no other
+    /// batch does, so that recovery knows that the log was durable below it.
     pub fn append(&self, batch: Batch, sync: Durability, room: Room) -> Result<Append, AppendError> {
         let (bytes, stamp) = (batch.stored_bytes(), batch.is_empty());
         if bytes > u64::from(self.geometry.segment_bytes) {
             return Err(AppendError::TooLarge { bytes });
         }
-        // The write is submitted under the lock: batches reach the disk's queue in their order.
+        // Submit the write under the lock, so that batches reach the disk's queue in LSN order.
         let mut tail = self.tail.lock();
         let (lsn, fresh) = self.place(&tail, bytes, stamp, room)?;
         let place = BatchLinks { flushed: tail.flushed, previous: tail.previous, needed: tail.needed };
@@ -168,6 +196,8 @@ impl Log {
         if let Some(sequence) = fresh {
             tail.live.push_back(sequence);
         }
+        debug_assert!(lsn >= tail.next, "LSNs are never reused");
+        debug_assert!(tail.live.len() as u64 <= self.shape.segments(), "live segments are not overwritten");
         tail.next = end;
         tail.previous = lsn;
         let mark = tail.flushed;
@@ -177,7 +207,8 @@ impl Log {
         Ok(Append { lsn, end, written: Box::pin(async move { written.await.map(drop) }) })
     }
 
-    /// Where a batch goes, and the sequence number of the segment that it opens.
+    /// Returns the LSN for a new batch and, if the batch starts a new segment, that segment's sequence
+    /// number.
     fn place(
         &self,
         tail: &Tail,
@@ -192,7 +223,8 @@ impl Log {
         let needed = live + u64::from(!fits);
         let left = match room {
             Room::Ordinary => RESERVE,
-            // A segment that holds nothing but stamps is used again by the next opening.
+            // An empty batch may use the last free segment, because the next open reuses a segment without
+            // records.
             Room::Reserve if stamp && fits => 0,
             Room::Reserve => RESERVE - 1,
         };
@@ -208,9 +240,10 @@ impl Log {
         Ok((self.geometry.begin_of(current + 1), Some(current + 1)))
     }
 
-    /// Tells that everything below `lsn` is durable: the end of a batch whose write, and that of all before it, had
-    /// completed when a flush began that is done, or that was written durably. The next batch carries the mark. A
-    /// lower mark than the last one changes nothing.
+    /// Advances the flushed mark to `lsn`, which the next batch will record. A lower value has no effect.
+    ///
+    /// `lsn` must be the end of a batch that is durable along with all earlier batches: each was written
+    /// durably, or had completed before the start of a flush that has finished.
     pub fn flushed(&self, lsn: Lsn) {
         let mut tail = self.tail.lock();
         assert!(lsn <= tail.next, "what was not appended cannot be durable");
@@ -222,19 +255,21 @@ impl Log {
         tail.release(&self.geometry);
     }
 
-    /// The mark that the next batch carries.
+    /// Returns the LSN below which the log is known to be durable.
     pub fn flushed_mark(&self) -> Lsn {
         self.tail.lock().flushed
     }
 
-    /// Where the last batch ends.
+    /// Returns the LSN at which the last appended batch ends.
     pub fn end(&self) -> Lsn {
         self.tail.lock().next
     }
 
-    /// Gives the segments back that are wholly below `lsn`, which is not above the mark. Call it when no restart will need
-    /// them: when the place that a restart begins at is durable. Those that no durable batch tells to have been durable
-    /// follow when one does, which a stamp can be ([`Room::Reserve`] if the log is full).
+    /// Frees the segments that lie entirely below `lsn`, which must not exceed the flushed mark. Call it once
+    /// the position from which recovery starts is durable.
+    ///
+    /// A segment is actually freed only after a durable batch records that it was flushed. An empty batch is
+    /// enough; append it with [`Room::Reserve`] if the log is full.
     pub fn free_before(&self, lsn: Lsn) {
         let mut tail = self.tail.lock();
         assert!(lsn <= tail.flushed, "what is not known to be durable is still needed");
@@ -242,12 +277,12 @@ impl Log {
         tail.release(&self.geometry);
     }
 
-    /// The oldest place that is still kept.
+    /// Returns the first LSN of the oldest segment in use.
     pub fn oldest(&self) -> Lsn {
         self.geometry.begin_of(self.tail.lock().live.front().copied().unwrap_or_default())
     }
 
-    /// How full it is.
+    /// Returns the log's used space and capacity.
     pub fn usage(&self) -> Usage {
         let segment = u64::from(self.geometry.segment_bytes);
         let live = self.tail.lock().live.len() as u64;
@@ -255,16 +290,22 @@ impl Log {
     }
 }
 
-/// A sequence number for the segment behind the live ones that is above any that can have been written.
+/// Picks the sequence number for the first segment after a restart. It maps to the physical segment after the
+/// live ones, and exceeds every number that could have been written.
 ///
-/// Sequence numbers grow by one from a segment whose first batch was durable before anything else was written in it
-/// (the opening), and at most all segments of the region can have been entered since the newest one that is known. So
-/// a batch that was lost or torn, and is not known, is at most that far above.
+/// Each open durably writes its first batch before anything else, and sequence numbers then grow by one. The
+/// writer can have entered at most a full ring of segments since the newest batch that recovery found, so a
+/// lost or torn batch is at most that far ahead.
 fn fresh_sequence(geometry: &LogGeometry, past: &Past) -> Option<u64> {
     let segments = geometry.segments();
     let above = past.sequence.checked_add(segments + 1)?;
     let ahead = (past.next_index + segments - geometry.ring_index(above)) % segments;
     let sequence = above.checked_add(ahead)?;
+    debug_assert_eq!(
+        shape.ring_index(sequence),
+        past.next_index,
+        "the log continues after its live segments"
+    );
     (sequence < geometry.sequence_max()).then_some(sequence)
 }
 

@@ -9,19 +9,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use types::{BLOCK, ByteOffset};
 
-/// From where on a log is needed.
+/// The position from which recovery reads a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
     /// From a known place on, which is where a batch began or ended, or [`LogGeometry::first`].
     At {
-        /// Everything before it was freed, or may be.
+        /// The first LSN to recover. Earlier segments may have been freed.
         start: Lsn,
-        /// Everything below it is known to have been durable; [`Lsn::default`] if nothing is known beside the log.
+        /// An LSN below which the caller knows that the log was durable, or [`Lsn::default`] if it knows
+        /// none.
         flushed: Lsn,
     },
-    /// From the highest place on that the log itself names as the first one needed, or a little later: what was freed
-    /// after that was written may have been used again. Damage there that ends before the first batch of some segment
-    /// looks the same, so the caller checks that the records begin early enough.
+    /// Start at the highest LSN that any batch records as the first one needed, or slightly later if segments
+    /// were freed and reused after that batch was written. Corruption that ends at a segment boundary looks
+    /// like such reuse, so the caller must check that the records start early enough.
     Oldest,
 }
 
@@ -34,27 +35,27 @@ pub enum OpenError {
     /// A batch that was durable is missing or damaged.
     #[error("the log is damaged at byte {} of the disk ({lsn}), although it was flushed up to {flushed}", .at.0)]
     Damaged {
-        /// Where it should be on the disk.
+        /// The disk offset of the missing batch.
         at: ByteOffset,
-        /// Where it should be in the log.
+        /// The LSN of the missing batch.
         lsn: Lsn,
-        /// The mark below which everything was durable.
+        /// The LSN below which the log was known to be durable.
         flushed: Lsn,
     },
-    /// A batch is whole but says what this release does not understand.
+    /// A batch has a valid checksum, but this release cannot parse its records.
     #[error("the batch at byte {} of the disk ({lsn}) has a valid checksum but is malformed", .at.0)]
     Malformed {
-        /// Where it is on the disk.
+        /// The batch's disk offset.
         at: ByteOffset,
-        /// Where it is in the log.
+        /// The batch's LSN.
         lsn: Lsn,
     },
-    /// The disk did not answer a read, write or flush.
+    /// A read, write or flush failed.
     #[error("I/O error in the log at byte {} of the disk", .at.0)]
     Disk {
-        /// Where.
+        /// The disk offset of the failed operation.
         at: ByteOffset,
-        /// What the disk said.
+        /// The disk's error.
         source: IoError,
     },
     /// Sequence numbers ran out.
@@ -68,7 +69,7 @@ impl From<Unreadable> for OpenError {
     }
 }
 
-/// The batches of a log, oldest first, and how its end looked.
+/// Reads the recovered batches of a log, oldest first, and reports the state of its tail.
 pub struct Recovery {
     dev: Arc<dyn BlockDev>,
     geometry: LogGeometry,
@@ -76,29 +77,30 @@ pub struct Recovery {
     flushed: Lsn,
     end: Lsn,
     dropped: usize,
-    /// What was read already, by ring indexes.
+    /// The segments that the scan has already read, by physical index.
     segments: HashMap<u64, Vec<u8>>,
-    /// Read last of the rest, and where it begins: small batches lie side by side.
+    /// A read-ahead buffer and its disk offset, for segments that are not cached. It serves runs of small
+    /// batches with one read.
     window: (ByteOffset, IoBuf),
 }
 
 /// One batch that was read back.
 #[derive(Debug)]
 pub struct RecoveredBatch {
-    /// Where it is.
+    /// The LSN at which the batch starts.
     pub lsn: Lsn,
-    /// Where it ends.
+    /// The LSN at which the batch ends.
     pub end: Lsn,
     bytes: Vec<u8>,
 }
 
 impl RecoveredBatch {
-    /// Its records, in order.
+    /// Returns the batch's records, in order.
     pub fn records(&self) -> Records<'_> {
         Records::of(&self.bytes)
     }
 
-    /// Bytes from its begin that say something: all but the padding of its last block.
+    /// Returns the batch's length in bytes, without the padding of its last block.
     pub fn used(&self) -> u64 {
         self.bytes.len() as u64
     }
@@ -114,34 +116,36 @@ impl Recovery {
         Ok(find(dev, geometry, start).await?.0)
     }
 
-    /// The highest mark found (or given): all below it was durable before the restart. Batches that end above it may
-    /// be unacknowledged, and what their writer wrote beside them may be missing.
+    /// Returns the highest flushed mark from the log or the caller. The log was durable below it before the
+    /// restart. Batches that end above it may be unacknowledged, and the data written along with them may be
+    /// missing.
     pub fn flushed(&self) -> Lsn {
         self.flushed
     }
 
-    /// Where the last batch of the log ends; the start if there is none.
+    /// Returns the LSN at which the last batch ends, or the start position if the log is empty.
     pub fn end(&self) -> Lsn {
         self.end
     }
 
-    /// How many whole batches lie behind a torn one and were dropped with it.
+    /// Returns how many valid batches were dropped because they follow a torn one.
     pub fn dropped(&self) -> usize {
         self.dropped
     }
 
-    /// How many batches are still to come, stamps between others included.
+    /// Returns how many batches are left to read, including empty batches between the others.
     pub fn remaining(&self) -> usize {
         self.batches.len()
     }
 
-    /// Reads the next batch; `None` after the last one with records. One batch at a time is in memory.
+    /// Reads the next batch, or returns `None` after the last batch with records. Only one batch is decoded
+    /// at a time.
     pub async fn next(&mut self) -> Result<Option<RecoveredBatch>, OpenError> {
         let Some(header) = self.batches.next() else { return Ok(None) };
         let lsn = header.lsn;
         let at = self.geometry.offset_of(lsn);
         let mut bytes = self.fetch(&header).await?;
-        // It was whole a moment ago: a disk that answers differently now is damaged.
+        // The batch was valid during the scan, so different bytes now mean that the disk is corrupt.
         if Header::read(&self.geometry, &bytes) != Some(header) || !header.proves(&bytes) {
             return Err(OpenError::Damaged { at, lsn, flushed: self.flushed });
         }
@@ -152,7 +156,7 @@ impl Recovery {
         Ok(Some(RecoveredBatch { lsn, end: header.end(), bytes }))
     }
 
-    /// The blocks of a batch, and as much behind them in its segment as is read at once.
+    /// Returns the blocks of a batch. If they are not cached, this also reads ahead within the segment.
     async fn fetch(&mut self, header: &Header) -> Result<Vec<u8>, OpenError> {
         let (at, len) = (self.geometry.offset_of(header.lsn), padded(header.len));
         if let Some(segment) =
@@ -171,18 +175,19 @@ impl Recovery {
     }
 }
 
-/// What a log that is continued needs to know of its past.
+/// The recovered state that is needed to continue appending to a log.
 pub(crate) struct Past {
     pub(crate) flushed: Lsn,
-    /// Nothing below is needed.
+    /// Recovery does not need the log below this LSN.
     pub(crate) needed: Lsn,
-    /// The last batch with records.
+    /// The LSN of the last batch that contains records.
     pub(crate) last: Option<Lsn>,
-    /// The segments that hold the log up to there, oldest first.
+    /// The sequence numbers of the segments in use, up to the last batch with records, oldest first.
     pub(crate) live: Vec<u64>,
-    /// Which segment of the region comes after them.
+    /// The index of the physical segment that follows the segments in use.
     pub(crate) next_index: u64,
-    /// No batch has a higher sequence number than this plus the number of segments.
+    /// The highest segment sequence number found. A lost batch can exceed it by at most the number of
+    /// segments.
     pub(crate) sequence: u64,
 }
 
@@ -208,7 +213,8 @@ pub(crate) async fn find(
         OpenError::Damaged { at: geometry.offset_of(at), lsn: at, flushed }
     })?;
     let end = batches.last().map_or(start, Header::end);
-    // Stamps at the end say nothing more than the mark, which is carried on: their segments can be used again.
+    // Drop trailing empty batches, so that their segments can be reused. They hold only the flushed mark,
+    // which the next batch records again.
     let with_records = batches.iter().rposition(|batch| !batch.is_empty()).map_or(0, |n| n + 1);
     let mut kept = batches;
     kept.truncate(with_records);
@@ -230,8 +236,8 @@ pub(crate) async fn find(
     Ok((Recovery { dev, geometry, batches, flushed, end, dropped, segments, window }, past))
 }
 
-/// The segments of a log. Appends always leave one free, so if all are found, the oldest had been given back and its
-/// batches are dropped.
+/// Returns the sequence numbers of the segments in use. Appends with records always leave one segment free,
+/// so if all appear in use, the oldest had been freed and its batches are dropped.
 fn live_segments(geometry: &LogGeometry, batches: &mut Vec<Header>) -> Vec<u64> {
     let segments = |batches: &[Header]| {
         let mut segments: Vec<u64> = batches.iter().map(|batch| geometry.sequence(batch.lsn)).collect();
@@ -248,7 +254,8 @@ fn live_segments(geometry: &LogGeometry, batches: &mut Vec<Header>) -> Vec<u64> 
     live
 }
 
-/// Zeroes a region, durably. A block of it that was never written would cost the filesystem a commit when it is.
+/// Durably zeroes a log's region. This also spares later appends the filesystem journal commit that the first
+/// write to a block of a file costs.
 pub(crate) async fn blank(dev: &dyn BlockDev, geometry: &LogGeometry) -> Result<(), OpenError> {
     let step = u64::from(dev.geometry().max_io).min(1 << 20);
     let end = geometry.at.0 + geometry.bytes - geometry.bytes % BLOCK;

@@ -1,4 +1,7 @@
-//! Finding every whole batch that a region holds.
+//! Scans a log's region for batches with valid checksums.
+//!
+//! The scan reads the first batch of every segment, and skips the segments that it shows to be obsolete or
+//! unused. It searches the others block by block, because valid batches can follow a torn one.
 
 use crate::batch::{Header, padded};
 use crate::format::LogGeometry;
@@ -6,41 +9,41 @@ use device::{BlockDev, IoBuf, IoClass, IoError};
 use std::collections::{BTreeSet, HashMap};
 use types::{BLOCK, ByteOffset};
 
-/// The most bytes read at once.
+/// The maximum size of one read, in bytes.
 pub(crate) const READ_MAX: u64 = 1 << 20;
 
-/// The most bytes of segments that are kept until their batches are taken.
+/// The maximum bytes of scanned segments that stay cached for replay.
 const KEPT_MAX: usize = 32 << 20;
 
-/// A read failed: whether the log goes on there is not known, so this is never its end.
+/// A read error during the scan. It is never treated as the end of the log, which may continue there.
 #[derive(Debug)]
 pub(crate) struct Unreadable {
     pub(crate) at: ByteOffset,
     pub(crate) source: IoError,
 }
 
-/// What a region holds.
+/// The result of scanning a log's region.
 #[derive(Default, Debug)]
 pub(crate) struct Found {
-    /// Whole batches of segments that are wanted.
+    /// The valid batches in the segments that recovery needs.
     pub(crate) batches: Vec<Header>,
-    /// The highest sequence number of any whole batch, wanted or not.
+    /// The highest segment sequence number of any valid batch, including obsolete ones.
     pub(crate) sequence: u64,
-    /// Segments with such batches, by their ring indexes, as far as they are not too much to keep.
+    /// The content of the segments that have needed batches, by physical index, up to the cache limit.
     pub(crate) segments: HashMap<u64, Vec<u8>>,
 }
 
-/// What the first block of a segment says about the whole of it.
-enum Opening {
-    /// It begins with this batch, which is whole.
+/// The classification of a segment by its first block.
+enum FirstBlock {
+    /// The segment starts with this valid batch.
     Whole(Header),
-    /// Zeros: nothing was ever written, or the write of the first block was lost.
+    /// The first block is zeros: the segment was never written, or the write of that block was lost.
     Blank,
-    /// Anything else: read it.
-    Look,
+    /// The first block is neither valid nor zeros, so the whole segment must be searched.
+    Unknown,
 }
 
-/// Finds the whole batches of all segments whose sequence number is at least `wanted`, and that are needed.
+/// Finds the valid batches in all needed segments whose sequence number is at least `wanted`.
 pub(crate) async fn scan(
     dev: &dyn BlockDev,
     geometry: &LogGeometry,
@@ -53,58 +56,64 @@ pub(crate) async fn scan(
     for ring_index in 0..geometry.segments() {
         openings.push(opening(dev, geometry, ring_index).await?);
     }
-    // What any whole batch calls needless was made durable elsewhere before that was written.
+    // Skip the segments that any valid batch declares obsolete. Their content was durable elsewhere before
+    // that batch was written.
     let needed = openings.iter().filter_map(|opening| match opening {
-        Opening::Whole(header) => Some(geometry.sequence(header.needed)),
+        FirstBlock::Whole(header) => Some(geometry.sequence(header.needed)),
         _ => None,
     });
     let wanted = needed.fold(wanted, u64::max);
     for (ring_index, opening) in (0..).zip(openings) {
         match opening {
-            Opening::Whole(header) if geometry.sequence(header.lsn) < wanted => {
+            FirstBlock::Whole(header) if geometry.sequence(header.lsn) < wanted => {
                 found.sequence = found.sequence.max(geometry.sequence(header.lsn));
             }
-            Opening::Blank => {
+            FirstBlock::Blank => {
                 blank.insert(ring_index);
             }
-            Opening::Whole(_) | Opening::Look => {
-                look(dev, geometry, ring_index, wanted, &mut found).await?;
+            FirstBlock::Whole(_) | FirstBlock::Unknown => {
+                scan_segment(dev, geometry, ring_index, wanted, &mut found).await?;
                 looked.insert(ring_index);
             }
         }
     }
-    // Where a log's last segment is followed by zeros, batches may lie behind a first one that was lost.
+    // Also search blank-looking segments that follow a scanned one: their first batch may be lost while later
+    // batches survived.
     let mut next: Vec<u64> =
         looked.iter().copied().chain([geometry.ring_index(wanted.wrapping_sub(1))]).collect();
     while let Some(ring_index) = next.pop() {
         let after = geometry.ring_index(ring_index + 1);
-        if blank.remove(&after) && look(dev, geometry, after, wanted, &mut found).await? {
+        if blank.remove(&after) && scan_segment(dev, geometry, after, wanted, &mut found).await? {
             next.push(after);
         }
     }
     Ok(found)
 }
 
-async fn opening(dev: &dyn BlockDev, geometry: &LogGeometry, ring_index: u64) -> Result<Opening, Unreadable> {
+async fn opening(
+    dev: &dyn BlockDev,
+    geometry: &LogGeometry,
+    ring_index: u64,
+) -> Result<FirstBlock, Unreadable> {
     let at = geometry.ring_offset(ring_index);
     let block = read(dev, at, BLOCK).await?;
     if block.iter().all(|byte| *byte == 0) {
-        return Ok(Opening::Blank);
+        return Ok(FirstBlock::Blank);
     }
     let Some(header) =
         Header::read(geometry, &block).filter(|header| belongs(geometry, header, ring_index, 0))
     else {
-        return Ok(Opening::Look);
+        return Ok(FirstBlock::Unknown);
     };
-    // It has to prove itself: a segment that is wanted must not pass for an old one.
+    // Verify the checksum, so that a corrupt header cannot make a needed segment look obsolete.
     let proven = match padded(header.len) {
         BLOCK => header.proves(&block),
         len => header.proves(&read(dev, at, len).await?),
     };
-    Ok(if proven { Opening::Whole(header) } else { Opening::Look })
+    Ok(if proven { FirstBlock::Whole(header) } else { FirstBlock::Unknown })
 }
 
-/// Whether a batch may be at this offset of this segment.
+/// Returns whether a header's LSN and length match the segment and offset at which it was found.
 fn belongs(geometry: &LogGeometry, header: &Header, ring_index: u64, offset: u64) -> bool {
     let sequence = geometry.sequence(header.lsn);
     (1..=geometry.sequence_max()).contains(&sequence)
@@ -113,8 +122,8 @@ fn belongs(geometry: &LogGeometry, header: &Header, ring_index: u64, offset: u64
         && offset + padded(header.len) <= u64::from(geometry.segment_bytes)
 }
 
-/// Looks at each block of a segment for a batch; says whether there was one.
-async fn look(
+/// Searches every block of a segment for valid batches, and returns whether it found a needed one.
+async fn scan_segment(
     dev: &dyn BlockDev,
     geometry: &LogGeometry,
     ring_index: u64,
@@ -161,7 +170,7 @@ pub(crate) async fn read(dev: &dyn BlockDev, at: ByteOffset, bytes: u64) -> Resu
     read_into(dev, at, IoBuf::zeroed(bytes as usize)).await
 }
 
-/// Fills `buf`, which is used again: the kernel clears each page of a new one.
+/// Reads into an existing buffer. Reusing it avoids the cost of the kernel zeroing new pages.
 async fn read_into(dev: &dyn BlockDev, at: ByteOffset, buf: IoBuf) -> Result<IoBuf, Unreadable> {
     let bytes = buf.len();
     match dev.read(at, buf, IoClass::Log).await {

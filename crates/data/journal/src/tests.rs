@@ -1,4 +1,4 @@
-//! What the log's parts have to do together, on a simulated disk.
+//! Tests of the whole log on a simulated disk.
 
 use crate::{AppendError, Batch, Log, LogGeometry, Lsn, OpenError, Recovery, Room, Start};
 use device::{BlockDev, Durability, Fault, Keep, SimDisk};
@@ -134,7 +134,7 @@ fn a_full_log_refuses_before_it_writes_and_can_always_be_opened() {
     }
     assert_eq!(written.len(), 15, "four segments of four blocks, less the opening's");
     assert_eq!(log.usage().used, log.usage().capacity);
-    // Openings, each with something to put right, never run out of room and lose nothing.
+    // Reopening a full log repeatedly, even after an undo record, never runs out of space or loses records.
     for round in 0..20 {
         let (again, records, _) = open(&disk, 6, from_first(6)).expect("open");
         assert!(records.starts_with(&written), "round {round}");
@@ -249,7 +249,8 @@ fn what_an_opening_found_is_durable_from_then_on() {
     let append =
         log.append(batch_of(&log, &[b"x".to_vec()]), Durability::Buffered, Room::Ordinary).expect("append");
     now(append.written).expect("write");
-    // The process is killed: its batch is in the disk's cache only. The next one acts on it, then power fails.
+    // Kill the process while its batch is only in the disk's cache. The next process recovers the batch, and
+    // then power fails.
     let killed = disk.fork();
     assert!(killed.at_risk() > 0);
     let (_, found, _) = open(&killed, 4, from_first(4)).expect("open");
@@ -289,7 +290,7 @@ fn a_log_that_is_formatted_again_is_empty() {
 
 #[test]
 fn a_log_larger_than_what_is_kept_of_it_is_read_back() {
-    // 32 MiB of segments stay in memory from the search for batches; the others are read again.
+    // The scan caches only 32 MiB of segments, so replay must read the others again.
     let geometry = LogGeometry { segment_bytes: 8 << 20, bytes: 10 * (8 << 20), ..geometry(4) };
     let disk = SimDisk::new(96 << 20);
     now(Log::format(&disk, &geometry)).expect("format");

@@ -11,10 +11,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Block;
 
-/// The allocator's per-thread caches serve smaller buffers better.
+/// The smallest pooled buffer, in blocks. The allocator's per-thread caches serve smaller ones better.
 const BLOCKS_MIN: usize = 16;
 
-/// The largest message between nodes.
+/// The largest pooled buffer, in blocks. It fits the largest message between nodes.
 const BLOCKS_MAX: usize = 272;
 
 /// Capacities are multiples of this many blocks.
@@ -32,9 +32,9 @@ static POOL: LazyLock<Mutex<Pool>> = LazyLock::new(|| {
 });
 
 struct Pool {
-    /// By capacity, in steps.
+    /// The free buffers, grouped into size classes by capacity.
     classes: Vec<Class>,
-    /// How many more blocks it may hold.
+    /// How many more blocks the pool may hold.
     room: usize,
     is_watched: bool,
 }
@@ -43,7 +43,7 @@ struct Pool {
 struct Class {
     /// The most recently used buffer is last.
     free: Vec<Vec<Block>>,
-    /// How many of the first buffers have not been taken in this period.
+    /// How many buffers at the front of `free` have not been used in the current period.
     unused: usize,
 }
 
@@ -68,7 +68,7 @@ impl Pool {
         None
     }
 
-    /// Ends a period, and removes the buffers that it did not use.
+    /// Ends the current period, and removes and returns the buffers that were not used during it.
     fn end_period(&mut self) -> Vec<Vec<Block>> {
         let mut unused = Vec::new();
         for class in &mut self.classes {
@@ -108,7 +108,7 @@ pub(super) fn give_back(buffer: Vec<Block>) {
     let is_watched = std::mem::replace(&mut locked.is_watched, true);
     drop(locked);
     if !is_watched && std::thread::Builder::new().name("buffer-pool".into()).spawn(watch).is_err() {
-        // The next buffer tries again.
+        // The cleanup thread did not start. The next returned buffer tries to start it again.
         pool().is_watched = false;
     }
 }

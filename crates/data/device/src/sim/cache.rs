@@ -1,4 +1,4 @@
-//! What a simulated disk holds: durable blocks, and newer versions that a power cut may lose.
+//! The content of a simulated disk: durable blocks, and newer cached versions that a power cut may lose.
 
 use super::pages::{Page, Pages};
 use random::Random;
@@ -8,14 +8,14 @@ use types::BLOCK;
 
 const SECTOR: usize = 512;
 
-/// What a power cut leaves of the blocks that are not durable.
+/// Which unflushed writes survive a simulated power cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
-    /// Nothing: every block is as it was when it was last durable.
+    /// No unflushed write survives: every block reverts to its last durable version.
     Nothing,
-    /// Everything that was written, in flight or not.
+    /// All writes survive, including those in flight.
     Everything,
-    /// Any of its versions for each block, some torn at sectors of 512 bytes, as the seed says.
+    /// Each block keeps a version chosen by the seed. Some blocks are torn at 512-byte sector boundaries.
     Any,
 }
 
@@ -24,7 +24,7 @@ pub enum Keep {
 struct Version {
     op: u64,
     page: Page,
-    /// Its write has been answered, so a flush covers it.
+    /// Whether the write has completed, so that the next flush covers this version.
     complete: bool,
 }
 
@@ -32,9 +32,9 @@ struct Version {
 pub(super) struct Cache {
     durable: Pages,
     blocks: u64,
-    /// By block, oldest version first; never an empty list.
+    /// The unflushed versions of each block, oldest first. No list is empty.
     dirty: BTreeMap<u64, Vec<Version>>,
-    /// Flushes under way, each with the versions `(block, op)` that it covers.
+    /// The flushes in progress, each with the `(block, op)` versions that it will make durable.
     flushes: HashMap<u64, Vec<(u64, u64)>>,
     unreadable: BTreeSet<u64>,
 }
@@ -58,7 +58,7 @@ impl Cache {
         self.dirty.len()
     }
 
-    /// What a read finds; `None` is zeros.
+    /// Returns the newest content of a block. `None` means all zeros.
     pub(super) fn latest(&self, block: u64) -> Option<&Page> {
         match self.dirty.get(&block).and_then(|versions| versions.last()) {
             Some(version) => Some(&version.page),
@@ -71,7 +71,7 @@ impl Cache {
         self.dirty.entry(block).or_default().push(Version { op, page, complete: false });
     }
 
-    /// The write `op` has been answered. Its blocks are found among the dirty ones: there are few.
+    /// Marks the write `op` as completed. This scans all dirty blocks, of which there are few.
     pub(super) fn complete(&mut self, op: u64) {
         for version in self.dirty.values_mut().flatten().filter(|version| version.op == op) {
             version.complete = true;
@@ -85,16 +85,16 @@ impl Cache {
         self.persist(blocks, |_| op);
     }
 
-    /// A flush starts: it covers what has completed by now.
+    /// Records the start of a flush, which covers the writes that have completed so far.
     pub(super) fn note_flush(&mut self, flush: u64) {
         let covered = self.versions().filter(|(_, version)| version.complete);
         let covered = covered.map(|(block, version)| (block, version.op)).collect();
         self.flushes.insert(flush, covered);
     }
 
-    /// A flush is done: what it covers is durable.
+    /// Completes a flush, making the versions that it covers durable.
     pub(super) fn persist_flushed(&mut self, flush: u64) {
-        // In the order of versions, so the last one of a block stands.
+        // The versions are listed oldest first, so the map keeps the newest one of each block.
         let covered: BTreeMap<u64, u64> =
             self.flushes.remove(&flush).unwrap_or_default().into_iter().collect();
         self.persist(covered.keys().copied().collect(), |block| covered[&block]);
@@ -104,7 +104,8 @@ impl Cache {
         self.dirty.iter().flat_map(|(block, versions)| versions.iter().map(|version| (*block, version)))
     }
 
-    /// Makes the version of each block durable that `upto` names, which ends the older ones; newer ones stay.
+    /// Makes each block durable up to the operation that `upto` returns for it. Older versions are discarded,
+    /// and newer ones stay in the cache.
     fn persist(&mut self, blocks: Vec<u64>, upto: impl Fn(u64) -> u64) {
         for block in blocks {
             let Some(versions) = self.dirty.get_mut(&block) else { continue };
@@ -118,7 +119,7 @@ impl Cache {
         }
     }
 
-    /// Changes every copy of a block.
+    /// Applies `change` to the durable version and all cached versions of a block.
     pub(super) fn overwrite(&mut self, block: u64, mut change: impl FnMut(&mut [u8; 4096])) {
         let mut page = self.durable.get(block).cloned().unwrap_or_else(|| Arc::new([0; 4096]));
         change(Arc::make_mut(&mut page));
@@ -136,7 +137,8 @@ impl Cache {
         self.unreadable.contains(&block)
     }
 
-    /// The same content for another run, whose operations count anew: all of it came before the first of them.
+    /// Clones the content for a disk whose operation counter restarts. All cached versions count as completed
+    /// before its first operation.
     pub(super) fn rebased(&self) -> Cache {
         let mut cache = self.clone();
         cache.flushes.clear();
@@ -147,10 +149,11 @@ impl Cache {
         cache
     }
 
-    /// What is there after a power cut, all of it durable.
+    /// Returns the content that survives a power cut, with nothing left in the cache.
     pub(super) fn cut(&self, seed: u64, keep: Keep) -> Cache {
         let mut random = Random::new(seed);
-        // Some cuts keep nearly all and some nearly nothing, else long writes would never survive whole.
+        // Vary the survival rate between cuts. With a fixed rate, a long write would almost never survive
+        // intact.
         let newest_of_8 = [0, 1, 4, 7][random.below(4) as usize];
         let mut durable = self.durable.clone();
         for (block, versions) in &self.dirty {
@@ -168,7 +171,7 @@ impl Cache {
     }
 }
 
-/// Draws what a block holds after a cut: `None` if what was durable.
+/// Randomly picks a block's content after a power cut. `None` means that it keeps its durable version.
 fn survivor(
     random: &mut Random,
     newest_of_8: u64,
@@ -184,7 +187,7 @@ fn survivor(
     if random.below(4) != 0 {
         return first.cloned();
     }
-    // Torn: each sector is of one of two versions.
+    // Tear the block: take each sector from one of two versions.
     let second = pick(random.below(choices));
     let zeros = Arc::new([0; 4096]);
     let (one, other) = (first.or(durable).unwrap_or(&zeros), second.or(durable).unwrap_or(&zeros));

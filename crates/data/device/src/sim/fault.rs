@@ -1,27 +1,29 @@
-//! What may go wrong, and when.
+//! The faults that tests can inject into a simulated disk.
 
 use super::cache::Cache;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, ByteOffset, Errno};
 
-/// Something that goes wrong with a simulated disk. Operations count from 1 over the life of the disk.
+/// A fault of a simulated disk. Operations are numbered from 1 over the life of the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// Power is cut after so many operations. The next operation is in flight at the cut, and it and all after it answer
-    /// `Gone`.
+    /// Power is cut after this many operations. The next operation is in flight at the cut. It and all later
+    /// ones return `Gone`.
     CutAfter(u64),
-    /// That operation fails (`EIO`, `ENOSPC`, …). A failed write may be there in part; a failed write or flush
-    /// poisons the disk.
+    /// The operation with this number fails (`EIO`, `ENOSPC`, …). A failed write may be partly stored. A
+    /// failed write or flush poisons the disk.
     Fail(u64, Errno),
-    /// That write is acknowledged and never stored.
+    /// The write with this number is acknowledged but never stored.
     LoseWrite(u64),
-    /// That write is acknowledged and stored at another place (block aligned; lost if it does not fit there).
+    /// The write with this number is acknowledged but stored at the given offset, rounded down to a block. It
+    /// is lost if it does not fit there.
     MisdirectWrite(u64, ByteOffset),
-    /// From that operation on flushes and durable writes are acknowledged but make nothing durable.
+    /// Starting with this operation, flushes and synchronous writes are acknowledged but make nothing
+    /// durable.
     LieFrom(u64),
-    /// Flips the bits of the mask in the byte at this place, now and durably.
+    /// Immediately and durably flips the masked bits of the byte at this offset.
     Rot(ByteOffset, u8),
-    /// The block at this place answers reads with `EIO` until it is written again; a power cut does not heal it.
+    /// Reads of the block at this offset fail with `EIO` until it is rewritten, even after a power cut.
     Unreadable(ByteOffset),
 }
 
@@ -67,7 +69,7 @@ impl Faults {
         self.lie_from.is_some_and(|from| op >= from)
     }
 
-    /// Where a write meant for `at` goes; `None` if nowhere.
+    /// Returns the offset at which a write to `at` actually lands, or `None` if the write is lost.
     pub(super) fn place(&self, op: u64, at: u64) -> Option<u64> {
         if self.lose.contains(&op) { None } else { Some(self.misdirect.get(&op).copied().unwrap_or(at)) }
     }

@@ -1,9 +1,9 @@
-//! A disk in memory that fails as disks fail, the same way for the same seed.
+//! An in-memory disk that simulates real failures, deterministically for a given seed.
 //!
-//! A write is *in flight* until its future was polled to completion, then it is in the volatile cache until a flush,
-//! or durable if it asked for that. A power cut keeps any subset of what is not durable and tears some of it. So a
-//! caller that flushes before a write has completed, or acknowledges before a flush has, loses data here as it would
-//! on a disk.
+//! A write is *in flight* until its future has been polled to completion. It then stays in the volatile cache
+//! until a flush, unless it is a durable write. A power cut keeps an arbitrary subset of the blocks that are
+//! not durable, and tears some of them. A caller that flushes before a write has completed, or acknowledges
+//! before a flush has completed, therefore loses data here as it would on a real disk.
 
 mod cache;
 mod fault;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use types::{BLOCK, ByteOffset, Errno};
 
-/// What an operation was.
+/// The kind of a logged operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpKind {
     /// A read.
@@ -35,22 +35,24 @@ pub enum OpKind {
     Flush,
 }
 
-/// One operation that a disk was asked for.
+/// An entry in a simulated disk's log of operations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpRecord {
-    /// What it was.
+    /// The kind of operation.
     pub kind: OpKind,
-    /// Where, in bytes; 0 for a flush.
+    /// The byte offset, or 0 for a flush.
     pub at: u64,
-    /// How much, in bytes; 0 for a flush.
+    /// The length in bytes, or 0 for a flush.
     pub len: u64,
-    /// How many blocks were not durable once it was under way.
+    /// The number of unflushed blocks just after the operation started.
     pub at_risk: usize,
 }
 
-/// A simulated disk. Clones are the same disk; [`SimDisk::after_power_cut`] and [`SimDisk::fork`] give others.
+/// A simulated disk. Clones share its state; [`SimDisk::after_power_cut`] and [`SimDisk::fork`] create
+/// independent disks.
 ///
-/// Like a real one it is poisoned by a failed write or flush: everything after answers [`IoError::Gone`].
+/// Like a real disk, it is poisoned by a failed write or flush: all later operations return
+/// [`IoError::Gone`].
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -62,12 +64,12 @@ struct State {
     cache: Cache,
     faults: Faults,
     log: Vec<OpRecord>,
-    /// The cache as it was when each operation was under way, if that is recorded.
+    /// A snapshot of the cache at the start of each operation, if recording is enabled.
     history: Option<Vec<Cache>>,
     gone: bool,
 }
 
-/// The disk's whole content at one moment, to go back to.
+/// A snapshot of a simulated disk's content, which a test can restore later.
 #[derive(Clone)]
 pub struct SimImage {
     cache: Cache,
@@ -86,7 +88,7 @@ impl SimDisk {
         SimDisk { state: Arc::new(Mutex::new(state)), bytes, first_writes_cost: false }
     }
 
-    /// The same disk, which says that first writes cost, as a preallocated file does.
+    /// Makes the disk report that the first write to each block is slow, as a preallocated file does.
     pub fn like_a_file(self) -> SimDisk {
         SimDisk { first_writes_cost: true, ..self }
     }
@@ -95,67 +97,74 @@ impl SimDisk {
         self.state.lock()
     }
 
-    /// Lets `fault` happen, now or when its operation comes. Operations count from 1.
+    /// Injects a fault, which takes effect immediately or at the operation that it names. Operations count
+    /// from 1.
     pub fn inject(&self, fault: Fault) {
         let mut state = self.state();
         let State { cache, faults, .. } = &mut *state;
         faults.add(fault, cache);
     }
 
-    /// How many operations the disk was asked for since it was made. The next one has this number plus one.
+    /// Returns the number of operations submitted so far. The next operation has this number plus one.
     pub fn operations(&self) -> u64 {
         self.state().log.len() as u64
     }
 
-    /// Every operation so far. A refused one (gone, misfit) is not among them, except the one that met the power cut.
+    /// Returns all operations so far. Rejected ones (`Gone`, `Misfit`) are omitted, except the one that a
+    /// power cut interrupted.
     pub fn op_log(&self) -> Vec<OpRecord> {
         self.state().log.clone()
     }
 
-    /// How many blocks a power cut now could lose: 0 says that a cut would prove nothing.
+    /// Returns how many blocks a power cut could lose now. If it is 0, a cut would test nothing.
     pub fn at_risk(&self) -> usize {
         self.state().cache.at_risk()
     }
 
-    /// From now on remembers the state at each operation, for [`SimDisk::cut_at`].
+    /// Starts recording the disk's state at each operation, for [`SimDisk::cut_at`].
     pub fn record_history(&self) {
         let mut state = self.state();
         let now = state.cache.clone();
-        // Operations before this one cannot be cut at: they show the state at the start of the recording.
+        // Earlier operations were not recorded, so their entries hold the state at the start of the
+        // recording.
         state.history = Some(vec![now; state.log.len()]);
     }
 
-    /// The disk after power was cut now: `keep` says what of the unflushed blocks is there. No fault is carried over except
-    /// unreadable blocks. Costs as much as there are unflushed blocks.
+    /// Returns a copy of the disk as it would be after a power cut now. `keep` selects which unflushed blocks
+    /// survive. Of the injected faults, only unreadable blocks carry over. The cost is proportional to the
+    /// number of unflushed blocks.
     pub fn after_power_cut(&self, seed: u64, keep: Keep) -> SimDisk {
         SimDisk::with(self.state().cache.cut(seed, keep), self.bytes)
     }
 
-    /// The disk after power was cut while operation `op` (counted from 1) was in flight and nothing had come back of
-    /// it: what was acknowledged when [`SimDisk::operations`] was below `op` has to be there. `None` if that was not
-    /// recorded.
+    /// Returns a copy of the disk as it would be after a power cut while operation `op` (counted from 1) was
+    /// in flight. Everything acknowledged while [`SimDisk::operations`] was below `op` must be present.
+    /// Returns `None` if that operation was not recorded.
     pub fn cut_at(&self, op: u64, seed: u64, keep: Keep) -> Option<SimDisk> {
         let state = self.state();
         let cache = state.history.as_ref()?.get(usize::try_from(op.checked_sub(1)?).ok()?)?;
         Some(SimDisk::with(cache.cut(seed, keep), self.bytes))
     }
 
-    /// A disk of the same content, cache included, as a process finds it that was killed and comes back: no fault, not gone.
+    /// Returns a copy of the disk as a restarted process would find it after a kill: the volatile cache is
+    /// intact, and the disk is not poisoned and has no pending faults.
     pub fn fork(&self) -> SimDisk {
         SimDisk::with(self.state().cache.rebased(), self.bytes)
     }
 
-    /// The disk's content now, to be put back by [`SimDisk::from_image`]: a disk that was rolled back.
+    /// Takes a snapshot of the content. Restore it with [`SimDisk::from_image`] to simulate a rolled-back
+    /// disk.
     pub fn image(&self) -> SimImage {
         SimImage { cache: self.state().cache.rebased(), bytes: self.bytes }
     }
 
-    /// A disk of that content.
+    /// Creates a disk with the content of a snapshot.
     pub fn from_image(image: &SimImage) -> SimDisk {
         SimDisk::with(image.cache.clone(), image.bytes)
     }
 
-    /// Reads past every fault, for tests to look at the content. `at` and `len` in bytes, inside the disk.
+    /// Reads `len` bytes at offset `at` for a test, ignoring injected faults. The range must be inside the
+    /// disk.
     pub fn peek(&self, at: u64, len: usize) -> Vec<u8> {
         let state = self.state();
         let mut bytes = vec![0; len];
@@ -166,7 +175,7 @@ impl SimDisk {
         bytes
     }
 
-    /// Changes the content behind the store's back, durably: bit rot, or what another program wrote.
+    /// Durably overwrites bytes without an I/O operation, to simulate bit rot or another program's writes.
     pub fn poke(&self, at: u64, bytes: &[u8]) {
         let mut state = self.state();
         for (n, byte) in bytes.iter().enumerate() {
@@ -177,7 +186,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Counts an operation in. `Err`: it fails before it did anything.
+    /// Logs a new operation and returns its number. Fails without any effect if the disk is unavailable.
     fn begin(&mut self, kind: OpKind, at: u64, len: u64) -> Result<u64, IoError> {
         if self.gone {
             return Err(IoError::Gone);
@@ -186,7 +195,7 @@ impl State {
         Ok(self.log.len() as u64)
     }
 
-    /// Notes how things stand once operation `op` is under way, then lets its fault strike.
+    /// Records the disk's state at the start of operation `op`, then applies any fault injected for it.
     fn under_way(&mut self, op: u64) -> Result<(), IoError> {
         let record = self.log[op as usize - 1];
         self.log[op as usize - 1].at_risk = self.cache.at_risk();
@@ -245,7 +254,7 @@ impl State {
         Ok(op)
     }
 
-    /// What happens when the answer to operation `op` is taken.
+    /// Applies the effect of operation `op` completing, which happens when its future is polled.
     fn complete(&mut self, op: u64) -> Result<(), IoError> {
         if self.gone {
             return Err(IoError::Gone);
@@ -266,7 +275,7 @@ impl State {
     }
 }
 
-/// The answer to a write or flush. It completes when it is polled, which is ready at once.
+/// The future of a simulated write or flush. The operation completes at the first poll.
 struct Completion<T> {
     disk: SimDisk,
     op: u64,

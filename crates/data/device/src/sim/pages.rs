@@ -8,7 +8,8 @@ pub(super) type Page = Arc<[u8; 4096]>;
 const FAN_BITS: u32 = 6;
 const FAN: usize = 1 << FAN_BITS;
 
-/// Blocks by number. Absent ones are zero. A clone shares everything, and a change copies one path of the tree.
+/// A map from block number to content, in which absent blocks are zero. It is a persistent tree: a clone
+/// shares all nodes, and a change copies one path.
 #[derive(Clone)]
 pub(super) struct Pages {
     root: Option<Arc<Node>>,
@@ -22,7 +23,7 @@ enum Node {
 }
 
 impl Pages {
-    /// Room for `blocks` zero blocks.
+    /// Creates a map of `blocks` blocks, all zero.
     pub(super) fn new(blocks: u64) -> Pages {
         let bits = u64::BITS - blocks.saturating_sub(1).leading_zeros();
         Pages { root: None, levels: bits.div_ceil(FAN_BITS).max(1) }
@@ -40,7 +41,7 @@ impl Pages {
         None
     }
 
-    /// Replaces a block; a zero one takes no memory.
+    /// Replaces a block's content. An all-zero block takes no memory.
     pub(super) fn set(&mut self, block: u64, page: Page) {
         let page = (*page != [0; 4096]).then_some(page);
         if page.is_none() && self.get(block).is_none() {

@@ -6,7 +6,7 @@ fn disk() -> SimDisk {
     SimDisk::new(1 << 30)
 }
 
-/// Runs a future that is ready at once, as all of a simulated disk's are.
+/// Polls a future once and expects a result. The futures of a simulated disk are always ready.
 fn now<T>(future: crate::IoFuture<T>) -> Result<T, IoError> {
     let mut future = future;
     match future.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
@@ -114,7 +114,7 @@ fn a_recorded_history_can_be_cut_anywhere() {
     for op in 1..=100 {
         let lost = disk.cut_at(op, op, Keep::Nothing).expect("recorded");
         let kept = disk.cut_at(op, op, Keep::Everything).expect("recorded");
-        // A write is operation 2n-1 and its flush 2n: it is durable when the next operation is under way.
+        // Write n is operation 2n-1 and its flush is 2n, so the write is durable once operation 2n+1 starts.
         let (durable, written) = ((op - 1) / 2, op.div_ceil(2));
         assert_eq!(read(&lost, durable), Ok(durable as u8));
         assert_eq!(read(&lost, durable + 1), Ok(0));

@@ -1,4 +1,4 @@
-//! Bytes that change on the disk: below the mark an error, and never other records.
+//! Corruption tests. Below the flushed mark, changed bytes cause an error and never yield wrong records.
 
 use super::{append, fresh, from_first, geometry, open};
 use crate::{OpenError, Start};
@@ -23,7 +23,7 @@ fn each_byte_that_flips_below_the_mark_is_an_error_or_padding() {
     let (mut damaged, mut padding) = (0, 0);
     for (lsn, len) in &places {
         let at = geometry(SEGMENTS).offset_of(*lsn).0;
-        // Headers and record headers byte by byte, bodies and padding by samples.
+        // Corrupt every header byte, and a sample of the body and padding bytes.
         for offset in
             (0..80).chain((80..*len).step_by(97)).chain((*len..len.next_multiple_of(4096)).step_by(509))
         {
@@ -43,7 +43,8 @@ fn each_byte_that_flips_below_the_mark_is_an_error_or_padding() {
         }
     }
     assert!(damaged > 640 && padding > 20, "{damaged} and {padding}");
-    // Of the last batch nothing behind it tells that it was durable: it may go, but never become another.
+    // No later batch records that the last batch was durable, so corrupting it drops it as a torn tail. It
+    // must never yield wrong records.
     let at = geometry(SEGMENTS).offset_of(last.0).0;
     for offset in 0..last.1 {
         let disk = device::SimDisk::from_image(&image);
@@ -51,7 +52,7 @@ fn each_byte_that_flips_below_the_mark_is_an_error_or_padding() {
         let (_, records, _) = open(&disk, SEGMENTS, from_first(SEGMENTS)).expect("a torn tail");
         assert_eq!(records, written[..8]);
     }
-    // Unless the caller remembers the mark.
+    // If the caller supplies the flushed mark, corruption of the last batch is detected too.
     let disk = device::SimDisk::from_image(&image);
     disk.inject(Fault::Rot(ByteOffset(at), 1));
     let known = Start::At { start: geometry(SEGMENTS).first(), flushed: log.flushed_mark() };
@@ -66,13 +67,14 @@ fn a_whole_segment_that_vanished_is_damage() {
     let image = disk.image();
     for lsn in [lsns[0], lsns[4], lsns[8]] {
         let begin = geometry(SEGMENTS).begin_of(geometry(SEGMENTS).sequence(lsn));
-        // Its first block is zeros, as if never written: the batches behind it still tell.
+        // Zero the segment's first block, as if it had never been written. The later batches still reveal the
+        // loss.
         let disk = device::SimDisk::from_image(&image);
         disk.poke(geometry(SEGMENTS).offset_of(begin).0, &[0; 4096]);
         let opened = open(&disk, SEGMENTS, from_first(SEGMENTS));
         assert!(matches!(opened, Err(OpenError::Damaged { .. })), "{lsn}: {:?}", opened.map(|o| o.1.len()));
     }
-    // The whole middle segment.
+    // Zero the entire middle segment.
     let middle = geometry(SEGMENTS).begin_of(geometry(SEGMENTS).sequence(lsns[4]));
     let disk = device::SimDisk::from_image(&image);
     disk.poke(geometry(SEGMENTS).offset_of(middle).0, &[0; super::SEGMENT as usize]);

@@ -1,4 +1,5 @@
-//! A power cut at every operation, and what the log owes afterwards.
+//! Cuts the power at every disk operation, and checks that recovery returns all durable records and no
+//! others.
 
 use super::{batch_of, drain, fresh, from_first, geometry, now, open};
 use crate::{Log, Lsn, Recovery, Room, Start};
@@ -9,18 +10,18 @@ use std::sync::Arc;
 
 const SEGMENTS: u64 = 6;
 
-/// What was written and what may be expected, told by the number of operations at which it came about.
+/// The history of a test run, in which each event is stamped with the disk's operation count.
 #[derive(Default)]
 struct Story {
-    /// Every record, in order: the first operation at which it can be on the disk.
+    /// Every appended record, in order, with the first operation at which it can be on the disk.
     records: Vec<(u64, Vec<u8>)>,
-    /// So many records were durable when the disk had seen so many operations.
+    /// Pairs of an operation count and the number of records that were durable by then.
     durable: Vec<(u64, usize)>,
-    /// A restart begins here: operation, place, number of records before it.
+    /// The recovery start positions: the operation count, the LSN, and the number of records before it.
     starts: Vec<(u64, Lsn, usize)>,
 }
 
-/// Appends with up to three batches in flight, flushes, stamps, frees.
+/// Runs a random workload of appends (up to three in flight), flushes, empty batches and segment frees.
 fn play(disk: &SimDisk, log: &Log, seed: u64, steps: u64, story: &mut Story) {
     let mut random = Random::new(seed * 2 + 1);
     let mut flying = VecDeque::new();
@@ -36,7 +37,7 @@ fn play(disk: &SimDisk, log: &Log, seed: u64, steps: u64, story: &mut Story) {
             story.durable.push((disk.operations(), story.records.len()));
             story.starts.push((disk.operations(), log.end(), story.records.len()));
             log.free_before(log.end());
-            // Only a durable stamp that carries the mark gives everything back.
+            // The segments are freed only once a durable empty batch records the new flushed mark.
             let Ok(stamp) = log.append(log.batch(), Durability::Durable, Room::Reserve) else { return };
             let end = stamp.end;
             if now(stamp.written).is_err() {
@@ -77,7 +78,7 @@ fn play(disk: &SimDisk, log: &Log, seed: u64, steps: u64, story: &mut Story) {
             }
             log.flushed(end);
             story.durable.push((disk.operations(), records));
-            // What is durable may be given up, as a checkpoint would, which is durable before.
+            // Free durable records, as if a checkpoint that covers them had become durable.
             if random.below(2) == 0
                 && let Some(place) = places.iter().rev().find(|(lsn, _)| *lsn < end)
             {
@@ -88,14 +89,14 @@ fn play(disk: &SimDisk, log: &Log, seed: u64, steps: u64, story: &mut Story) {
     }
 }
 
-/// Opens the log as it is after a cut at `operation` and checks it; gives the number of records found.
+/// Recovers the log after a power cut at `operation` and checks it. Returns it with the number of records.
 fn check(cut: &SimDisk, story: &Story, operation: u64, about: &str) -> (Log, usize) {
     let (start, skipped) = story
         .starts
         .iter()
         .rfind(|(at, ..)| *at < operation)
         .map_or((geometry(SEGMENTS).first(), 0), |(_, lsn, skipped)| (*lsn, *skipped));
-    // Without knowing where to begin, at least as much is found, and the same.
+    // Recovery without a known start position must find the same records, and possibly older ones.
     let mut oldest = now(Recovery::read(Arc::new(cut.fork()), geometry(SEGMENTS), Start::Oldest))
         .unwrap_or_else(|error| panic!("{about}, from the oldest on: {error}"));
     let oldest = drain(&mut oldest).unwrap_or_else(|error| panic!("{about}, from the oldest on: {error}"));
@@ -158,7 +159,7 @@ fn what_was_dropped_never_comes_back() {
             let cut = disk.cut_at(operation, seed ^ operation, Keep::Any).expect("recorded");
             let about = format!("seed {seed}, operation {operation}");
             let begun_again = cut.operations();
-            // The opening itself is cut as well, at each of its operations; then it is opened again and used.
+            // Cut the power at each operation of the open itself, then reopen the log and use it.
             let (log, found) = check(&cut, &story, operation, &about);
             let opened = cut.operations();
             drop(log);
@@ -186,7 +187,7 @@ fn what_was_dropped_never_comes_back() {
     assert!(reopened > 500 && dropped > 50, "{reopened} openings were cut, {dropped} logs had lost records");
 }
 
-/// Writes other records where the first life's were lost, and cuts that as well.
+/// Appends new records after a recovery that lost some, and cuts the power at each of those operations too.
 fn second_life(disk: &SimDisk, log: Log, first: &Story, operation: u64, found: usize, about: &str) {
     let start = first.starts.iter().rfind(|(at, ..)| *at < operation);
     let mut story = Story {
@@ -220,7 +221,8 @@ fn batches_in_flight_beside_a_lost_one_are_dropped_for_good() {
     }
     let (log, records, recovery) = open(&disk, SEGMENTS, from_first(SEGMENTS)).expect("a torn tail");
     assert_eq!((records.len(), recovery.dropped()), (0, 2));
-    // The same shape of batches again: had places repeated, the second and third old one would link now.
+    // Append a batch of the same size again. If LSNs were reused, the two dropped batches would now link to
+    // it.
     let again =
         log.append(batch_of(&log, &[vec![9; 10]]), Durability::Durable, Room::Ordinary).expect("append");
     now(again.written).expect("write");

@@ -1,4 +1,4 @@
-//! The bytes of docs/FORMATS/log.md.
+//! Checks the encoding against the example in docs/FORMATS/log.md.
 
 use super::{drain, fresh, from_first, geometry, now};
 use crate::batch::{BatchLinks, NOTHING};
@@ -41,7 +41,7 @@ fn a_written_batch_is_read_and_one_that_says_too_much_is_not() {
     let mut recovery = read().expect("whole");
     assert_eq!(recovery.end(), Lsn(0x5000));
     assert_eq!(drain(&mut recovery).expect("records"), [b"hello".to_vec(), b"ord".to_vec()]);
-    // A whole batch whose record says more than there is.
+    // Build a batch with a valid checksum whose record length exceeds the batch.
     let mut bytes = fixture();
     bytes[68] = 200;
     let crc = checksum::crc32c(&bytes[8..]).to_le_bytes();
