@@ -1,4 +1,4 @@
-//! An engine: its memory, which dies with it, and what it does in the background.
+//! The model of an engine: its private memory, which is lost when it dies, and its background work.
 
 use crate::failover::arena::{Arena, BACKGROUND, Record, SLOTS};
 use crate::failover::file::Answer;
@@ -7,62 +7,63 @@ use crate::failover::scope::{Mistake, Scope};
 use crate::failover::service::{Command, Message, Reply, Rows};
 use crate::failover::state::State;
 
-/// How far an engine's start has come.
+/// The progress of an engine's startup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Phase {
-    /// Waits for the death of the one before, has done nothing.
+    /// The engine waits for its predecessor to die, and has done nothing yet.
     Waits,
-    /// Busy slots are sent again.
+    /// The engine has sent the commands in all busy slots again.
     Sent,
-    /// Rows are here, with the journal over them.
+    /// The engine has fetched the rows and, on an exclusive mount, replayed the journal over them.
     Fetched,
-    /// The resend was asked for; reads requests.
+    /// The engine has recovered the pending requests, and reads new ones.
     Serves,
 }
 
-/// A request in an engine's hands.
+/// A request that an engine is processing.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Task {
     pub(crate) unique: Unique,
     pub(crate) at: At,
 }
 
-/// What is done next for a request.
+/// The next step in processing a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum At {
-    /// Copy it into its request slot.
+    /// Copy the request into its request slot.
     Copy,
-    /// It came again: look whether it was run.
+    /// Check whether this resent request was already run.
     Match,
-    /// Run it.
+    /// Run the request.
     Begin,
-    /// Store the slot of a command that was sent.
+    /// Store the slot of a command that was already sent. Only a planted mistake gets here.
     Slot(usize),
     /// Wait for the reply in this slot.
     Wait(usize),
-    /// Wait until the records up to this one are mapped.
+    /// Wait until the write records up to this sequence number are committed.
     Map(u8),
-    /// Wait until the journal up to this entry is acked.
+    /// Wait until the service has acknowledged the journal up to this entry.
     AwaitAck(u8),
-    /// Tell the kernel.
+    /// Send this reply to the kernel.
     Tell(Answer),
-    /// Store an effect that was answered already.
+    /// Store the effect of a request that was already answered. Only a planted mistake gets here.
     Late,
     /// Free the request slot.
     Clear,
 }
 
-/// The memory of an engine.
+/// An engine's private memory.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Engine {
     pub(crate) number: u8,
     pub(crate) phase: Phase,
     pub(crate) tasks: Vec<Task>,
-    /// Replies to what is in the slots.
+    /// The service's reply to the command in each slot, once it has arrived.
     pub(crate) replies: [Option<Reply>; SLOTS],
-    /// The last journal entry, or the record, that the background slot was last taken for.
+    /// The sequence number of the last journal entry or write record that was sent through the background slot.
     pub(crate) in_flight: u8,
-    /// Rows as they will be when the journal is acked; on shared mounts only what this engine learned by itself.
+    /// The rows as they will be once the journal is acknowledged. On a shared mount, only the parts that this engine
+    /// has learned.
     pub(crate) rows: Rows,
 }
 
@@ -76,33 +77,34 @@ impl Engine {
         self.tasks.is_empty() && self.phase == Phase::Serves
     }
 
-    /// The message with what a slot holds.
+    /// Builds the message that sends the command in `slot` to the service.
     pub(crate) fn message(&self, arena: &Arena, slot: usize) -> Message {
         let (unique, command) = arena.slots[slot].busy.clone().expect("only what is in a slot is sent");
         Message { engine: self.number, slot, seq: arena.slots[slot].seq, unique, command }
     }
 }
 
-/// What an engine does by itself.
+/// A step of an engine's background work.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Chore {
-    /// The first unmapped record's data is sealed, and its commit is in the background slot and sent, or in the journal.
+    /// Flush the first uncommitted write record. Its commit goes into the journal on an exclusive mount, and is sent
+    /// through the background slot on a shared mount.
     Flush,
-    /// The unacked journal is in the background slot, and sent.
+    /// Send the unacknowledged journal entries as one batch through the background slot.
     Gather,
-    /// The reply to it is here: note what it acks.
+    /// Record the progress that the reply to the background command acknowledges.
     Note,
-    /// The background slot is free again.
+    /// Free the background slot.
     Done,
-    /// This record is freed.
+    /// Free the write record at this index.
     FreeRecord(usize),
-    /// The first journal entry is freed.
+    /// Free the first journal entry.
     FreeEntry,
-    /// This command slot is freed.
+    /// Free this command slot.
     FreeSlot(usize),
 }
 
-/// What engine `of` could do by itself now.
+/// The background steps that engine `of` can take in this state.
 pub(crate) fn chores(state: &State, scope: &Scope, of: usize) -> Vec<Chore> {
     let (engine, arena) = (&state.engines[of], &state.arena);
     let (is_serving, background) = (engine.phase == Phase::Serves, &arena.slots[BACKGROUND]);
@@ -149,14 +151,14 @@ pub(crate) fn chores(state: &State, scope: &Scope, of: usize) -> Vec<Chore> {
     chores
 }
 
-/// Whether a request may be given to this engine or a later one again: then what shows that it was run must stay. That is
-/// until its reply is out. A new engine knows which replies are out once it has read all that was resent, or what is left in
-/// request slots.
+/// Whether a request may still be delivered again, to this engine or a later one. If so, the evidence that it was run
+/// must be kept. That holds until its reply is sent. A new engine knows which replies were sent only after it has
+/// read all resent requests, or all that remain in request slots.
 fn can_come_again(state: &State, of: usize, unique: Unique) -> bool {
     state.kernel.has_resent() || state.engines[of].tasks.iter().any(|task| task.unique == unique)
 }
 
-/// Does one chore.
+/// Takes one background step.
 pub(crate) fn do_chore(state: &mut State, scope: &Scope, of: usize, chore: Chore) {
     let State { engines, arena, wire, .. } = state;
     let engine = &mut engines[of];

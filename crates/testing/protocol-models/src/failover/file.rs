@@ -1,12 +1,12 @@
-//! The one file of the model, as an application may see it.
+//! The model's single file, with the sequential behavior that applications expect.
 
 use crate::failover::scope::Op;
 
-/// What a call returns.
+/// The result of a system call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Answer {
     Done,
-    /// EEXIST or ENOENT.
+    /// The call failed with EEXIST or ENOENT.
     Failed,
     Seen {
         value: u8,
@@ -15,7 +15,7 @@ pub(crate) enum Answer {
     },
 }
 
-/// A file of one value, a name, and a counter of exchanges.
+/// The visible state: the file's content as one value, whether one name exists, and the number of rename exchanges.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub(crate) struct File {
     pub(crate) value: u8,
@@ -36,7 +36,7 @@ impl File {
         }
     }
 
-    /// Does what is asked for, as if it were the only call.
+    /// Runs a call atomically, as if no other call were in progress.
     pub(crate) fn run(&mut self, op: Op) -> Answer {
         match op {
             Op::Write(value) => self.value = value,

@@ -1,27 +1,28 @@
-//! Whether some order of the calls explains what applications were told (linearizability, Herlihy and Wing 1990).
+//! The linearizability check: whether some sequential order of the calls explains all results (Herlihy and Wing,
+//! 1990).
 
 use crate::failover::file::{Answer, File};
 use crate::failover::scope::{APPS, Op};
 
-/// What an application is at.
+/// The state of one application's current call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Call {
     Nothing,
-    /// It waits, and its call has no place in the order yet.
+    /// The call is in progress, and has not been placed in the sequential order yet.
     Waits(Op),
-    /// It waits, and has to be told this.
+    /// The call is in progress and has been placed in the order, so it must return this result.
     Placed(Answer),
 }
 
-/// One order of the calls so far comes to this.
+/// The state that one possible order of the calls so far leads to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct Outcome {
     file: File,
     calls: [Call; APPS],
 }
 
-/// The outcomes of all orders that explain what was told. Keeping them instead of the calls lets histories meet that
-/// cannot be told apart any more.
+/// The states of all call orders that explain the results so far. Storing these instead of the calls lets the checker
+/// merge histories that can no longer be distinguished.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct History(Vec<Outcome>);
 
@@ -30,7 +31,7 @@ impl History {
         History(vec![Outcome { file: File::default(), calls: [Call::Nothing; APPS] }])
     }
 
-    /// An application calls.
+    /// Records that an application starts a call, and adds every order in which the pending calls could take effect.
     pub(crate) fn call(&mut self, app: usize, op: Op) {
         self.0.iter_mut().for_each(|outcome| outcome.calls[app] = Call::Waits(op));
         let mut next = 0;
@@ -47,7 +48,7 @@ impl History {
         self.put_in_order();
     }
 
-    /// An application is told something.
+    /// Records the result of an application's call, and discards the orders that contradict it.
     pub(crate) fn tell(&mut self, app: usize, answer: Answer) {
         self.0.retain(|outcome| outcome.calls[app] == Call::Placed(answer));
         self.0.iter_mut().for_each(|outcome| outcome.calls[app] = Call::Nothing);

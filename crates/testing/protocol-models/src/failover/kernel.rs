@@ -1,30 +1,31 @@
-//! One FUSE connection with the applications behind it. Its descriptor outlives every engine.
+//! The model of one FUSE connection and the applications that use it. The connection outlives every engine.
 
 use crate::failover::file::Answer;
 use crate::failover::history::History;
 use crate::failover::scope::{APPS, CALLS_MAX, Op, Scope};
 
-/// Which request it is: never used twice, never 0, and in no order that an engine may rely on.
+/// A FUSE request ID. IDs are never reused and never 0, and an engine may not rely on their order.
 pub(crate) type Unique = u8;
 
 /// One more than the largest `unique`.
 pub(crate) const UNIQUES: usize = APPS * CALLS_MAX + 1;
 
-/// The op behind a `unique`.
+/// The system call of the request with this ID.
 pub(crate) fn op_of(scope: &Scope, unique: Unique) -> Op {
     let index = unique as usize - 1;
     scope.scripts[index / CALLS_MAX][index % CALLS_MAX]
 }
 
-/// A call that waits for its answer.
+/// A request that has been read and waits for its reply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Request {
     pub(crate) unique: Unique,
-    /// In the queue again after a resend; else it was read and waits for a reply.
+    /// Whether a resend has put the request back in the kernel's queue. Otherwise an engine has read it.
     pub(crate) is_queued: bool,
 }
 
-/// Requests that were not read yet are left out: an application whose call is not read is one that has not called.
+/// The kernel's state. Requests that were never read are omitted, because that is equivalent to the application not
+/// having called yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Kernel {
     pub(crate) requests: [Option<Request>; APPS],
@@ -38,12 +39,12 @@ impl Kernel {
         Kernel { requests: [None; APPS], answered: [0; APPS], history: History::new() }
     }
 
-    /// Whether resent requests wait to be read. They come before all others: the kernel puts them at the queue's head.
+    /// Whether resent requests are waiting to be read. The kernel queues them ahead of all others.
     pub(crate) fn has_resent(&self) -> bool {
         self.requests.iter().flatten().any(|request| request.is_queued)
     }
 
-    /// Whether a read of the descriptor can give a request of this application.
+    /// Whether an engine can now read a request of this application from the device.
     pub(crate) fn can_read(&self, scope: &Scope, app: usize) -> bool {
         match self.requests[app] {
             Some(request) => request.is_queued,
@@ -51,7 +52,7 @@ impl Kernel {
         }
     }
 
-    /// read(2) of the descriptor: the request, and whether it is marked as resent.
+    /// Models read(2) on the device. Returns the request ID, and whether the request is marked as resent.
     pub(crate) fn read(&mut self, scope: &Scope, app: usize) -> (Unique, bool) {
         if let Some(request) = &mut self.requests[app] {
             request.is_queued = false;
@@ -63,13 +64,14 @@ impl Kernel {
         (unique, false)
     }
 
-    /// Whether a request was read and has no reply. To be had by a reply to its interruption, which says nothing else.
+    /// Whether a request was read and is unanswered. A real engine learns this by replying to the request's
+    /// FUSE_INTERRUPT, which has no other effect.
     pub(crate) fn waits_for(&self, unique: Unique) -> bool {
         let waits = |request: &Request| request.unique == unique && !request.is_queued;
         self.requests.iter().flatten().any(waits)
     }
 
-    /// write(2) of a reply. Whether a caller waited for it: the kernel refuses it otherwise.
+    /// Models write(2) of a reply. Returns `false` if no caller waits for it, in which case the kernel refuses it.
     pub(crate) fn reply(&mut self, unique: Unique, answer: Answer) -> bool {
         let waits =
             |request: &Option<Request>| request.is_some_and(|it| it.unique == unique && !it.is_queued);
@@ -80,7 +82,7 @@ impl Kernel {
         true
     }
 
-    /// FUSE_NOTIFY_RESEND: what was read and has no reply is in the queue again.
+    /// Models FUSE_NOTIFY_RESEND, which requeues all requests that were read but not answered.
     pub(crate) fn resend(&mut self) {
         self.requests.iter_mut().flatten().for_each(|request| request.is_queued = true);
     }

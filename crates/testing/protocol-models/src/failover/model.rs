@@ -14,26 +14,26 @@ use crate::failover::state::State;
 #[derive(Clone, Debug)]
 pub struct Takeover(pub Scope);
 
-/// What happens between two states. Engines are counted from the oldest that lives.
+/// A transition of the model. Engines are identified by their index among the living engines, oldest first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Action {
     /// An engine reads the request of an application.
     Read(usize, usize),
-    /// An engine goes on with a request.
+    /// An engine takes the next step of one of its requests.
     Step(usize, usize),
-    /// An engine does something by itself.
+    /// An engine takes a step of background work.
     Do(usize, Chore),
-    /// An engine goes on with its start.
+    /// An engine takes the next step of its startup.
     Start(usize),
-    /// A message reaches the service, and its reply the engine if it lives.
+    /// A message reaches the service. The reply reaches the sending engine if that is still alive.
     Deliver(usize),
-    /// The oldest engine dies; the holder starts another one if none is left. Its messages go on, or are lost: it had
-    /// stored their slots, but not sent them.
+    /// The oldest engine dies, and the holder starts a new one if none is left. The dead engine's messages are either
+    /// still delivered, or lost because it had stored their slots but not sent them.
     Die {
-        /// Whether they go on.
+        /// Whether the dead engine's messages are still delivered.
         is_sent: bool,
     },
-    /// The holder starts an engine beside the one that lives.
+    /// The holder starts a second engine while the first is alive. Only a planted mistake allows this.
     StartBeside,
 }
 
@@ -88,7 +88,7 @@ impl Model for Takeover {
                     false => At::Begin,
                 };
                 if !scope.resend && at != At::Copy {
-                    // read(2) lays the request where its slot is.
+                    // read(2) puts the request directly into its slot.
                     state.arena.take_request_slot(unique);
                 }
                 state.engines[of].tasks.push(Task { unique, at });
@@ -134,7 +134,7 @@ impl Model for Takeover {
             Property::always(FSYNC, |_, state: &State| !state.witness.is_lost_by_fsync),
             Property::always(KEPT, |_, state: &State| !state.has_lost()),
             Property::always(ACCEPTED, |_, state: &State| !state.service.has_refused),
-            // A done state is left only towards done states, so the last one of each path decides.
+            // A finished state leads only to finished states, so the last state of each path decides.
             Property::eventually(ANSWERED, |model: &Takeover, state: &State| state.is_done(&model.0)),
         ];
         if self.0.mistake.is_none() && self.0.deaths > 0 {
@@ -160,17 +160,18 @@ impl Model for Takeover {
 pub(crate) const ONE_ENGINE: &str = "one engine acts";
 /// No request takes effect twice, in the arena or at the service.
 pub(crate) const ONCE: &str = "each request takes effect once";
-/// Some order of the calls explains all that applications were told.
+/// Some sequential order of the calls explains all results that applications received.
 pub(crate) const LINEARIZABLE: &str = "what applications see is linearizable";
-/// A write that was told before an fsync began is at the service when it returns.
+/// Every change that was acknowledged before an fsync began is at the metadata service when the fsync returns.
 pub(crate) const FSYNC: &str = "what fsync answered for is at the service";
-/// A change that was told is at the service, or in the arena on its way there.
+/// Every acknowledged change is at the metadata service, or in the arena on its way there.
 pub(crate) const KEPT: &str = "nothing that was answered is lost";
-/// The service meets no sequence out of order, no commit without its grant, no other result than was told.
+/// The service never sees a sequence number out of order, a commit without its write grant, or a journal entry whose
+/// result differs from what the application was told.
 pub(crate) const ACCEPTED: &str = "the service refuses nothing";
 /// Every call is answered, every change reaches the service, and the arena is empty again.
 pub(crate) const ANSWERED: &str = "every request is answered and nothing is left";
-/// A resent request finds that it was run.
+/// A coverage check: in some state, a resent request had already been run.
 pub(crate) const MATCHED: &str = "a resent request was run already";
-/// A message of a dead engine is on its way.
+/// A coverage check: in some state, a dead engine's message is still in flight.
 pub(crate) const LATE: &str = "a dead engine's message is on its way";

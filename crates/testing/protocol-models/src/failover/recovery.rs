@@ -1,4 +1,4 @@
-//! The start of an engine: every start but the first is a take-over.
+//! The startup of an engine. Every start except the first is a failover.
 
 use crate::failover::arena::{BACKGROUND, SLOTS};
 use crate::failover::engine::{At, Phase, Task};
@@ -7,11 +7,12 @@ use crate::failover::scope::{Mistake, Scope};
 use crate::failover::service::Command;
 use crate::failover::state::State;
 
-/// Whether the start can go on.
+/// Whether engine `of` can take the next step of its startup.
 pub(crate) fn can_go_on(state: &State, scope: &Scope, of: usize) -> bool {
     match state.engines[of].phase {
         Phase::Waits => of == 0 || scope.makes(Mistake::NoWait),
-        // The rows at the service have the batch in flight, or not: only its reply tells.
+        // Wait for the reply to the batch in flight. Until then it is unknown whether the service's rows include that
+        // batch.
         Phase::Sent => {
             !scope.is_exclusive()
                 || state.arena.slots[BACKGROUND].busy.is_none()
@@ -22,7 +23,7 @@ pub(crate) fn can_go_on(state: &State, scope: &Scope, of: usize) -> bool {
     }
 }
 
-/// The next step of an engine's start.
+/// Takes the next step of an engine's startup.
 pub(crate) fn go_on(state: &mut State, scope: &Scope, of: usize) {
     let State { engines, arena, service, wire, kernel, .. } = state;
     let engine = &mut engines[of];

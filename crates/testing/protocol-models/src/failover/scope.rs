@@ -1,48 +1,49 @@
 //! The scope of an exploration: what applications call, how often engines die, and which mistake they make.
 
-/// How many applications there are. Each has one system call in flight.
+/// The number of applications. Each has at most one system call in flight.
 pub(crate) const APPS: usize = 2;
 
-/// Calls of one application at most.
+/// The maximum number of calls of one application.
 pub(crate) const CALLS_MAX: usize = 4;
 
-/// What an application asks for.
+/// A system call that an application makes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Op {
-    /// write(2) of a value over the whole file.
+    /// A write(2) that replaces the file's value.
     Write(u8),
-    /// write(2) with O_APPEND: the value becomes one more than it is.
+    /// A write(2) with O_APPEND, which adds 1 to the file's value.
     Append,
-    /// ftruncate(2) to nothing. Only on exclusive mounts.
+    /// An ftruncate(2) to length 0. It is modeled only on exclusive mounts.
     Truncate,
-    /// creat(2) with O_EXCL of the one name.
+    /// An exclusive create (O_EXCL) of the model's single name.
     Create,
-    /// unlink(2) of it.
+    /// An unlink(2) of the model's single name.
     Unlink,
     /// renameat2(2) with RENAME_EXCHANGE of two names.
     Exchange,
-    /// read(2), stat(2) and a lookup in one: everything that can be seen.
+    /// A combined read(2), stat(2) and lookup, which returns all visible state.
     Read,
     /// fsync(2).
     Fsync,
 }
 
-/// Where commands are run.
+/// The kind of mount, which decides where metadata commands are run.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Mode {
-    /// The service: each goes through a command slot and is answered with the service's reply. The first write takes
-    /// a write grant, so that it has two steps.
+    /// The metadata service runs each command. It is sent through a command slot, and the request is answered with
+    /// the service's reply. The first write must get a write grant, so it takes two steps.
     Shared,
-    /// The mount: each goes into the journal and is answered at once; batches of the journal go through one slot.
+    /// The mount runs each command itself, appends it to the journal, and answers at once. The journal is sent to the
+    /// service in batches, through one slot.
     Exclusive,
 }
 
-/// A way to get the take-over wrong.
+/// A planted bug in the failover protocol, which the model checker must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Mistake {
     /// The new engine does not wait for the old one's death.
     NoWait,
-    /// The resend is asked for when requests were read already.
+    /// The engine starts reading requests before it asks for the resend.
     ResendAfterRead,
     /// A command is sent before its slot is in the arena.
     SlotAfterSend,
@@ -50,40 +51,40 @@ pub enum Mistake {
     RecordAfterReply,
     /// A command is answered before it is in the journal.
     JournalAfterReply,
-    /// Requests that come again are not compared with records.
+    /// Resent requests are not compared with the write records in the arena.
     RecordsNotMatched,
-    /// A mapped record is freed although its request can come again.
+    /// A committed write record is freed while its request can still be resent.
     RecordFreedEarly,
-    /// An acked journal entry is freed although its request can come again.
+    /// An acknowledged journal entry is freed while its request can still be resent.
     EntryFreedEarly,
-    /// A command slot is freed although its request can come again.
+    /// A command slot is freed while its request can still be resent.
     SlotFreedEarly,
     /// A busy slot is sent again with a new sequence number.
     NewSequence,
-    /// The journal is replayed over rows of the service before the fate of the batch in flight is known.
+    /// The journal is replayed over the service's rows before the result of the batch in flight is known.
     RowsBeforeBatch,
-    /// Records are compared with the service's rows instead of the rows with the journal over them.
+    /// Write records are compared with the service's rows, instead of the rows after replaying the journal.
     RecordsAgainstService,
-    /// A batch's slot is freed before the mark of what is acked is stored.
+    /// A batch's slot is freed before the acknowledged journal position is stored.
     SlotBeforeMark,
     /// Without RESEND: a request is copied to its request slot after it was read.
     CopyAfterRead,
-    /// Without RESEND: what a request slot has is run although the kernel does not wait for it any more.
+    /// Without RESEND: a request in a slot is run although the kernel no longer waits for it.
     AnsweredRunAgain,
 }
 
-/// One exploration.
+/// The parameters of one run of the model checker.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// Where commands are run.
+    /// The kind of mount.
     pub mode: Mode,
     /// Whether the kernel has FUSE_NOTIFY_RESEND (Linux 6.9). If not, requests are read into request slots.
     pub resend: bool,
     /// The calls of each application, in order; at most four each.
     pub scripts: [&'static [Op]; APPS],
-    /// How often an engine dies, at most.
+    /// The maximum number of engine deaths.
     pub deaths: u8,
-    /// What the engines get wrong.
+    /// The bug to plant in the engines, if any.
     pub mistake: Option<Mistake>,
 }
 

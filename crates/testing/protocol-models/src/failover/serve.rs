@@ -1,4 +1,4 @@
-//! The way of a request through an engine, one store, message or system call at a time.
+//! The steps of a request through an engine. Each step is one store, message or system call.
 
 use crate::failover::arena::Arena;
 use crate::failover::engine::{At, Engine, Task};
@@ -21,19 +21,19 @@ pub(crate) fn can_step(state: &State, scope: &Scope, of: usize, task: usize) -> 
     }
 }
 
-/// What a request that was just looked at comes to.
+/// The first action that a request needs.
 enum Begun {
-    /// No store is needed to know the next step.
+    /// Continue at this step, without storing anything.
     Next(At),
-    /// A write's data.
+    /// Store a write record with this value.
     Record(u8),
-    /// A command that this mount runs itself.
+    /// Run this command locally and append it to the journal.
     Entry(Command),
-    /// A command that the service runs, and the slot for it.
+    /// Send this command to the service through the given slot.
     Slot(usize, Command),
 }
 
-/// Looks whether a resent request was run already: where to go on.
+/// Checks whether a resent request was already run, and returns the step at which to continue.
 fn matched(arena: &Arena, scope: &Scope, task: &Task) -> At {
     let unique = task.unique;
     let is_accepted = arena.has_record_of(unique) && !scope.makes(Mistake::RecordsNotMatched);
@@ -43,7 +43,7 @@ fn matched(arena: &Arena, scope: &Scope, task: &Task) -> At {
     arena.slot_of(unique).map_or(At::Begin, At::Wait)
 }
 
-/// What a request needs. `None`: it has to wait.
+/// Decides the first action of a request. Returns `None` if the request has to wait.
 fn begin(state: &State, scope: &Scope, of: usize, task: &Task) -> Option<Begun> {
     let (engine, arena) = (&state.engines[of], &state.arena);
     let unique = task.unique;
@@ -53,10 +53,10 @@ fn begin(state: &State, scope: &Scope, of: usize, task: &Task) -> Option<Begun> 
         Op::Write(_) | Op::Append if scope.is_exclusive() || engine.rows.grant > 0 => {
             return Some(Begun::Record(written(state, scope, of, task)));
         }
-        // One asks for the grant; the others wait.
+        // Only one write asks for the grant, and the others wait for it.
         Op::Write(_) | Op::Append if is_asked_for(arena) => return None,
         Op::Write(_) | Op::Append => Command::Grant,
-        // What was written before has to be mapped before: the journal alone says in which order.
+        // Earlier writes must be committed first, because only the journal orders them with the truncate.
         Op::Truncate => arena.first_unmapped(engine.rows.applied).is_none().then_some(Command::Truncate)?,
         Op::Create => Command::Create,
         Op::Unlink => Command::Unlink,
@@ -67,7 +67,7 @@ fn begin(state: &State, scope: &Scope, of: usize, task: &Task) -> Option<Begun> 
     }
     match engine.rows.clone().apply(&command) {
         Reply::Answer(Answer::Done) => Some(Begun::Entry(command)),
-        // It changes nothing, so the journal does not have it.
+        // A failed command changes nothing, so it is not journaled.
         Reply::Answer(answer) => Some(Begun::Next(At::Tell(answer))),
         reply => unreachable!("no such reply to a name: {reply:?}"),
     }
@@ -94,7 +94,7 @@ pub(crate) fn step(state: &mut State, scope: &Scope, of: usize, index: usize) {
         }
         At::Wait(slot) => match state.engines[of].replies[slot].expect("it is here") {
             Reply::Answer(answer) => Some(At::Tell(answer)),
-            // The second step of a write.
+            // The write has received its grant, and can now store its data.
             Reply::Grant(_) => {
                 let value = written(state, scope, of, &task);
                 Some(accept(state, scope, of, &task, value))
@@ -126,7 +126,7 @@ pub(crate) fn step(state: &mut State, scope: &Scope, of: usize, index: usize) {
     }
 }
 
-/// The store with which a request begins to take effect.
+/// Performs the store with which a request starts to take effect, and returns the next step.
 fn first_store(state: &mut State, scope: &Scope, of: usize, task: &Task, begun: Begun) -> At {
     match begun {
         Begun::Next(at) => at,
@@ -153,7 +153,7 @@ fn first_store(state: &mut State, scope: &Scope, of: usize, task: &Task, begun: 
     }
 }
 
-/// Accepts a write: one store, which is its effect.
+/// Accepts a write. The single store of its record is the point at which it takes effect.
 fn accept(state: &mut State, scope: &Scope, of: usize, task: &Task, value: u8) -> At {
     if scope.makes(Mistake::RecordAfterReply) {
         state.reply(scope, task.unique, Answer::Done);
@@ -171,7 +171,7 @@ fn append(state: &mut State, of: usize, task: &Task, command: Command) {
     state.witness.accepted[task.unique as usize] += 1;
 }
 
-/// What should have been stored before the reply.
+/// For planted mistakes: performs the store that should have preceded the reply.
 fn store_late(state: &mut State, of: usize, task: &Task, begun: Option<Begun>) {
     match begun {
         Some(Begun::Record(value)) => {
@@ -203,7 +203,7 @@ fn written(state: &State, scope: &Scope, of: usize, task: &Task) -> u8 {
     }
 }
 
-/// What lies below the records: the mount's own rows, or the service's.
+/// The rows that write records overlay: the engine's own on an exclusive mount, and the service's on a shared mount.
 fn rows<'a>(state: &'a State, scope: &Scope, of: usize) -> &'a Rows {
     let engine: &Engine = &state.engines[of];
     if scope.is_exclusive() { &engine.rows } else { &state.service.rows }

@@ -1,14 +1,14 @@
-//! The metadata service: rows, and command slots that make a repeat harmless.
+//! The model of the metadata service: its rows, and the command slots that make retries idempotent.
 
 use crate::failover::arena::{Dseq, Entry, SLOTS};
 use crate::failover::file::{Answer, File};
 use crate::failover::kernel::{UNIQUES, Unique};
 
-/// A change of the rows.
+/// A command that changes the metadata rows.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Command {
     Grant,
-    /// A record's data enters the file's map.
+    /// Commits the data of a write record to the file's map.
     Commit {
         value: u8,
         dseq: Dseq,
@@ -27,7 +27,7 @@ pub(crate) enum Command {
 pub(crate) enum Reply {
     Answer(Answer),
     Grant(u8),
-    /// The rows do not allow it: data that cannot be committed any more.
+    /// A commit was refused, because its grant is stale or its record was already committed.
     Refused,
 }
 
@@ -35,7 +35,7 @@ pub(crate) enum Reply {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Rows {
     pub(crate) file: File,
-    /// The last record that is in the map.
+    /// The sequence number of the last write record that was committed.
     pub(crate) applied: Dseq,
     /// The last write grant; 0 for none.
     pub(crate) grant: u8,
@@ -64,14 +64,14 @@ impl Rows {
     }
 }
 
-/// A command on its way. It may arrive long after its engine died.
+/// A command in flight to the service. It may arrive long after its engine died.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Message {
-    /// Which engine waits for the reply.
+    /// The number of the engine that sent the command.
     pub(crate) engine: u8,
     pub(crate) slot: usize,
     pub(crate) seq: u8,
-    /// Its engine; 0 for none.
+    /// The ID of the request that caused the command, or 0 for none.
     pub(crate) unique: Unique,
     pub(crate) command: Command,
 }
@@ -86,15 +86,17 @@ struct CommandSlot {
 pub(crate) struct Service {
     pub(crate) rows: Rows,
     slots: [CommandSlot; SLOTS],
-    /// How often the effect of a request reached the rows, and a grant for it.
+    /// For each request: how often its effect was applied to the rows, and how often it was given a write grant.
     pub(crate) applied: [u8; UNIQUES],
     pub(crate) granted: [u8; UNIQUES],
-    /// A slot was used out of order, a commit refused, or an entry came to another result than it was answered with.
+    /// Set if a slot was used out of order, a commit was refused, or a journal entry's result differed from what the
+    /// application was told.
     pub(crate) has_refused: bool,
 }
 
 impl Service {
-    /// Runs a command unless it was run: as `namespace` does, a sequence number lower than the last is not answered.
+    /// Runs a command, or repeats its reply if it was already run. As in `namespace`, a sequence number below the
+    /// slot's last one gets no reply.
     pub(crate) fn receive(&mut self, message: &Message) -> Option<Reply> {
         let kept = &self.slots[message.slot];
         if message.seq < kept.seq {
@@ -125,7 +127,7 @@ impl Service {
         Some(reply)
     }
 
-    /// Whether a message is no news: it, or a later one of its slot, was received.
+    /// Whether the service has already received this message, or a later one of the same slot.
     pub(crate) fn knows(&self, message: &Message) -> bool {
         message.seq <= self.slots[message.slot].seq
     }

@@ -7,28 +7,28 @@ use crate::failover::kernel::{Kernel, UNIQUES, Unique, op_of};
 use crate::failover::scope::{APPS, Op, Scope};
 use crate::failover::service::{Message, Rows, Service};
 
-/// A state of the model. `Debug` shows it.
+/// One state of the model. Its `Debug` output shows all of it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     pub(crate) kernel: Kernel,
     pub(crate) arena: Arena,
     pub(crate) service: Service,
-    /// Messages on their way, in no order.
+    /// The messages in flight to the service, which may arrive in any order.
     pub(crate) wire: Vec<Message>,
-    /// The living, the older first. Two only by a mistake.
+    /// The living engines, oldest first. There are two only under a planted mistake.
     pub(crate) engines: Vec<Engine>,
     pub(crate) deaths: u8,
     pub(crate) witness: Witness,
 }
 
-/// What is written down to judge by. No engine looks here.
+/// Bookkeeping for checking the properties. Engines never read it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Witness {
-    /// How often a request's effect entered the arena.
+    /// For each request: how often its effect was stored in the arena.
     pub(crate) accepted: [u8; UNIQUES],
-    /// Changes that an application was told of.
+    /// For each request: whether it is a change that was acknowledged to its application.
     pub(crate) told: [bool; UNIQUES],
-    /// What was told when an application's fsync was read.
+    /// For each application: the changes that had been acknowledged when its fsync was read.
     owed: [[bool; UNIQUES]; APPS],
     pub(crate) is_lost_by_fsync: bool,
 }
@@ -46,7 +46,7 @@ impl State {
         }
     }
 
-    /// A fresh or resent request comes to an engine.
+    /// Delivers a new or resent request to an engine.
     pub(crate) fn read_request(&mut self, scope: &Scope, app: usize) -> (Unique, bool) {
         let (unique, is_resent) = self.kernel.read(scope, app);
         if op_of(scope, unique) == Op::Fsync && !is_resent {
@@ -55,7 +55,7 @@ impl State {
         (unique, is_resent)
     }
 
-    /// An engine writes a reply.
+    /// Sends an engine's reply to the kernel, and records it for the property checks.
     pub(crate) fn reply(&mut self, scope: &Scope, unique: Unique, answer: Answer) {
         if !self.kernel.reply(unique, answer) {
             return;
@@ -72,7 +72,7 @@ impl State {
         }
     }
 
-    /// Tells states apart only where something can come of it.
+    /// Normalizes the state, so that states that behave the same compare as equal.
     pub(crate) fn tidy(&mut self) {
         let State { wire, service, engines, .. } = self;
         wire.retain(|message| {
@@ -91,7 +91,7 @@ impl State {
             && self.engines.iter().all(Engine::is_idle)
     }
 
-    /// Whether a change that an application was told of is neither at the service nor on a way there.
+    /// Whether an acknowledged change is neither at the service nor in the arena.
     pub(crate) fn has_lost(&self) -> bool {
         let is_kept = |unique: usize| self.service.applied[unique] > 0 || self.arena.holds(unique as Unique);
         self.witness.told.iter().enumerate().any(|(unique, told)| *told && !is_kept(unique))

@@ -1,4 +1,4 @@
-//! Every state of small scopes, and every mistake.
+//! Explores all states of small scopes, and checks that every planted mistake is detected.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::failover::Takeover;
 use crate::failover::model::{ACCEPTED, ANSWERED, FSYNC, KEPT, LINEARIZABLE, ONCE, ONE_ENGINE};
 use crate::failover::scope::{APPS, Mistake, Mode, Op, Scope};
 
-/// Calls of both applications.
+/// The system calls of the two applications.
 type Scripts = [&'static [Op]; APPS];
 
 const OVERLAP: Scripts = [&[Op::Write(1), Op::Read], &[Op::Write(2), Op::Read]];
@@ -26,8 +26,8 @@ fn scope(mode: Mode, resend: bool, scripts: Scripts) -> Scope {
     Scope { mode, resend, scripts, deaths: 2, mistake: None }
 }
 
-/// Explores every state of the scopes: scripts, and how often an engine dies at most. With one death less a request
-/// without an answer is not saved by the next engine.
+/// Explores every state of each scope, given as scripts and a maximum number of deaths. Each lower number is explored
+/// too, because a further failover could rescue a request that was wrongly left unanswered.
 fn all_hold(mode: Mode, resend: bool, scopes: &[(Scripts, u8)]) {
     let mut all = 0;
     for (scripts, most) in scopes {
@@ -65,7 +65,7 @@ fn a_shared_mount_holds_without_resend() {
     all_hold(Mode::Shared, false, &[(WRITES, 1), (ONE_NAME, 2), (NO_NAME, 1)]);
 }
 
-/// Which property shows a mistake, in which scope.
+/// For each planted mistake: a scope, and the property that the mistake must violate in it.
 const SHOWN: &[(Mistake, Mode, bool, Scripts, &str)] = &[
     (Mistake::NoWait, Mode::Exclusive, true, OVERLAP, ONE_ENGINE),
     (Mistake::NoWait, Mode::Exclusive, true, OVERLAP, ONCE),
