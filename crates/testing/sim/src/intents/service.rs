@@ -1,11 +1,12 @@
 //! A metadata service that answers after random delays, and stops answering at a chosen step.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::bail;
 use clock::{Clock, SimClock};
 use meta_client::{MetaFuture, MetaService};
 use namespace::{Answer, Command, Cred, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply};
+use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 use tokio::sync::oneshot;
 use types::{Nanos, VolumeId};
@@ -100,7 +101,7 @@ impl Service {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

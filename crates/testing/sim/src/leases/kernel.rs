@@ -5,20 +5,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use namespace::{Attr, Cred, FileKind};
+use parking_lot::Mutex;
 use shared_mount::Resumable;
 use tokio::sync::{Notify, RwLock, mpsc};
 use tokio::time::{Instant, sleep};
 use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Notice, Op, Outcome};
 
+use super::World;
 use super::network::{Link, Node};
 use super::scenario::Scenario;
 use super::threads::ThreadTable;
-use super::{World, lock};
 
 pub(super) const PAGE: u64 = 4_096;
 
@@ -109,19 +110,19 @@ impl Inode {
 
     /// The inode's number, also if its node ID is an alias.
     pub(super) fn ino(&self) -> Ino {
-        lock(&self.cached).attr.map_or(self.id, |attr| attr.ino)
+        self.cached.lock().attr.map_or(self.id, |attr| attr.ino)
     }
 
     /// `fuse_invalidate_attr`, which also voids the replies that are on their way. `resize` gives the new size.
     pub(super) fn invalidate(&self, resize: impl FnOnce(u64) -> u64) {
-        let mut cached = lock(&self.cached);
+        let mut cached = self.cached.lock();
         (cached.valid_until, cached.size, cached.version) = (None, resize(cached.size), self.counters.next());
     }
 
     /// `fuse_change_attributes` with `AUTO_INVAL_DATA`, for the reply to a request that was sent at version `asked`.
     pub(super) async fn update(&self, attr: Attr, ttl: Duration, asked: u64) {
         let has_changed = {
-            let mut cached = lock(&self.cached);
+            let mut cached = self.cached.lock();
             if cached.version > asked {
                 return;
             }
@@ -146,7 +147,7 @@ impl Inode {
 
 impl Dentry {
     pub(super) fn expire(&self) {
-        *lock(&self.valid_until) = Instant::now();
+        *self.valid_until.lock() = Instant::now();
     }
 }
 
@@ -183,12 +184,12 @@ impl Kernel {
 
     /// Changes the engine. The requests without a reply are resent to the next one.
     pub(super) fn connect(&self, engine: Option<Arc<Resumable>>) {
-        *lock(&self.connection) = engine;
+        *self.connection.lock() = engine;
         self.reconnected.notify_waiters();
     }
 
     pub(super) fn running(&self) -> Vec<u64> {
-        lock(&self.running).iter().copied().collect()
+        self.running.lock().iter().copied().collect()
     }
 
     /// The version to pass on with the reply to a request that is about to be sent.
@@ -200,10 +201,10 @@ impl Kernel {
     pub(super) async fn request(&self, pid: u32, op: Op) -> Result<Outcome, Errno> {
         let unique = 2 * self.counters.next();
         let mut ctx = Ctx { cred: Cred { uid: 0, gid: 0 }, pid, unique, resent: false };
-        lock(&self.running).insert(unique);
+        self.running.lock().insert(unique);
         let mut _waking = None;
         let reply = loop {
-            let (reconnected, current) = (self.reconnected.notified(), lock(&self.connection).clone());
+            let (reconnected, current) = (self.reconnected.notified(), self.connection.lock().clone());
             let Some(engine) = current else {
                 reconnected.await;
                 continue;
@@ -221,14 +222,14 @@ impl Kernel {
                 }
             }
         };
-        lock(&self.running).remove(&unique);
+        self.running.lock().remove(&unique);
         self.node.trace(format_args!("thread {pid}, resent {}: {op:?} -> {reply:?}", ctx.resent));
         self.node.dice.delay(0, 40).await;
         reply
     }
 
     pub(super) fn inode(&self, id: Ino) -> Option<Arc<Inode>> {
-        lock(&self.inodes).get(&id)?.upgrade()
+        self.inodes.lock().get(&id)?.upgrade()
     }
 
     /// `fuse_iget`: counts a lookup of an inode, and takes its attributes.
@@ -237,7 +238,7 @@ impl Kernel {
         // The inode may have been invalidated and evicted since the request.
         let is_doubtful = known.is_none() && self.counters.evicted.load(Ordering::Relaxed) > asked;
         let inode = known.unwrap_or_else(|| Inode::new(id, &self.counters));
-        lock(&self.inodes).insert(id, Arc::downgrade(&inode));
+        self.inodes.lock().insert(id, Arc::downgrade(&inode));
         inode.lookups.fetch_add(1, Ordering::Relaxed);
         inode.update(attr, if is_doubtful { Duration::ZERO } else { ttl }, asked).await;
         inode
@@ -246,12 +247,12 @@ impl Kernel {
     /// Drops the dentries of an inode, unless it is in use.
     pub(super) fn prune(&self, id: Ino) {
         let all: Vec<_> = {
-            let mut inodes = lock(&self.inodes);
+            let mut inodes = self.inodes.lock();
             inodes.retain(|_, inode| inode.strong_count() > 0);
             inodes.values().filter_map(Weak::upgrade).collect()
         };
         for parent in all {
-            lock(&parent.children).retain(|_, dentry| dentry.inode.id != id || Arc::strong_count(dentry) > 1);
+            parent.children.lock().retain(|_, dentry| dentry.inode.id != id || Arc::strong_count(dentry) > 1);
         }
     }
 
@@ -280,7 +281,7 @@ impl Kernel {
                 }
                 Notice::Name(_, name) => {
                     let _locked = inode.lock.write().await;
-                    lock(&inode.children).get(&name).into_iter().for_each(|dentry| dentry.expire());
+                    inode.children.lock().get(&name).into_iter().for_each(|dentry| dentry.expire());
                 }
                 Notice::Size(_, least) => {
                     inode.invalidate(|size| size.max(least));

@@ -3,18 +3,19 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use lease_server::LeaseServer;
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Query, Reply};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::service::Service;
-use super::{Dice, World, lock};
+use super::{Dice, World};
 
 /// Of 100 requests, and of 100 responses, so many are lost. As many requests arrive twice.
 const LOSS_PERCENT: u64 = 1;
@@ -57,21 +58,21 @@ impl Node {
 
     pub(super) async fn suffer(&self, outage: Outage, span: Duration) {
         self.trace(format_args!("{outage:?} for {span:?}"));
-        *lock(&self.outage) = Some(outage);
+        *self.outage.lock() = Some(outage);
         if outage == Outage::Pause {
-            *lock(&self.stopped_until) = Some(Instant::now() + span);
+            *self.stopped_until.lock() = Some(Instant::now() + span);
         }
         sleep(span).await;
-        *lock(&self.outage) = None;
+        *self.outage.lock() = None;
         // A process that resumes runs its tasks in any order.
-        let mut paused = std::mem::take(&mut *lock(&self.paused));
+        let mut paused = std::mem::take(&mut *self.paused.lock());
         while !paused.is_empty() {
             paused.swap_remove(self.dice.below(paused.len() as u64) as usize).wake();
         }
     }
 
     fn has(&self, outage: Outage) -> bool {
-        *lock(&self.outage) == Some(outage)
+        *self.outage.lock() == Some(outage)
     }
 
     pub(super) fn reaches_agents(&self) -> bool {
@@ -83,7 +84,7 @@ impl Node {
             if self.reaches_agents() {
                 return Poll::Ready(());
             }
-            lock(&self.paused).push(context.waker().clone());
+            self.paused.lock().push(context.waker().clone());
             Poll::Pending
         })
         .await
@@ -95,7 +96,7 @@ impl Node {
         let mut work = pin!(work);
         poll_fn(|context| {
             if self.has(Outage::Pause) {
-                lock(&self.paused).push(context.waker().clone());
+                self.paused.lock().push(context.waker().clone());
                 return Poll::Pending;
             }
             work.as_mut().poll(context)

@@ -13,7 +13,7 @@ use types::Consistency;
 use super::engine::Mount;
 use super::history::{History, Loss};
 use super::network::Outage;
-use super::{Dice, World, lock};
+use super::{Dice, World};
 
 /// The node that falls sick, and that has the slow caller.
 pub(super) const SICK: u64 = 0;
@@ -176,7 +176,7 @@ impl World {
         // It may discard the writes that it cannot flush, in order to return their lease.
         if outage == Outage::NoAgents && span >= SILENCE_MIN {
             let now = tokio::time::Instant::now();
-            lock(&self.stalls).push(Loss {
+            self.stalls.lock().push(Loss {
                 mount: mount.number,
                 from: now + SILENCE_MIN,
                 until: Some(now + span),

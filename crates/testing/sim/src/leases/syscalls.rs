@@ -1,17 +1,17 @@
 //! System calls: each uses the kernel's caches where it may, and holds the locks that Linux holds while it waits for the engine.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use namespace::{Attr, NewKind, SetAttr};
+use parking_lot::Mutex;
 use shared_mount::Call;
 use tokio::time::{Instant, sleep};
 use types::{Errno, Ino};
 use vfs::{Handle, Op, OpenFlags, Outcome, ReadFlags, RenameFlags, TimeToLive, WriteFlags};
 
 use super::kernel::{Dentry, Inode, Kernel, PAGE, PAGES};
-use super::lock;
 
 /// The permissions of every new inode.
 pub(super) const NEW_MODE: u32 = 0o700;
@@ -39,7 +39,7 @@ fn unexpected(outcome: &Outcome) -> ! {
 
 impl Thread<'_> {
     fn file(&self, inode: Arc<Inode>, handle: Handle, is_direct: bool) -> File {
-        File { inode, handle, is_direct, since: lock(&self.kernel.world.history).position().into() }
+        File { inode, handle, is_direct, since: self.kernel.world.history.lock().position().into() }
     }
 
     /// Sends LOOKUP. The lifetimes of the reply begin when the thread wakes up.
@@ -51,7 +51,7 @@ impl Thread<'_> {
             let _waking = self.kernel.threads.wake(self.pid);
             sleep(self.lateness).await;
             self.kernel.world.saw("late callers");
-            *lock(&self.kernel.late_until) = (Instant::now() + ttl.entry, Instant::now() + ttl.attr);
+            *self.kernel.late_until.lock() = (Instant::now() + ttl.entry, Instant::now() + ttl.attr);
         }
         Ok(outcome)
     }
@@ -89,9 +89,9 @@ impl Thread<'_> {
     ) -> Arc<Inode> {
         let (_waking, valid_until) = (self.kernel.threads.wake(self.pid), Instant::now() + ttl.entry);
         let inode = self.kernel.enter(id, attr, ttl.attr, asked).await;
-        let mut children = lock(&dir.children);
+        let mut children = dir.children.lock();
         match children.get(name).filter(|dentry| dentry.inode.id == id) {
-            Some(dentry) => *lock(&dentry.valid_until) = valid_until,
+            Some(dentry) => *dentry.valid_until.lock() = valid_until,
             None => {
                 let dentry = Dentry { inode: Arc::clone(&inode), valid_until: Mutex::new(valid_until) };
                 children.insert(name.to_vec(), Arc::new(dentry));
@@ -108,21 +108,21 @@ impl Thread<'_> {
         name: &[u8],
         is_forced: bool,
     ) -> Result<Option<Arc<Inode>>, Errno> {
-        let Some(dentry) = lock(&dir.children).get(name).cloned() else { return Ok(None) };
-        if !is_forced && Instant::now() < *lock(&dentry.valid_until) {
+        let Some(dentry) = dir.children.lock().get(name).cloned() else { return Ok(None) };
+        if !is_forced && Instant::now() < *dentry.valid_until.lock() {
             self.kernel.world.saw("names from the kernel");
             return Ok(Some(Arc::clone(&dentry.inode)));
         }
         let asked = self.kernel.version();
         match self.ask_for(dir, name).await? {
             Outcome::Entry { nodeid, attr, ttl } if nodeid == dentry.inode.id => {
-                *lock(&dentry.valid_until) = Instant::now() + ttl.entry;
+                *dentry.valid_until.lock() = Instant::now() + ttl.entry;
                 return Ok(Some(self.kernel.enter(nodeid, attr, ttl.attr, asked).await));
             }
             Outcome::Entry { nodeid, .. } => _ = self.request(Op::Forget { ino: nodeid, count: 1 }).await,
             _ => {}
         }
-        lock(&dir.children).retain(|_, other| !Arc::ptr_eq(other, &dentry));
+        dir.children.lock().retain(|_, other| !Arc::ptr_eq(other, &dentry));
         Ok(None)
     }
 
@@ -158,7 +158,7 @@ impl Thread<'_> {
 
     pub(super) async fn stat(&self, inode: &Inode) -> Result<Attr, Errno> {
         {
-            let cached = lock(&inode.cached);
+            let cached = inode.cached.lock();
             if let Some(attr) = cached.attr.filter(|_| Some(Instant::now()) < cached.valid_until) {
                 self.kernel.world.saw("attributes from the kernel");
                 return Ok(Attr { size: cached.size, ..attr });
@@ -234,7 +234,7 @@ impl Thread<'_> {
         let op =
             if is_directory { Op::Rmdir { parent, name: owned } } else { Op::Unlink { parent, name: owned } };
         self.request(op).await?;
-        lock(&dir.children).remove(name);
+        dir.children.lock().remove(name);
         [dir, &inode].into_iter().for_each(|inode| inode.invalidate(|size| size));
         Ok(())
     }
@@ -256,7 +256,7 @@ impl Thread<'_> {
         let _first = first.lock.write().await;
         let _second = if first.id == second.id { None } else { Some(second.lock.write().await) };
         let moved = self.find(from.0, from.1, is_forced).await?;
-        let dentry = lock(&from.0.children).get(from.1).cloned();
+        let dentry = from.0.children.lock().get(from.1).cloned();
         let replaced = match self.find(to.0, to.1, is_forced).await {
             Ok(replaced) if replaced.id == moved.id => return Ok(false),
             Err(Errno::ENOENT) => None,
@@ -266,9 +266,9 @@ impl Thread<'_> {
         self.check_access(to.0).await?;
         let (name, new_name, flags) = (from.1.to_vec(), to.1.to_vec(), RenameFlags::default());
         self.request(Op::Rename { parent: from.0.id, name, new_parent: to.0.id, new_name, flags }).await?;
-        lock(&from.0.children).remove(from.1);
-        lock(&to.0.children).remove(to.1);
-        lock(&to.0.children).extend(dentry.map(|dentry| (to.1.to_vec(), dentry)));
+        from.0.children.lock().remove(from.1);
+        to.0.children.lock().remove(to.1);
+        to.0.children.lock().extend(dentry.map(|dentry| (to.1.to_vec(), dentry)));
         let changed = [from.0, to.0, &moved].into_iter().chain(replaced.as_deref());
         changed.for_each(|inode| inode.invalidate(|size| size));
         Ok(true)
@@ -283,10 +283,10 @@ impl Thread<'_> {
                 other => unexpected(&other),
             };
         // `fuse_do_setattr` drops pages only if the size has changed.
-        let is_resized = lock(&inode.cached).size != attr.size;
+        let is_resized = inode.cached.lock().size != attr.size;
         inode.invalidate(|_| attr.size);
-        lock(&inode.cached).attr = Some(attr);
-        lock(&inode.cached).valid_until = Some(Instant::now() + ttl).filter(|_| ttl > Duration::ZERO);
+        inode.cached.lock().attr = Some(attr);
+        inode.cached.lock().valid_until = Some(Instant::now() + ttl).filter(|_| ttl > Duration::ZERO);
         if is_resized {
             inode.drop_pages(0..u64::MAX).await;
         }
@@ -359,7 +359,7 @@ impl Thread<'_> {
         let (inode, len) = (&file.inode, data.len() as u64);
         assert!(file.is_direct, "a descriptor that can write uses the page cache");
         let _locked = inode.lock.write().await;
-        let offset = at.unwrap_or_else(|| lock(&inode.cached).size);
+        let offset = at.unwrap_or_else(|| inode.cached.lock().size);
         inode.drop_pages(offset..offset + len).await;
         let flags = WriteFlags { append: at.is_none(), ..WriteFlags::default() };
         let outcome =
@@ -377,7 +377,7 @@ impl Thread<'_> {
         let (inode, mut bytes) = (&file.inode, Vec::new());
         self.stat(inode).await?;
         for (page, offset) in inode.pages.iter().zip((0..).step_by(PAGE as usize)) {
-            if offset >= lock(&inode.cached).size {
+            if offset >= inode.cached.lock().size {
                 break;
             }
             let mut page = page.lock().await;
@@ -387,14 +387,14 @@ impl Thread<'_> {
                 let asked = self.kernel.version();
                 let mut filled = self.fetch(file, offset, PAGE).await?;
                 // `fuse_short_read`.
-                let (end, mut cached) = (offset + filled.len() as u64, lock(&inode.cached));
+                let (end, mut cached) = (offset + filled.len() as u64, inode.cached.lock());
                 if end < offset + PAGE && end < cached.size && cached.version <= asked {
                     (cached.size, cached.version) = (end, self.kernel.version());
                 }
                 filled.resize(PAGE as usize, 0);
                 *page = Some(filled);
             }
-            let len = lock(&inode.cached).size.saturating_sub(offset).min(PAGE);
+            let len = inode.cached.lock().size.saturating_sub(offset).min(PAGE);
             bytes.extend_from_slice(&page.as_deref().unwrap_or_default()[..len as usize]);
             if len < PAGE {
                 break;

@@ -1,12 +1,10 @@
 //! What /proc shows of a kernel's threads: whether one still has to process a reply, and which system call it is in.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shared_mount::{Call, ThreadState, Threads};
-
-use super::lock;
 
 #[derive(Default)]
 pub(super) struct ThreadTable {
@@ -23,35 +21,35 @@ pub(super) struct InCall<'a>(&'a ThreadTable, u32);
 
 impl ThreadTable {
     pub(super) fn wake(&self, tid: u32) -> Runnable<'_> {
-        *lock(&self.runnable).entry(tid).or_default() += 1;
+        *self.runnable.lock().entry(tid).or_default() += 1;
         Runnable(self, tid)
     }
 
     pub(super) fn enter(&self, tid: u32, call: Call) -> InCall<'_> {
-        lock(&self.calls).insert(tid, call);
+        self.calls.lock().insert(tid, call);
         InCall(self, tid)
     }
 }
 
 impl Drop for Runnable<'_> {
     fn drop(&mut self) {
-        *lock(&self.0.runnable).entry(self.1).or_insert(1) -= 1;
+        *self.0.runnable.lock().entry(self.1).or_insert(1) -= 1;
     }
 }
 
 impl Drop for InCall<'_> {
     fn drop(&mut self) {
-        lock(&self.0.calls).remove(&self.1);
+        self.0.calls.lock().remove(&self.1);
     }
 }
 
 impl Threads for ThreadTable {
     fn state(&self, tid: u32) -> Option<ThreadState> {
-        let is_runnable = lock(&self.runnable).get(&tid).is_some_and(|guards| *guards > 0);
+        let is_runnable = self.runnable.lock().get(&tid).is_some_and(|guards| *guards > 0);
         Some(ThreadState { is_runnable, cpu: Duration::ZERO })
     }
 
     fn call(&self, tid: u32) -> Option<Call> {
-        Some(lock(&self.calls).get(&tid).copied().unwrap_or(Call::Other))
+        Some(self.calls.lock().get(&tid).copied().unwrap_or(Call::Other))
     }
 }

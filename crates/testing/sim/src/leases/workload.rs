@@ -18,7 +18,7 @@ use super::engine::Mount;
 use super::history::{CallId, Key, Loss, Value};
 use super::kernel::{Inode, PAGE, PAGES};
 use super::syscalls::{File, NEW_MODE, Thread};
-use super::{Dice, World, lock};
+use super::{Dice, World};
 
 const CELL: u64 = 1_024;
 const CELLS: u64 = 10;
@@ -213,7 +213,7 @@ impl<'a> Application<'a> {
 
     async fn fsync(&self, file: &File) -> Result<(), Stop> {
         let (call, synced) = self.call("fsync", &[], self.thread.fsync(file)).await;
-        let mut history = lock(&self.world.history);
+        let mut history = self.world.history.lock();
         match synced {
             Ok(()) => history.sync(call, file.inode.ino(), file.since.load(Ordering::Relaxed)),
             Err(_) => file.since.store(history.position(), Ordering::Relaxed),
@@ -237,10 +237,10 @@ impl<'a> Application<'a> {
     /// Whether the kernel may have answered a call that `began` then from a lifetime that a late caller has started. The promises
     /// exclude such attributes, and such names unless a running engine could watch the caller.
     fn may_be_revived(&self, name: &str, began: Instant) -> bool {
-        let (names, attributes) = *lock(&self.mount.kernel.late_until);
+        let (names, attributes) = *self.mount.kernel.late_until.lock();
         match name {
             "lookup" if self.mount.kernel.shows_threads && self.mount.kernel.expires_names => {
-                let stopped_until = *lock(&self.mount.node.stopped_until);
+                let stopped_until = *self.mount.node.stopped_until.lock();
                 began < names && stopped_until.is_some_and(|until| names < until + REVIVAL_MAX)
             }
             "lookup" => self.mount.mode == Consistency::Cached && began < names,
@@ -268,14 +268,14 @@ impl<'a> Application<'a> {
         work: impl Future<Output = Result<T, Errno>>,
     ) -> (CallId, Result<T, Stop>) {
         let call = {
-            let mut history = lock(&self.world.history);
+            let mut history = self.world.history.lock();
             let call = history.begin(name, self.mount.number, self.mount.mode == Consistency::Cached);
             changes.iter().for_each(|(key, value)| history.change(call, *key, *value));
             call
         };
         let began = Instant::now();
         let result = work.await;
-        let mut history = lock(&self.world.history);
+        let mut history = self.world.history.lock();
         if self.may_be_revived(name, began) {
             history.excuse(call);
         }
@@ -294,7 +294,7 @@ impl<'a> Application<'a> {
     }
 
     fn found(&self, call: CallId, results: impl IntoIterator<Item = (Key, u64)>) {
-        let mut history = lock(&self.world.history);
+        let mut history = self.world.history.lock();
         results.into_iter().for_each(|(key, value)| history.result(call, key, Value::Is(value)));
     }
 
@@ -322,7 +322,7 @@ impl<'a> Application<'a> {
         let (attr, ino) = (attr?, inode.ino());
         self.found(call, [(Key::Mode(ino), u64::from(attr.mode & 0o777 ^ NEW_MODE))]);
         match attr.kind {
-            FileKind::File if is_log(ino) => lock(&self.world.history).length(call, ino, attr.size / CELL),
+            FileKind::File if is_log(ino) => self.world.history.lock().length(call, ino, attr.size / CELL),
             FileKind::File => self.found(
                 call,
                 (0..CELLS).map(|cell| (Key::Reaches(ino, cell), (cell < attr.size / CELL).into())),
@@ -335,7 +335,7 @@ impl<'a> Application<'a> {
     async fn read(&self, file: &File) -> Result<(), Stop> {
         let name = if file.is_direct { "direct read" } else { "cached read" };
         let (call, bytes) = self.call(name, &[], self.thread.read(file)).await;
-        if lock(&self.world.history).is_excused(call) {
+        if self.world.history.lock().is_excused(call) {
             return bytes.map(drop);
         }
         let (cells, ino) = (cells_of(&bytes?)?, file.inode.ino());
@@ -356,10 +356,10 @@ impl<'a> Application<'a> {
     }
 
     fn found_records(&self, call: CallId, ino: Ino, records: &[u64]) -> anyhow::Result<()> {
-        let known: BTreeSet<u64> = lock(&self.world.history).records(ino).map(|(number, _)| number).collect();
+        let known: BTreeSet<u64> = self.world.history.lock().records(ino).map(|(number, _)| number).collect();
         let distinct: BTreeSet<u64> = records.iter().copied().collect();
         if distinct.len() < records.len() || !distinct.is_subset(&known) {
-            let call = lock(&self.world.history).describe(call);
+            let call = self.world.history.lock().describe(call);
             bail!("{call} found a hole or a repeated record in the log {ino}: {records:?}");
         }
         self.found(
@@ -377,7 +377,7 @@ impl<'a> Application<'a> {
         let (call, created) = self.attempt(what, &[(key, Value::Present)], &refusals, work).await;
         let (ino, file) = created?;
         self.found(call, [(key, 0)]);
-        let mut history = lock(&self.world.history);
+        let mut history = self.world.history.lock();
         history.withdraw(call, key);
         history.change(call, key, Value::Is(ino.0));
         Ok(file)
@@ -390,7 +390,7 @@ impl<'a> Application<'a> {
         let work = self.thread.remove(dir, name.as_bytes(), is_directory);
         let what = if is_directory { "rmdir" } else { "unlink" };
         let (call, removed) = self.attempt(what, &[(key, Value::Is(0))], &refusals, work).await;
-        removed.map(|()| lock(&self.world.history).result(call, key, Value::Present))
+        removed.map(|()| self.world.history.lock().result(call, key, Value::Present))
     }
 
     async fn rename(&self, from: (&Inode, &'static str), to: (&Inode, &'static str)) -> Result<(), Stop> {
@@ -405,7 +405,7 @@ impl<'a> Application<'a> {
         // The new directory may be the one that is gone.
         let changes = [(old, Value::Is(0)), (new, Value::MovedFrom(old))];
         let (call, renamed) = self.attempt("rename", &changes, &[(Errno::ENOENT, None)], work).await;
-        renamed.map(|()| lock(&self.world.history).result(call, old, Value::Present))
+        renamed.map(|()| self.world.history.lock().result(call, old, Value::Present))
     }
 
     async fn chmod(&self, inode: &Inode) -> Result<(), Stop> {
@@ -428,7 +428,7 @@ impl<'a> Application<'a> {
         let (ino, number) = (file.inode.ino(), 1 + self.dice.below(1 << 32));
         let data = number.to_le_bytes().repeat(CELL as usize / 8);
         if is_log(ino) {
-            if lock(&self.world.history).records(ino).count() >= RECORDS {
+            if self.world.history.lock().records(ino).count() >= RECORDS {
                 return Ok(());
             }
             let changes = [(Key::Record(ino, number), Value::Is(1))];

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use clock::Clock;
 use device::{IoError, IoVec};
 use extents::memory::MemoryStore;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use store::{
     Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,
@@ -80,8 +81,7 @@ impl Disk {
         if self.is_full {
             space.free = 0;
         }
-        *self.report.lock().unwrap_or_else(PoisonError::into_inner) =
-            Report { space, has_failed: self.is_destroyed };
+        *self.report.lock() = Report { space, has_failed: self.is_destroyed };
     }
 }
 
@@ -118,7 +118,7 @@ impl Link {
     }
 
     fn report(&self) -> Report {
-        *self.report.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.report.lock()
     }
 
     fn fate(&self, state: &mut State) -> Fate {

@@ -3,7 +3,7 @@
 mod reductions;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clock::Clock;
@@ -11,6 +11,7 @@ use extents::{BadCopy, CurrentRow, Extents, Group, Placement, ReadExtentError, S
 use namespace::{
     Command, Commit, Content, Cred, Envelope, ExtentRow, NewKind, Reply, Segment, SessionInfo, SlotRef,
 };
+use parking_lot::Mutex;
 use store::{DiskId, FragmentStore, StoreFuture};
 use types::{Dseq, Ino, VolumeId};
 
@@ -40,15 +41,11 @@ struct Known {
 }
 
 impl Map {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Gets the leader's current groups.
     async fn fetch(&self) {
         self.world.pause(0..4).await;
         let source = self.world.driver().await.for_writers();
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if Arc::ptr_eq(&known.source, &source) {
             return;
         }
@@ -67,7 +64,7 @@ impl Map {
 
 impl Placement for Map {
     fn groups(&self) -> Arc<Vec<Group>> {
-        Arc::clone(&self.known().groups)
+        Arc::clone(&self.known.lock().groups)
     }
 
     fn changed(&self, _: &Arc<Vec<Group>>) -> StoreFuture<bool> {
@@ -270,7 +267,7 @@ impl Mount {
     }
 
     fn call(&self, state: &mut State, command: Command) -> Reply {
-        let mut sequence = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sequence = self.sequence.lock();
         *sequence += 1;
         let SessionInfo { volume, session, epoch, .. } = self.session;
         state.apply(Envelope {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
 use futures_util::future::{Either, select};
 use namespace::MemoryRows;
+use parking_lot::{Mutex, MutexGuard};
 use placement::Driver;
 use random::Random;
 use tokio::task::JoinHandle;
@@ -133,7 +134,7 @@ impl World {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Runs `work` with the state locked.

@@ -1,14 +1,15 @@
 //! Simulated clients: each retries a command at one replica after the other until the leader has answered it.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use meta_raft::{Partition, SimRows, draw, sleep};
 use namespace::{Answer, Command, Cred, Envelope, NewKind, Query, Reply, Rows, SlotRef};
+use parking_lot::Mutex;
 use types::{Ino, SessionId, VolumeId};
 
 use super::World;
@@ -152,7 +153,7 @@ impl Client {
 
     /// Makes files and looks at them, until it is over.
     pub async fn work(&self, slot: SlotRef, history: &Mutex<History>, is_over: &AtomicBool) {
-        let history = || history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = || history.lock();
         let mut seq = 0;
         while !is_over.load(Ordering::Relaxed) {
             // Each is busy for two of six seconds, at another time than the others: what is lost shows all the same, and costs less.
@@ -185,6 +186,6 @@ impl Client {
     }
 
     fn fail(&self, why: String) {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(why);
+        self.trouble.lock().get_or_insert(why);
     }
 }

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use meta_raft::{Partition, PeerFuture, Peers, SimRows, Unreachable, draw, sleep, spawn};
+use parking_lot::{Mutex, MutexGuard};
 
 /// After this the connection of a call whose answer does not come is given up.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -42,7 +43,7 @@ impl Net {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// A machine serves.

@@ -4,12 +4,13 @@
 pub(crate) use random::Random as Rng;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use clock::Clock;
 use device::{BlockDev, Durability, Geometry, IoBuf, IoClass, IoFuture, IoVec, SimDisk};
+use parking_lot::Mutex;
 use types::{ByteOffset, Nanos};
 
 #[derive(Clone)]
@@ -17,7 +18,7 @@ struct Delays(Arc<Mutex<Rng>>);
 
 impl Delays {
     fn draw(&self, limit: u64) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).below(limit)
+        self.0.lock().below(limit)
     }
 }
 
