@@ -1,4 +1,4 @@
-//! Metrics of operations: how often each kind came, how it ended, and how long it took.
+//! Metrics for each kind of operation: counts, errors and latencies.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,12 +18,12 @@ pub const LATENCY_BOUNDS_US: [u64; 16] = [
 /// Number of latency buckets.
 pub const BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
 
-/// Errors above this count as `EIO`; Linux' own end at 133.
+/// The number of errno counters. Linux's errno values end at 133, and higher values are counted as `EIO`.
 const ERRNOS: usize = 134;
 
 macro_rules! kinds {
     ($($kind:ident = $name:literal),* $(,)?) => {
-        /// A kind of operation, as figures tell them apart.
+        /// The kind of an operation, as the metrics label it.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[allow(missing_docs)] // named as the variants of `vfs::Op`
         pub enum OpKind { $($kind),* }
@@ -32,7 +32,7 @@ macro_rules! kinds {
             /// All kinds.
             pub const ALL: &'static [OpKind] = &[$(OpKind::$kind),*];
 
-            /// The name that metrics carry.
+            /// The label of this kind in the metrics.
             pub fn name(self) -> &'static str {
                 match self { $(OpKind::$kind => $name),* }
             }
@@ -42,7 +42,7 @@ macro_rules! kinds {
             fn from(op: &Op) -> OpKind {
                 match op {
                     $(Op::$kind { .. } => OpKind::$kind,)*
-                    // The kernel does not ask for it.
+                    // This internal operation has no FUSE request, and counts as a forget.
                     Op::UndoLookup { .. } => OpKind::Forget,
                 }
             }
@@ -59,29 +59,29 @@ kinds! {
     Seek = "seek", CopyRange = "copyrange", GetLock = "getlk", SetLock = "setlk", Unlock = "unlock",
 }
 
-/// How often an operation failed, by error.
+/// The number of failures for each errno.
 pub type Failures = BTreeMap<i32, u64>;
 
-/// What is known of one kind of operation since the mount.
+/// The statistics of one kind of operation since this engine started serving the mount.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OpStats {
-    /// Which kind.
+    /// The kind of operation.
     pub kind: OpKind,
-    /// How many succeeded.
+    /// The number of successful operations.
     pub succeeded: u64,
-    /// How many failed, by errno. `ENOENT` of a lookup and `ENODATA` of getxattr are ordinary.
+    /// The number of failures for each errno. `ENOENT` from a lookup and `ENODATA` from getxattr are normal.
     pub failed: Failures,
-    /// How many took how long, from the request's arrival to its reply: bucket `i` counts those up to
-    /// [`LATENCY_BOUNDS_US`]`[i]`, the last one the rest.
+    /// A histogram of the time from a request's arrival to its reply. Bucket `i` has the upper bound
+    /// [`LATENCY_BOUNDS_US`]`[i]`, and the last bucket is unbounded.
     pub latency: [u64; BUCKETS],
-    /// All of them together, in microseconds.
+    /// The sum of all latencies in microseconds.
     pub total_us: u64,
-    /// Bytes read or written, of `Read` and `Write`.
+    /// The number of bytes transferred by reads and writes.
     pub bytes: u64,
 }
 
 impl OpStats {
-    /// Adds what another mount has counted of the same kind.
+    /// Adds another mount's statistics for the same kind of operation.
     pub fn add(&mut self, other: &OpStats) {
         self.succeeded += other.succeeded;
         self.total_us += other.total_us;
@@ -111,7 +111,7 @@ impl Counters {
     }
 }
 
-/// The figures of one mount. Only operations that have to wait take a lock.
+/// The live operation counters of one mount. Only operations that have to wait take a lock.
 pub struct FuseStats {
     by_kind: Vec<Counters>,
     running: AtomicU64,
@@ -170,12 +170,13 @@ impl FuseStats {
         self.waiting.each().filter_map(|shard| shard.keys().next().copied()).min()
     }
 
-    /// Operations that are being run.
+    /// The number of operations in progress.
     pub fn running(&self) -> u64 {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// What was counted so far, for each kind; the numbers of operations that end meanwhile may be in part.
+    /// Returns the statistics of each kind of operation. An operation that finishes during the call may be partly
+    /// counted.
     pub fn snapshot(&self) -> Vec<OpStats> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         OpKind::ALL
