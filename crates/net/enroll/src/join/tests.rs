@@ -1,9 +1,10 @@
 //! Members and a leader that grants every call, on this machine's loopback.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use identity::{Authority, Credentials, Name, Role, bundle, is_good};
+use parking_lot::Mutex;
 use rpc::BoxFuture;
 use status::ca::{CaPhase, CaState};
 use tempfile::TempDir;
@@ -26,7 +27,7 @@ fn name(authority: &Authority, role: Role) -> Name {
 
 impl Registrar for Leader {
     fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<Result<Grant, Refusal>> {
-        self.calls.lock().unwrap().push((peer, call.clone()));
+        self.calls.lock().push((peer, call.clone()));
         let key = match call {
             Call::Join(join) => join.public_key,
             Call::CheckIn(check_in) => check_in.public_key,
@@ -91,7 +92,7 @@ async fn no_secret_goes_to_a_server_of_another_ca() {
     }
     token.addresses.push(ours.at.clone());
     membership.join(&token, Role::Agent, "a", None).await.unwrap();
-    assert!(other.calls.lock().unwrap().is_empty());
+    assert!(other.calls.lock().is_empty());
 }
 
 #[tokio::test]
@@ -104,7 +105,7 @@ async fn an_expired_certificate_is_renewed_with_the_secret_of_the_directory() {
     expire(&membership, &leader.authority, &name);
     membership.ready(&name).await.unwrap();
     assert!(membership.lasts(VALID / 2));
-    let calls = leader.calls.lock().unwrap();
+    let calls = leader.calls.lock();
     let [(None, Call::Join(join)), (None, Call::CheckIn(check_in))] = &calls[..] else { panic!("{calls:?}") };
     assert!(check_in.renew && check_in.secret == join.secret);
 }
