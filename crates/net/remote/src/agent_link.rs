@@ -1,10 +1,11 @@
 //! A link to an agent that connects at the first call and closes when it is idle, so that sockets and pings follow use.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use identity::{Credentials, Role};
+use parking_lot::Mutex;
 use rpc::{BoxFuture, CallError, Limits, Link, Message, RetryPolicy, Share};
 use store::DiskId;
 use tokio::runtime::Handle;
@@ -90,12 +91,12 @@ impl AgentLink {
     /// Whether the agent was called and has not been heard for [`SILENCE`]. Such a link stays open and keeps reconnecting, so
     /// that only the first call waits for a dead agent, and its return is noticed.
     pub(crate) fn is_silent(&self) -> bool {
-        self.open().as_ref().is_some_and(Open::is_silent)
+        self.open.lock().as_ref().is_some_and(Open::is_silent)
     }
 
     /// Whether it is open and has reached the agent, so that its pings show since when the agent has been silent.
     pub(crate) fn was_heard(&self) -> bool {
-        self.open().as_ref().is_some_and(|open| open.link.heard().is_some())
+        self.open.lock().as_ref().is_some_and(|open| open.link.heard().is_some())
     }
 
     /// Sends an idempotent call, and repeats it for as long as the agent is heard. `is_large`: whether a large answer is expected.
@@ -114,7 +115,7 @@ impl AgentLink {
 
     /// The part of this link that the reads and puts of `disk` may use.
     pub(crate) fn share_of(&self, disk: DiskId) -> Arc<DiskShare> {
-        let mut disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut disks = self.disks.lock();
         let known = disks.iter().filter(|(id, _)| *id == disk).find_map(|(_, share)| share.upgrade());
         known.unwrap_or_else(|| {
             let share = Arc::new(DiskShare { calls: Arc::default(), retry: Semaphore::new(1) });
@@ -148,7 +149,7 @@ impl AgentLink {
 
     /// The open link; `None` while the agent is silent.
     fn connect(&self) -> Option<Arc<Link>> {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         let open = open.get_or_insert_with(|| {
             let _entered = self.runtime.enter();
             tokio::spawn(close_when_idle(Weak::clone(&self.me), self.idle));
@@ -166,16 +167,12 @@ impl AgentLink {
             let is_busy = Arc::strong_count(&open.link) > 1;
             !std::mem::replace(&mut open.is_used, is_busy) && !is_busy && !open.is_silent()
         };
-        self.open().take_if(is_idle).is_some()
+        self.open.lock().take_if(is_idle).is_some()
     }
 
     #[cfg(test)]
     pub(crate) fn is_open(&self) -> bool {
-        self.open().is_some()
-    }
-
-    fn open(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().is_some()
     }
 }
 

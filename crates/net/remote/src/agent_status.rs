@@ -1,7 +1,8 @@
 //! What an agent and the metadata leader exchange in heartbeats only for their status documents.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use prost::Message;
 
 /// The counters of a disk.
@@ -41,7 +42,7 @@ impl AgentStatus {
 
     /// Why the cluster does not use disks of this agent; `None` if the last heartbeat was not answered.
     pub fn unused(&self) -> Option<Vec<String>> {
-        self.unused.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.unused.lock().clone()
     }
 
     pub(crate) fn counters(&self) -> Vec<DiskCounters> {
@@ -50,7 +51,7 @@ impl AgentStatus {
 
     /// Notes the unused disks in the answer to a heartbeat, or that there was no answer.
     pub(crate) fn note(&self, now: Option<Vec<String>>) {
-        let mut unused = self.unused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unused = self.unused.lock();
         for why in now.iter().flatten().filter(|_| *unused != now) {
             tracing::error!(why, "the cluster does not use a disk of this agent");
         }

@@ -3,13 +3,14 @@
 pub(crate) mod known;
 pub(crate) mod locality;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use device::IoVec;
 use extents::{BadCopy, CopySelector, Discarded, Group, MetadataFeatures, Placement, Sharing, Slot};
 use identity::Credentials;
 use namespace::FEATURE_LEVEL;
+use parking_lot::Mutex;
 use prost::Message as _;
 use rpc::{CallError, ExtraLanes, Limits, Link, Message, RetryPolicy};
 use store::{DiskId, FragmentStore, StoreFuture};
@@ -102,40 +103,32 @@ impl Map {
         Arc::clone(&self.uplink)
     }
 
-    fn activity(&self) -> MutexGuard<'_, Activity> {
-        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     #[cfg(test)]
     pub(crate) fn open_links(&self) -> usize {
-        self.known().stores.values().filter(|store| store.link().is_open()).count()
+        self.known.lock().stores.values().filter(|store| store.link().is_open()).count()
     }
 
     #[cfg(test)]
     pub(crate) fn localities(&self) -> Vec<extents::Locality> {
-        self.known().localities().into_values().collect()
+        self.known.lock().localities().into_values().collect()
     }
 
     /// The request for a map other than this one.
     fn call(&self, MapVersion { life, number }: MapVersion) -> MapCall {
-        let known = self.known().base();
+        let known = self.known.lock().base();
         MapCall {
             life,
             number,
             known,
             level: FEATURE_LEVEL,
-            is_idle: self.activity().report_idle(Instant::now()),
+            is_idle: self.activity.lock().report_idle(Instant::now()),
             uplink: None,
         }
     }
 
     /// Long poll for a newer map; returns after about a second if there is none.
     async fn ask(&self) -> Result<(), CallError> {
-        let seen = self.known().version;
+        let seen = self.known.lock().version;
         let call = MapCall { uplink: Some(self.uplink.take_call()), ..self.call(seen) };
         let call = Message { kind: kind::MAP, head: call.encode_to_vec(), bulk: IoVec::new() };
         let answer = self.metadata.call(call, RetryPolicy::UntilAnswered).await?;
@@ -148,7 +141,7 @@ impl Map {
 
     /// Takes this client's zone from the answer to a long poll.
     fn note_zone(&self, head: &[u8]) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if let Ok(ClientZone { zone: Some(zone) }) = ClientZone::decode(head)
             && zone != known.own_location.zone
         {
@@ -187,7 +180,7 @@ impl Map {
 
     fn apply(&self, map: MapDone) -> Result<bool, Malformed> {
         let (clients, idle_clients) = (map.clients, map.idle_clients);
-        let (_entered, mut known) = (self.runtime.enter(), self.known());
+        let (_entered, mut known) = (self.runtime.enter(), self.known.lock());
         match known.apply(map)? {
             Applied::Nothing => return Ok(true),
             Applied::Unusable => return Ok(false),
@@ -201,7 +194,7 @@ impl Map {
             }
         }
         self.extra_lanes.set_clients(clients);
-        self.activity().note_map(clients, idle_clients);
+        self.activity.lock().note_map(clients, idle_clients);
         Ok(true)
     }
 }
@@ -244,7 +237,7 @@ impl Placement for Map {
     fn lost(&self, disks: Vec<DiskId>) -> StoreFuture<()> {
         let call = LostCall {
             disks: disks.into_iter().map(|disk| disk.0.to_vec()).collect(),
-            known: self.known().base(),
+            known: self.known.lock().base(),
         };
         let call = Message { kind: kind::LOST, head: call.encode_to_vec(), bulk: IoVec::new() };
         let (asked, me) = (self.metadata.call(call, RetryPolicy::UntilAnswered), Weak::clone(&self.me));
@@ -285,25 +278,25 @@ impl Placement for Map {
     }
 
     fn metadata_features(&self) -> MetadataFeatures {
-        self.known().features
+        self.known.lock().features
     }
 
     fn movers(&self) -> Option<Vec<(DiskId, Arc<dyn store::BucketMover>)>> {
-        let known = self.known();
+        let known = self.known.lock();
         let available = known.stores.iter().filter(|(_, store)| !store.has_failed());
         Some(available.filter_map(|(disk, store)| Some((*disk, Arc::clone(store).mover()?))).collect())
     }
 
     fn is_offloading(&self) -> bool {
-        self.known().is_offloading
+        self.known.lock().is_offloading
     }
 
     fn sharing(&self) -> Sharing {
-        self.activity().sharing()
+        self.activity.lock().sharing()
     }
 
     fn note_write(&self) {
-        self.activity().note_write();
+        self.activity.lock().note_write();
     }
 
     fn refresh(&self) -> StoreFuture<()> {

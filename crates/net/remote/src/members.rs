@@ -1,11 +1,11 @@
 //! The leader's record of what each process reports about itself. It is in memory only.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use identity::{Name, Role};
 use namespace::FEATURE_LEVEL;
+use parking_lot::Mutex;
 use status::members::{Member, MemberRole, MemberStats, SILENT_SECONDS};
 
 use crate::relay::Relay;
@@ -50,7 +50,7 @@ impl Members {
         let stats = Some(stats).filter(|stats| stats.len() <= FIGURES_MAX);
         let stats: Option<MemberStats> = stats.and_then(|stats| serde_json::from_slice(stats).ok());
         let new = || Known { heard: Instant::now(), level, stats: None, offsets: VecDeque::new() };
-        let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.known.lock();
         // Outside Kubernetes, a client that creates volumes has the operator's role.
         let role = if peer.role == Role::Operator { Role::Client } else { peer.role };
         let known = all.entry((peer.node.clone(), role)).or_insert_with(new);
@@ -66,7 +66,7 @@ impl Members {
 
     /// All processes, sorted by node.
     pub fn all(&self) -> Vec<Member> {
-        let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.known.lock();
         all.retain(|_, known| known.heard.elapsed() < FORGOTTEN_AFTER);
         let members = all.iter().map(|((node, role), known)| {
             let age_seconds = known.heard.elapsed().as_secs();

@@ -10,11 +10,12 @@ mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use extents::{BadCopy, Placement};
 use identity::{Credentials, Name};
+use parking_lot::Mutex;
 use placement::{Driver, FragmentsStamp};
 use rpc::Limits;
 use status::access::AccessRequest;
@@ -146,10 +147,6 @@ pub struct Nodes {
     own_disks: OnceLock<OwnDisks>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Nodes {
     /// Starts without any node. Runs in the current tokio runtime until it is dropped.
     pub fn start(
@@ -200,7 +197,7 @@ impl Nodes {
             ));
         }
         let process = Process { at, life: call.life, level: call.level, served: call.served };
-        if let Some(agent) = locked(&self.agents).get_mut(&peer.node)
+        if let Some(agent) = self.agents.lock().get_mut(&peer.node)
             && agent.twins.ignores(process, agent.process, agent.heard.elapsed() < SILENT)
         {
             return Ok(agent.twins.warning(&peer.node).into_iter().collect());
@@ -212,7 +209,7 @@ impl Nodes {
             tracing::warn!(%disk, node = peer.node, "a disk was removed from its node");
             self.driver.gone(disk);
         }
-        if let Some(agent) = locked(&self.agents).get_mut(&peer.node) {
+        if let Some(agent) = self.agents.lock().get_mut(&peer.node) {
             for why in duplicates.iter().take(REFUSED_MAX).filter(|why| !agent.refused.contains(why)) {
                 tracing::warn!(
                     node = peer.node,
@@ -248,7 +245,7 @@ impl Nodes {
     /// Updates an agent from its heartbeat.
     fn note(&self, node: &str, process: Process, said: &[(DiskId, Said)]) -> Changes {
         let at = process.at;
-        let mut agents = locked(&self.agents);
+        let mut agents = self.agents.lock();
         let is_new = !agents.contains_key(node);
         if is_new {
             let link = AgentLink::new(at, Arc::clone(&self.who), self.limits.clone());
@@ -328,7 +325,7 @@ impl Nodes {
     pub(crate) fn hears(&self, client: &Name) {
         self.note_contact();
         let now = Instant::now();
-        let mut clients = locked(&self.clients);
+        let mut clients = self.clients.lock();
         let known = clients.entry(node_number(client)).or_insert_with(|| Client {
             name: client.node.clone(),
             heard: now,
@@ -346,7 +343,7 @@ impl Nodes {
     /// Notes the feature level that a client supports, after [`Nodes::hears`].
     pub(crate) fn note_level(&self, client: &Name, level: u32) {
         let before =
-            locked(&self.clients).get_mut(&node_number(client)).map(|known| known.level.replace(level));
+            self.clients.lock().get_mut(&node_number(client)).map(|known| known.level.replace(level));
         if before != Some(Some(level)) {
             self.report_old_clients();
         }
@@ -354,7 +351,7 @@ impl Nodes {
 
     /// Notes whether a client is idle, after [`Nodes::hears`].
     pub(crate) fn note_idle(&self, client: &Name, is_idle: bool) {
-        if let Some(known) = locked(&self.clients).get_mut(&node_number(client)) {
+        if let Some(known) = self.clients.lock().get_mut(&node_number(client)) {
             known.is_idle = is_idle;
         }
     }
@@ -366,12 +363,12 @@ impl Nodes {
 
     /// The nodes of live clients that do not support this feature level, sorted.
     pub fn clients_below(&self, level: u32) -> Vec<String> {
-        clients_below(&locked(&self.clients), level)
+        clients_below(&self.clients.lock(), level)
     }
 
     fn report_old_clients(&self) {
         // Under the lock, so that an older list cannot overwrite a newer one.
-        let clients = locked(&self.clients);
+        let clients = self.clients.lock();
         self.driver.set_old_clients(clients_below(&clients, 1));
         self.driver.set_has_clients_below_level_2(!clients_below(&clients, 2).is_empty());
     }
@@ -380,42 +377,40 @@ impl Nodes {
     /// was silent, and none is fenced for it.
     fn note_contact(&self) {
         let now = Instant::now();
-        let last = std::mem::replace(&mut *locked(&self.contact), now);
+        let last = std::mem::replace(&mut *self.contact.lock(), now);
         if now.duration_since(last) >= SILENT {
-            locked(&self.clients)
-                .values_mut()
-                .for_each(|client| (client.heard, client.excused) = (now, None));
+            self.clients.lock().values_mut().for_each(|client| (client.heard, client.excused) = (now, None));
         }
     }
 
     /// The time since a client's node was last heard. At the start of this service every node counts as heard, and so it
     /// does at the end of an outage that it shared with others.
     pub fn silent(&self, node: u64) -> Duration {
-        let last = locked(&self.clients).get(&node).map(Client::silent_since);
+        let last = self.clients.lock().get(&node).map(Client::silent_since);
         last.unwrap_or(self.began).elapsed()
     }
 
     /// The name of a client's node, if it was heard in the last hour.
     pub fn name_of(&self, node: u64) -> Option<String> {
-        locked(&self.clients).get(&node).map(|client| client.name.clone())
+        self.clients.lock().get(&node).map(|client| client.name.clone())
     }
 
     /// Forgets clients that were not heard for an hour.
     fn forget(&self) {
         const FOR_LONG: Duration = Duration::from_secs(3600);
-        locked(&self.clients).retain(|_, client| client.heard.elapsed() < FOR_LONG);
+        self.clients.lock().retain(|_, client| client.heard.elapsed() < FOR_LONG);
     }
 
     /// Forgets the agents that have been silent for `silence` and have no disk that the cluster still uses.
     pub(crate) async fn forget_agents(&self, silence: Duration) {
         let is_silent = |agent: &Agent| !agent.is_here && agent.heard.elapsed() >= silence;
-        if !locked(&self.agents).values().any(is_silent) {
+        if !self.agents.lock().values().any(is_silent) {
             return;
         }
         // After an error, the next round tries again.
         let Ok(disks) = self.driver.disk_nodes().await else { return };
         let used: BTreeSet<DiskId> = disks.into_iter().map(|(disk, ..)| disk).collect();
-        locked(&self.agents).retain(|node, agent| {
+        self.agents.lock().retain(|node, agent| {
             let stays = !is_silent(agent) || agent.disks.keys().any(|disk| used.contains(disk));
             if !stays {
                 tracing::info!(node, "forgetting a storage node that is silent and has no disks in use");
@@ -443,12 +438,12 @@ impl Nodes {
                     .collect(),
             }
         };
-        locked(&self.agents).iter().map(status).collect()
+        self.agents.lock().iter().map(status).collect()
     }
 
     #[cfg(test)]
     pub(crate) fn has_link_to(&self, node: &str) -> bool {
-        locked(&self.agents)[node].link.is_open()
+        self.agents.lock()[node].link.is_open()
     }
 
     /// What each process reports about itself.
@@ -479,7 +474,7 @@ impl Nodes {
     pub async fn handle_access(&self, by: &str, request: AccessRequest) -> AdminAnswer {
         let is_seen = |node: &str| {
             let number = node_number(&Name { node: node.to_owned(), ..self.who.name().clone() });
-            self.name_of(number).is_some() || locked(&self.agents).contains_key(node)
+            self.name_of(number).is_some() || self.agents.lock().contains_key(node)
         };
         self.removed.handle(by, request, is_seen).await
     }
@@ -503,7 +498,7 @@ impl Nodes {
     /// Reports the disks of the live agents that are silent to the placement driver as absent.
     fn expire(&self, is_silent: impl Fn(&Agent) -> bool) {
         let mut left = Vec::new();
-        for (node, agent) in locked(&self.agents).iter_mut() {
+        for (node, agent) in self.agents.lock().iter_mut() {
             if agent.is_here && is_silent(agent) {
                 tracing::warn!(
                     node,

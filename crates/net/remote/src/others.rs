@@ -1,9 +1,10 @@
 //! Connections to other agents, from whose disks this one fetches copies (re-replication, repair).
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use identity::Credentials;
+use parking_lot::Mutex;
 use rpc::{ExtraLanes, Limits};
 use store::{FragmentStore, StoreAddress};
 
@@ -37,7 +38,7 @@ impl PeerAgents {
     }
 
     fn link(&self, at: SocketAddr) -> Arc<AgentLink> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         let known = links.iter().position(|(known, _)| *known == at).map(|known| links.remove(known));
         let new = || AgentLink::new(at, Arc::clone(&self.who), self.limits.clone());
         let link = known.map_or_else(new, |(_, link)| link);

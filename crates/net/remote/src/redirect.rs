@@ -1,10 +1,11 @@
 //! The RPC entry of a metadata replica: the leader serves clients, agents and operators; followers redirect them to the leader.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use device::IoVec;
 use identity::{Name, Role};
+use parking_lot::Mutex;
 use rpc::{BoxFuture, Message, Refused, RefusedCode, Rejection, Serve};
 
 use crate::agent_server::unknown;
@@ -48,11 +49,11 @@ impl Redirect {
 
     /// Sets the server after an election; `None` when the replica has lost leadership.
     pub fn set_server(&self, server: Option<Arc<MetadataServer>>) {
-        *self.server.lock().unwrap_or_else(PoisonError::into_inner) = server;
+        *self.server.lock() = server;
     }
 
     fn server(&self) -> Option<Arc<MetadataServer>> {
-        self.server.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.server.lock().clone()
     }
 
     fn elsewhere(&self) -> Refused {

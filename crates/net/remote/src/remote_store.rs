@@ -4,11 +4,12 @@ mod calls;
 mod reads;
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use device::{IoError, IoVec};
 use heat::Temperature;
+use parking_lot::Mutex;
 use prost::Message as Head;
 use rpc::Message;
 use store::{
@@ -77,11 +78,11 @@ impl RemoteStore {
 
     /// Updates the report of its node.
     pub(crate) fn says(&self, said: Said) {
-        *self.said.lock().unwrap_or_else(PoisonError::into_inner) = said;
+        *self.said.lock() = said;
     }
 
     pub(crate) fn said(&self) -> Said {
-        *self.said.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.said.lock()
     }
 
     /// Returns a function that notes the free bytes in an answer of the agent.
@@ -89,14 +90,14 @@ impl RemoteStore {
         let observed = self.is_for_client.then(|| Arc::clone(&self.observed));
         move |free| {
             if let Some((observed, free)) = observed.zip(free) {
-                observed.lock().unwrap_or_else(PoisonError::into_inner).free = Some((free, Instant::now()));
+                observed.lock().free = Some((free, Instant::now()));
             }
         }
     }
 
     /// One of the figures of the last report, less what the disk has taken since.
     fn corrected(&self, figure: fn(&Said) -> Space) -> Space {
-        let (said, observed) = (self.said(), *self.observed.lock().unwrap_or_else(PoisonError::into_inner));
+        let (said, observed) = (self.said(), *self.observed.lock());
         let Space { total, free } = figure(&said);
         Space { total, free: free.saturating_sub(observed.shortfall(said.space, Instant::now())) }
     }
@@ -315,7 +316,7 @@ impl FragmentStore for RemoteStore {
             observe(Some(done.free));
             if done.has_grown {
                 // Until the next map.
-                said.lock().unwrap_or_else(PoisonError::into_inner).space.free = done.free;
+                said.lock().space.free = done.free;
             }
             done.has_grown
         })

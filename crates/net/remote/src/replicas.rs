@@ -1,12 +1,13 @@
 //! The transport of Raft messages between the replicas of the metadata service.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use device::IoVec;
 use identity::{Credentials, Role};
 use meta_raft::{PeerFuture, Peers, Unreachable};
+use parking_lot::Mutex;
 use rpc::{Limits, Link, Message, RetryPolicy};
 use status::members::MemberStats;
 use tokio::runtime::Handle;
@@ -53,7 +54,7 @@ impl Replicas {
     }
 
     fn link(&self, address: &str) -> Arc<Link> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         let link = links.entry(address.to_owned()).or_insert_with(|| {
             let _entered = self.runtime.enter();
             let (who, limits) = (Arc::clone(&self.who), self.limits.clone());

@@ -14,7 +14,7 @@ mod transfers;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::{Clock, SystemClock};
@@ -22,6 +22,7 @@ use device::IoBuf;
 use extents::{Extents, Placement};
 use identity::{Authority, Credentials, Name, Role};
 use meta_client::memory::MemoryService;
+use parking_lot::Mutex;
 use placement::{AbsenceTimeouts, Driver};
 use rpc::{BoxFuture, Limits, Link, Rejection};
 use store::{DeleteError, FragmentStore, Put, PutAck};
@@ -72,11 +73,11 @@ struct Counts {
 
 impl Counts {
     fn close(&self, volume: u32) {
-        self.closed.lock().expect("volumes").push(VolumeId(volume));
+        self.closed.lock().push(VolumeId(volume));
     }
 
     fn take(&self) -> Vec<(Rejection, u64)> {
-        std::mem::take(&mut *self.rejected.lock().expect("counts")).into_iter().collect()
+        std::mem::take(&mut *self.rejected.lock()).into_iter().collect()
     }
 }
 
@@ -116,14 +117,14 @@ impl Metadata for Counts {
     }
 
     fn has_sessions(&self, nodes: Vec<(VolumeId, u64, crate::Use)>) -> BoxFuture<Option<Vec<Option<bool>>>> {
-        let closed = self.closed.lock().expect("volumes");
+        let closed = self.closed.lock();
         Box::pin(std::future::ready(Some(
             nodes.iter().map(|(volume, ..)| Some(!closed.contains(volume))).collect(),
         )))
     }
 
     fn rejected(&self, why: Rejection) {
-        *self.rejected.lock().expect("counts").entry(why).or_default() += 1;
+        *self.rejected.lock().entry(why).or_default() += 1;
     }
 }
 

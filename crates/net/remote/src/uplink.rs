@@ -2,9 +2,9 @@
 //!
 //! Clients take no calls, so a request comes with the answer to the long poll for the map, and its reply goes with a later poll.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use prost::Message;
 use status::members::MemberStats;
 use tokio::sync::watch;
@@ -51,7 +51,7 @@ pub struct Uplink {
 impl Uplink {
     /// Sends these figures with the next call.
     pub fn report(&self, stats: MemberStats) {
-        *self.stats.lock().unwrap_or_else(PoisonError::into_inner) = Some(stats);
+        *self.stats.lock() = Some(stats);
     }
 
     /// Handles the leader's requests in order, each at most once. Never returns.
@@ -62,19 +62,19 @@ impl Uplink {
                 requests.wait_for(|request| request.number != handled).await.map(|request| request.clone());
             let Numbered { number, body } = next.expect("the sender is part of self");
             let reply = Numbered { number, body: handle(body).await };
-            *self.reply.lock().unwrap_or_else(PoisonError::into_inner) = Some(reply);
+            *self.reply.lock() = Some(reply);
             handled = number;
         }
     }
 
     /// Takes the figures that wait, encoded.
     pub(crate) fn take_stats(&self) -> Vec<u8> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner).take().map(stamped).unwrap_or_default()
+        self.stats.lock().take().map(stamped).unwrap_or_default()
     }
 
     /// Takes everything that waits. The call must be repeated until it is answered.
     pub(crate) fn take_call(&self) -> UplinkCall {
-        let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let reply = self.reply.lock().take();
         UplinkCall { stats: self.take_stats(), received: self.request.borrow().number, reply }
     }
 

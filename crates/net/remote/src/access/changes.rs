@@ -1,8 +1,8 @@
 //! The leader's log of events that may have ended a claim. It is in memory: after a change of leader, agents check all claims.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use types::VolumeId;
 
 use super::messages::Position;
@@ -55,7 +55,7 @@ impl AccessChanges {
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

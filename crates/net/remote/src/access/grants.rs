@@ -4,10 +4,10 @@
 //! when the leader refuses the claim, about a second after the event. Refusals are not cached: a session can open at any time.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use device::IoVec;
+use parking_lot::Mutex;
 use prost::Message as _;
 use rpc::{CallError, Link, Message, RefusedCode, RetryPolicy};
 use tokio::sync::{Notify, oneshot};
@@ -67,20 +67,20 @@ pub(crate) struct Grants {
 impl Grants {
     /// Whether a call can be served without asking.
     pub(crate) fn allow(&self, claim: &Claim) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.leader == Leader::Old || state.granted.contains(claim)
     }
 
     /// The verdict of a question that is sent after this call began; `None` if no leader answers in time.
     pub(crate) async fn ask(&self, claim: Claim) -> Option<Verdict> {
-        let verdict = self.state().wait_for(claim);
+        let verdict = self.state.lock().wait_for(claim);
         self.has_questions.notify_one();
         tokio::time::timeout(VERDICT_WITHIN, verdict).await.ok()?.ok()
     }
 
     /// The position to send with the next heartbeat.
     pub(crate) fn position(&self) -> Option<Position> {
-        match self.state().leader {
+        match self.state.lock().leader {
             Leader::At(position) => Some(position),
             Leader::Unknown | Leader::Old => None,
         }
@@ -88,7 +88,7 @@ impl Grants {
 
     /// Takes note of the answer to a heartbeat.
     pub(crate) fn note(&self, done: &HereDone) {
-        self.state().note(done);
+        self.state.lock().note(done);
         self.has_leader.notify_one();
         self.has_questions.notify_one();
     }
@@ -99,7 +99,7 @@ impl Grants {
         let _ = tokio::time::timeout(LEADER_KNOWN_WITHIN, self.has_leader.notified()).await;
         loop {
             let (question, leader) = {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 (state.next_question(), state.leader)
             };
             let count = question.claims.len();
@@ -112,7 +112,7 @@ impl Grants {
                 Leader::Unknown | Leader::At(_) => self.send(metadata, &question).await,
             };
             let verdicts = verdicts.unwrap_or_else(|| vec![Verdict::Unknown; count]);
-            self.state().answered(question, &verdicts);
+            self.state.lock().answered(question, &verdicts);
             if verdicts.contains(&Verdict::Unknown) {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -127,7 +127,7 @@ impl Grants {
             Ok(answer) => decode::<AccessDone>(&answer.head).ok()?.read(question.claims.len()),
             // Only release 0.1 forbids this call to agents.
             Err(CallError::Refused(refused)) if refused.code == RefusedCode::NotAllowed => {
-                self.state().leader = Leader::Old;
+                self.state.lock().leader = Leader::Old;
                 None
             }
             Err(error) => {
@@ -135,10 +135,6 @@ impl Grants {
                 None
             }
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

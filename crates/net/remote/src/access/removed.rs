@@ -4,9 +4,10 @@
 //! another node asks for it. Removing a node by mistake therefore loses nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use identity::{Name, Role};
+use parking_lot::Mutex;
 use placement::{Driver, DriverError};
 use serde::{Deserialize, Serialize};
 use status::access::{AccessRequest, RefusalReason, RefusedNode};
@@ -48,10 +49,6 @@ pub(crate) struct RemovedNodes {
     writing: tokio::sync::Mutex<()>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl RemovedNodes {
     pub(crate) fn load(driver: Arc<Driver>, changes: Arc<AccessChanges>) -> RemovedNodes {
         let members = Mutex::new(driver.records_under(MEMBER));
@@ -61,14 +58,14 @@ impl RemovedNodes {
     /// Why a peer is refused, if it is.
     pub(crate) fn refusal(&self, peer: &Name) -> Option<String> {
         let node = &peer.node;
-        let member = locked(&self.members).get(node)?.clone();
+        let member = self.members.lock().get(node)?.clone();
         match (member, peer.role) {
             // Membership in the Raft group decides about replicas.
             (Member::Listed, _) | (_, Role::Metadata) => None,
             // The Kubernetes operator belongs to no node, and must be able to admit nodes again.
             (Member::Deleted { .. }, Role::Operator) => None,
             (Member::Deleted { .. }, Role::Agent) if self.driver.is_node_draining(node) => {
-                locked(&self.draining).insert(node.clone());
+                self.draining.lock().insert(node.clone());
                 None
             }
             (Member::Deleted { .. }, _) => Some(format!(
@@ -82,7 +79,7 @@ impl RemovedNodes {
 
     /// The nodes whose clients are refused.
     pub(crate) fn refused_clients(&self) -> Vec<String> {
-        let members = locked(&self.members);
+        let members = self.members.lock();
         members
             .iter()
             .filter(|(_, member)| **member != Member::Listed)
@@ -92,7 +89,7 @@ impl RemovedNodes {
 
     /// Makes agents check their callers again once the drain of a deleted node has ended. Call it periodically.
     pub(crate) fn note_ended_drains(&self) {
-        let mut draining = locked(&self.draining);
+        let mut draining = self.draining.lock();
         let before = draining.len();
         draining.retain(|node| self.driver.is_node_draining(node));
         if draining.len() < before {
@@ -110,7 +107,7 @@ impl RemovedNodes {
         let _writing = self.writing.lock().await;
         // A write whose outcome was unknown may have been applied since.
         self.reload();
-        let edits = match edits(&locked(&self.members), by, request, self.driver.wall()) {
+        let edits = match edits(&self.members.lock(), by, request, self.driver.wall()) {
             Ok(edits) => edits,
             Err(why) => return AdminAnswer::refused(why),
         };
@@ -119,7 +116,7 @@ impl RemovedNodes {
         if let Err(error) = written {
             return AdminAnswer::later(error.to_string());
         }
-        let members = locked(&self.members).clone();
+        let members = self.members.lock().clone();
         let refused = members.into_iter().filter_map(|(name, member)| {
             let (reason, since, by) = match member {
                 Member::Listed => return None,
@@ -151,7 +148,7 @@ impl RemovedNodes {
 
     fn reload(&self) {
         let now: Members = self.driver.records_under(MEMBER);
-        let before = std::mem::replace(&mut *locked(&self.members), now.clone());
+        let before = std::mem::replace(&mut *self.members.lock(), now.clone());
         if now.iter().any(|(node, member)| *member != Member::Listed && before.get(node) != Some(member)) {
             self.changes.note(None);
         }

@@ -4,9 +4,10 @@
 //! saturated is left to backpressure, which is fair and sends nothing twice.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rpc::Limits;
 use tokio::time::Instant;
 
@@ -42,7 +43,7 @@ impl Backlog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Adds a put. `None` if the disk is slow and has its part, and the caller `retries`.

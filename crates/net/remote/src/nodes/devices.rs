@@ -4,14 +4,15 @@
 //! note a change, and a background task writes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, Weak};
+use std::sync::Weak;
 
+use parking_lot::Mutex;
 use placement::Driver;
 use serde::{Deserialize, Serialize};
 use store::DiskId;
 use uuid::Uuid;
 
-use super::{BEAT, Nodes, locked};
+use super::{BEAT, Nodes};
 
 const DEVICE: &str = "device/";
 
@@ -47,7 +48,7 @@ impl Devices {
 
     /// Notes where a node has a disk. An older agent reports an empty path.
     pub(super) fn note(&self, disk: DiskId, node: &str, path: &str) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let is_known = state.known.get(&disk).is_some_and(|known| known.node == node && known.path == path);
         if !is_known && (1..=PATH_BYTES_MAX).contains(&path.len()) {
             state.known.insert(disk, Device { node: node.to_owned(), path: path.to_owned() });
@@ -57,7 +58,7 @@ impl Devices {
 
     /// Forgets the devices of all other disks.
     fn retain(&self, disks: &BTreeSet<DiskId>) {
-        let State { known, unsaved } = &mut *locked(&self.0);
+        let State { known, unsaved } = &mut *self.0.lock();
         unsaved.extend(known.keys().filter(|disk| !disks.contains(disk)));
         known.retain(|disk, _| disks.contains(disk));
     }
@@ -66,7 +67,7 @@ impl Devices {
     async fn save(&self, driver: &Driver) {
         while driver.level() >= LEVEL {
             let (disk, device) = {
-                let mut state = locked(&self.0);
+                let mut state = self.0.lock();
                 let Some(disk) = state.unsaved.pop_first() else { return };
                 (disk, state.known.get(&disk).cloned())
             };
@@ -77,7 +78,7 @@ impl Devices {
             };
             if let Err(error) = written {
                 tracing::debug!(%disk, %error, "cannot record the device of a disk; will retry");
-                locked(&self.0).unsaved.insert(disk);
+                self.0.lock().unsaved.insert(disk);
                 return;
             }
             if let Some(Device { node, path }) = device {
@@ -90,7 +91,7 @@ impl Devices {
 impl Nodes {
     /// The last known device or file of a disk. `None` unless it was reported by `node`: the disk may have moved.
     pub fn device_of(&self, disk: DiskId, node: &str) -> Option<String> {
-        let state = locked(&self.devices.0);
+        let state = self.devices.0.lock();
         state.known.get(&disk).filter(|device| device.node == node).map(|device| device.path.clone())
     }
 
@@ -99,7 +100,7 @@ impl Nodes {
         // After an error, the next round tries again.
         let Ok(used) = self.driver.disk_nodes().await else { return };
         let mut disks: BTreeSet<DiskId> = used.into_iter().map(|(disk, ..)| disk).collect();
-        disks.extend(locked(&self.agents).values().flat_map(|agent| agent.disks.keys()));
+        disks.extend(self.agents.lock().values().flat_map(|agent| agent.disks.keys()));
         self.devices.retain(&disks);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::{Client, Nodes, locked};
+use super::{Client, Nodes};
 
 /// The nodes with clients, at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,7 +19,7 @@ pub struct ClientLiveness {
 impl Nodes {
     /// The silence of all nodes, and those that are refused.
     pub fn standings(&self) -> ClientLiveness {
-        let heard = silences(&locked(&self.clients), Instant::now());
+        let heard = silences(&self.clients.lock(), Instant::now());
         ClientLiveness { heard, others: self.began.elapsed(), refused: self.removed().refused_clients() }
     }
 }

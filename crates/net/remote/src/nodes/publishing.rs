@@ -1,13 +1,14 @@
 //! Publishes the cluster map from the placement driver's groups and the heartbeats.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use extents::{Group, MetadataFeatures, Placement};
 use namespace::SlotState;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{FIRST_MAP_WITHIN, Nodes, WRITES, locked};
+use super::{FIRST_MAP_WITHIN, Nodes, WRITES};
 use crate::map_delta::{MapVersion, NodeDisks};
 use crate::map_log::MapLog;
 use crate::messages::{DiskHead, GroupHead, MapDone, SlotHead};
@@ -44,24 +45,24 @@ impl Nodes {
     /// The encoded map for a client that knows this version. After a start it waits for the first one.
     pub(crate) async fn map_for(&self, known: Option<MapVersion>) -> Vec<u8> {
         self.map_other_than(MapVersion::default()).await;
-        locked(&self.map.log).0.answer(known)
+        self.map.log.lock().0.answer(known)
     }
 
     /// Publishes the driver's groups if they are not in the map yet.
     pub(crate) fn publish_groups(&self) {
-        if !locked(&self.map.log).1.ptr_eq(&Arc::downgrade(&self.driver.for_writers())) {
+        if !self.map.log.lock().1.ptr_eq(&Arc::downgrade(&self.driver.for_writers())) {
             self.publish();
         }
     }
 
     /// How long a change of the groups waits for further ones.
     pub(super) fn gathering_time(&self) -> Duration {
-        GATHER_PER_CLIENT * locked(&self.clients).len() as u32
+        GATHER_PER_CLIENT * self.clients.lock().len() as u32
     }
 
     /// Publishes a new version of the map if anything has changed.
     pub(crate) fn publish(&self) {
-        let (log, published) = &mut *locked(&self.map.log);
+        let (log, published) = &mut *self.map.log.lock();
         let groups = self.driver.for_writers();
         if !self.map.has_first() && self.began.elapsed() < FIRST_MAP_WITHIN {
             let mut slots = groups.iter().flat_map(|group| &group.slots);
@@ -71,7 +72,7 @@ impl Nodes {
         }
         // A process with disks of its own has mounts too.
         let (mut clients, mut idle_clients) = (u32::from(self.own_disks.get().is_some()), 0);
-        for client in locked(&self.clients).values().filter(|client| client.heard.elapsed() < WRITES) {
+        for client in self.clients.lock().values().filter(|client| client.heard.elapsed() < WRITES) {
             clients += 1;
             idle_clients += u32::from(client.is_idle);
         }
@@ -93,7 +94,7 @@ impl Nodes {
 
     fn live_nodes(&self) -> Vec<NodeDisks> {
         let mut nodes: Vec<NodeDisks> = self.own_disks.get().map(|own| own.node()).into_iter().collect();
-        for (name, agent) in locked(&self.agents).iter().filter(|(_, agent)| agent.is_here) {
+        for (name, agent) in self.agents.lock().iter().filter(|(_, agent)| agent.is_here) {
             let disks = agent.disks.iter().map(|(disk, store)| {
                 let Said { space, grown, failed, .. } = store.said();
                 let (total, free, grown_free) = (space.total, space.free, grown.free);

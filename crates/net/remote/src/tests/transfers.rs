@@ -1,13 +1,14 @@
 //! Data between a client and an agent: reads of many ranges, extra connections, and a slow disk.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use device::{IoBuf, IoError, IoVec};
 use extents::memory::MemoryStore;
 use identity::{Name, Role};
+use parking_lot::Mutex;
 use prost::Message as _;
 use rpc::{BoxFuture, CallError, ExtraLanes, Limits, Message, Refused, RefusedCode, Rejection, Serve};
 use store::{DiskId, FragmentStore, Put, ReadError, Verified};
@@ -249,12 +250,12 @@ async fn limited(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<usize>>>) {
             let (mut answers, mut agent) = TcpStream::connect(to).await.expect("the agent").into_split();
             tokio::spawn(async move { tokio::io::copy(&mut calls, &mut agent).await });
             let counts = Arc::clone(&counts);
-            counts.lock().expect("counts").push(0);
+            counts.lock().push(0);
             tokio::spawn(async move {
                 let mut buffer = vec![0; 200_000];
                 while let Ok(bytes @ 1..) = answers.read(&mut buffer).await {
                     let next = tokio::time::Instant::now() + Duration::from_nanos(50 * bytes as u64);
-                    counts.lock().expect("counts")[number] += bytes;
+                    counts.lock()[number] += bytes;
                     if client.write_all(&buffer[..bytes]).await.is_err() {
                         return;
                     }
@@ -281,7 +282,7 @@ async fn an_agent_delivers_more_than_one_connection_can_carry() {
         let disk = Arc::clone(&disk);
         tokio::spawn(async move { while disk.read(id, 0..MIB / 4).await.is_ok() {} });
     }
-    let counts = || carried.lock().expect("counts").clone();
+    let counts = || carried.lock().clone();
     until("nine connections carry data", || counts().iter().filter(|bytes| **bytes > 200_000).count() == 9)
         .await;
     let (before, began) = (counts(), Instant::now());
