@@ -1,8 +1,9 @@
-//! Access control lists: acl(5), POSIX 1003.1e draft 17.
+//! POSIX access control lists (ACLs): acl(5), POSIX 1003.1e draft 17.
 //!
-//! A list is an extended attribute in the form that Linux gives it to filesystems
-//! (include/uapi/linux/posix_acl_xattr.h): `version u32 = 2`, then entries `tag u16, permissions u16, id u32`, all
-//! little-endian. The kernel checks access by it; here it is validated, kept in step with the mode, and inherited.
+//! An ACL is an extended attribute in the format that Linux passes to filesystems
+//! (include/uapi/linux/posix_acl_xattr.h): `version u32 = 2`, then entries of `tag u16, permissions u16, id u32`, all
+//! little-endian. The kernel enforces ACLs. This module validates them, keeps them consistent with the mode, and
+//! implements inheritance.
 
 use alloc::vec::Vec;
 use types::{Errno, Ino};
@@ -18,14 +19,14 @@ use crate::tx::{Outcome, Tx};
 /// The name of the extended attribute that contains a file's access control list.
 pub const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
-/// What the access list of a file that is made in the directory begins as.
+/// The name of the extended attribute with a directory's default ACL, which new files in it inherit.
 pub(crate) const DEFAULT: &[u8] = b"system.posix_acl_default";
 
 const VERSION: u32 = 2;
 const HEADER: usize = 4;
 const ENTRY: usize = 8;
 
-/// The kernel asks for lists with a buffer of one page, and takes no longer ones: 511 entries.
+/// The largest ACL, 511 entries. The kernel reads ACLs into a buffer of one page, and accepts no longer ones.
 const BYTES_MAX: usize = 4096;
 
 const USER_OBJ: u16 = 0x01;
@@ -68,7 +69,7 @@ impl crate::Attr {
     pub fn allows(&self, acl: Option<&[u8]>, uid: u32, is_in: &dyn Fn(u32) -> bool, wanted: u16) -> bool {
         let class = match acl {
             _ if uid == self.uid => self.mode >> 6,
-            // Linux ignores a list whose mask is empty.
+            // Linux ignores an ACL whose mask has no permissions.
             Some(acl) if self.mode & 0o070 != 0 => return acl_allows(acl, self.gid, uid, is_in, wanted),
             _ if is_in(self.gid) => self.mode >> 3,
             _ => self.mode,
@@ -84,12 +85,12 @@ struct Entry {
     permissions: u16,
 }
 
-/// A list that is valid: `acl_valid(3)`. Entries are in the order of their tags, and no user or group comes twice.
+/// An ACL that is valid as `acl_valid(3)` defines it. Entries are sorted by tag, and no user or group occurs twice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Acl(Vec<Entry>);
 
 impl Acl {
-    /// Reads a list; `None` if it has no entry, which stands for "no list". `EINVAL` if it is not valid.
+    /// Parses an ACL. Returns `None` if it has no entries, which means "no ACL", and `EINVAL` if it is invalid.
     pub(crate) fn read(bytes: &[u8]) -> Result<Option<Acl>, Errno> {
         let (version, entries) = bytes.split_first_chunk::<HEADER>().ok_or(Errno::EINVAL)?;
         if u32::from_le_bytes(*version) != VERSION {
@@ -110,7 +111,7 @@ impl Acl {
                 permissions: u16::from_le_bytes([*p0, *p1]),
             })
             .collect();
-        // Linux gives the entries of named users and groups in any order among themselves.
+        // Linux may pass the entries of named users and groups in any order.
         acl.sort_unstable();
         let acl = Acl(acl);
         if acl.is_valid() { Ok(Some(acl)) } else { Err(Errno::EINVAL) }
@@ -142,8 +143,8 @@ impl Acl {
         bytes
     }
 
-    /// The bits of a class in the mode: `obj` is the owner's, the group's or the others' entry. Of the group class
-    /// it is the mask if there is one.
+    /// The permissions of the three entries that correspond to the mode: owner, group and others. If the ACL has a
+    /// mask, the mask stands for the group.
     fn classes(&mut self) -> [Option<&mut u16>; 3] {
         let masked = self.0.iter().any(|entry| entry.tag == MASK);
         let group = if masked { MASK } else { GROUP_OBJ };
@@ -159,24 +160,26 @@ impl Acl {
         [user, shared, other]
     }
 
-    /// The permission bits that stat(2) shows of a file with this access list.
+    /// The permission bits that stat(2) reports for a file with this access ACL.
     pub(crate) fn mode(&self) -> u32 {
         self.clone().classes().into_iter().flatten().fold(0, |mode, bits| mode << 3 | u32::from(*bits))
     }
 
-    /// Whether the mode says all that the list says.
+    /// Whether the ACL has only the three basic entries, so that the mode expresses all of it.
     fn is_minimal(&self) -> bool {
         self.0.len() == 3
     }
 
-    /// chmod(2): the three classes get what the mode says; entries of named users and groups stay, behind the mask.
+    /// Applies chmod(2) to the entries of the owner, the group or mask, and others. Named entries stay, limited by the
+    /// mask.
     fn set_mode(&mut self, mode: u32) {
         for (bits, shift) in self.classes().into_iter().flatten().zip([6, 3, 0]) {
             *bits = (mode >> shift & 7) as u16;
         }
     }
 
-    /// What a new file gets of a default list: of each class no more than it was made with.
+    /// Turns a default ACL into a new file's access ACL, by limiting each class to the creation `mode`. Returns the
+    /// file's permissions.
     fn inherit(&mut self, mode: u32) -> u32 {
         let allowed = self.mode() & mode;
         self.set_mode(allowed);
@@ -184,21 +187,21 @@ impl Acl {
     }
 }
 
-/// The list of an inode under one of the two names.
+/// Reads an inode's access ACL or default ACL, depending on `name`.
 fn stored(tx: &mut Tx<'_, '_>, ino: Ino, name: &[u8]) -> Outcome<Option<Acl>> {
     if tx.inode(ino)?.xattr_bytes == 0 {
         return Ok(None);
     }
     let Some(row) = tx.get::<Xattr>(&keys::xattr(tx.id, ino, name))? else { return Ok(None) };
-    // `check` finds a row that is no list; to its file it is as good as none.
+    // An invalid stored ACL is treated as absent. Fsck reports it.
     Ok(Acl::read(&row.value).ok().flatten())
 }
 
-/// What setxattr(2) stores under the name of a list: `None` if it is to be removed instead. An access list moves into
-/// the mode what the mode can say.
+/// Validates an ACL from setxattr(2). Returns the value to store, or `None` if the attribute is to be removed instead.
+/// An access ACL also sets the permission bits of the mode.
 ///
-/// Set-group-id goes if the caller is neither root nor of the file's group, as with chmod(2). Of the caller's groups
-/// only the first comes this far, so a member by another group has to set it again.
+/// As with chmod(2), set-group-ID is cleared unless the caller is root or in the file's group. Commands carry only the
+/// caller's primary group, so a member through a supplementary group has to set the bit again.
 pub(crate) fn accept(
     tx: &mut Tx<'_, '_>,
     ino: Ino,
@@ -222,29 +225,29 @@ pub(crate) fn accept(
         };
     }
     let Some(acl) = acl else { return Ok(None) };
-    let strange = cred.uid != 0 && cred.gid != inode.gid;
+    let is_outside_group = cred.uid != 0 && cred.gid != inode.gid;
     let now = tx.now;
     let inode = tx.edit(ino)?;
     inode.mode = inode.mode & !PERMISSIONS | acl.mode();
-    if strange {
+    if is_outside_group {
         inode.mode &= !0o2000;
     }
     inode.touch_ctime(now);
     Ok((!acl.is_minimal()).then(|| acl.write()))
 }
 
-/// chmod(2) happened: the access list says the same.
+/// Updates the inode's access ACL to match its mode, after chmod(2).
 pub(crate) fn follow_mode(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     let Some(mut acl) = stored(tx, ino, ACCESS_ACL)? else { return Ok(()) };
     let mode = tx.inode(ino)?.mode;
     acl.set_mode(mode);
-    // As long as before, so nothing else follows.
+    // The ACL keeps its length, so no byte count needs an update.
     let key = keys::xattr(tx.id, ino, ACCESS_ACL);
     tx.put(key, &Xattr { value: acl.write() });
     Ok(())
 }
 
-/// The lists that a new inode gets of its directory.
+/// The ACLs that a new inode inherits from its directory.
 #[derive(Default)]
 pub(crate) struct Inherited {
     access: Option<Vec<u8>>,
@@ -252,8 +255,8 @@ pub(crate) struct Inherited {
 }
 
 impl Inherited {
-    /// What a file made in `parent` inherits, and its mode, `asked` for. Without a default list it is the umask that
-    /// takes bits away; with one the umask has no say.
+    /// Computes the ACLs and the mode of a file that is created in `parent` with the mode `asked`. The umask applies
+    /// only if the directory has no default ACL.
     pub(crate) fn of(tx: &mut Tx<'_, '_>, parent: Ino, asked: u32, umask: u32) -> Outcome<(Inherited, u32)> {
         let Some(mut acl) = stored(tx, parent, DEFAULT)? else {
             return Ok((Inherited::default(), asked & !umask));
@@ -264,7 +267,7 @@ impl Inherited {
         Ok((Inherited { access, default }, mode))
     }
 
-    /// Stores them beside the new inode.
+    /// Stores the inherited ACLs as extended attributes of the new inode.
     pub(crate) fn store(self, tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
         let is_dir = tx.inode(ino)?.is_dir();
         let default = self.default.filter(|_| is_dir);
@@ -280,7 +283,7 @@ impl Inherited {
     }
 }
 
-/// Whether a row is a list that its inode can have: for `check`.
+/// For fsck: whether a stored ACL is valid, and consistent with the inode's type and mode.
 pub(crate) fn is_sound(inode: &Inode, name: &[u8], value: &[u8]) -> bool {
     match Acl::read(value) {
         Ok(Some(acl)) if name == ACCESS_ACL => !acl.is_minimal() && acl.mode() == inode.mode & PERMISSIONS,

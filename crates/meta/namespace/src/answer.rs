@@ -30,10 +30,10 @@ use crate::snapshots::{self, layered::Layered};
 use crate::tx::{Fail, Outcome, live_inode};
 use crate::xattrs;
 
-/// Answers a question from the rows.
+/// Answers a query from the rows.
 ///
 /// # Errors
-/// Rows that cannot be read or are not what this program writes. A question is never the cause.
+/// A row cannot be read or decoded. An invalid query is never the cause.
 pub fn query(rows: &dyn Rows, query: &Query) -> Result<Answer, RowsError> {
     match query.volume_of_files() {
         Some(volume) => query_present(&Layered::present(rows, volume)?, query),
@@ -83,7 +83,8 @@ fn answer(rows: &dyn Rows, query: &Query) -> Outcome<Answer> {
         Query::GetXattr { volume, ino, name } => {
             let inode = live(rows, *volume, *ino)?;
             xattrs::check(name)?;
-            // `ls -l` asks this of every file. A mount that has the inode's row then needs no other one.
+            // `ls -l` sends this query for every file. With this shortcut, a mount that has cached the inode needs no
+            // other row.
             if inode.xattr_bytes == 0 {
                 return Err(Errno::ENODATA.into());
             }
@@ -159,7 +160,7 @@ fn volume_row(rows: &dyn Rows, volume: VolumeId) -> Outcome<Volume> {
     Ok(row::get(rows, &keys::volume(volume))?.ok_or(Errno::ENOENT)?)
 }
 
-/// A row that another row promises.
+/// The error for a missing row that another row implies, which means that the metadata is corrupt.
 pub(crate) fn lost(what: &str, ino: Ino) -> RowsError {
     RowsError(alloc::format!("inode {ino} has no {what} row"))
 }
@@ -179,7 +180,7 @@ fn lookup_many(
     wanted: &[Vec<u8>],
     xattr: &[u8],
 ) -> Outcome<Answer> {
-    /// The bytes of values after which an answer ends, so that it fits a message.
+    /// The answer ends once its attribute values exceed this many bytes, so that it fits a message.
     const VALUES_MAX: usize = 1 << 20;
 
     dir(rows, volume, parent)?;
@@ -276,7 +277,7 @@ fn file_map(
     Ok(Answer::Map { prefix, segments, attr })
 }
 
-/// The segments that touch the range; what truncates cut off is not among them.
+/// Up to `max` segments of a file that overlap `range`, without the map rows that were truncated away.
 pub(crate) fn segments(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -288,7 +289,7 @@ pub(crate) fn segments(
     let tail = map::tail(rows, volume, ino, inode)?;
     let mut segments = Vec::new();
     let mut from = range.start;
-    // Rows that are cut off do not count, so there may be more to read.
+    // Truncated rows are skipped, so one read may not yield enough segments.
     while segments.len() < max {
         let wanted = max - segments.len();
         let found = map::touching(rows, volume, ino, from, range.end, wanted)?;
@@ -336,7 +337,8 @@ fn volumes_after(rows: &dyn Rows, after: VolumeId, max: usize) -> Outcome<Answer
     let mut volumes = Vec::new();
     let mut last = after;
     while volumes.len() < max && last.0 < u32::MAX {
-        // A volume has many rows, and its own among them as long as any: so from one to the next by their first ones.
+        // Seek to the first row of the next volume, instead of scanning all rows. A volume that has any row has its
+        // volume row.
         let from = keys::prefix(VolumeId(last.0 + 1), 0);
         let mut next = None;
         rows.scan(&from, &keys::after(&[keys::NAMESPACE_TABLE]), false, &mut |key, _| {
@@ -363,7 +365,7 @@ fn quotas(rows: &dyn Rows, volume: VolumeId, after: Ino, max: usize) -> Outcome<
     Ok(Answer::Quotas(quotas))
 }
 
-/// At most the last `max` names of an inode's path, and the directory that they begin in.
+/// The last `max` components of an inode's path, and the directory that contains the first of them.
 pub(crate) fn path_end(rows: &dyn Rows, volume: VolumeId, ino: Ino, max: usize) -> Outcome<(Vec<u8>, Ino)> {
     let mut names: Vec<Vec<u8>> = Vec::new();
     let mut at = ino;
@@ -372,7 +374,7 @@ pub(crate) fn path_end(rows: &dyn Rows, volume: VolumeId, ino: Ino, max: usize) 
         if inode.nlink == 0 {
             return Err(Errno::ENOENT.into());
         }
-        // A file with several names has its places in rows of their own: the first will do.
+        // A file with several hard links has a back-pointer row for each. Use the first.
         let (parent, cookie) = match inode.parent {
             Ino(0) => first_place(rows, volume, at)?,
             parent => (parent, inode.cookie),
@@ -469,27 +471,29 @@ fn dead_extents(rows: &dyn Rows, volume: VolumeId, max: usize) -> Outcome<Answer
     Ok(Answer::Extents(extents))
 }
 
-/// What an agent may delete. Asked after it listed them: an id without a row whose session may still commit it stays.
+/// Selects the extents that an agent may delete from its disks. The agent must list them before it asks. An extent
+/// without a row is kept while its session could still commit it.
 fn garbage(rows: &dyn Rows, ids: &[ExtentId]) -> Outcome<Answer> {
     let restored = restored::row(rows)?;
     let next_volume = row::get::<Counters>(rows, &keys::counters())?.map_or(VolumeId(0), |next| next.volume);
     let (partitions, mut garbage) = (crate::partitions(rows)?, Vec::new());
-    // The extents of other partitions have no rows here either.
+    // Skip the extents of other partitions, which have no rows here even if they are alive.
     for id in ids.iter().filter(|id| partitions.owns(id.volume)) {
-        let spent = match row::get::<Volume>(rows, &keys::volume(id.volume))? {
+        let cannot_be_committed = match row::get::<Volume>(rows, &keys::volume(id.volume))? {
             Some(volume) => match row::get::<Session>(rows, &keys::session(id.volume, id.session))? {
                 Some(session) => id.counter < session.settled,
-                // Never opened yet: nothing of it can be here, so something is wrong with the id; hands off.
+                // A closed session commits nothing more. If the session was never opened, the ID is suspect, so keep
+                // the extent.
                 None => id.session.0 > 0 && id.session < volume.next_session,
             },
-            // It was deleted, or made after the backup that a restore brought back.
+            // The volume was deleted, or was created after the backup from which the metadata was restored.
             None => id.volume != keys::CLUSTER && id.volume < next_volume,
         };
         let kept = match &restored {
             Some(restored) => restored.keeps(rows, id.volume, id.session)?,
             None => false,
         };
-        if spent && !kept && rows.get(&keys::extent(*id))?.is_none() {
+        if cannot_be_committed && !kept && rows.get(&keys::extent(*id))?.is_none() {
             garbage.push(*id);
         }
     }

@@ -1,4 +1,4 @@
-//! Applies a log entry: its commands, one after the other.
+//! Applies a log entry, one command after another.
 
 use alloc::vec::Vec;
 use types::{Errno, Nanos, SessionId, VolumeId, VolumeOptions};
@@ -19,13 +19,13 @@ use crate::{
     sessions, slots, time, write, xattrs,
 };
 
-/// The changes that an entry makes to the rows, and the answer to each of its commands.
+/// Computes the row changes of a log entry, and the reply to each of its commands.
 ///
-/// Commands see what earlier ones of the entry did. A refused command changes nothing but its slot. The batch holds
-/// each key once, in key order, and nothing of [`RAFT_TABLE`](crate::RAFT_TABLE).
+/// Each command sees the changes of the earlier ones. A refused command changes nothing except its command slot. The
+/// batch contains each key once, in key order, and no key of [`RAFT_TABLE`](crate::RAFT_TABLE).
 ///
 /// # Errors
-/// Rows that cannot be read or are not what this program writes: the voter stops. A command is never the cause.
+/// A row cannot be read or decoded, and the replica must stop. An invalid command is never the cause.
 pub fn apply(rows: &dyn Rows, entry: &Entry) -> Result<(Batch, Vec<Reply>), RowsError> {
     let mut over = Overlay::new(rows);
     let now = time::of_entry(rows, entry.time)?;
@@ -38,7 +38,7 @@ pub fn apply(rows: &dyn Rows, entry: &Entry) -> Result<(Batch, Vec<Reply>), Rows
     Ok((over.into_batch(), replies))
 }
 
-/// Runs a command; if it fails nothing of it stays.
+/// Runs a command, and rolls back its changes if it fails.
 pub(crate) fn run(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Result<Reply, RowsError> {
     if let (Command::Journal { commands }, Some(slot)) = (&envelope.command, envelope.slot) {
         return journal::run(over, slot, commands);
@@ -143,7 +143,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
                 None => with_lineage(over, now, *volume, None, |tx| reclaim::reclaim(tx, *steps)),
             },
         },
-        // The rest is a mount's, and a mount has slots.
+        // All other commands come from mounts, which must send them in a command slot.
         command => {
             let slot = envelope.slot.ok_or(Errno::EINVAL)?;
             with(over, now, slot.volume, |tx| {
@@ -165,7 +165,8 @@ pub(crate) fn with(
     with_lineage(over, now, volume, lineage.as_ref(), work)
 }
 
-/// As [`with`], for a caller that has read the volume's lineage. The transaction sees only the present rows.
+/// As [`with`], for a caller that has already read the volume's lineage. The transaction sees only current rows. If
+/// snapshots or a clone's source share them, its changes are stored afterwards as new versions.
 pub(crate) fn with_lineage(
     over: &mut Overlay<'_>,
     now: Nanos,
@@ -194,10 +195,10 @@ fn transact(mut tx: Tx<'_, '_>, work: impl FnOnce(&mut Tx<'_, '_>) -> Outcome<Re
     Ok(reply)
 }
 
-/// A command of a mount.
+/// Runs a command that a mount has sent, within a transaction on the mount's volume.
 pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> Outcome<Reply> {
     let holder = |pinned: bool| -> Option<SessionId> { pinned.then_some(slot.session) };
-    if tx.volume.is_read_only() && !is_for_readers(tx, command)? {
+    if tx.volume.is_read_only() && !is_allowed_when_read_only(tx, command)? {
         return Err(Errno::EROFS.into());
     }
 
@@ -266,7 +267,8 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
         Command::SetSessionKind(kind) => gateway::set_kind(tx, slot.session, *kind),
         Command::Publish(publish) => gateway::publish(tx, slot.session, publish),
         Command::ForRequest { command, .. } => mounted(tx, slot, &command.0),
-        // Answered by `dispatch`; named so that a new command cannot be forgotten here.
+        // `dispatch` handles these commands. They are listed so that the compiler reports a new command that is missing
+        // here.
         Command::RegisterNode { .. }
         | Command::AddDisk { .. }
         | Command::AddGroup { .. }
@@ -305,9 +307,9 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
 }
 
 /// Whether a read-only volume accepts a command of a mount.
-fn is_for_readers(tx: &Tx<'_, '_>, command: &Command) -> Result<bool, RowsError> {
+fn is_allowed_when_read_only(tx: &Tx<'_, '_>, command: &Command) -> Result<bool, RowsError> {
     Ok(match command {
-        // The replay of intents and the count of a quota finish what the snapshot has caught halfway.
+        // A read-only clone must still replay intents and finish a quota count that its snapshot caught halfway.
         Command::Commit(commit) => tx.is_prediction || intent::has_intents(tx, commit.ino)?,
         Command::CountQuota { .. }
         | Command::Touch { .. }

@@ -1,7 +1,7 @@
-//! Attributes: chmod(2), chown(2), utimensat(2), and what reading and writing does to them.
+//! Inode attributes: chmod(2), chown(2), utimensat(2), and the side effects of reads and writes on attributes.
 //!
-//! Permissions were checked before the command comes: by the kernel, with the caller's groups and capabilities, which
-//! do not reach this far.
+//! These commands check no permissions. The kernel has done so with the caller's groups and capabilities, which
+//! commands do not carry.
 
 use types::{Dseq, Errno, Grant, Ino, Nanos};
 
@@ -15,10 +15,10 @@ const S_ISUID: u32 = 0o4000;
 const S_ISGID: u32 = 0o2000;
 const S_IXGRP: u32 = 0o0010;
 
-/// relatime moves an access time that is at least this old.
+/// The age in nanoseconds (one day) from which relatime always updates the atime.
 const RELATIME: i64 = 24 * 60 * 60 * 1_000_000_000;
 
-/// Changes what is asked for.
+/// Applies a `SetAttr` command, which may also truncate the file.
 pub(crate) fn set_attr(
     tx: &mut Tx<'_, '_>,
     ino: Ino,
@@ -69,8 +69,8 @@ fn change(inode: &mut Inode, set: &SetAttr, now: Nanos) {
     inode.mtime = set.mtime.map_or(inode.mtime, time);
 }
 
-/// A write without the right to keep them: set-user-id and capabilities go, and set-group-id where it means that
-/// (without group execution it is a mark of mandatory locking; Linux: `setattr_should_drop_suidgid`).
+/// Clears set-user-ID and the file capabilities after a write by an unprivileged caller. Set-group-ID is cleared only
+/// if the group may execute the file; otherwise it marks mandatory locking (Linux: `setattr_should_drop_suidgid`).
 pub(crate) fn kill_priv(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     let now = tx.now;
     let inode = tx.inode(ino)?;
@@ -88,12 +88,13 @@ pub(crate) fn kill_priv(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     xattrs::drop_capability(tx, ino)
 }
 
-/// Whether reading moves the atime, as with the mount option relatime: it is not after the last change, or a day old.
+/// Whether a read updates the atime under the rules of relatime: the atime is not after the mtime or ctime, or is a day
+/// old.
 pub fn is_due_for_touch(atime: Nanos, mtime: Nanos, ctime: Nanos, now: Nanos) -> bool {
     atime <= mtime || atime <= ctime || now.0.saturating_sub(atime.0) >= RELATIME
 }
 
-/// The file was read. No change in the sense of `change`: no cache of it becomes stale.
+/// Updates the atime after a read, if it is due. The change counter stays the same, so that no cache becomes stale.
 pub(crate) fn touch(tx: &mut Tx<'_, '_>, ino: Ino, at: Nanos) -> Outcome<Reply> {
     let at = at.min(tx.now);
     let is_read_only = tx.volume.is_read_only();

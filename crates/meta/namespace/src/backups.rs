@@ -1,14 +1,20 @@
 //! Holds that keep metadata backups restorable, from feature level 2 on.
 //!
-//! Compaction and deduplication move unchanged bytes to other extents, but a backup still names the old ones. A *hold* is one more
-//! reference to such an extent, so that everything else treats it as alive. Overwrites and deletions take no holds.
+//! Compaction and deduplication move unchanged bytes to other extents, but a backup still refers to the old extents. A
+//! *hold* is one more reference to such an extent, so that all other code treats it as alive. Overwrites and deletions
+//! take no holds.
 //!
-//! A backup is *open* from before its rows are read until afterwards. It names only extents that were committed before it was
-//! closed. To tell those apart, each session's first commit after that leaves a *mark*: a counter above all its older extents.
-//! Without a mark, an extent counts as named, so a missing mark costs space but never data.
+//! Holding every rewritten extent would waste space, so the module tracks which extents a backup can refer to. A backup
+//! is *open* from before its rows are read until afterwards, and it refers only to extents that were committed before
+//! it was closed. Each session's first commit after that records a *mark*: a counter above all of the session's older
+//! extents. Extents from the mark on need no hold. Without a mark, every extent of the session counts as referenced, so
+//! a missing mark costs space but never data.
 //!
-//! Holds and marks belong to the newest backup. When a backup is released, the previous one takes over its marks, and the holds of
-//! the extents that it names too. The other holds end. Each partition has these rows for its own volumes.
+//! New holds and marks belong to the newest backup. When a backup is released, the previous one inherits its marks, and
+//! the holds on the extents that it may refer to as well. The other holds end. A release proceeds in bounded steps.
+//!
+//! Held bytes have a limit, at which rewrites that need a new hold are refused. Each partition keeps these rows for its
+//! own volumes.
 
 pub(crate) mod holds;
 pub(crate) mod release;
@@ -28,10 +34,10 @@ use crate::tx::Outcome;
 use crate::wire::wire_enum;
 use crate::{keys, level, row};
 
-/// The feature level that has holds.
+/// The feature level that introduced backup holds.
 pub const BACKUP_HOLDS_LEVEL: u32 = 2;
 
-/// The most backups that may be protected at once: five replicas with 1,000 each, and as many manual ones as one of them.
+/// The most backups that may be protected at once: 1,000 for each of five replicas, and 1,000 manual ones.
 pub const PROTECTED_BACKUPS_MAX: usize = 6_000;
 
 /// The prefix of the leader's records about protected backups. A restore deletes them.
@@ -40,13 +46,13 @@ pub const BACKUP_RECORDS: &str = "backup/";
 /// A change of the backups that a partition protects. All are idempotent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BackupChange {
-    /// A backup is about to be taken. `ESTALE` unless its number is higher than all before.
+    /// Announces a backup before its rows are read. `ESTALE` unless its number is higher than all earlier ones.
     Open(u64),
-    /// Its rows have been read, so it names no extent that is committed from now on.
+    /// Records that a backup's rows have been read, so it refers to no extent that is committed from now on.
     Close(u64),
-    /// Ends its protection, and deals with some of its holds: `Left` with 1 until all are done.
+    /// Ends a backup's protection, and processes a batch of its holds. Repeat it while the reply is `Left(1)`.
     Release(u64),
-    /// Sets the bytes from which no further holds are taken. Rewrites that need one then fail with `EAGAIN`.
+    /// Sets the limit on held bytes. At the limit, rewrites that need a new hold fail with `EAGAIN`.
     SetLimit(u64),
 }
 
@@ -60,13 +66,13 @@ wire_enum!(BackupChange {
 /// The backups of one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BackupHolds {
-    /// By number.
+    /// The state of each backup, by its number.
     pub backups: BTreeMap<u64, BackupState>,
-    /// The highest number that was ever opened.
+    /// The highest backup number that was ever opened.
     pub last: u64,
     /// The bytes of all holds, before redundancy.
     pub bytes: u64,
-    /// See [`BackupChange::SetLimit`].
+    /// The limit on `bytes`; see [`BackupChange::SetLimit`].
     pub limit: u64,
 }
 

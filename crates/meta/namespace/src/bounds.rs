@@ -1,27 +1,26 @@
-//! How much can be asked for at once, so that an answer fits one message of a connection.
+//! Limits on how many items a query may request, so that its answer fits one message.
 //!
-//! What grows with what is stored and has no `max` is bounded by the state machine: 8,192 groups, 4,096 disks, 1 MiB of
-//! extended attributes of an inode. Two have no such bound, and a way to be asked for in parts: `Volumes` has
-//! `VolumesAfter`, `Path` has `PathEnd`. Stored rows can be of any length: the service checks the length of its
-//! answer to `Rows`.
+//! Most answers without a `max` are bounded by the state machine's own limits: 8,192 groups, 4,096 disks, and 1 MiB of
+//! extended attributes per inode. Two are unbounded, and have paged variants: `VolumesAfter` for `Volumes`, and
+//! `PathEnd` for `Path`. Raw rows vary in length, so the service checks the size of its answer to `Rows`.
 
 use crate::query::Query;
 
 /// The most bytes of a query or an answer between two processes.
 pub const MESSAGE_MAX: usize = 4 << 20;
 
-/// A query that asks for more than an answer holds.
+/// The error for a query that requests more items than fit in one answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("requested {asked} items at once, but the limit is {most}")]
 pub struct TooMany {
-    /// How many.
+    /// The number of items requested.
     pub asked: usize,
-    /// The most that can be.
+    /// The limit for this kind of query.
     pub most: usize,
 }
 
 impl Query {
-    /// Whether it can be asked from another process.
+    /// Checks that the query may be sent by another process, which limits the size of its answer.
     ///
     /// # Errors
     /// If its answer may be larger than [`MESSAGE_MAX`].
@@ -35,7 +34,7 @@ impl Query {
             Query::VolumesAfter { max, .. } | Query::Scattered { look: max, .. } => (*max as usize, 16_384),
             Query::Quotas { max, .. } | Query::Pinned { max, .. } => (*max as usize, 65_536),
 Query::Map { max, .. } | Query::DeadExtents { max, .. } => (*max as usize, 32_768),
-// And all of one file.
+// The limit leaves room for all locks of the last file, which may exceed `max`.
             Query::Locks { max, .. } => (*max as usize, 32_768),
             Query::Garbage { ids } => (ids.len(), 65_536),
 Query::ExtentRows { ids } => (ids.len(), 32_768),
@@ -55,7 +54,7 @@ Query::ExtentRows { ids } => (ids.len(), 32_768),
             | Query::TestLock { .. }
             | Query::Groups
             | Query::Disks
-            // Refused for every other process.
+            // The service refuses these two queries from other processes anyway.
                         | Query::Placement(_)
             | Query::Snapshots(_)
 

@@ -31,18 +31,19 @@ pub struct ChangeMark {
 pub struct VolumeChanges {
     /// The mark for the next query.
     pub mark: ChangeMark,
-    /// Each volume as [`Query::Volumes`] lists it, or without that if it is gone. `None` if the mark is unknown or too old.
+    /// Each changed volume, with its description as in [`Query::Volumes`] unless it is gone. The whole list is `None`
+    /// if the mark is unknown or too old.
     pub volumes: Option<Vec<(VolumeId, Option<VolumeInfo>)>>,
 }
 
 wire_struct!(ChangeMark { log, number });
 wire_struct!(VolumeChanges { mark, volumes });
 
-/// The volumes whose rows were changed last.
+/// An in-memory list of the most recently changed volumes.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
     last: u64,
-    /// Changes up to this number may be missing.
+    /// Changes up to this number may have been evicted, so older marks are unusable.
     forgotten: u64,
     by_volume: BTreeMap<VolumeId, u64>,
     by_number: BTreeMap<u64, VolumeId>,
@@ -60,7 +61,8 @@ impl ChangeLog {
         volumes
     }
 
-    /// Records a change. Its rows must be visible already, or a caller could read the old ones and never return.
+    /// Records that these volumes have changed. The new rows must be visible already, or a caller could read the old
+    /// rows and then skip the volume for good.
     pub fn note(&mut self, volumes: Vec<VolumeId>) {
         for volume in volumes {
             self.last += 1;
@@ -75,15 +77,17 @@ impl ChangeLog {
                 self.forgotten = number;
             }
         }
+        debug_assert_eq!(self.by_volume.len(), self.by_number.len(), "both maps list the same volumes");
     }
 
-    /// Makes all earlier marks unknown, after the rows were replaced.
+    /// Invalidates all earlier marks. Call it after the rows were replaced as a whole.
     pub fn forget(&mut self) {
         let last = self.last + 1;
         *self = ChangeLog { last, forgotten: last, ..ChangeLog::default() };
     }
 
-    /// The changes after this log's mark among `marks`. `log` is its [`ChangeMark::log`].
+    /// The volumes that have changed since the one of `marks` that belongs to this log. `log` is this log's
+    /// [`ChangeMark::log`].
     pub fn since(&self, log: u64, marks: &[ChangeMark]) -> Changed {
         let known = self.forgotten..=self.last;
         let since = marks.iter().find(|mark| mark.log == log && known.contains(&mark.number));
@@ -91,7 +95,8 @@ impl ChangeLog {
         Changed { mark: ChangeMark { log, number: self.last }, volumes: since.map(after) }
     }
 
-    /// As [`query`](crate::query), for the rows whose changes this log has. For a service that has one partition and one thread.
+    /// As [`query`](crate::query), but answers `ChangedVolumes` from this log. It suits a service with one partition
+    /// and one thread.
     ///
     /// # Errors
     /// The rows cannot be read.
@@ -112,9 +117,9 @@ impl ChangeLog {
 /// The result of [`ChangeLog::since`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Changed {
-    /// The present position.
+    /// The current position, to pass as the mark of the next query.
     pub mark: ChangeMark,
-    /// The volumes that have changed; `None` if any may have.
+    /// The volumes that have changed, or `None` if that is unknown and the caller must check all.
     pub volumes: Option<Vec<VolumeId>>,
 }
 

@@ -1,4 +1,4 @@
-//! The pure half of fsck: do the rows of a volume agree with each other?
+//! The part of fsck that needs no I/O to disks: it checks that the rows of a volume are consistent with each other.
 
 mod backups;
 mod data;
@@ -34,16 +34,16 @@ use crate::rows::{Rows, RowsError};
 use crate::snapshots::layered::Layered;
 use crate::wire::Wire;
 
-/// Problems that one check lists; the first are the ones to look at.
+/// The most problems that one check reports. The first ones are the most useful.
 pub const PROBLEMS_MAX: usize = 1_000;
 
-/// Rows between two calls of a check's `progress`.
+/// The number of rows between two calls of a check's `progress` callback.
 const PROGRESS: u64 = 4_096;
 
-/// Something that no sequence of commands leads to.
+/// An inconsistency, which no sequence of commands should be able to produce.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
-    /// The row at which it shows, in words.
+    /// A description of the key of the affected row.
     pub row: String,
     /// What is wrong.
     pub fault: Fault,
@@ -135,13 +135,15 @@ pub enum Fault {
     NoBackup,
 }
 
-/// Compares all rows of a volume with each other: names and inodes lead to each other, counts are right, maps do not
-/// overlap, extents are named as often as they say, nothing is left over. Volume 0 is the list of volumes and groups.
+/// Checks that the rows of a volume are consistent: directory entries and inodes refer to each other, counts are right,
+/// map rows do not overlap, extents have the right reference counts, and no row is orphaned. Volume 0 checks the
+/// cluster-wide rows.
 ///
-/// Reads every row once, and holds the volume's inodes in memory. `progress` hears how many rows have been read.
+/// It reads every row once, and keeps the volume's inodes in memory. `progress` is called with the number of rows read
+/// so far.
 ///
 /// # Errors
-/// Rows that the store cannot read. Rows that are there but wrong are problems, at most [`PROBLEMS_MAX`].
+/// The store cannot read a row. Rows with wrong content are returned as problems instead, at most [`PROBLEMS_MAX`].
 pub fn check(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -158,11 +160,12 @@ pub fn check(
     Ok(check.problems)
 }
 
-/// Visits every extent row of a volume, in order of id, with whether a file's map names it, until `each` answers
-/// `false`. A store can be compared with them. In a deleted volume that holds only for what the trash, snapshots or clones keep.
+/// Calls `each` with every extent row of a volume and whether the extent is alive, in ID order, until it returns
+/// `false`. Fsck compares them with the disks. In a deleted volume, only the extents that the trash, snapshots or
+/// clones keep are alive.
 ///
 /// # Errors
-/// Rows that cannot be read or are not what this program writes.
+/// A row cannot be read or decoded.
 pub fn extents(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -183,7 +186,7 @@ struct Check<'a> {
     problems: Vec<Problem>,
 }
 
-/// An inode, and what the other rows say about it.
+/// An inode, with the counts and flags that the check has collected for it from other rows.
 struct Seen {
     inode: Inode,
     names: u32,
@@ -210,14 +213,14 @@ impl Check<'_> {
         }
     }
 
-    /// `fault` unless the two are equal.
+    /// Reports a miscount if a stored count differs from the actual one.
     fn compare(&mut self, key: &[u8], field: &'static str, stored: u64, counted: u64) {
         if stored != counted {
             self.problem(key, Fault::Miscounted { field, stored, counted });
         }
     }
 
-    /// The row under a key; one that cannot be read is a problem, and as good as none.
+    /// Reads one row. If it cannot be decoded, reports that and returns `None`.
     fn one<T: Wire>(&mut self, key: &[u8]) -> Result<Option<T>, RowsError> {
         let Some(value) = self.rows.get(key)? else { return Ok(None) };
         match row::body(&value) {
@@ -229,12 +232,12 @@ impl Check<'_> {
         }
     }
 
-    /// Every readable row of a kind whose key is whole.
+    /// Calls `each` with every row of a kind, and reports the rows whose key or body is malformed.
     fn each<T: Wire>(&mut self, kind: u8, each: impl FnMut(&mut Self, &[u8], T)) -> Result<(), RowsError> {
         self.each_under(keys::prefix(self.id, kind), each)
     }
 
-    /// The same for the keys that start with `prefix`.
+    /// As [`Check::each`], for the keys that start with `prefix`.
     fn each_under<T: Wire>(
         &mut self,
         prefix: Vec<u8>,
@@ -292,7 +295,7 @@ impl Check<'_> {
             }
         })?;
         if level == 0 {
-            // No group was ever removed, so the next number tells how many there are.
+            // At feature level 0, groups are never removed, so the next group ID gives their number.
             let given = counters.as_ref().map_or(0, |next| u64::from(next.group.0.saturating_sub(1)));
             self.compare(&keys::counters(), "groups", given, groups.len() as u64);
         }
@@ -341,7 +344,7 @@ impl Check<'_> {
             self.deleted(&volume, deletion)?;
         }
         let mut named = BTreeMap::new();
-        // A rollback leaves the present rows inconsistent until its last step.
+        // Skip the files during a rollback, because the current rows are inconsistent until its last step.
         if deletion.is_none() && lineage.as_ref().is_none_or(|lineage| lineage.rollback.is_none()) {
             let present = Layered::present(self.rows, self.id)?;
             named = self.through(&present, |check| check.files(&volume))?;
@@ -369,7 +372,7 @@ impl Check<'_> {
         result
     }
 
-    /// The files of the volume in one state. Returns their references to extents.
+    /// Checks the files of the volume's current state or of one snapshot. Returns their references to extents.
     fn files(&mut self, volume: &Volume) -> Result<BTreeMap<types::ExtentId, data::Named>, RowsError> {
         let key = keys::volume(self.id);
         let mut inodes = self.inodes(volume)?;
@@ -393,7 +396,7 @@ impl Check<'_> {
         Ok(named)
     }
 
-    /// Keys of the volume's range whose kind nothing reads.
+    /// Reports rows of the volume whose kind is unknown.
     fn unknown_kinds(&mut self) -> Result<(), RowsError> {
         let known: BTreeSet<u8> = [
             kind::VOLUME,
@@ -432,7 +435,7 @@ impl Check<'_> {
         let mut from = keys::prefix(self.id, 0);
         let end = keys::after(&from[..keys::PREFIX - 1]);
         let rows = self.rows;
-        // One row of each kind: the scan leaps over the rest.
+        // Read one row of each kind, then seek to the next kind.
         loop {
             let mut next = None;
             rows.scan(&from, &end, false, &mut |key, _| {
@@ -451,7 +454,7 @@ impl Check<'_> {
     }
 }
 
-/// What no command makes of a group.
+/// Describes what is invalid about a placement group's slots, if anything.
 fn bad_slots(group: &Group, disks: &BTreeMap<[u8; 16], Disk>) -> Option<&'static str> {
     let slots = &group.slots;
     if slots.is_empty() || slots.len() > crate::groups::SLOTS_MAX {

@@ -1,4 +1,4 @@
-//! Nodes and the list of volumes.
+//! Registration of nodes, and creation and naming of volumes.
 
 use types::{Dseq, Epoch, Errno, Grant, GroupId, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
@@ -20,10 +20,11 @@ use crate::tx::Outcome;
 use crate::wire::Last;
 use alloc::vec::Vec;
 
-/// The most bytes of a volume's name: one DNS label, as Kubernetes names things.
+/// The longest volume name in bytes. It is the length of a DNS label, which Kubernetes uses for names.
 pub const VOLUME_NAME_MAX: usize = 63;
 
-/// A node starts; `ESTALE` if a later start of it is registered.
+/// Records a node's start, and closes its sessions from earlier incarnations. `ESTALE` if a later incarnation is
+/// registered.
 pub(crate) fn register_node(over: &mut Overlay<'_>, node: u64, incarnation: u64) -> Outcome<Reply> {
     let key = keys::node(node);
     if let Some(known) = row::get::<Node>(over, &key)? {
@@ -37,14 +38,14 @@ pub(crate) fn register_node(over: &mut Overlay<'_>, node: u64, incarnation: u64)
     over.put(key, row::value(&Node { incarnation }));
     for volume in volumes(over)? {
         let prefix = keys::prefix(volume, keys::kind::SESSION);
-        let mut spent = Vec::new();
+        let mut outdated = Vec::new();
         row::scan(over, &prefix, &keys::after(&prefix), false, &mut |key, session: Session| {
             if session.node == node && session.incarnation < incarnation {
-                spent.push(SessionId(keys::last_u64(key)));
+                outdated.push(SessionId(keys::last_u64(key)));
             }
             true
         })?;
-        for session in spent {
+        for session in outdated {
             sessions::end(over, volume, session);
         }
         crate::fenced::forget_node(over, volume, node)?;
@@ -52,7 +53,7 @@ pub(crate) fn register_node(over: &mut Overlay<'_>, node: u64, incarnation: u64)
     Ok(Reply::Done)
 }
 
-/// All volumes, by name.
+/// The IDs of all volumes, sorted by name.
 pub(crate) fn volumes(rows: &dyn Rows) -> Result<Vec<VolumeId>, RowsError> {
     let prefix = keys::prefix(keys::CLUSTER, keys::kind::NAME);
     let mut volumes = Vec::new();
@@ -68,24 +69,24 @@ pub(crate) fn counters(over: &Overlay<'_>) -> Result<Counters, RowsError> {
     Ok(row::get(over, &keys::counters())?.unwrap_or(first))
 }
 
-/// Whether a volume can be called that: 1 to [`VOLUME_NAME_MAX`] of `a` to `z`, `0` to `9` and `-`.
+/// Whether this is a valid volume name: 1 to [`VOLUME_NAME_MAX`] characters from `a` to `z`, `0` to `9` and `-`.
 pub fn is_volume_name(name: &[u8]) -> bool {
     let good = |c: &u8| c.is_ascii_lowercase() || c.is_ascii_digit() || *c == b'-';
     (1..=VOLUME_NAME_MAX).contains(&name.len()) && name.iter().all(good)
 }
 
-/// What a volume shall be.
+/// The parameters of a new volume.
 pub(crate) struct NewVolume<'a> {
     pub(crate) name: &'a [u8],
     pub(crate) limit: u64,
     pub(crate) hash_key: [u8; 16],
-    /// The root directory's, as its owner.
+    /// With `cred`, the mode and the owner of the root directory.
     pub(crate) mode: u32,
     pub(crate) cred: Cred,
     pub(crate) options: VolumeOptions,
 }
 
-/// A volume and its root directory.
+/// Creates a volume and its root directory. If the name exists, replies with that volume's ID.
 pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'_>) -> Outcome<Reply> {
     let NewVolume { name, limit, hash_key, mode, cred, options } = new;
     let options = VolumeOptions { accounting: types::Accounting::Off, ..options };
@@ -135,7 +136,7 @@ pub(crate) fn check_new(name: &[u8], options: &VolumeOptions) -> Outcome<()> {
     }
 }
 
-/// Stores a volume's own rows under the next ID.
+/// Allocates the next volume ID, and stores the volume row and its name row.
 pub(crate) fn add_volume(over: &mut Overlay<'_>, volume: &Volume) -> Outcome<VolumeId> {
     let mut counters = counters(over)?;
     let id = crate::partitions(over)?.next_id(counters.volume).ok_or(Errno::ENOSPC)?;
@@ -146,18 +147,18 @@ pub(crate) fn add_volume(over: &mut Overlay<'_>, volume: &Volume) -> Outcome<Vol
     Ok(id)
 }
 
-/// Stores a volume under a name that is free.
+/// Renames a volume. The caller must make sure that the new name is free.
 pub(crate) fn rename(over: &mut Overlay<'_>, id: VolumeId, volume: Volume, name: Vec<u8>) {
     over.delete(keys::volume_name(&volume.name));
     over.put(keys::volume_name(&name), row::value(&VolumeName { volume: id }));
     over.put(keys::volume(id), row::value(&Volume { name, ..volume }));
 }
 
-/// What a directory's size is said to be: its names have no bytes of their own.
+/// The size that stat(2) reports for every directory. Directory entries are not charged as file data.
 pub(crate) const DIR_SIZE: u64 = types::BLOCK;
 
 impl Inode {
-    /// An inode without name, owner and data.
+    /// A new, empty inode with one link, owned by root, with mode 0 and no parent yet.
     pub(crate) fn new(kind: FileKind, now: Nanos) -> Inode {
         Inode {
             kind,

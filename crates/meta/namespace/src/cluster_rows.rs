@@ -3,13 +3,14 @@
 use alloc::vec::Vec;
 use types::{Epoch, GroupId};
 
-/// What a slot of a placement group is for. In and Filling slots are *present*: a put is written to all of them.
+/// The state of a placement group's slot. In and Filling slots are *present*: every new extent is written to all of
+/// them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum SlotState {
-    /// It has all that was acknowledged.
+    /// The slot is complete: it has every acknowledged fragment.
     In = 1,
-    /// It is written, and lacks some of what was written before.
+    /// The slot receives new writes, but still lacks some older fragments.
     Filling = 2,
     /// Its disk is away: it is neither written nor read.
     Absent = 3,
@@ -18,9 +19,9 @@ pub enum SlotState {
 /// A slot of a placement group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GroupSlot {
-    /// Whose it is.
+    /// The UUID of the slot's disk.
     pub disk: [u8; 16],
-    /// What it is for.
+    /// The slot's state.
     pub state: SlotState,
 }
 
@@ -31,14 +32,14 @@ pub struct GroupRow {
     pub id: GroupId,
     /// Raised whenever the set of slots that must be written changes.
     pub epoch: Epoch,
-    /// Its slots, at the place that is the index in the names of their fragments.
+    /// Its slots. A slot's position is the index in the IDs of its fragments.
     pub slots: Vec<GroupSlot>,
-    /// How many slots give the data: 1 for whole copies, or the data shards of an erasure code.
+    /// How many slots are needed to read the data: 1 for whole copies, or the number of data shards of an erasure code.
     pub needed: u8,
 }
 
 impl GroupRow {
-    /// How it protects its extents.
+    /// The group's redundancy scheme.
     pub fn redundancy(&self) -> types::Redundancy {
         types::Redundancy::of_group(self.slots.len(), self.needed)
     }
@@ -49,8 +50,8 @@ impl GroupRow {
 pub struct DiskRow {
     /// Its uuid.
     pub disk: [u8; 16],
-    /// Bytes that fragments may take of it.
+    /// Its capacity for fragments, in bytes.
     pub bytes: u64,
-    /// It will not be used again.
+    /// Whether the disk has left the cluster for good.
     pub retired: bool,
 }

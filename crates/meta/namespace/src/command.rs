@@ -18,21 +18,21 @@ pub use crate::wanted::{
     Commit, Content, FallocateMode, NewKind, RenameMode, Segment, SetAttr, SetTime, XattrMode,
 };
 
-/// One entry of the log: commands that are applied in order, at one time.
+/// One entry of the Raft log: commands that are applied in order, with one timestamp.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     /// The leader's clock. The entry is applied at [`next_time`](crate::next_time).
     pub time: Nanos,
-    /// At most 512.
+    /// The commands, at most 512.
     pub commands: Vec<Envelope>,
 }
 
-/// A command, and the slot that makes it apply once.
+/// A command, with the command slot that makes it apply exactly once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Envelope {
     /// `None` for commands of the service itself, which are idempotent.
     pub slot: Option<SlotRef>,
-    /// What to do.
+    /// The command.
     pub command: Command,
 }
 
@@ -41,13 +41,13 @@ pub struct Envelope {
 pub struct SlotRef {
     /// The volume of the session.
     pub volume: VolumeId,
-    /// Whose slot.
+    /// The session that owns the slot.
     pub session: SessionId,
-    /// The session's fencing number.
+    /// The session's epoch. A command with any other epoch is fenced.
     pub epoch: Epoch,
-    /// Which of its 256 slots.
+    /// The index among the session's 256 slots.
     pub slot: u8,
-    /// One more than the slot's last; the first is 1.
+    /// The sequence number: 1 for the slot's first command, and one higher for each further command.
     pub seq: u64,
 }
 
@@ -60,75 +60,76 @@ pub struct Cred {
     pub gid: u32,
 }
 
-/// What to do. Commands with a slot concern the slot's volume.
+/// A change of the metadata. A command that is sent in a slot applies to the slot's volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// A node, or `up`, starts: sessions of the same node with a lower incarnation are closed.
+    /// Records that a node or an `up` process has started, and closes that node's sessions from earlier incarnations.
     RegisterNode {
-        /// Which node.
+        /// The node.
         node: u64,
-        /// Larger at each start.
+        /// A number that grows each time the node starts.
         incarnation: u64,
     },
-    /// A disk joins; repeated, its size is updated. `ESTALE` if it was retired.
+    /// Adds a disk, or updates the size of a known disk. `ESTALE` if the disk was retired.
     AddDisk {
         /// The disk's uuid.
         disk: [u8; 16],
-        /// Its usable data bytes.
+        /// Its capacity for data, in bytes.
         bytes: u64,
     },
-    /// A placement group is made, all of its slots In; if one has just these disks its id is answered.
+    /// Creates a placement group with all slots In. If a group has exactly these disks, replies with its ID instead.
     AddGroup {
         /// 1 to 16 distinct disks that have joined, in the order of their slots.
         disks: Vec<[u8; 16]>,
     },
-    /// A disk is away: its slots turn Absent and their groups' epochs rise, but for the last In slot of a group.
+    /// Marks a disk as away: its slots become Absent and their groups' epochs rise. A slot that its group cannot spare stays
+    /// In.
     DiskAbsent {
-        /// Which.
+        /// The disk's UUID.
         disk: [u8; 16],
     },
-    /// A disk is back: its Absent slots turn Filling.
+    /// Marks a disk as back: its Absent slots become Filling.
     DiskBack {
-        /// Which.
+        /// The disk's UUID.
         disk: [u8; 16],
     },
-    /// A Filling slot turns In. `ESTALE` if the group has changed.
+    /// Marks a Filling slot as complete (In). `ESTALE` if the group's epoch has changed.
     SlotFilled {
-        /// Which group.
+        /// The placement group.
         group: GroupId,
-        /// Whose slot.
+        /// The disk in the slot.
         disk: [u8; 16],
         /// The group's epoch in which it was filled.
         epoch: Epoch,
     },
-    /// Another disk takes an Absent slot over, Filling. `EBUSY` if the slot is not Absent.
+    /// Gives an Absent slot to another disk, in the state Filling. `EBUSY` if the slot is not Absent.
     ReplaceSlot {
-        /// Which group.
+        /// The placement group.
         group: GroupId,
-        /// Whose slot it is; without another slot left this disk is retired.
+        /// The slot's current disk. It is retired if this was its last slot.
         old: [u8; 16],
-        /// Whose it becomes.
+        /// The disk that takes over the slot.
         new: [u8; 16],
     },
     /// As `DiskAbsent`, for one group only.
     SlotAbsent {
-        /// Which group.
+        /// The placement group.
         group: GroupId,
-        /// Whose slot.
+        /// The disk in the slot.
         disk: [u8; 16],
     },
-    /// As `ReplaceSlot`, but a disk without another slot left may come back, as one that has nothing.
+    /// As `ReplaceSlot`, but the old disk is not retired when it loses its last slot. It may return as an empty disk.
     TakeSlot {
-        /// Which group.
+        /// The placement group.
         group: GroupId,
-        /// Whose slot it is.
+        /// The slot's current disk.
         old: [u8; 16],
-        /// Whose it becomes.
+        /// The disk that takes over the slot.
         new: [u8; 16],
     },
-    /// A disk is not used again: its slots turn Absent. `EBUSY` if it is the last In slot of a group.
+    /// Retires a disk for good; its slots become Absent. `EBUSY` if a group would have too few In slots without it.
     RetireDisk {
-        /// Which.
+        /// The disk's UUID.
         disk: [u8; 16],
     },
     /// A change by the placement driver that needs feature level 1.
@@ -137,13 +138,13 @@ pub enum Command {
     Snapshot(SnapshotChange),
     /// A change by two-way replication. Only the leader sends it without a slot.
     TwoWay(VolumeId, crate::two_way::TwoWayChange),
-    /// A volume is made; if one has the name its id is answered and nothing changes.
+    /// Creates a volume. If the name exists, replies with that volume's ID and changes nothing.
     CreateVolume {
-        /// 1 to 63 of `a-z 0-9 -`.
+        /// The name: 1 to 63 characters from `a-z`, `0-9` and `-`.
         name: Vec<u8>,
-        /// Most bytes of file data, as `usage` counts them.
+        /// The volume's size: the limit on the allocated bytes of its files.
         limit: u64,
-        /// Key of the name hashes.
+        /// The secret key of the hash that turns file names into readdir cookies.
         hash_key: [u8; 16],
         /// Mode of the root directory.
         mode: u32,
@@ -165,69 +166,69 @@ pub enum Command {
         /// As in `CreateVolume`.
         cred: Cred,
     },
-    /// The volume's limit changes; below what is used is allowed and refuses growth.
+    /// Resizes a volume. The size may be below the current usage, in which case further growth is refused.
     SetLimit {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Most bytes.
+        /// The new size in bytes.
         limit: u64,
     },
-    /// A mount begins. `EBUSY` while another session has the volume exclusively.
+    /// Opens an exclusive session for a mount. `EBUSY` while the volume has another session.
     OpenSession {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// On which node.
+        /// The node that the mount runs on.
         node: u64,
-        /// In which start of it; below the registered one is `ESTALE`.
+        /// The node's incarnation. `ESTALE` unless it is the registered one.
         incarnation: u64,
     },
-    /// As `OpenSession`, and can be sent again: a repeat is answered with the session that it opened, as long as that is
-    /// open, and opens no other one ever. [`Reply::Held`] while another session has the volume, `EAGAIN` if there was one
-    /// of this number: ask for the next number.
+    /// As `OpenSession`, but safe to retry. A retry returns the same session while that is open, and never opens a second one.
+    /// Replies [`Reply::Held`] while the volume has another session, and `EAGAIN` if the session ID is used up: query the next
+    /// one.
     OpenNumbered {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// On which node.
+        /// The node that the mount runs on.
         node: u64,
-        /// In which start of it; another one than the registered is `ESTALE`.
+        /// The node's incarnation. `ESTALE` unless it is the registered one.
         incarnation: u64,
-        /// What [`Query::NextSession`](crate::Query::NextSession) answered.
+        /// The ID for the new session, from [`Query::NextSession`](crate::Query::NextSession).
         session: SessionId,
-        /// Drawn for this mount: two that ask for the same number are told apart by it.
+        /// A random number for this mount, which distinguishes two mounts that ask for the same session ID.
         nonce: u64,
     },
-    /// As `OpenNumbered`, for a mount that replays [intents](Intent). While a volume has any, the other ways to open it fail with
-    /// `EUCLEAN`.
+    /// As `OpenNumbered`, for a mount that will replay [intents](Intent). While a volume has intents, `OpenSession` and
+    /// `OpenNumbered` fail with `EUCLEAN`.
     #[allow(missing_docs)] // the fields are those of `OpenNumbered`
     OpenAdopting { volume: VolumeId, node: u64, incarnation: u64, session: SessionId, nonce: u64 },
-    /// As `OpenNumbered`, for a session that does not have the volume alone: others that were opened so may have it too.
-    /// [`Reply::Held`] while one has it exclusively.
+    /// As `OpenNumbered`, but opens a shared session, which can coexist with other shared sessions. Replies [`Reply::Held`]
+    /// while the volume has an exclusive session.
     OpenShared {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// On which node.
+        /// The node that the mount runs on.
         node: u64,
-        /// In which start of it; another one than the registered is `ESTALE`.
+        /// The node's incarnation. `ESTALE` unless it is the registered one.
         incarnation: u64,
         /// As in `OpenNumbered`.
         session: SessionId,
         /// As in `OpenNumbered`.
         nonce: u64,
     },
-    /// As `OpenShared`, for a mount that leaves the intents of other shared mounts to them. Where only this opens a volume,
-    /// `OpenShared` fails with `EOPNOTSUPP`. From feature level 2 on.
+    /// As `OpenShared`, for a mount that does not mistake the intents of other shared mounts for its own. When the volume's
+    /// intents require that, `OpenShared` fails with `EOPNOTSUPP`. From feature level 2 on.
     #[allow(missing_docs)] // the fields are those of `OpenShared`
     JoinShared { volume: VolumeId, node: u64, incarnation: u64, session: SessionId, nonce: u64 },
-    /// A shared session goes on in another process: it gets a new fencing number, so that nothing that is still under way
-    /// from the one before is applied. Can be sent again. `EAGAIN` if the session has another number than `epoch` by now.
+    /// Continues a shared session in a new process. The session gets a new epoch, which fences the commands of the old process
+    /// that are still in flight. Safe to retry. `EAGAIN` if the session's epoch is no longer `epoch`.
     Reopen {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which session.
+        /// The session.
         session: SessionId,
-        /// Its fencing number until now.
+        /// The session's current epoch.
         epoch: Epoch,
-        /// Drawn by the process that goes on with it.
+        /// A random number that the new process chose, by which a retry is recognized.
         nonce: u64,
     },
     /// As `Reopen`, from a mount that leaves the intents of other sessions alone. While open sessions have such intents, `Reopen`
@@ -237,17 +238,17 @@ pub enum Command {
     /// As `CloseSession`, but leaves a [record](crate::FenceRecord) with which a shared mount resumes. From feature level 2 on.
     #[allow(missing_docs)] // the fields are those of `CloseSession`
     FenceSession { volume: VolumeId, session: SessionId },
-    /// A shared mount has resumed in this session. It gets back the `locks` of its `fenced` session, except where a conflicting
-    /// lock was granted in between, and the record is deleted. Without a record nothing happens.
+    /// Resumes a fenced shared mount in this session. Restores the listed `locks` of the session `fenced`, except where a
+    /// conflicting lock was granted in between, and deletes the fence record. Does nothing if there is no record.
     #[allow(missing_docs)]
     ResumeFrom { fenced: SessionId, locks: Vec<(Ino, LockOwner)> },
-    /// Changes what mounts keep for their volume's storage policy. Idempotent.
+    /// Changes the state that mounts store for their volume's storage policy. Idempotent.
     Policy(VolumeId, SessionId, crate::PolicyChange),
     /// Records the highest lease that a shared session may hold, so that the next leader waits for it. From feature level 1 on.
     RecordLeases {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which session.
+        /// The session.
         session: SessionId,
         /// The highest level of its leases.
         highest: Lease,
@@ -255,246 +256,247 @@ pub enum Command {
     /// As `RecordLeases`, and also records the inodes that the session may have leased. From feature level 2 on.
     #[allow(missing_docs)] // the other fields are those of `RecordLeases`
     RecordScope { volume: VolumeId, session: SessionId, highest: Lease, scope: crate::LeaseScope },
-    /// Sets inode numbers aside, which a shared mount uses for the files that it creates in its journal.
+    /// Reserves a range of inode numbers, which a shared mount uses for the files that it creates in its journal.
     ReserveInodes,
     /// Sets the kind of a gateway's session.
     SetSessionKind(crate::SessionKind),
-    /// Gives a nameless file a name: `Renamed`, with the file that it has replaced.
+    /// Links an unlinked file under a name, replacing any file there. Replies `Renamed`, with the replaced file.
     Publish(crate::Publish),
-    /// A mount ended: its slots, pins and leases go.
+    /// Closes a mount's session. Its command slots, pins and leases are released.
     CloseSession {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which session.
+        /// The session.
         session: SessionId,
     },
-    /// A session's extent counters below `settled` are committed or given up: later commits of them are refused.
+    /// Declares that the session's extents with counters below `settled` are committed or abandoned. Later commits of them
+    /// fail.
     Settle {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which session.
+        /// The session.
         session: SessionId,
-        /// The mark; never moves down.
+        /// The new settled mark. A value below the current mark is ignored.
         settled: u64,
     },
-    /// At most `steps` rows of deleted files and spent sessions are reclaimed.
+    /// Cleans up at most `steps` rows of deleted files and closed sessions.
     Reclaim {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// At most 1,000.
+        /// The number of rows to process, capped at 1,000.
         steps: u32,
     },
-    /// A volume goes with all that is in it. Its name is free at once; `Reclaim` and `DropExtents` give its space back.
-    /// `EBUSY` while a session has it open, `ENOENT` if there never was one of that number, [`Reply::Gone`] if nothing
-    /// is left of it. While something is, it is `Done` again.
+    /// Deletes a volume and its content. The name is free immediately; `Reclaim` and `DropExtents` free the space later.
+    /// `EBUSY` while it has a session, and `ENOENT` if the ID never existed. A retry replies `Done`, or [`Reply::Gone`] once
+    /// nothing is left.
     DeleteVolume {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
     },
-    /// The fragments of these dead extents are deleted: their rows go.
+    /// Deletes the rows of dead extents, after their fragments have been deleted from the disks.
     DropExtents {
-        /// All of one volume, all dead.
+        /// The dead extents, all of one volume.
         ids: Vec<ExtentId>,
     },
 
-    /// A new name for a new inode (open(2) with `O_CREAT`, mkdir(2), mknod(2), symlink(2)).
+    /// Creates an inode and its directory entry (open(2) with `O_CREAT`, mkdir(2), mknod(2), symlink(2)).
     Create {
-        /// In which directory.
+        /// The parent directory.
         parent: Ino,
         /// 1 to 255 bytes without `/` and NUL, not `.` or `..`.
         name: Vec<u8>,
-        /// What.
+        /// The type of the new inode.
         kind: NewKind,
-        /// 0o7777, before the umask.
+        /// The requested mode (0o7777), before the umask is applied.
         mode: u32,
-        /// The caller's; a default access control list of the directory takes its place.
+        /// The caller's umask. It is ignored if the directory has a default ACL.
         umask: u32,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// A new file without a name, which the session has open (open(2) with `O_TMPFILE`): it is kept until `Unpin`.
+    /// Creates an unlinked file that stays pinned for the session until `Unpin` (open(2) with `O_TMPFILE`).
     CreateNameless {
-        /// The directory that it belongs to: it gives what it gives to a file that is created in it.
+        /// The directory from which the file inherits its ACL, group and project, as if it were created there.
         parent: Ino,
         /// As in `Create`.
         mode: u32,
         /// As in `Create`.
         umask: u32,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// Another name for a file, or the first one for a nameless file that is open (link(2)). Whether one that lost its last
-    /// name may get a new one is for the caller to say.
+    /// Adds a hard link to a file, which may be an open file without any (link(2)). The caller decides whether a file that has
+    /// lost its last link may get a new one.
     Link {
         /// The file.
         ino: Ino,
-        /// In which directory.
+        /// The parent directory.
         parent: Ino,
         /// The new name.
         name: Vec<u8>,
     },
-    /// A name goes (unlink(2)).
+    /// Removes a directory entry that is not a directory (unlink(2)).
     Unlink {
-        /// In which directory.
+        /// The parent directory.
         parent: Ino,
         /// The name.
         name: Vec<u8>,
-        /// The session has it open: at no name left it is kept for the session until `Unpin`.
+        /// Whether the session has the file open. If so, a file that loses its last link is kept until `Unpin`.
         pinned: bool,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// An empty directory goes (rmdir(2)).
+    /// Removes an empty directory (rmdir(2)).
     Rmdir {
-        /// In which directory.
+        /// The parent directory.
         parent: Ino,
         /// The name.
         name: Vec<u8>,
         /// As in `Unlink`.
         pinned: bool,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// A name changes (renameat2(2)).
+    /// Renames a directory entry (renameat2(2)).
     Rename {
-        /// From which directory.
+        /// The source directory.
         parent: Ino,
         /// The old name.
         name: Vec<u8>,
-        /// To which directory.
+        /// The destination directory.
         new_parent: Ino,
         /// The new name.
         new_name: Vec<u8>,
-        /// What becomes of the new name.
+        /// What to do if the new name exists.
         mode: RenameMode,
-        /// The session has what is replaced open, as in `Unlink`.
+        /// Whether the session has the replaced file open, as in `Unlink`.
         pinned: bool,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// The session has the nameless inode open no more.
+    /// Releases the session's pin on an unlinked inode, which it no longer has open.
     Unpin {
-        /// Which.
+        /// The inode.
         ino: Ino,
     },
-    /// Attributes change (chmod(2), chown(2), truncate(2), utimensat(2)); an access control list follows the mode.
+    /// Changes attributes (chmod(2), chown(2), truncate(2), utimensat(2)). A change of the mode also updates the ACL.
     SetAttr {
-        /// Whose.
+        /// The inode.
         ino: Ino,
-        /// To what.
+        /// The new values.
         set: SetAttr,
-        /// Set-id bits are cleared by truncate or chown as the kernel asks (`FATTR_KILL_SUIDGID`).
+        /// Whether to clear the set-ID bits, as the kernel requests for truncate or chown (`FATTR_KILL_SUIDGID`).
         kill_priv: bool,
-        /// With `size`: every record of the grant up to here is in or gone.
+        /// For a truncate: all writes under this grant up to this sequence number are committed or discarded.
         applied: Option<(Grant, Dseq)>,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// An extended attribute is set (setxattr(2)).
+    /// Sets an extended attribute (setxattr(2)).
     SetXattr {
-        /// Whose.
+        /// The inode.
         ino: Ino,
         /// `user.`, `trusted.` or `security.` and 1 to 255 bytes in all, or `system.posix_acl_access` or
         /// `system.posix_acl_default`.
         name: Vec<u8>,
-        /// At most 64 KiB. An access control list is in Linux' form and at most 4 KiB; the access list moves the mode,
-        /// and one that says no more than the mode is not kept.
+        /// At most 64 KiB. An ACL is in Linux's format and at most 4 KiB. An access ACL also sets the mode, and is not stored
+        /// if the mode expresses all of it.
         value: Vec<u8>,
-        /// If it is there or not.
+        /// Whether the attribute must or must not exist already.
         mode: XattrMode,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// An extended attribute goes (removexattr(2)).
+    /// Removes an extended attribute (removexattr(2)).
     RemoveXattr {
-        /// Whose.
+        /// The inode.
         ino: Ino,
-        /// Which.
+        /// The name.
         name: Vec<u8>,
-        /// The caller.
+        /// The caller's credentials.
         cred: Cred,
     },
-    /// The session may write the file from now on, under a new grant.
+    /// Issues a new write grant for the file to this session. Commits under older grants are refused from now on.
     GrantWrite {
-        /// Which file.
+        /// The file.
         ino: Ino,
     },
-    /// The rows come from a backup: numbers go on above what was given out since, and every session is over. Repeated, it
-    /// only passes over more.
+    /// Completes a restore from a backup: closes all sessions, and advances all counters beyond the values that may have been
+    /// used since the backup. Repeating it only skips more values.
     Restored {
         /// The highest epoch that any disk knows of any group.
         epoch: Epoch,
-        /// Sessions of which the disks have extents, the newest of each volume or more.
+        /// Sessions whose extents were found on the disks, including at least the newest of each volume.
         sessions: Vec<(VolumeId, SessionId)>,
-        /// Until then no fragment of a session before this is garbage: another backup may name it.
+        /// Until this time, no fragment of an earlier session is garbage, because another backup may refer to it.
         keep_until: Nanos,
     },
-    /// Written data becomes the file's. No limit refuses it: the data was accepted against them.
+    /// Adds written data to a file. No space limit applies, because the mount checked the limits when it accepted the writes.
     Commit(Commit),
     /// Stores small synced writes until a commit includes them. Only in a `Journal`, and from feature level 1 on.
     Intent(Intent),
     /// Commits the intents of a shared mount whose session is closed. Only in a `Journal`, and from feature level 2 on.
     Replay(Replay),
-    /// Space is set aside, or given back (fallocate(2)). A range that touches more than 65,536 map rows is `EFBIG`:
-    /// ask in parts.
+    /// Preallocates, zeroes or deallocates a range (fallocate(2)). `EFBIG` if the range touches more than 65,536 map rows; the
+    /// caller must then split it.
     Fallocate {
-        /// Which file.
+        /// The file.
         ino: Ino,
-        /// What.
+        /// The operation.
         mode: FallocateMode,
-        /// First byte.
+        /// The offset of the first byte.
         offset: u64,
-        /// Bytes, at least 1.
+        /// The length in bytes, at least 1.
         len: u64,
-        /// Set-id bits and capabilities are cleared.
+        /// Whether to clear the file's set-ID bits and capabilities.
         kill_priv: bool,
     },
-    /// A range of a file becomes a range of another, or a range of the same that is apart from it, by naming the same
-    /// extents (copy_file_range(2)). Holes and space that is set aside become holes. The answer says how much was
-    /// copied: less at the source's end, or where many map rows meet; 0 if the first bytes lie in a row and not in an
-    /// extent, on either side.
+    /// Copies a range by sharing its extents (copy_file_range(2)). Ranges in one file must not overlap. Holes and preallocated
+    /// space become holes. The reply has the bytes copied: fewer at the end of the source or if the range has many map rows,
+    /// and 0 if inline data on either side prevents sharing.
     CopyRange {
-        /// From which file.
+        /// The source file.
         from: Ino,
-        /// First byte there.
+        /// The offset in the source.
         from_offset: u64,
-        /// To which file; its size grows over the range.
+        /// The destination file, which grows if the range ends beyond its size.
         to: Ino,
-        /// First byte there.
+        /// The offset in the destination.
         to_offset: u64,
-        /// Bytes at most.
+        /// The most bytes to copy.
         len: u64,
-        /// Set-id bits and capabilities of the destination are cleared.
+        /// Whether to clear the destination's set-ID bits and capabilities.
         kill_priv: bool,
     },
-    /// The file was read: atime moves if relatime says so.
+    /// Records a read of the file, which updates the atime by the rules of relatime.
     Touch {
-        /// Which.
+        /// The inode.
         ino: Ino,
-        /// When; in the future is now.
+        /// The time of the read. A time in the future counts as now.
         at: Nanos,
     },
-    /// What an exclusive mount has done, in its order; applied up to the first that comes to something else than the
-    /// mount has answered. A refusal of a command that was not answered yet is its reply, and stops nothing.
+    /// Applies, in order, commands that a mount has already run locally. It stops at the first whose result differs from what
+    /// the mount told its caller. If the caller is still waiting, a refusal is simply that command's reply, and the batch
+    /// continues.
     Journal {
-        /// At most 512.
+        /// The commands, at most 512.
         commands: Vec<Journaled>,
     },
-    /// Limits of a directory with all below it are set; of the root: the volume's. Below what is used is allowed and
-    /// refuses growth. At least one is given; `None` leaves one as it is, `u64::MAX` is no limit. A directory that has
-    /// no quota yet gets one, and what is below it is counted: `CountQuota` goes on with that while something is `Left`,
-    /// and another one that needs counting is `EBUSY` meanwhile.
+    /// Sets the quota of a directory tree, or of the volume if `dir` is the root. At least one limit must be given: `None`
+    /// keeps a limit, and `u64::MAX` means unlimited. A limit may be below the usage, and then refuses growth. A new quota
+    /// starts a count of the tree, which `CountQuota` continues until the reply is `Left(0)`. Meanwhile, starting another count
+    /// is `EBUSY`.
     SetQuota {
-        /// Which directory.
+        /// The directory.
         dir: Ino,
-        /// Most bytes, as `Attr::allocated` counts them.
+        /// The limit on bytes, as `Attr::allocated` counts them.
         bytes: Option<u64>,
-        /// Most inodes.
+        /// The limit on inodes.
         inodes: Option<u64>,
     },
-    /// A directory's quota, or the volume's limits, go; `ENODATA` if there are none. Answers as `SetQuota`.
+    /// Removes the quota of a directory, or of the volume for the root. `ENODATA` if there is none. Replies as `SetQuota` does.
     RemoveQuota {
-        /// Which directory.
+        /// The directory.
         dir: Ino,
     },
     /// Sets the quota of a user or group, or removes it (`None`). From feature level 1 on.
@@ -505,80 +507,82 @@ pub enum Command {
     OwnerQuota(Owner, Option<OwnerLimits>),
     /// Continues the counts for quotas that are being set or removed, each by at most `steps` names or inodes.
     CountQuota {
-        /// At most 1,000.
+        /// The number of names or inodes to process, capped at 1,000.
         steps: u32,
     },
-    /// Bytes are written to the file as it is then (write(2) on a volume that several mounts have). Growth over a limit is
-    /// `ENOSPC` or `EDQUOT`.
+    /// Writes to a file on a shared volume, in whatever state the file is when the command is applied (write(2)). Growth beyond
+    /// a limit is `ENOSPC` or `EDQUOT`.
     ///
-    /// The file's first 4,096 bytes can be a row, which takes bytes and no part of an extent. So what may lie there is sent as
-    /// bytes, all as an extent, or both: `EAGAIN`, and nothing changes, if it is not what the file needs now.
+    /// The file's first 4,096 bytes may be stored inline, and an inline row cannot refer to an extent. The mount therefore
+    /// sends the data as bytes, as an extent, or as both. If the file needs another form, the reply is `EAGAIN` and nothing
+    /// changes.
     Write {
-        /// Which file.
+        /// The file.
         ino: Ino,
-        /// The first byte; `None`: where the file ends.
+        /// The offset to write at, or `None` to append.
         at: Option<u64>,
-        /// How many bytes, 1 to 1 MiB.
+        /// The length of the write, from 1 byte to 1 MiB.
         len: u32,
-        /// The first of them, at most 4,096; all of them if there is no extent.
+        /// The first bytes of the data, at most 4,096. Without an extent, this is all of the data.
         head: Vec<u8>,
-        /// All of them, as an extent that no row names yet.
+        /// A new extent that contains all of the data.
         extent: Option<ExtentRow>,
-        /// Set-id bits and capabilities are cleared.
+        /// Whether to clear the file's set-ID bits and capabilities.
         kill_priv: bool,
     },
-    /// As `Unpin`, of many.
+    /// As `Unpin`, for several inodes.
     UnpinAll {
-        /// At most 1,000.
+        /// The inodes, at most 1,000.
         inos: Vec<Ino>,
     },
-    /// A command that a request of the mount's kernel asks for. The slot keeps the request's number beside the reply, so that
-    /// a process that goes on with the mount finds what came of a request that the kernel sends again.
+    /// A command tagged with the kernel request that caused it. The slot stores the request's ID with the reply, so that after
+    /// a failover the next engine can find the result of a request that the kernel sends again.
     ForRequest {
-        /// The kernel's number of the request.
+        /// The kernel's ID of the request.
         request: u64,
         /// The command.
         command: LeafCommand,
     },
-    /// A range of a file is locked (fcntl(2), flock(2)): [`Reply::Done`], or [`Reply::Blocked`] while another owner's lock
-    /// excludes it. What the owner had locked there is replaced. `ENOLCK` if a file has too many locks.
+    /// Locks a file range (fcntl(2), flock(2)), replacing the owner's earlier locks there. Replies [`Reply::Done`], or
+    /// [`Reply::Blocked`] if another owner has a conflicting lock. `ENOLCK` if the file has too many locks.
     Lock {
-        /// Which file.
+        /// The file.
         ino: Ino,
-        /// What, and whose it becomes.
+        /// The lock and its owner.
         lock: Lock,
-        /// The kernel's number of a request that may wait, else 0. Sent again it is the same one.
+        /// The kernel's ID of a request that may wait, or else 0. A retry carries the same ID.
         request: u64,
-        /// Blocked, the request is queued, and [`granted_to`](crate::granted_to) tells when it has the lock; it is sent again then. Sent without
-        /// this, it leaves the queue, unless it has the lock by now. `EDEADLK` if owners of record locks would wait for each other.
+        /// Whether to queue the request if it is blocked. The mount sends it again when [`granted_to`](crate::granted_to) lists
+        /// it. Sending it with `false` cancels the wait, unless the lock was granted meanwhile. `EDEADLK` if record locks would
+        /// deadlock.
         waits: bool,
     },
-    /// An owner's locks of a range go, and requests that wait get them.
+    /// Releases an owner's locks in a range, and grants the queued requests that no longer conflict.
     Unlock {
-        /// Which file.
+        /// The file.
         ino: Ino,
-        /// Whose.
+        /// The lock owner.
         owner: LockOwner,
-        /// First byte.
+        /// The offset of the first byte.
         start: u64,
-        /// Last byte, which is in it.
+        /// The offset of the last byte, inclusive.
         last: u64,
     },
-    /// The same bytes lie in other extents from now on: compaction. No attribute changes but the space that the file
-    /// takes. `EAGAIN`, and nothing changes, if one of the replaced map rows is not there any more as it was read:
-    /// something was written over it, or it was cut, punched out or truncated.
+    /// Commits a compaction: moves unchanged file data to other extents. No attribute changes except the allocated bytes.
+    /// `EAGAIN`, without any change, if a map row to replace was overwritten, split, punched out or truncated since it was
+    /// read.
     Rewrite {
-        /// Which file.
+        /// The file.
         ino: Ino,
-        /// Map rows as they were read, whole, ascending; at most 8,192.
+        /// The whole map rows to replace, as they were read, in ascending order; at most 8,192.
         from: Vec<Segment>,
-        /// Extents that no row names yet.
+        /// The new extents.
         extents: Vec<ExtentRow>,
-        /// What stands in their place: exactly the same bytes of the file, ascending.
+        /// The new map rows, in ascending order. They must cover exactly the same file ranges as `from`.
         to: Vec<Segment>,
     },
 }
 
-/// A command of a mount that holds no other command.
+/// A mount's command that contains no other command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeafCommand(pub Box<Command>);

@@ -1,4 +1,21 @@
-//! Written data becomes the file's.
+//! Commits: adding the data that a mount has buffered and stored to a file.
+//!
+//! A mount accepts writes into its own memory, stores them as extents on the disks, and only then sends a commit. The
+//! commit adds the rows of the new extents and points ranges of the file at them. For a small file, it carries the
+//! bytes themselves, which are stored inline.
+//!
+//! The checks below keep a late or repeated commit from damaging the file:
+//!
+//! - A commit names the *write grant* under which the data was accepted. A newer grant on the file fences it.
+//! - A commit names the sequence number of its last write. If the inode has reached that number, the commit is a
+//!   duplicate, and is acknowledged without any effect.
+//! - A new extent must belong to the sending session, and must not be below the session's settled mark. Below the mark,
+//!   an agent may already have deleted its fragments as garbage.
+//! - An existing extent must still have references, because a dead one may already be deleted.
+//! - Every new extent must be used by a segment. Otherwise it would have no references and yet never be reclaimed.
+//!
+//! No space limit refuses a commit, because the application was told long ago that its writes succeeded. A commit also
+//! deletes the intents that it includes.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -18,7 +35,7 @@ use crate::row::session::{Session, Writer};
 use crate::time::is_far_ahead;
 use crate::tx::{Outcome, Tx};
 
-/// Applies a commit, once per `(grant, applied)`.
+/// Applies a commit. A repeat with the same grant and sequence number has no effect.
 pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -> Outcome<Reply> {
     let Commit { ino, grant, applied, .. } = *commit;
     let inode = tx.inode(ino)?.clone();
@@ -65,17 +82,18 @@ pub(crate) fn commit(tx: &mut Tx<'_, '_>, session: SessionId, commit: &Commit) -
     let resets_ctime = is_far_ahead(inode.ctime, now) && tx.has_level_1()?;
     let inode = tx.edit(ino)?;
     if resets_ctime {
-        // It comes from a wrong clock, and would otherwise hide every write until then.
+        // The ctime comes from a clock that was far ahead. If it stayed, no write would change it until that time.
         inode.ctime = commit.mtime.map_or(now, |mtime| mtime.min(now));
     }
     inode.applied = applied;
     inode.size = commit.size;
-    // A writer's clock cannot make the file younger than it was; a file from the future is written now.
+    // The writer's clock may be skewed. Never move the mtime backward, except to clamp a time in the future to now.
     let written = commit.mtime.map_or(inode.ctime, |mtime| mtime.min(now));
     if commit.mtime.is_some() {
         inode.mtime = written.max(inode.mtime).min(now);
     }
-    // It was shown as changed when it was written; that it is stored now is no second change.
+    // Use the time of the write for the ctime: the mount has already shown that change, and committing it is not a
+    // second one.
     inode.touch_ctime(written.max(inode.ctime));
     if commit.kill_priv {
         attrs::kill_priv(tx, ino)?;
@@ -94,7 +112,7 @@ fn may_commit(tx: &Tx<'_, '_>, session: SessionId, commit: &Commit) -> Outcome<b
     Ok(writer == Some(Writer { session, grant: commit.grant }))
 }
 
-/// The file's inline bytes are these; none at all: it has no inline row.
+/// Replaces the file's inline bytes. Empty `bytes` delete the inline row.
 pub(crate) fn set_inline(tx: &mut Tx<'_, '_>, edit: &mut MapEdit, ino: Ino, bytes: &[u8]) -> Outcome<()> {
     let inode = tx.edit(ino)?;
     let (had, has) = (inode.has(inode::INLINE), !bytes.is_empty());
@@ -109,7 +127,7 @@ pub(crate) fn set_inline(tx: &mut Tx<'_, '_>, edit: &mut MapEdit, ino: Ino, byte
     Ok(())
 }
 
-/// The file's inline bytes; none if it has no inline row.
+/// Reads the file's inline bytes. They are empty if it has no inline row.
 pub(crate) fn inline(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<Vec<u8>> {
     if !tx.inode(ino)?.has(inode::INLINE) {
         return Ok(Vec::new());
@@ -118,7 +136,7 @@ pub(crate) fn inline(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<Vec<u8>> {
     Ok(row.map(|row| row.bytes).unwrap_or_default())
 }
 
-/// A segment that touches the first unit takes the place of the inline row, and must not lose a byte of it.
+/// Deletes the inline row if a segment touches the first block. `EINVAL` unless the segments cover all inline bytes.
 fn replace_inline(tx: &mut Tx<'_, '_>, edit: &mut MapEdit, ino: Ino, segments: &[Segment]) -> Outcome<()> {
     if segments.first().is_none_or(|first| first.start >= INLINE_MAX) {
         return Ok(());
@@ -140,7 +158,7 @@ fn replace_inline(tx: &mut Tx<'_, '_>, edit: &mut MapEdit, ino: Ino, segments: &
     set_inline(tx, edit, ino, &[])
 }
 
-/// Ranges are ascending, apart, inside the file, and no longer than a map row may be.
+/// Checks that the segments are ascending, do not overlap, end within `size`, and have valid lengths for map rows.
 pub(crate) fn check_segments(segments: &[Segment], size: u64) -> Result<(), Errno> {
     let mut at = 0;
     for segment in segments {
@@ -153,7 +171,8 @@ pub(crate) fn check_segments(segments: &[Segment], size: u64) -> Result<(), Errn
     Ok(())
 }
 
-/// Rows of extents that no row named until now; how much plaintext each has.
+/// Validates new extents and stores their rows, without references yet. Returns each extent's plaintext length, with a
+/// flag that [`check_extents`] sets when a segment uses it.
 pub(crate) fn bring_in(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -169,9 +188,10 @@ pub(crate) fn bring_in(
         if id.counter < settled {
             return Err(Errno::ESTALE.into());
         }
-        let long = new.plain_len == 0 || u64::from(new.plain_len) > EXTENT_MAX || new.stored_len == 0;
+        let has_bad_length =
+            new.plain_len == 0 || u64::from(new.plain_len) > EXTENT_MAX || new.stored_len == 0;
         let key = keys::extent(id);
-        if long || lacks_group(tx, new.group)? || tx.get::<Extent>(&key)?.is_some() {
+        if has_bad_length || lacks_group(tx, new.group)? || tx.get::<Extent>(&key)?.is_some() {
             return Err(Errno::EINVAL.into());
         }
         if known.is_empty() {
@@ -196,12 +216,12 @@ pub(crate) fn bring_in(
 
 /// Whether a placement group is known not to exist. Only partition 0 has the groups; for the others, `fsck` checks them.
 fn lacks_group(tx: &Tx<'_, '_>, group: GroupId) -> Outcome<bool> {
-    // A mount reads the row from partition 0.
+    // A mount's prediction can always check, because it reads group rows from partition 0.
     Ok(tx.get::<Group>(&keys::group(group))?.is_none()
         && (tx.is_prediction || crate::partitions(tx.over)?.own == 0))
 }
 
-/// Every segment lies in an extent that is new or alive, and every new extent is named.
+/// Checks that every segment lies within a new or live extent, and that every new extent is used by a segment.
 pub(crate) fn check_extents(
     tx: &Tx<'_, '_>,
     new: &BTreeMap<ExtentId, (u32, bool)>,

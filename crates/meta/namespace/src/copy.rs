@@ -1,4 +1,4 @@
-//! copy_file_range(2): a range of one file becomes a range of another by naming the same extents.
+//! copy_file_range(2), which copies a range by making the destination refer to the same extents as the source.
 
 use alloc::vec::Vec;
 use types::{Errno, FILE_SIZE_MAX, Ino};
@@ -13,19 +13,21 @@ use crate::row::data::{Map, MapData};
 use crate::row::inode;
 use crate::tx::{Outcome, Tx};
 
-/// Map rows of each file that one command looks at; a copy that meets more stops there, and the caller goes on.
+/// The most map rows of each file that one command processes. A longer copy stops there, and the caller continues it.
 const ROWS_MAX: usize = 1024;
 
-/// A place in a file.
+/// A file and an offset in it.
 #[derive(Clone, Copy)]
 pub(crate) struct FilePosition {
     pub(crate) ino: Ino,
     pub(crate) offset: u64,
 }
 
-/// Shares what it can, and answers how much. Bytes in an inline row cannot be shared, and a range cannot end inside
-/// one: then the answer is 0, nothing changed, and the caller writes these bytes anew. Holes and space that is set
-/// aside become holes.
+/// Shares as much of the range as one command can, and replies with the number of bytes. Holes and preallocated space
+/// become holes.
+///
+/// Inline bytes cannot be shared, nor be replaced in part. In those cases the reply is 0, nothing changes, and the
+/// caller must copy the data by reading and writing.
 pub(crate) fn copy(
     tx: &mut Tx<'_, '_>,
     from: FilePosition,
@@ -76,10 +78,10 @@ pub(crate) fn copy(
     Ok(Reply::Copied { attr: tx.inode(to.ino)?.attr(to.ino), bytes: parts.len })
 }
 
-/// What one command copies.
+/// The part of a range that one command copies.
 struct Parts {
     len: u64,
-    /// Where each begins in the destination.
+    /// The map rows to add, each with its offset in the destination.
     rows: Vec<(u64, Map)>,
 }
 

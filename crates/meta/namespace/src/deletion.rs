@@ -1,9 +1,21 @@
-//! A volume is deleted: its name is gone at once, and its rows go in the background.
+//! Volume deletion: the name is freed immediately, and the rows are deleted in the background.
 //!
-//! No session can be opened any more, so no row has to agree with another one but for what tells of space: extents are
-//! dead or not, the volume counts the inodes that are left and what they take. The volume's own rows go last.
+//! A volume can have more rows than one command may touch. The delete command therefore only renames the volume to a
+//! name that users cannot choose, and stores a deletion row with a phase and a cursor. `Reclaim` commands then advance
+//! it in bounded steps:
 //!
-//! A volume with a lineage may share extents. `snapshots::background` deletes its files first, and no extent dies here.
+//! 1. `Extents` marks every extent dead, without reading the files, so that the disks regain space early.
+//! 2. `Rest` deletes all other rows in key order.
+//! 3. `Fragments` waits until `DropExtents` has removed the last extent row. Then the volume row, its name and the
+//!    deletion row are deleted.
+//!
+//! No session can open the volume any more, so its rows need not be consistent with each other in between. Only the
+//! accounting of space stays right: dead extents are listed, and the volume row counts the remaining inodes and their
+//! bytes.
+//!
+//! A clone, or a volume that has had snapshots, may share extents with other volumes. It starts with the phase `Files`,
+//! in which `snapshots::background` deletes its files and drops their references one by one. `Extents` then only counts
+//! its extents, and the volume remains until its clones have dropped the last reference.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -29,7 +41,7 @@ use crate::snapshots::{self, catalog, trash};
 use crate::tx::Outcome;
 
 impl Volume {
-    /// Whether it was deleted: then it has a name that no volume can be given.
+    /// Whether the volume was deleted. Deletion gives it a name that is not a valid volume name.
     pub(crate) fn is_deleted(&self) -> bool {
         !is_volume_name(&self.name)
     }
@@ -38,7 +50,7 @@ impl Volume {
 /// Separates the name of a deleted volume from its ID, if none of its data is needed any more.
 const DISCARDED: u8 = b'#';
 
-/// The same if the trash, snapshots or clones may need its data.
+/// Separates the name of a deleted volume from its ID, if the trash, snapshots or clones may need its data.
 pub(crate) const KEPT: u8 = b'~';
 
 /// Whether the data of a volume with this name may still be read.
@@ -75,16 +87,18 @@ pub(crate) fn check_deletable(rows: &dyn Rows, id: VolumeId) -> Outcome<()> {
     if stored::is_replicated(rows, id)? { Err(Errno::EPERM.into()) } else { check_idle(rows, id) }
 }
 
-/// It contains the ID, because another volume of that name may be deleted before this one is gone.
+/// The name that a volume gets when it is deleted. It includes the ID, because another volume of the same name may be
+/// deleted before this one is gone.
 pub(crate) fn name_after_deletion(volume: &Volume, id: VolumeId, separator: u8) -> Vec<u8> {
     let name = volume.name.iter().copied().take_while(|byte| *byte != KEPT);
     name.chain([separator]).chain(format!("{id}").bytes()).collect()
 }
 
-/// Its name is free, and reclaim begins with it. `EBUSY` while a session has it open.
+/// Frees the volume's name and starts its deletion in the background. `EBUSY` while it has a session.
 pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
     let Some(mut volume) = row::get::<Volume>(over, &keys::volume(id))? else {
-        // Numbers are given out once, in order.
+        // Volume IDs are allocated in order and never reused, so a lower ID without a row belongs to a finished
+        // deletion.
         let was_there =
             id != keys::CLUSTER && id < cluster::counters(over)?.volume && crate::partitions(over)?.owns(id);
         return if was_there { Ok(Reply::Gone) } else { Err(Errno::ENOENT.into()) };
@@ -110,11 +124,11 @@ pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
     Ok(Reply::Done)
 }
 
-/// Looks at no more than `steps` rows of a deleted volume; `None` if it is not deleted.
+/// Advances a volume's deletion by at most `steps` rows. Returns `None` if the volume is not being deleted.
 pub(crate) fn reclaim(over: &mut Overlay<'_>, id: VolumeId, steps: u32) -> Outcome<Option<Reply>> {
     let Some(mut deletion) = row::get::<Deletion>(over, &keys::deletion(id))? else { return Ok(None) };
     let mut left = (steps as usize).min(STEPS_MAX);
-    // Before the first extent, so that the backups are not visited in every step.
+    // End the backup holds before the first extent is processed, so that later steps need not visit the backups.
     if deletion.phase == DeletionPhase::Extents && deletion.cursor.is_empty() && !has_data(over, id)? {
         left -= backups::release::end_holds_in(over, id, left)?;
         if left == 0 {
@@ -122,7 +136,7 @@ pub(crate) fn reclaim(over: &mut Overlay<'_>, id: VolumeId, steps: u32) -> Outco
         }
     }
     if deletion.phase == DeletionPhase::Extents {
-        left -= bury_extents(over, id, &mut deletion, left)?;
+        left -= mark_extents_dead(over, id, &mut deletion, left)?;
     }
     if deletion.phase == DeletionPhase::Rest {
         delete_rows(over, id, &mut deletion, left)?;
@@ -135,8 +149,8 @@ pub(crate) fn reclaim(over: &mut Overlay<'_>, id: VolumeId, steps: u32) -> Outco
 /// A key and its value.
 type Stored = (Vec<u8>, Vec<u8>);
 
-/// The first rows of a range, as they are stored.
-fn some(over: &Overlay<'_>, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Stored>, RowsError> {
+/// Reads up to `max` rows from the start of a range, without decoding them.
+fn first_rows(over: &Overlay<'_>, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Stored>, RowsError> {
     let mut rows = Vec::new();
     if max > 0 {
         over.scan(from, to, false, &mut |key, value| {
@@ -147,14 +161,15 @@ fn some(over: &Overlay<'_>, from: &[u8], to: &[u8], max: usize) -> Result<Vec<St
     Ok(rows)
 }
 
-/// The first key behind this one.
-fn behind(mut key: Vec<u8>) -> Vec<u8> {
+/// The smallest key that is greater than `key`.
+fn successor(mut key: Vec<u8>) -> Vec<u8> {
     key.push(0);
     key
 }
 
-/// Extents are counted. Unless clones may share them, they die, whatever maps still name them. How many were looked at.
-fn bury_extents(
+/// Counts the next `max` extents. Unless clones may share them, it also marks them dead, even if map rows still refer
+/// to them. Returns the number of rows read.
+fn mark_extents_dead(
     over: &mut Overlay<'_>,
     id: VolumeId,
     deletion: &mut Deletion,
@@ -162,12 +177,13 @@ fn bury_extents(
 ) -> Result<usize, RowsError> {
     let extents = keys::prefix(id, kind::EXTENT);
     let from = extents.clone().max(core::mem::take(&mut deletion.cursor));
-    let rows = some(over, &from, &keys::after(&extents), max)?;
+    let rows = first_rows(over, &from, &keys::after(&extents), max)?;
     let (used, may_be_shared) = (rows.len(), has_data(over, id)?);
-    deletion.cursor = rows.last().map_or(from, |(key, _)| behind(key.clone()));
+    deletion.cursor = rows.last().map_or(from, |(key, _)| successor(key.clone()));
     for (key, value) in rows {
         let (Some(extent_id), Ok(extent)) = (keys::extent_of(&key), row::body::<Extent>(&value)) else {
-            // The location of its fragments is unknown: without the row, the sweep of the disks finds them.
+            // The row is corrupt, so its fragments cannot be located. Once the row is gone, the sweep of the disks
+            // finds them as garbage.
             over.delete(key);
             continue;
         };
@@ -183,7 +199,8 @@ fn bury_extents(
     Ok(used)
 }
 
-/// All rows of the volume, but for its own, the extents', and those that say what is left to do.
+/// The key ranges of all the volume's rows, except the volume row, extent rows, the list of dead extents and the
+/// deletion row.
 fn ranges(id: VolumeId) -> [(Vec<u8>, Vec<u8>); 4] {
     let first = keys::prefix(id, 0);
     let end = keys::after(&first[..keys::PREFIX - 1]);
@@ -197,7 +214,7 @@ fn ranges(id: VolumeId) -> [(Vec<u8>, Vec<u8>); 4] {
     ]
 }
 
-/// Rows go in the order of their keys.
+/// Deletes up to `left` rows in key order, and moves on to the last phase when none remain.
 fn delete_rows(
     over: &mut Overlay<'_>,
     id: VolumeId,
@@ -207,12 +224,13 @@ fn delete_rows(
     let key = keys::volume(id);
     let mut volume: Volume = row::get(over, &key)?.ok_or(Errno::ENOENT)?;
     for (from, to) in ranges(id) {
-        // Where many were deleted before, the way to the next one leads past what is left of them in the store.
+        // Start at the cursor. A scan from the beginning would have to skip the store's tombstones of all rows deleted
+        // so far.
         let from = from.max(deletion.cursor.clone());
         if from >= to {
             continue;
         }
-        let rows = some(over, &from, &to, left)?;
+        let rows = first_rows(over, &from, &to, left)?;
         left -= rows.len();
         for (key, value) in rows {
             if key[keys::PREFIX - 1] == kind::INODE {
@@ -233,7 +251,7 @@ fn delete_rows(
     Ok(())
 }
 
-/// The rows of these dead extents were dropped.
+/// Updates the progress of volume deletions after the rows of these dead extents were dropped.
 pub(crate) fn dropped(over: &mut Overlay<'_>, ids: &[ExtentId]) -> Outcome<()> {
     for ids in ids.chunk_by(|a, b| a.volume == b.volume) {
         let volume = ids[0].volume;
@@ -245,7 +263,7 @@ pub(crate) fn dropped(over: &mut Overlay<'_>, ids: &[ExtentId]) -> Outcome<()> {
     Ok(())
 }
 
-/// Notes how far the deletion has come; at its end the volume's own rows go.
+/// Stores the progress of a deletion. If it is complete, deletes the volume's last rows instead.
 fn store(over: &mut Overlay<'_>, id: VolumeId, deletion: &Deletion) -> Outcome<()> {
     if deletion.phase != DeletionPhase::Fragments || deletion.extents > 0 {
         over.put(keys::deletion(id), row::value(deletion));

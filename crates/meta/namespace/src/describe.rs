@@ -1,4 +1,4 @@
-//! Rows as text.
+//! Formats rows as text, for dumps and error messages.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -36,8 +36,8 @@ pub(crate) fn key_text(key: &[u8]) -> String {
     key.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// One line that says what a row is: `volume 1 dentry dir 1 cookie 77: ino 2 File "a"`. Keys of other tables, and rows
-/// that are not what this program writes, are named as such with their bytes. Contents of files are counted, not shown.
+/// Describes a row in one line, such as `volume 1 dentry dir 1 cookie 77: ino 2 File "a"`. A row with an unknown key or
+/// a corrupt value is reported as such, with its length. For file data, only the length is shown.
 pub fn describe(key: &[u8], value: &[u8]) -> String {
     let unknown = || format!("{}: unknown row, {} bytes", key_text(key), value.len());
     let Some(name) = key_name(key) else { return unknown() };
@@ -177,7 +177,7 @@ fn with<T: Wire>(value: &[u8], text: impl FnOnce(T) -> String) -> String {
     }
 }
 
-/// A key in words; `None` if it is no key of this crate.
+/// Describes a key as text. `None` if it is not a valid key of this crate.
 pub(crate) fn key_name(key: &[u8]) -> Option<String> {
     let (volume, kind, mut rest) = KeyReader::open(key)?;
     let text = match kind {

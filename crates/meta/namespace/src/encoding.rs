@@ -1,5 +1,5 @@
-//! Log entries, envelopes, commands and replies as bytes; drawn in docs/FORMATS/rows.md. Queries and answers are in
-//! `questions.rs`.
+//! The binary encoding of log entries, envelopes, commands and replies, as docs/FORMATS/rows.md specifies it. Queries
+//! and answers are in `questions.rs`.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,11 +24,11 @@ pub use questions::{
     encode_lease_request, encode_lease_response, encode_query,
 };
 
-/// The version of all that the first release reads.
+/// The encoding version of everything that the first release can read.
 const VERSION: u8 = 1;
 
-/// The versions of entries and envelopes with a command that earlier releases do not know: those stop at them, and go on
-/// reading all others.
+/// The versions of entries and envelopes that contain newer commands. An entry gets the lowest version that has all its
+/// commands, so an earlier release rejects only the entries that it cannot apply.
 const WITH_DELETE_VOLUME: u8 = 2;
 const WITH_MANY_NODES: u8 = 3;
 const WITH_SHARED_VOLUMES: u8 = 4;
@@ -48,8 +48,8 @@ pub(crate) const JOURNAL: u8 = 45;
 /// The tag of [`Command::ForRequest`].
 pub(crate) const FOR_REQUEST: u8 = 52;
 
-/// The tags of commands that no other command holds: those that hold commands themselves, and those that a release may not know
-/// which knows the one around them.
+/// The tags of commands that may not be nested in another command. They either contain commands themselves, or may be
+/// unknown to a release that knows the enclosing command.
 pub(crate) const STANDS_ALONE: [u8; 10] =
     [JOURNAL, FOR_REQUEST, LOCK, UNLOCK, RESUME_FROM, PUBLISH, SET_SESSION_KIND, PLACEMENT, SNAPSHOT, POLICY];
 
@@ -76,10 +76,10 @@ const POLICY: u8 = 28;
 /// The tag of [`Reply::Journaled`].
 pub(crate) const JOURNALED: u8 = 21;
 
-/// Commands that one entry may hold.
+/// The most commands in one log entry.
 pub const ENTRY_COMMANDS_MAX: usize = 512;
 
-/// The bytes of an entry, as the log keeps them.
+/// Encodes a log entry.
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     let mut out = Vec::from([version_of(&entry.commands)]);
     entry.time.write(&mut out);
@@ -87,10 +87,11 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     out
 }
 
-/// Reads what [`encode_entry`] wrote.
+/// Decodes what [`encode_entry`] wrote.
 ///
 /// # Errors
-/// Bytes that no program of this version writes. Lists are never larger than their bytes: forged counts cost nothing.
+/// The bytes are malformed or have an unknown version. List lengths are checked against the input, so a forged length
+/// cannot cause a large allocation.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, DecodeError> {
     let (version, reader) = versioned(bytes)?;
     let (time, commands): (_, Vec<Envelope>) = reader.whole()?;
@@ -101,7 +102,7 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, DecodeError> {
     Ok(Entry { time, commands })
 }
 
-/// The bytes of one envelope, as a client keeps it until it is answered.
+/// Encodes an envelope, which a client keeps until it has the reply.
 pub fn encode_envelope(envelope: &Envelope) -> Vec<u8> {
     versioned_bytes(version_of(core::slice::from_ref(envelope)), envelope)
 }
@@ -117,7 +118,7 @@ pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope, DecodeError> {
     Ok(envelope)
 }
 
-/// The bytes of a journaled command, as a mount keeps it until it is at the service.
+/// Encodes a journaled command, which a mount keeps until the service has applied it.
 pub fn encode_journaled(command: &Journaled) -> Vec<u8> {
     versioned_bytes(VERSION, command)
 }
@@ -130,7 +131,7 @@ pub fn decode_journaled(bytes: &[u8]) -> Result<Journaled, DecodeError> {
     first_version(bytes)?.whole()
 }
 
-/// The bytes of a reply, as a mount keeps it until the request is answered.
+/// Encodes a reply, which a mount keeps until it has answered the kernel's request.
 pub fn encode_reply(reply: &Reply) -> Vec<u8> {
     versioned_bytes(VERSION, reply)
 }
@@ -143,7 +144,8 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Reply, DecodeError> {
     first_version(bytes)?.whole()
 }
 
-/// A hash of the command's bytes, which tells a repeat of a slot's last command from a misuse of the slot.
+/// A hash of the encoded command. It distinguishes a retry of a slot's last command from a different command with the
+/// same sequence number.
 pub fn digest(command: &Command) -> u64 {
     let mut bytes = Vec::new();
     command.write(&mut bytes);
@@ -159,7 +161,8 @@ fn versioned_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
     out
 }
 
-/// The lowest version that has these commands. Of those within a journal only intents and owner quotas count: see docs/FORMATS/rows.md.
+/// The lowest encoding version that has all these commands. Within a journal, only intents, replays and owner quotas
+/// raise it; see docs/FORMATS/rows.md.
 fn version_of(commands: &[Envelope]) -> u8 {
     let is_extended = |command: &Command| match command {
         Command::Intent(intent) => intent.cipher.is_some(),
@@ -398,7 +401,7 @@ impl Wire for LeafCommand {
     }
 
     fn read(from: &mut Reader<'_>) -> Result<LeafCommand, DecodeError> {
-        // Before it is read: commands in commands would end in the stack's end.
+        // Check the tag before decoding, because deeply nested commands would overflow the stack.
         match from.peek() {
             Some(tag) if STANDS_ALONE.contains(&tag) => {
                 Err(DecodeError::Tag { what: "a request's command", tag })

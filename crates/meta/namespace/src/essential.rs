@@ -18,8 +18,8 @@ impl Command {
         }
     }
 
-    /// Whether the command may use the space reserve: it frees space, is needed to mount a volume in order to free space,
-    /// or keeps stored data safe. None of these lets an application add rows without bound.
+    /// Whether the command may use the space reserve: it frees space, is needed to mount a volume in order to free
+    /// space, or keeps stored data safe. No such command lets an application add rows without bound.
     pub fn is_essential(&self) -> bool {
         match self {
             Command::Journal { commands } => commands.iter().all(|item| item.command.deletes()),

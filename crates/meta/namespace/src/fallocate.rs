@@ -1,4 +1,4 @@
-//! fallocate(2): space is set aside, or given back.
+//! fallocate(2): preallocating, zeroing and punching holes.
 
 use types::{BLOCK, Errno, FILE_SIZE_MAX, Ino};
 
@@ -12,10 +12,12 @@ use crate::row::data::MapData;
 use crate::row::inode;
 use crate::tx::{Outcome, Tx};
 
-/// Map rows that one command may look at: 64 GiB of data in whole extents. More is `EFBIG`; a caller asks in parts.
+/// The most map rows that one command may process, which is 64 GiB of data in full extents. A larger range fails with
+/// `EFBIG`, and the caller must split it.
 const ROWS_MAX: usize = 65_536;
 
-/// Space that is set aside is one row however long it is; only the volume's limit bounds it.
+/// Applies a `Fallocate` command. A preallocated range takes one map row, however long it is, so only space limits
+/// bound its length.
 pub(crate) fn fallocate(
     tx: &mut Tx<'_, '_>,
     ino: Ino,
@@ -37,7 +39,7 @@ pub(crate) fn fallocate(
     let mut edit = MapEdit::begin(tx, ino)?;
     let mut from = offset;
     if tx.inode(ino)?.has(inode::INLINE) && offset < INLINE_MAX {
-        // The inline row is the space of the first unit.
+        // The inline row already accounts for the first block, so map rows start after it.
         if !matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize) {
             zero_inline(tx, &mut edit, ino, offset, end, mode == FallocateMode::PunchHole)?;
         }
@@ -56,7 +58,8 @@ pub(crate) fn fallocate(
                         edit.remove(tx, *start, row);
                         continue;
                     }
-                    // A unit that a row begins or ends in is paid for with that row.
+                    // A block in which a map row starts or ends is already allocated, so fill only the whole blocks
+                    // between rows.
                     let gap = start / BLOCK * BLOCK;
                     if at < gap {
                         edit.put(tx, at, gap - at, MapData::Unwritten);
@@ -87,7 +90,7 @@ pub(crate) fn fallocate(
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
 }
 
-/// Inline bytes in the range become zeros; a hole over all of them takes the row away.
+/// Zeroes the inline bytes in the range. Punching a hole over all of them deletes the inline row.
 fn zero_inline(
     tx: &mut Tx<'_, '_>,
     edit: &mut MapEdit,

@@ -26,31 +26,32 @@ use crate::tx::{Fail, Outcome, Tx};
 use crate::wire::wire_struct;
 use crate::{row, sessions};
 
-/// The command slot that a shared session keeps for its journal.
+/// The command slot that a shared session reserves for its journal batches.
 pub const JOURNAL_SLOT: u8 = u8::MAX;
 
-/// How many records of one node a volume keeps. A mount needs only that of its last session.
+/// How many fence records a volume keeps for each node. A mount needs only the record of its last session.
 const RECORDS_PER_NODE: usize = 4;
 
 /// The most locked ranges in a record. A session with more leaves no record, because its mount could not report their loss.
 const RANGES_MAX: usize = 8_192;
 
-/// A record that is this old may be deleted, in seconds.
+/// The age in seconds from which a fence record may be deleted.
 const AGE_MAX: i64 = 30 * 24 * 3600;
 
-/// How many other records each fence checks for their age. More than one, so that they are deleted faster than they are added.
+/// How many other records each fence checks for expiry. It is more than one, so that records can be deleted faster than
+/// they are added.
 const AGES_CHECKED: usize = 16;
 
-/// `j`, by node and session: the state of a session when it was fenced.
+/// The state of a session at the time it was fenced (row kind `j`, keyed by node and session).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FenceRecord {
-    /// The sequence of the last batch of its journal that was applied; 0 if none was.
+    /// The sequence number of the session's last applied journal batch; 0 if there was none.
     pub journal_seq: u64,
-    /// The last request of each slot, and its result.
+    /// The kernel request ID and the reply of the last command in each slot.
     pub replies: Vec<(u64, Reply)>,
-    /// The locks that it held.
+    /// The locks that the session held.
     pub locks: Vec<LostLock>,
-    /// When it was fenced.
+    /// When the session was fenced.
     pub time: Nanos,
 }
 
@@ -61,18 +62,18 @@ pub struct LostLock {
     pub ino: Ino,
     /// The owner.
     pub owner: LockOwner,
-    /// The open file through which it asked last.
+    /// The file handle of the owner's last lock request.
     pub handle: u64,
-    /// The process that asked last, or 0.
+    /// The process that made that request, or 0.
     pub pid: u32,
-    /// What it had locked.
+    /// The locked ranges.
     pub ranges: Vec<LockRange>,
 }
 
 wire_struct!(FenceRecord { journal_seq, replies, locks, time });
 wire_struct!(LostLock { ino, owner, handle, pid, ranges });
 
-/// Closes a session. That of a shared mount leaves a record.
+/// Closes a session by force. For a shared mount, it stores a fence record with which the mount can resume.
 pub(crate) fn fence(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     let open: Option<Session> = tx.get(&keys::session(tx.id, session))?;
     if let Some(open) = open.filter(|open| open.is_shared && open.kind() == SessionKind::Mount)
@@ -134,7 +135,8 @@ fn delete(over: &mut Overlay<'_>, volume: VolumeId, key: &[u8]) -> Result<(), Ro
     Ok(())
 }
 
-/// Deletes the old ones among the records that follow those of `node`. Node IDs are random, so each record gets its turn.
+/// Deletes the expired records among the few that follow `node` in key order. Node IDs are random, so each record is
+/// checked eventually.
 fn delete_aged(tx: &mut Tx<'_, '_>, node: u64) -> Result<(), RowsError> {
     let (mut all, start) = (keys_under(&*tx.over, &keys::prefix(tx.id, kind::FENCED))?, of_node(tx.id, node));
     let before = all.partition_point(|key| *key < start);
@@ -157,7 +159,7 @@ fn keys_under(rows: &dyn Rows, prefix: &[u8]) -> Result<Vec<Vec<u8>>, RowsError>
     Ok(found)
 }
 
-/// `None` if there are too many.
+/// All locks of a session, or `None` if they have more than `RANGES_MAX` ranges.
 fn locks_of(tx: &Tx<'_, '_>, session: SessionId) -> Result<Option<Vec<LostLock>>, RowsError> {
     let (prefix, mut locks) = (lock_keys::of_session(tx.id, class::OWNED, session), Vec::new());
     row::scan(&*tx.over, &prefix, &keys::after(&prefix), false, &mut |key, Owned { handle }| {
@@ -179,13 +181,14 @@ fn locks_of(tx: &Tx<'_, '_>, session: SessionId) -> Result<Option<Vec<LostLock>>
     Ok(Some(locks))
 }
 
-/// Deletes all records of a volume whose files are about to be replaced, so that no mount resumes with the old ones open.
+/// Deletes all fence records of a volume whose files are about to be replaced, so that no mount resumes with the old
+/// files open.
 pub(crate) fn forget_all(over: &mut Overlay<'_>, volume: VolumeId) -> Result<(), RowsError> {
     let all = keys_under(&*over, &keys::prefix(volume, kind::FENCED))?;
     all.iter().try_for_each(|key| delete(over, volume, key))
 }
 
-/// Deletes the records of a node that has restarted. Its earlier mounts can open no session.
+/// Deletes the fence records of a node that has restarted. Its earlier mounts can no longer open a session.
 pub(crate) fn forget_node(over: &mut Overlay<'_>, volume: VolumeId, node: u64) -> Result<(), RowsError> {
     keys_under(&*over, &of_node(volume, node))?.iter().try_for_each(|key| delete(over, volume, key))
 }
@@ -203,7 +206,7 @@ pub fn row_of_fence_record(session: &SessionInfo) -> Query {
     Query::RowsAt { keys: vec![key(session.volume, session.node, session.session)] }
 }
 
-/// Asks for all records that a node has of a volume; [`fenced_sessions`] reads the answer.
+/// The query for all of a node's fence records in a volume; [`fenced_sessions`] decodes the answer.
 pub fn rows_of_fence_records(volume: VolumeId, node: u64) -> Query {
     let from = of_node(volume, node);
     Query::Rows { to: keys::after(&from), from, max: RECORDS_PER_NODE as u32 }

@@ -8,11 +8,11 @@ use crate::row::data::{Map, MapData};
 use crate::rows::{Rows, RowsError};
 use crate::snapshots::layered::Layered;
 
-/// Visits every part of a file of a volume that lies in an extent: the file, the extent, and how many bytes; in order of
-/// the inode numbers, until `each` answers `false`. What truncates cut off and is not yet reclaimed is among them.
+/// Calls `each` with the inode, the extent and the length of every file range that is stored in an extent, in inode
+/// order, until it returns `false`. This includes truncated ranges that are not reclaimed yet.
 ///
 /// # Errors
-/// Rows that cannot be read or are not what this program writes.
+/// A row cannot be read or decoded.
 pub fn maps(
     rows: &dyn Rows,
     volume: VolumeId,

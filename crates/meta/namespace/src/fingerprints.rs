@@ -1,4 +1,5 @@
-//! The index for deduplication: `F` names an extent by the fingerprint of its plaintext, and `A` is the way back.
+//! The index for deduplication. `F` rows map the fingerprint of a plaintext to its extent, and `A` rows map the extent
+//! back to the fingerprint.
 //!
 //! The rows are only hints. A mount reads the older extent before it lets a file use it, so a stale row costs space but no data.
 
@@ -45,7 +46,7 @@ pub fn fingerprinted(rows: &[(Vec<u8>, Vec<u8>)]) -> impl Iterator<Item = (Finge
     rows.iter().filter_map(|(key, value)| Some((*key.last_chunk()?, row::body(value).ok()?)))
 }
 
-/// Makes each of these extents, if it is alive, the one that its fingerprint names.
+/// Indexes each of these extents that is alive under its fingerprint, replacing any other extent there.
 pub(crate) fn index(
     over: &mut Overlay<'_>,
     volume: VolumeId,
@@ -65,7 +66,7 @@ pub(crate) fn index(
     Ok(Reply::Done)
 }
 
-/// Removes the rows of an extent, if it has any.
+/// Removes an extent from the index, if it is there.
 pub(crate) fn forget(over: &mut Overlay<'_>, id: ExtentId) -> Result<(), RowsError> {
     let Some(fingerprint) = row::get::<Fingerprint>(over, &by_extent(id))? else { return Ok(()) };
     let key = by_fingerprint(id.volume, &fingerprint);

@@ -24,10 +24,10 @@ use crate::tx::{Outcome, Tx};
 /// Smaller volumes have the limits of this size.
 const SIZE_MIN: u64 = 64 << 20;
 
-/// Bytes of a volume's size for each inode that it may have.
+/// A volume may have one inode for every this many bytes of its size.
 const BYTES_PER_INODE: u64 = 512;
 
-/// The charge for the key and header of a row.
+/// The attribute bytes that are charged for the key and header of a row.
 const ROW: u64 = 32;
 
 /// The charge for each name of a file after the first. It ignores the name's length, so that a rename is never refused.
@@ -38,7 +38,7 @@ pub(crate) fn of_row(len: usize) -> u64 {
     ROW + len as u64
 }
 
-/// An explicit inode quota replaces the derived limit, even if it is higher.
+/// The inode limit of a volume. An explicit inode quota replaces the limit derived from the size, even if it is higher.
 pub(crate) fn inode_limit(size: u64, quota: u64) -> u64 {
     if quota == UNLIMITED { size.max(SIZE_MIN) / BYTES_PER_INODE } else { quota }
 }

@@ -17,27 +17,27 @@ use crate::{keys, names, remove, row};
 /// gateway's from the moment that it opens.
 pub const GATEWAY_INCARNATION: u64 = u64::MAX;
 
-/// What a session is for.
+/// The purpose of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionKind {
     /// A mount.
     Mount,
-    /// The file operations of a gateway process that may have peers of the same name.
+    /// The file operations of a gateway process that may run beside other replicas of the same gateway.
     Replica,
-    /// The file operations of a gateway process that its successor fences.
+    /// The file operations of a gateway that has one active process. Its successor fences this session.
     Primary,
-    /// The locks of such a gateway, which its successor inherits.
+    /// The file locks of a gateway that has one active process. Its successor inherits this session.
     Locks,
 }
 
-/// What a name must refer to before it is replaced.
+/// The precondition of a [`Publish`]: what the name must currently refer to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expect {
-    /// Anything but a directory, or nothing.
+    /// The name may be absent, or refer to anything but a directory.
     Anything,
-    /// Nothing.
+    /// The name must not exist.
     Absent,
-    /// One version of one file.
+    /// The name must refer to this file, unchanged.
     Version {
         /// The file.
         ino: Ino,
@@ -46,7 +46,7 @@ pub enum Expect {
     },
 }
 
-/// Gives a nameless file a name, and atomically replaces the file that has it.
+/// Links an unlinked file under a name, and atomically replaces any file that has that name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Publish {
     /// The file.
@@ -57,7 +57,7 @@ pub struct Publish {
     pub name: Vec<u8>,
     /// The condition. If it fails, the reply is `EEXIST`, or `ENOENT` if the name does not exist.
     pub expect: Expect,
-    /// The caller, for a sticky directory.
+    /// The caller's credentials, which are checked if the directory is sticky.
     pub cred: Cred,
 }
 

@@ -1,9 +1,19 @@
-//! Disks, and the placement groups that are drawn over them.
+//! Disks, and the placement groups that span them.
 //!
-//! A slot's state says whether it must be written: *In* and *Filling* slots are, *Absent* ones are not. Every change
-//! of that raises the group's epoch, and stores refuse puts below it (fencing). An In slot has every acknowledged
-//! fragment of the group that its disk has not lost; so a group never has fewer In slots than are needed to read it,
-//! whatever becomes of their disks: as long as one of these is away nothing can be written to the group that it would lack.
+//! A placement group is an ordered list of slots, each on another disk. A slot's state says whether writers must write
+//! to it:
+//!
+//! - *In*: it is written, and has every acknowledged fragment of the group that its disk has not lost.
+//! - *Filling*: it is written, but lacks older fragments. It becomes In once they have been copied to it.
+//! - *Absent*: its disk is away, and it is not written. It becomes Filling when the disk returns or another disk takes
+//!   it over.
+//!
+//! Every change of the set of written slots raises the group's epoch, and stores refuse writes with a lower epoch. This
+//! fences writers that still use the old set. For the same reason, a fill counts only if the epoch has not changed
+//! since it began.
+//!
+//! A group never has fewer In slots than are needed to read it, whatever happens to their disks. A slot that the group
+//! cannot spare stays In even while its disk is away. Writes to the group then fail, so the disk misses nothing.
 
 use alloc::vec::Vec;
 use types::{Epoch, Errno, GroupId};
@@ -18,19 +28,19 @@ use crate::rows::RowsError;
 use crate::tx::Outcome;
 use crate::wire::Last;
 
-/// Most slots of a group, so most copies of an extent.
+/// The most slots of a group, and therefore the most copies of an extent.
 pub(crate) const SLOTS_MAX: usize = 16;
 
 /// The most groups that a cluster has at a time. It bounds the commands that read every group.
 pub const GROUPS_MAX: usize = 8_192;
 
-/// The same at feature level 0, where no group is ever removed.
+/// The most groups at feature level 0, where no group is ever removed.
 pub const GROUPS_MAX_AT_LEVEL_0: usize = 1_024;
 
 /// Most disks of a cluster, retired ones included.
 pub(crate) const DISKS_MAX: usize = 4_096;
 
-/// A disk joins, or changed its size. `ESTALE` if it was retired: its slots are others' now.
+/// Adds a disk, or updates its size. `ESTALE` if it was retired, because its slots may belong to other disks now.
 pub(crate) fn add_disk(over: &mut Overlay<'_>, disk: &[u8; 16], bytes: u64) -> Outcome<Reply> {
     let key = keys::disk(disk);
     match row::get::<Disk>(over, &key)? {
@@ -43,7 +53,8 @@ pub(crate) fn add_disk(over: &mut Overlay<'_>, disk: &[u8; 16], bytes: u64) -> O
     Ok(Reply::Done)
 }
 
-/// A group over these disks, one slot each, all In, of which `needed` give the data. If there is such a group its id is answered.
+/// Creates a group with one In slot on each of these disks, of which `needed` suffice to read the data. If an equal
+/// group exists, replies with its ID.
 pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]], needed: u8) -> Outcome<Reply> {
     let repeated = disks.iter().enumerate().any(|(at, disk)| disks[..at].contains(disk));
     let is_code = || usize::from(needed) < disks.len();
@@ -78,7 +89,7 @@ pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]], needed: u8) 
     Ok(Reply::Group(id))
 }
 
-/// A disk is away: its slots need not be written any more, but for those that are the last In slot of their group.
+/// Marks a disk's slots as Absent, except where that would leave a group with too few In slots.
 pub(crate) fn disk_absent(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Reply> {
     known(over, disk)?;
     for (id, group) in all(over)? {
@@ -87,7 +98,7 @@ pub(crate) fn disk_absent(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Re
     Ok(Reply::Done)
 }
 
-/// A disk is away, and others of this group have all that it had.
+/// Marks a disk's slot in one group as Absent, unless that would leave too few In slots.
 pub(crate) fn slot_absent(over: &mut Overlay<'_>, id: GroupId, disk: &[u8; 16]) -> Outcome<Reply> {
     known(over, disk)?;
     let group: Group = row::get(over, &keys::group(id))?.ok_or(Errno::ENOENT)?;
@@ -105,7 +116,7 @@ fn absent_in(over: &mut Overlay<'_>, id: GroupId, mut group: Group, disk: &[u8; 
     }
 }
 
-/// A disk is back: its Absent slots are written again, and filled with what they lack.
+/// Marks a returned disk's Absent slots as Filling, so that they are written again and get their missing fragments.
 pub(crate) fn disk_back(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Reply> {
     usable(over, disk)?;
     for (id, mut group) in all(over)? {
@@ -118,8 +129,8 @@ pub(crate) fn disk_back(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Repl
     Ok(Reply::Done)
 }
 
-/// A Filling slot has all that the group had. `ESTALE` if the group has changed since its `epoch`: look again. What
-/// must be written stays as it was, so the epoch stays too.
+/// Marks a Filling slot as In. `ESTALE` if the group has changed since `epoch`; the caller must then check the fill
+/// again. The set of written slots does not change, so the epoch stays the same.
 pub(crate) fn slot_filled(
     over: &mut Overlay<'_>,
     id: GroupId,
@@ -138,7 +149,7 @@ pub(crate) fn slot_filled(
     Ok(Reply::Done)
 }
 
-/// As [`take_slot`]; a disk without a slot left is retired.
+/// As [`take_slot`], but also retires the old disk if that was its last slot.
 pub(crate) fn replace_slot(
     over: &mut Overlay<'_>,
     id: GroupId,
@@ -152,8 +163,8 @@ pub(crate) fn replace_slot(
     Ok(Reply::Done)
 }
 
-/// Another disk takes an Absent slot over and is filled. `EBUSY` if the slot is not Absent, `EINVAL` if the group has
-/// the other disk already.
+/// Gives an Absent slot to another disk, in the state Filling. `EBUSY` if the slot is not Absent, and `EINVAL` if the
+/// new disk already has another slot in the group.
 pub(crate) fn take_slot(
     over: &mut Overlay<'_>,
     id: GroupId,
@@ -163,7 +174,7 @@ pub(crate) fn take_slot(
     take(over, id, old, new).map(|_| Reply::Done)
 }
 
-/// Whether the slot was not taken over before.
+/// Moves a slot from the disk `old` to `new`. Returns `false` if an earlier command has already done so.
 fn take(over: &mut Overlay<'_>, id: GroupId, old: &[u8; 16], new: &[u8; 16]) -> Outcome<bool> {
     usable(over, new)?;
     let mut group: Group = row::get(over, &keys::group(id))?.ok_or(Errno::ENOENT)?;
@@ -180,8 +191,8 @@ fn take(over: &mut Overlay<'_>, id: GroupId, old: &[u8; 16], new: &[u8; 16]) -> 
     Ok(true)
 }
 
-/// A disk will not come back: its slots are Absent, and others may take them over. `EBUSY` if it is the last In slot
-/// of a group: then no other disk has what is on it.
+/// Retires a disk for good. Its slots become Absent, so that other disks can take them over. `EBUSY` if a group would
+/// have too few In slots without it, which would lose data.
 pub(crate) fn retire_disk(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Reply> {
     let row = known(over, disk)?;
     let last = |group: &Group| group.place_of(disk).is_some_and(|at| group.is_last_in(at));
@@ -194,24 +205,24 @@ pub(crate) fn retire_disk(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Re
 }
 
 impl Group {
-    /// Which slot is the disk's.
+    /// The index of the disk's slot in this group.
     pub(crate) fn place_of(&self, disk: &[u8; 16]) -> Option<usize> {
         self.slots.iter().position(|slot| slot.disk == *disk)
     }
 
-    /// How many slots give the data.
+    /// How many slots are needed to read the data.
     pub(crate) fn needed(&self) -> u8 {
         self.data_shards.0.unwrap_or(1)
     }
 
-    /// Whether the slot is In, and too few others are.
+    /// Whether the slot is In, and the other In slots would not suffice to read the data.
     fn is_last_in(&self, at: usize) -> bool {
         let is_in = |slot: &GroupSlot| slot.state == SlotState::In;
         is_in(&self.slots[at]) && self.slots.iter().filter(|slot| is_in(slot)).count() <= self.needed().into()
     }
 }
 
-/// The set of slots that must be written has changed.
+/// Stores a group under the next epoch, after the set of slots that must be written has changed.
 pub(crate) fn changed(over: &mut Overlay<'_>, id: GroupId, mut group: Group) -> Outcome<()> {
     group.epoch = Epoch(group.epoch.0.checked_add(1).ok_or(Errno::ENOSPC)?);
     over.put(keys::group(id), row::value(&group));

@@ -1,21 +1,21 @@
-//! Keys of rows: `table u8 | volume u32 | kind u8 | …`, big-endian, so that byte order is the order of a scan.
+//! Row keys: `table u8 | volume u32 | kind u8 | …`. Numbers are big-endian, so a scan returns them in numeric order.
 
 use alloc::vec::Vec;
 use types::{Dseq, ExtentId, GroupId, Ino, SessionId, VolumeId};
 
 use crate::rows::{Rows, RowsError};
 
-/// The first byte of every key that belongs to the Raft adapter: the applied index, membership. Nothing here reads
-/// or writes below it.
+/// The first byte of the Raft adapter's keys, such as the applied index and the membership. This crate never reads or
+/// writes those keys.
 pub const RAFT_TABLE: u8 = 0;
 
 /// The first byte of every key of this crate.
 pub const NAMESPACE_TABLE: u8 = 1;
 
-/// The cluster's own rows are those of volume 0.
+/// The reserved volume ID under which cluster-wide rows are stored.
 pub(crate) const CLUSTER: VolumeId = VolumeId(0);
 
-/// The third part of a key.
+/// Row kinds: the byte that follows the volume ID in a key.
 pub(crate) mod kind {
     pub(crate) const CLOCK: u8 = b't';
     pub(crate) const COUNTERS: u8 = b'c';
@@ -35,7 +35,7 @@ pub(crate) mod kind {
     pub(crate) const REPLICATION: u8 = b'p';
     pub(crate) const PARTITIONS: u8 = b'x';
     pub(crate) const BACKUP: u8 = b'a';
-    /// Only in recovery points.
+    /// The row of a partition other than 0. This kind occurs only in recovery points.
     pub(crate) const OF_PARTITION: u8 = b'y';
     pub(crate) const FLOOR: u8 = b'z';
 
@@ -72,22 +72,22 @@ pub(crate) mod kind {
     pub(crate) const LEASE_SCOPE: u8 = b'e';
 }
 
-/// What a reclaim row is about; the first byte of its key behind the kind.
+/// Classes of reclaim rows: the byte that follows the kind in their keys.
 pub(crate) mod class {
     pub(crate) const INODE: u8 = 1;
     pub(crate) const TAIL: u8 = 2;
     pub(crate) const SESSION: u8 = 3;
-    /// Behind those that `Reclaim` goes through, so that they are one range.
+    /// Sorts after the three classes that `Reclaim` processes, so that those form one key range.
     pub(crate) const DEAD_EXTENT: u8 = 4;
-    /// Behind the dead extents: it is there until they are gone.
+    /// The progress of a volume's deletion. It sorts after the dead extents, and exists until they are gone.
     pub(crate) const DELETION: u8 = 5;
     pub(crate) const UNVISITED: u8 = 6;
 }
 
-/// The bytes before a row's own key.
+/// The length of the prefix that all keys have: table, volume and kind.
 pub(crate) const PREFIX: usize = 6;
 
-/// `table | volume | kind`.
+/// The prefix of all of a volume's rows of one kind.
 pub(crate) fn prefix(volume: VolumeId, kind: u8) -> Vec<u8> {
     let mut key = Vec::with_capacity(32);
     key.push(NAMESPACE_TABLE);
@@ -104,7 +104,7 @@ pub(crate) fn with(volume: VolumeId, kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     key
 }
 
-/// The first key behind all that start with `prefix`.
+/// The exclusive end of the range of keys that start with `prefix`.
 pub(crate) fn after(prefix: &[u8]) -> Vec<u8> {
     let mut key = prefix.to_vec();
     while let Some(last) = key.pop() {
@@ -168,7 +168,7 @@ pub(crate) fn volume(volume: VolumeId) -> Vec<u8> {
     prefix(volume, kind::VOLUME)
 }
 
-/// A row, or all rows of a kind, of one inode.
+/// The key of an inode's row of this kind. If an inode can have several, it is their common prefix.
 pub(crate) fn of_inode(volume: VolumeId, kind: u8, ino: Ino) -> Vec<u8> {
     with(volume, kind, &[&ino.0.to_be_bytes()])
 }
@@ -189,7 +189,7 @@ pub(crate) fn map(volume: VolumeId, ino: Ino, start: u64) -> Vec<u8> {
     with(volume, kind::MAP, &[&ino.0.to_be_bytes(), &start.to_be_bytes()])
 }
 
-/// The intent whose last write is `last`.
+/// The key of the intent whose last write has the sequence number `last`.
 pub(crate) fn intent(volume: VolumeId, ino: Ino, last: Dseq) -> Vec<u8> {
     with(volume, kind::INTENT, &[&ino.0.to_be_bytes(), &last.0.to_be_bytes()])
 }
@@ -206,7 +206,7 @@ pub(crate) fn session(volume: VolumeId, session: SessionId) -> Vec<u8> {
     with(volume, kind::SESSION, &[&session.0.to_be_bytes()])
 }
 
-/// All slots of a session.
+/// The prefix of a session's command slots.
 pub(crate) fn slots(volume: VolumeId, session: SessionId) -> Vec<u8> {
     with(volume, kind::SLOT, &[&session.0.to_be_bytes()])
 }
@@ -215,17 +215,18 @@ pub(crate) fn slot(volume: VolumeId, session: SessionId, slot: u8) -> Vec<u8> {
     with(volume, kind::SLOT, &[&session.0.to_be_bytes(), &[slot]])
 }
 
-/// Reclaim of an inode, a tail or a session, by its number.
+/// The key of the reclaim row for an unlinked inode, a truncated tail or a closed session. `id` is the inode or session
+/// number.
 pub(crate) fn reclaim(volume: VolumeId, class: u8, id: u64) -> Vec<u8> {
     with(volume, kind::RECLAIM, &[&[class], &id.to_be_bytes()])
 }
 
-/// All reclaim rows of a class.
+/// The prefix of all reclaim rows of a class.
 pub(crate) fn reclaim_class(volume: VolumeId, class: u8) -> Vec<u8> {
     with(volume, kind::RECLAIM, &[&[class]])
 }
 
-/// How far the deletion of the volume has come.
+/// The key of the row that records the progress of a volume's deletion.
 pub(crate) fn deletion(volume: VolumeId) -> Vec<u8> {
     reclaim_class(volume, class::DELETION)
 }
@@ -234,11 +235,12 @@ pub(crate) fn dead_extent(id: ExtentId) -> Vec<u8> {
     with(id.volume, kind::RECLAIM, &[&[class::DEAD_EXTENT], &id.to_bytes()])
 }
 
-/// A key taken apart.
+/// A cursor that parses the fields of a key.
 pub(crate) struct KeyReader<'a>(&'a [u8]);
 
 impl<'a> KeyReader<'a> {
-    /// Volume, kind, and the rest; `None` if the key is not of this crate's table.
+    /// Splits a key into its volume, its kind and a reader for the rest. `None` if the key is not in this crate's
+    /// table.
     pub(crate) fn open(key: &'a [u8]) -> Option<(VolumeId, u8, KeyReader<'a>)> {
         if key.len() < PREFIX || key[0] != NAMESPACE_TABLE {
             return None;
@@ -280,15 +282,16 @@ impl<'a> KeyReader<'a> {
     }
 }
 
-/// The volume whose rows alone can lie in `from..to`, or under `from`; `None` if the cluster's or another one's can.
+/// The single volume that all keys in `from..to` belong to; pass `from` twice for one key. `None` if the range may
+/// include cluster-wide rows or rows of another volume.
 pub fn volume_of_range(from: &[u8], to: &[u8]) -> Option<VolumeId> {
     let (volume, ..) = KeyReader::open(from)?;
     let end = after(&from[..PREFIX - 1]);
     (volume != CLUSTER && to <= end.as_slice()).then_some(volume)
 }
 
-/// Whether all rows in `from..to`, or under `from`, are the cluster's and tell of disks, placement groups and times alone: every mount
-/// reads them for its own commands.
+/// Whether `from..to` contains only cluster-wide rows that every mount needs to run its commands: the clock, the
+/// counters, placement groups, disks, the restore row or the feature level. Pass `from` twice for one key.
 pub fn is_of_disks(from: &[u8], to: &[u8]) -> bool {
     let Some((CLUSTER, kind, _)) = KeyReader::open(from) else { return false };
     let is_shared = matches!(
@@ -298,12 +301,12 @@ pub fn is_of_disks(from: &[u8], to: &[u8]) -> bool {
     is_shared && to <= after(&from[..PREFIX]).as_slice()
 }
 
-/// The group whose row has this key.
+/// The group ID at the end of a key.
 pub(crate) fn group_of(key: &[u8]) -> GroupId {
     GroupId(key.last_chunk::<4>().map_or(0, |id| u32::from_be_bytes(*id)))
 }
 
-/// The extent of its row's key, or of the key that says that it is dead.
+/// The extent ID in the key of an extent row, or of an entry in the list of dead extents.
 pub(crate) fn extent_of(key: &[u8]) -> Option<ExtentId> {
     let (_, kind, mut rest) = KeyReader::open(key)?;
     if kind == kind::RECLAIM {
@@ -312,18 +315,18 @@ pub(crate) fn extent_of(key: &[u8]) -> Option<ExtentId> {
     rest.extent()
 }
 
-/// The inode with which the key of a map row, or of another row of an inode, begins.
+/// The inode number that follows the prefix in the key of a map row, or of another per-inode row.
 pub(crate) fn map_ino(key: &[u8]) -> Ino {
     let ino = key.get(PREFIX..).and_then(|rest| rest.first_chunk::<8>());
     Ino(ino.map_or(0, |bytes| u64::from_be_bytes(*bytes)))
 }
 
-/// The number in the last eight bytes of a key: a cookie, a map row's start, an inode.
+/// The number in the last eight bytes of a key, such as a cookie, a map row's offset or an inode number.
 pub(crate) fn last_u64(key: &[u8]) -> u64 {
     key.last_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// The last numbers of the first `max` keys that start with `prefix`.
+/// The [`last_u64`] of each of the first `max` keys that start with `prefix`.
 pub(crate) fn numbers_under(rows: &dyn Rows, prefix: &[u8], max: usize) -> Result<Vec<u64>, RowsError> {
     let mut numbers = Vec::new();
     rows.scan(prefix, &after(prefix), false, &mut |key, _| {

@@ -3,12 +3,19 @@
 //! The crate is pure: it uses no clock, randomness or I/O. Time and IDs arrive with the [`Entry`], so applying the same
 //! entries to the same rows always gives the same result. [`apply`] changes rows and [`query`] reads them.
 //!
+//! All state is in *rows*, the records of an ordered key-value store. One letter in each key says what kind of row it is,
+//! such as `I` for an inode; `keys` lists the letters. An invalid command gets an error reply. A row that cannot be read
+//! is a [`RowsError`], which stops the replica. Neither may cause a panic.
+//!
+//! Three terms recur. An inode is *pinned* while it has no link but a session may have it open. A *write grant* is a
+//! fencing token for writes to one file. A *dseq* is the sequence number of a buffered write.
+//!
 //! | module | has |
 //! |---|---|
 //! | `command`, `wanted`, `reply` | commands, their parameters and their replies |
 //! | `apply`, `tx`, `overlay` | applying an entry: one transaction per command, rolled back if the command is refused |
-//! | `time` | the time of a change, and what happens when a clock steps back |
-//! | `located`, `orphans` | for mounts: the current row of an extent; the space of removed files that are still kept |
+//! | `time` | timestamps of changes, also when a clock steps back |
+//! | `located`, `orphans` | queries of mounts: an extent's current location; the space of unlinked files that are still pinned |
 //! | `slots`, `sessions`, `opened` | exactly-once commands; opening, closing and fencing sessions; the open sessions |
 //! | `fenced` | the record of a fenced session, with which its mount resumes |
 //! | `names`, `remove`, `rename` | directories: lookup, create, link; unlink, rmdir; renameat2 |
@@ -18,8 +25,8 @@
 //! | `lease`, `lease_scope`, `targets` | leases: their messages and commands; the durable bound on a session's leases; the inodes that commands and queries concern |
 //! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
-//! | `backups` | holds on the extents that a metadata backup names and a rewrite has left |
-//! | `policy`, `fingerprints`, `volume_key` | what mounts keep for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
+//! | `backups` | holds that keep compacted extents alive for a metadata backup |
+//! | `policy`, `fingerprints`, `volume_key` | state that mounts store for a storage policy: the index for deduplication; the wrapped key of an encrypted volume |
 //! | `path_policies` | the storage policies of directories and files |
 //! | `bucket` | the objects in the bucket, and the rows of a rebuilt cluster |
 //! | `projects`, `owners`, `footprint` | directory quotas; user and group quotas; the limits on a volume's inodes and attribute bytes |
@@ -31,7 +38,7 @@
 //! | [`replication`] | one-way replication: roles, the stream of a snapshot diff, and its import |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
 //! | `changed` | which volumes have changed since a mark |
-//! | `partitions` | which partition has a volume; the rows of all partitions as one namespace |
+//! | `partitions` | which partition stores a volume; the rows of all partitions as one namespace |
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
 //! | `query`, `cluster_rows`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |

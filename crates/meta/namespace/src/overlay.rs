@@ -1,4 +1,4 @@
-//! Changes that are not rows yet, laid over the rows, and taken back when a command fails.
+//! A buffer of uncommitted row changes on top of the stored rows, with savepoints to undo a failed command.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use crate::merged::Merged;
 use crate::rows::{Batch, Rows, RowsError, Write};
 
-/// Rows as they will be once the batch is in.
+/// A view of the rows as they will be once the buffered changes are committed.
 pub(crate) struct Overlay<'a> {
     rows: &'a dyn Rows,
     changes: BTreeMap<Vec<u8>, Write>,
-    /// Since the last savepoint: keys with what `changes` had for them.
+    /// The undo log since the last savepoint: each changed key, with its previous entry in `changes`.
     undo: Vec<(Vec<u8>, Option<Write>)>,
-    /// Nothing will be taken back.
+    /// No undo log is kept, so the overlay cannot roll back.
     once: bool,
 }
 
@@ -21,7 +21,7 @@ impl<'a> Overlay<'a> {
         Overlay { rows, changes: BTreeMap::new(), undo: Vec::new(), once: false }
     }
 
-    /// For a single command, of which nothing is used if it fails.
+    /// An overlay without an undo log, for a caller that discards the whole overlay on failure.
     pub(crate) fn once(rows: &'a dyn Rows) -> Overlay<'a> {
         Overlay { once: true, ..Overlay::new(rows) }
     }
@@ -43,13 +43,14 @@ impl<'a> Overlay<'a> {
         self.undo.push((key, before));
     }
 
-    /// What was changed so far stays.
+    /// Sets a savepoint: the changes so far can no longer be rolled back.
     pub(crate) fn set_savepoint(&mut self) {
         self.undo.clear();
     }
 
-    /// What was changed since the last [`Overlay::set_savepoint`] is taken back.
+    /// Undoes all changes since the last [`Overlay::set_savepoint`].
     pub(crate) fn roll_back(&mut self) {
+        debug_assert!(!self.once, "an overlay without an undo log cannot roll back");
         while let Some((key, before)) = self.undo.pop() {
             match before {
                 Some(write) => self.changes.insert(key, write),

@@ -11,7 +11,7 @@ use crate::lock::{LockInfo, LockOwner, LockRange};
 use crate::placement::{PlacementAnswer, PlacementQuery};
 use crate::snapshots::{SnapshotAnswer, SnapshotQuery};
 
-/// What an inode is.
+/// The type of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[repr(u8)]
 pub enum FileKind {
@@ -34,44 +34,44 @@ pub enum FileKind {
 /// An inode's attributes, as stat(2) shows them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Attr {
-    /// Which inode.
+    /// The inode.
     pub ino: Ino,
-    /// What it is.
+    /// The file type.
     pub kind: FileKind,
-    /// 0o7777.
+    /// The permission, set-ID and sticky bits (0o7777).
     pub mode: u32,
-    /// Names that it has.
+    /// The number of hard links.
     pub nlink: u32,
-    /// Owner.
+    /// The owner's UID.
     pub uid: u32,
-    /// Group.
+    /// The group's GID.
     pub gid: u32,
-    /// Device number, of devices.
+    /// The device number, if it is a device file.
     pub rdev: u32,
     /// Size in bytes.
     pub size: u64,
-    /// Bytes that it takes of the volume, in 4 KiB units.
+    /// The bytes allocated to it, a multiple of 4 KiB.
     pub allocated: u64,
-    /// Last access.
+    /// The time of the last access.
     pub atime: Nanos,
-    /// Last change of data.
+    /// The time of the last change of its data.
     pub mtime: Nanos,
-    /// Last change of anything.
+    /// The time of the last change of its data or attributes.
     pub ctime: Nanos,
-    /// Birth.
+    /// The creation time.
     pub btime: Nanos,
-    /// Grows at each change.
+    /// A counter that grows with each change.
     pub change: u64,
-    /// The grant of the last writer.
+    /// The latest write grant for the file.
     pub grant: Grant,
-    /// The last record of that grant which is in the rows.
+    /// The sequence number of the last committed write under that grant.
     pub applied: Dseq,
-    /// The nearest directory with a quota that it lies in, itself included; 0 if there is none.
+    /// The nearest enclosing directory with a quota, which may be the inode itself; 0 if there is none.
     pub project: Ino,
 }
 
 impl Attr {
-    /// Those of an inode of which there is nothing yet: no name, no owner, no byte, all times 0.
+    /// Attributes with this number and type, and 0 in all other fields.
     pub fn blank(ino: Ino, kind: FileKind) -> Attr {
         Attr {
             ino,
@@ -95,31 +95,31 @@ impl Attr {
     }
 }
 
-/// A name in a directory.
+/// A directory entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirEntry {
-    /// Its place: valid as `after` as long as the directory lives, whatever changes around it. At least 3.
+    /// The readdir position, at least 3. It stays valid as `after` while the directory exists, whatever else changes in it.
     pub cookie: u64,
-    /// What it names.
+    /// The inode that the entry refers to.
     pub ino: Ino,
-    /// What that is.
+    /// The type of that inode.
     pub kind: FileKind,
     /// The name.
     pub name: Vec<u8>,
-    /// Its attributes, if they were asked for.
+    /// The inode's attributes, if the query requested them.
     pub attr: Option<Attr>,
 }
 
-/// An extent: where it is stored, and what it holds. A commit brings it in; from then on it is a row.
+/// An extent's location, encoding and size. A mount sends this in a commit, which stores it as an extent row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExtentRow {
     /// Its id.
     pub id: ExtentId,
     /// The group that holds its fragments.
     pub group: GroupId,
-    /// Its encoding.
+    /// The layout number of its fragments, which rises when the extent is relocated.
     pub layout: LayoutId,
-    /// How its stored bytes relate to its plaintext.
+    /// How it is compressed and encrypted.
     pub codec: types::Codec,
     /// Bytes of plaintext.
     pub plain_len: u32,
@@ -141,14 +141,14 @@ impl ExtentRow {
     }
 }
 
-/// A range of a file, as its map has it. What no segment covers is a hole.
+/// A mapped range of a file. Ranges that no segment covers are holes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MapSegment {
     /// First byte in the file.
     pub start: u64,
-    /// Bytes: at most 1 MiB of an extent; space that was set aside can be any length.
+    /// The length: at most 1 MiB for data in an extent, and unlimited for preallocated space.
     pub len: u64,
-    /// The part of an extent that it is, or `None` for space that was set aside and reads as zeros.
+    /// The extent and the offset in it, or `None` for preallocated space, which reads as zeros.
     pub data: Option<(ExtentRow, u32)>,
 }
 
@@ -159,7 +159,7 @@ pub struct SessionInfo {
     pub volume: VolumeId,
     /// Its id.
     pub session: SessionId,
-    /// Its fencing number.
+    /// Its epoch, which fences commands from its earlier processes.
     pub epoch: Epoch,
     /// Its node.
     pub node: u64,
@@ -170,19 +170,19 @@ pub struct SessionInfo {
 pub struct VolumeInfo {
     /// Its id.
     pub id: VolumeId,
-    /// Its name; of a deleted one, what [`VolumeInfo::is_deleted`] tells it by.
+    /// Its name. A deleted volume has a suffix, by which [`VolumeInfo::is_deleted`] recognizes it.
     pub name: Vec<u8>,
-    /// Most bytes of file data: what the disks are meant for, or a smaller limit that was set.
+    /// The limit on file data in bytes: the volume's size, or its quota if that is smaller.
     pub limit: u64,
     /// Its inode quota; `u64::MAX` without one. [`VolumeInfo::inode_limit`] is the limit in effect.
     pub limit_inodes: u64,
-    /// Bytes of file data, in 4 KiB units, unwritten space included.
+    /// The allocated bytes of its files, in whole 4 KiB blocks, including preallocated space.
     pub used: u64,
-    /// Those of them that belong to removed files that are not open. They come back by themselves.
+    /// The part of `used` that belongs to files that are unlinked and closed. Reclaim will free it.
     pub leaving: u64,
-    /// Bytes on disks that come back too: what no file has any more, and all volumes in the trash.
+    /// Further disk space that will be freed, in bytes: extents that no file refers to, and all volumes in the trash.
     pub dead: u64,
-    /// Inodes: nameless ones included, but for removed ones that are not open.
+    /// The number of inodes, including unlinked ones that are still open, but not those that wait for reclaim.
     pub inodes: u64,
     /// The directory whose quota is being set or removed, step by step; 0 if none is.
     pub counting: Ino,
@@ -191,7 +191,7 @@ pub struct VolumeInfo {
 }
 
 impl VolumeInfo {
-    /// Whether it was deleted: it is in the trash, or only there until all of its space is free. It cannot be opened.
+    /// Whether the volume was deleted, and is in the trash or waits for its space to be freed. It cannot be opened.
     pub fn is_deleted(&self) -> bool {
         !is_volume_name(&self.name)
     }
@@ -202,291 +202,291 @@ impl VolumeInfo {
     }
 }
 
-/// How far a quota is.
+/// The state of a directory quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuotaState {
-    /// Part of what was below the directory before may not be counted yet. The limits hold for what is.
+    /// The existing tree is still being counted. The limits apply to the part that is counted so far.
     Counting,
     /// Everything is counted.
     Set,
-    /// It limits nothing any more, and what it counted is being given to the one around it.
+    /// The quota is no longer enforced, and its inodes are being moved to the enclosing quota.
     Removing,
-    /// It is gone but for nameless inodes that still count for it.
+    /// The quota is removed. Its row remains only for unlinked inodes that still count toward it.
     Removed,
 }
 
-/// A directory's quota. What lies below the directory counts for it, the directory itself and whatever has a quota
-/// of its own below included.
+/// A directory quota. It covers the directory and everything below it, including subtrees with quotas of their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuotaInfo {
     /// The directory.
     pub dir: Ino,
-    /// The nearest directory with a quota around it, or 0.
+    /// The nearest enclosing directory with a quota, or 0.
     pub outer: Ino,
-    /// Most bytes, as `used_bytes` counts them; `u64::MAX`: no limit.
+    /// The limit on `used_bytes`; `u64::MAX` means unlimited.
     pub limit_bytes: u64,
-    /// Most inodes; `u64::MAX`: no limit.
+    /// The limit on inodes; `u64::MAX` means unlimited.
     pub limit_inodes: u64,
-    /// Bytes of file data, in 4 KiB units.
+    /// The allocated bytes of its files, in whole 4 KiB blocks.
     pub used_bytes: u64,
-    /// Inodes, nameless ones included.
+    /// The number of inodes, including unlinked ones.
     pub inodes: u64,
-    /// How far it is.
+    /// Whether the quota is being counted, in effect, or being removed.
     pub state: QuotaState,
 }
 
-/// What the map rows that start in 1 MiB of a file take.
+/// How fragmented a window of a file is. A window consists of the map rows that start in one aligned 1 MiB range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FragmentedWindow {
-    /// Which file.
+    /// The file.
     pub ino: Ino,
-    /// First byte of the first of them.
+    /// The file offset at which the window's first map row starts.
     pub start: u64,
-    /// One past the last byte of the last.
+    /// The file offset at which its last map row ends, exclusive.
     pub end: u64,
-    /// Bytes that lie in extents.
+    /// The bytes of file data that the window has in extents.
     pub bytes: u64,
-    /// Map rows that begin where the one before ends: in one extent they would be one row.
+    /// How many map rows compaction would save: those that start exactly where the previous row ends.
     pub needless_rows: u32,
-    /// Bytes of the disk that would come back if these bytes lay in one extent: their share of what their extents
-    /// hold beside what is alive, headers among it. An estimate: it comes back when the last row of an extent has gone.
+    /// An estimate of the disk space that compaction would save: the window's share of the dead bytes and headers of its
+    /// extents. That space is freed only when an extent loses its last reference.
     pub waste: u64,
-    /// Bytes of the disk that come back at once when these rows go: extents that no other row names.
+    /// The disk space that compaction would free immediately, from extents that no other row refers to.
     pub frees: u64,
 }
 
-/// What to read. A question about an inode that does not exist is answered `Failed(ESTALE)`.
+/// A read of the metadata. Each variant's description starts with the [`Answer`] that it returns. A query about an inode that
+/// does not exist returns `Failed(ESTALE)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
-    /// What a name stands for: `Attr`, or `Failed(ENOENT)`. `.` and `..` are not names here.
+    /// `Attr`: the inode that a name refers to, or `Failed(ENOENT)`. `.` and `..` cannot be looked up.
     Lookup {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which directory.
+        /// The directory.
         parent: Ino,
-        /// Which name.
+        /// The name to look up.
         name: Vec<u8>,
     },
-    /// `Attr`.
+    /// `Attr`: the attributes of an inode.
     GetAttr {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which inode.
+        /// The inode.
         ino: Ino,
     },
     /// `Parent`: the directory that holds an inode's first name (the root holds itself), or `Failed(ENOENT)`. Release 0.1
     /// answers only for directories.
     Parent {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which inode.
+        /// The inode.
         ino: Ino,
     },
-    /// `Entries` with cookies larger than `after`, in their order, at most `max` (fewer only at the end).
+    /// `Entries`: up to `max` directory entries with cookies above `after`, in cookie order. Fewer than `max` means the end.
     ReadDir {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which directory.
+        /// The directory.
         ino: Ino,
-        /// 2 to start.
+        /// The cookie of the last entry that was read, or 2 for the first page.
         after: u64,
-        /// How many.
+        /// The maximum number of items to return.
         max: u32,
-        /// With attributes.
+        /// Whether to return each entry's attributes too.
         attrs: bool,
     },
     /// `Bytes`: the target of a symbolic link.
     ReadLink {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which link.
+        /// The symbolic link.
         ino: Ino,
     },
-    /// `Bytes`, or `Failed(ENODATA)`.
+    /// `Bytes`: the value of an extended attribute, or `Failed(ENODATA)`.
     GetXattr {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Whose.
+        /// The inode.
         ino: Ino,
-        /// Which.
+        /// The name.
         name: Vec<u8>,
     },
     /// `Found`: looks up many names at once, for listings over S3.
     LookupMany {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which directory.
+        /// The directory.
         parent: Ino,
         /// The names.
         names: Vec<Vec<u8>>,
         /// The extended attribute to return with each inode.
         xattr: Vec<u8>,
     },
-    /// `Names`, in order.
+    /// `Names`: the names of an inode's extended attributes, sorted.
     ListXattr {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Whose.
+        /// The inode.
         ino: Ino,
     },
-    /// `Inline` if the file is empty or its whole content is in a row, else `Map`: the segments that touch `start..end`,
-    /// whole, at most `max`.
+    /// `Inline` if the file is empty or is stored entirely inline. Otherwise `Map`: up to `max` segments that overlap
+    /// `start..end`, not trimmed to that range.
     Map {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which file.
+        /// The file.
         ino: Ino,
-        /// First byte.
+        /// The offset of the first byte.
         start: u64,
-        /// One past the last.
+        /// The end of the range, exclusive.
         end: u64,
-        /// How many; if as many came back there may be more behind them.
+        /// The most segments to return. If this many are returned, more may follow.
         max: u32,
     },
-    /// `Volume`, or `Failed(ENOENT)`.
+    /// `Volume`: the volume with this name, or `Failed(ENOENT)`.
     VolumeByName {
         /// Its name.
         name: Vec<u8>,
     },
-    /// `Volume`, or `Failed(ENOENT)`.
+    /// `Volume`: the volume with this ID, or `Failed(ENOENT)`.
     Volume {
         /// Its id.
         volume: VolumeId,
     },
-    /// `Volumes`: all of them, by name; deleted ones too, until all of their space is free.
+    /// `Volumes`: all volumes, sorted by name. Deleted volumes are included until all their space is free.
     Volumes,
-    /// `Volumes`: those with larger numbers, in their order, at most `max` (fewer only at the end); deleted ones too.
+    /// `Volumes`: up to `max` volumes with IDs above `after`, in order, including deleted ones. Fewer than `max` means the end.
     VolumesAfter {
-        /// 0 to start.
+        /// The last ID of the previous page, or 0 for the first page.
         after: VolumeId,
-        /// How many.
+        /// The maximum number of items to return.
         max: u32,
     },
-    /// `Quotas`: those of directories above `after`, in their order, at most `max`; removed ones are left out.
+    /// `Quotas`: up to `max` directory quotas, for inode numbers above `after`, in order. Removed quotas are omitted.
     Quotas {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// 0 to start.
+        /// The last ID of the previous page, or 0 for the first page.
         after: Ino,
-        /// How many.
+        /// The maximum number of items to return.
         max: u32,
     },
-    /// `Quotas`: those that an inode counts for, the innermost first.
+    /// `Quotas`: the directory quotas that an inode counts toward, innermost first.
     QuotasOf {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which inode.
+        /// The inode.
         ino: Ino,
     },
-    /// `Bytes`: the path of an inode from the root on, which is `/`, one of them if it has several; `Failed(ENOENT)` if it
-    /// has none any more.
+    /// `Bytes`: an absolute path of an inode within its volume; any one if it has several. `Failed(ENOENT)` if it is unlinked.
     Path {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which.
+        /// The inode.
         ino: Ino,
     },
-    /// `PathEnd`: the last `max` names of what `Path` answers, or all of them.
+    /// `PathEnd`: the last `max` components of the path that `Path` returns, or all if it has fewer.
     PathEnd {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which.
+        /// The inode.
         ino: Ino,
-        /// How many; none is `Failed(EINVAL)`.
+        /// The most components to return. 0 gives `Failed(EINVAL)`.
         max: u32,
     },
-    /// `Groups`: all of them.
+    /// `Groups`: all placement groups.
     Groups,
-    /// `Disks`: all of them, retired ones too.
+    /// `Disks`: all disks, including retired ones.
     Disks,
-    /// `Sessions`: the open ones of a volume.
+    /// `Sessions`: the open sessions of a volume.
     Sessions {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
     },
-    /// `NextSession`: the number that [`Command::OpenNumbered`](crate::Command::OpenNumbered) has to name, or
-    /// `Failed(ENOENT)`.
+    /// `NextSession`: the session ID to pass to [`Command::OpenNumbered`](crate::Command::OpenNumbered), or `Failed(ENOENT)`.
     NextSession {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
     },
-    /// `Inodes`: those without a name that a session keeps, above `after`, in their order, at most `max`.
+    /// `Inodes`: up to `max` unlinked inodes that a session has pinned, with numbers above `after`, in order.
     Pinned {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which session.
+        /// The session.
         session: SessionId,
-        /// 0 to start.
+        /// The last ID of the previous page, or 0 for the first page.
         after: Ino,
-        /// How many.
+        /// The maximum number of items to return.
         max: u32,
     },
-    /// `Locks`: the first one that excludes a range of an owner, if there is any (fcntl(2) with `F_GETLK`).
+    /// `Locks`: the first lock of another owner that conflicts with a range, if any (fcntl(2) with `F_GETLK`).
     TestLock {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Which file.
+        /// The file.
         ino: Ino,
-        /// The owner's mount.
+        /// The owner's session.
         session: SessionId,
         /// The owner.
         owner: LockOwner,
-        /// The range, and how it would be locked.
+        /// The range, and whether the lock would be exclusive.
         range: LockRange,
     },
-    /// `Locks`: those of files above `after`, and what waits for one; file by file, until there are `max`. None is the end.
+    /// `Locks`: held locks and queued requests of the files above `after`, in whole files until there are `max`. Empty at the
+    /// end.
     Locks {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// 0 to start.
+        /// The last ID of the previous page, or 0 for the first page.
         after: Ino,
-        /// How many.
+        /// The maximum number of items to return.
         max: u32,
     },
-    /// `Extents`: dead ones, whose fragments can be deleted, at most `max`.
+    /// `Extents`: up to `max` dead extents, whose fragments can be deleted.
     DeadExtents {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// How many.
+        /// The maximum number of items to return.
         max: u32,
     },
-    /// `Garbage`: which of these may be deleted: named by no row, and their session is closed or has settled past them.
+    /// `Garbage`: those of `ids` that may be deleted from disks. They have no row, and their session is closed or has settled
+    /// them.
     Garbage {
-        /// Listed by an agent *before* this is asked.
+        /// Extents that an agent found on its disks. It must list them *before* it sends this query.
         ids: Vec<ExtentId>,
     },
     /// `FragmentedWindow`: what the map rows from `(ino, start)` on take beside the bytes that they stand for, for compaction.
     Scattered {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
         /// The first inode.
         ino: Ino,
-        /// The first byte of it.
+        /// The offset in that inode at which to start.
         start: u64,
-        /// Map rows to look at, at most 16,384.
+        /// The number of map rows to examine, at most 16,384.
         look: u32,
     },
-    /// `Extents`: the rows of those that have one and are alive, in volumes that are not deleted.
+    /// `Extents`: the rows of those of `ids` that are alive, in volumes whose data is still needed.
     ExtentRows {
-        /// Which.
+        /// The extents.
         ids: Vec<ExtentId>,
     },
-    /// `Rows`: rows as they are stored, of `from..to` in key order, at most `max`; for clients that run commands over
-    /// them.
+    /// `Rows`: up to `max` raw rows in `from..to`, in key order. Clients cache them in order to run commands locally.
     Rows {
         /// The first key.
         from: Vec<u8>,
-        /// One past the last.
+        /// The end of the key range, exclusive.
         to: Vec<u8>,
-        /// How many; if as many came back there may be more behind them.
+        /// The most rows to return. If this many are returned, more may follow.
         max: u32,
     },
-    /// `Rows`: those of these rows that there are, in the order of the question.
+    /// `Rows`: the raw rows with these keys, in the order of the keys. Missing rows are omitted.
     RowsAt {
         /// Keys.
         keys: Vec<Vec<u8>>,
     },
-    /// `Time`: that of the last entry, by the service's clock. What mounts have changed has their times, which may be later.
+    /// `Time`: the time of the last log entry, by the service's clock. Journaled changes have their mount's time, which may be
+    /// later.
     Time,
     /// `Placement`: for the placement driver, in the service's own process.
     Placement(PlacementQuery),
@@ -494,39 +494,39 @@ pub enum Query {
     Snapshots(SnapshotQuery),
 }
 
-/// What was read.
+/// The result of a [`Query`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Cannot be answered, and why.
+    /// The query failed with this error.
     Failed(Errno),
     /// Attributes.
     Attr(Attr),
-    /// An inode.
+    /// The parent directory.
     Parent(Ino),
-    /// Names of a directory.
+    /// Directory entries.
     Entries(Vec<DirEntry>),
-    /// A target or a value.
+    /// A symlink target, a path, or the value of an extended attribute.
     Bytes(Vec<u8>),
     /// Names of extended attributes.
     Names(Vec<Vec<u8>>),
-    /// An item for each name in order, `None` if it does not exist. It ends early if the values are large.
+    /// An item for each name in order, `None` if the name does not exist. The list ends early if the attribute values are
+    /// large.
     Found(Vec<Option<Found>>),
-    /// The whole content of a small file; its attributes.
+    /// The whole content of a small file, and its attributes.
     Inline {
-        /// At most 4,096 bytes, exactly `attr.size`.
+        /// The content: exactly `attr.size` bytes, at most 4,096.
         bytes: Vec<u8>,
-        /// Of the same moment.
+        /// The attributes, consistent with the content.
         attr: Attr,
     },
-    /// Parts of a file's map, ascending; its attributes. Segments may lie wholly or partly behind `attr.size`.
+    /// Segments of a file in ascending order, and its attributes. Segments may lie partly or wholly beyond `attr.size`.
     Map {
-        /// The file's first bytes, at most 4,096, where they are in a row though the file is longer: a small file that
-        /// was extended by truncate or fallocate. While there are any, no segment starts below 4,096, and what lies
-        /// between the prefix and 4,096 is zeros. It is given whatever range was asked for.
+        /// The file's inline bytes, at most 4,096, whatever range was requested. A long file has them if it was small and was
+        /// then extended. If there are any, no segment starts below 4,096, and the gap up to there reads as zeros.
         prefix: Vec<u8>,
         /// The segments.
         segments: Vec<MapSegment>,
-        /// Of the same moment.
+        /// The attributes, consistent with the segments.
         attr: Attr,
     },
     /// A volume.
@@ -543,11 +543,11 @@ pub enum Answer {
     Sessions(Vec<SessionInfo>),
     /// The number of a volume's next session.
     NextSession(SessionId),
-    /// The end of a path.
+    /// The last components of a path.
     PathEnd {
-        /// Each name behind a `/`; nothing for the root itself.
+        /// The components, each preceded by `/`. Empty for the root.
         path: Vec<u8>,
-        /// The directory in which the first of the names lies.
+        /// The directory that contains the first of these components.
         above: Ino,
     },
     /// Inodes.
@@ -566,11 +566,11 @@ pub enum Answer {
     Placement(PlacementAnswer),
     /// The answer to `Snapshots`.
     Snapshots(SnapshotAnswer),
-    /// What map rows take.
+    /// The fragmentation of files.
     Scattered {
         /// Windows of files, in order.
         windows: Vec<FragmentedWindow>,
-        /// Where to go on, unless this was the end.
+        /// The inode and offset at which the next page starts, or `None` at the end.
         next: Option<(Ino, u64)>,
     },
 }

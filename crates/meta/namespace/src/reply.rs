@@ -9,72 +9,74 @@ use crate::query::{Attr, SessionInfo};
 /// The answer to one command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// Done; there is nothing to tell.
+    /// The command succeeded, and has no result.
     Done,
-    /// Refused, and nothing changed.
+    /// The command was refused, and changed nothing.
     Failed(Errno),
     /// The attributes of the inode after the command (`Create`, `CreateNameless`, `Link`, `SetAttr`, `Commit`,
     /// `Fallocate`, `Touch`, `Rewrite`).
     Attr(Attr),
-    /// The destination's attributes after it, and how many bytes it now shares (`CopyRange`).
+    /// The result of `CopyRange`.
     Copied {
-        /// The attributes.
+        /// The destination's attributes after the copy.
         attr: Attr,
-        /// The bytes.
+        /// The number of bytes copied.
         bytes: u64,
     },
-    /// The file's attributes after it, and how many bytes were written (`Write`).
+    /// The result of `Write`.
     Written {
-        /// The attributes.
+        /// The file's attributes after the write.
         attr: Attr,
-        /// The bytes.
+        /// The number of bytes written.
         bytes: u32,
     },
-    /// A name went; the attributes of what it named, after it, `nlink` 0 if it is gone (`Unlink`, `Rmdir`).
+    /// The attributes of the inode after `Unlink` or `Rmdir`. Its `nlink` is 0 if the last link was removed.
     Removed(Attr),
-    /// What was moved, and what stood at the new name before (`Rename`): its attributes after it.
+    /// The attributes of the inodes that a `Rename` affected, after the rename.
     Renamed {
-        /// What has the new name now.
+        /// The inode that has the new name now.
         moved: Attr,
-        /// What was replaced or exchanged.
+        /// The inode that was replaced or exchanged, if the new name existed.
         other: Option<Attr>,
     },
-    /// The volume has this id (`CreateVolume`, a clone). From `Reclaim`: more is left, and that volume now has work too.
+    /// The ID of the volume from `CreateVolume` or a clone. From `Reclaim`, it means that work remains, and that the
+    /// named volume now has work too.
     Volume(VolumeId),
-    /// The group has this id (`AddGroup`).
+    /// The ID of the placement group from `AddGroup`.
     Group(GroupId),
     /// The session is open (`OpenSession`, `OpenNumbered`).
     Session(SessionInfo),
-    /// This one has the volume (`OpenNumbered`).
+    /// The volume cannot be opened, because this other session has it (`OpenNumbered`).
     Held(SessionInfo),
-    /// The new grant (`GrantWrite`).
+    /// The new write grant (`GrantWrite`).
     Granted(Grant),
-    /// How many rows are left to reclaim, or directories to count: at least this many, 0 if none (`Reclaim`, `SetQuota`,
-    /// `RemoveQuota`, `CountQuota`).
+    /// A lower bound on the remaining work, in items to reclaim or directories to count; 0 if it is done (`Reclaim`,
+    /// `SetQuota`, `RemoveQuota`, `CountQuota`).
     Left(u32),
-    /// These inode numbers are the session's (`ReserveInodes`).
+    /// A range of inode numbers that is reserved for the session (`ReserveInodes`).
     Reserved {
         /// The first number.
         first: Ino,
-        /// How many; 0 if the volume is near its limit.
+        /// The length of the range; 0 if the volume is near its inode limit.
         count: u64,
     },
-    /// The slot was used twice for different commands, or out of order: a bug of the client.
+    /// A sequence number of the slot was used for two different commands, or was skipped. This is a bug in the client.
     SlotMisuse,
-    /// A repeat of a command whose answer has been replaced; it was applied once, and not again.
+    /// The command is a late duplicate, and its slot has been reused since. It was applied once, but its reply is no
+    /// longer stored.
     ReplyGone,
     /// The session is closed or fenced.
     Fenced,
-    /// Another owner has a lock that excludes this one (`Lock`).
+    /// Another owner holds a conflicting lock (`Lock`).
     Blocked,
     /// The volume was deleted before, and all of its space is free (`DeleteVolume`).
     Gone,
-    /// What came of a batch (`Journal`).
+    /// The result of a `Journal` batch.
     Journaled {
-        /// Replies of those commands that were not answered yet, in their order.
+        /// The replies, in order, to the commands whose callers are still waiting.
         replies: Vec<LeafReply>,
-        /// The index of the first command that came to something else than was answered, and to what; it and what
-        /// follows it was not applied.
+        /// The index and the reply of the first command whose result differs from what the mount told its caller. That
+        /// command and the later ones were not applied.
         differs: Option<(u32, LeafReply)>,
     },
 }

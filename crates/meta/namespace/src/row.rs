@@ -1,4 +1,4 @@
-//! What rows hold: `version u8 | born u64 | body`; drawn in docs/FORMATS/rows.md.
+//! The format of row values: `version u8 | born u64 | body`. docs/FORMATS/rows.md specifies it.
 
 pub(crate) mod account;
 pub(crate) mod cluster;
@@ -24,14 +24,15 @@ use crate::wire::{DecodeError, Reader, Wire};
 /// The row version that this program writes.
 const VERSION: u8 = 1;
 
-/// The birth number of a row that all snapshots see. `snapshots::versions` replaces it where that matters.
+/// The default birth number, which makes a row visible in all snapshots. `snapshots::versions` sets the real number in
+/// volumes that have snapshots.
 const BORN: u64 = 0;
 
-/// Bytes before the body.
+/// The length of the header that precedes the body: the version and the birth number.
 const HEADER: usize = 9;
 
-/// The body of a row whose key says everything: `P` (by inode, directory and cookie: one for each name while there is
-/// more than one) and some of `G`.
+/// The empty body of a row whose key contains all its information. Examples are back-pointer rows (`P`, keyed by inode,
+/// directory and cookie; one for each name of a file that has several) and some reclaim rows (`G`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Empty;
 
@@ -43,9 +44,10 @@ impl Wire for Empty {
     }
 }
 
-/// The value of a row with this body.
+/// Encodes a row value: the header, followed by `body`.
 pub(crate) fn value<T: Wire>(body: &T) -> Vec<u8> {
-    // Most fields take as many bytes as in memory. Values are kept, so what is too much is as bad as growing.
+    // Most fields encode to their size in memory. Values stay in caches, so too much capacity costs as much as a
+    // reallocation.
     let mut out = Vec::with_capacity(HEADER + size_of::<T>());
     VERSION.write(&mut out);
     BORN.write(&mut out);
@@ -53,7 +55,7 @@ pub(crate) fn value<T: Wire>(body: &T) -> Vec<u8> {
     out
 }
 
-/// The body of a row's value.
+/// Decodes the body of a row value. Fails if the row version is unknown.
 pub(crate) fn body<T: Wire>(value: &[u8]) -> Result<T, DecodeError> {
     let mut reader = Reader::new(value);
     match u8::read(&mut reader)? {
@@ -65,7 +67,7 @@ pub(crate) fn body<T: Wire>(value: &[u8]) -> Result<T, DecodeError> {
     }
 }
 
-/// The number of the first snapshot that sees this version of a row.
+/// The birth number of a row value: the number of the first snapshot that contains this version of the row.
 pub(crate) fn born(value: &[u8]) -> u64 {
     value.get(1..).and_then(<[u8]>::first_chunk).map_or(BORN, |born| u64::from_le_bytes(*born))
 }
@@ -89,7 +91,7 @@ pub(crate) fn parse<T: Wire>(key: &[u8], value: &[u8]) -> Result<T, RowsError> {
     })
 }
 
-/// The row under `key`.
+/// Reads and decodes the row with this key, if it exists.
 pub(crate) fn get<T: Wire>(rows: &dyn Rows, key: &[u8]) -> Result<Option<T>, RowsError> {
     match rows.get(key)? {
         Some(value) => parse(key, &value).map(Some),
@@ -97,7 +99,8 @@ pub(crate) fn get<T: Wire>(rows: &dyn Rows, key: &[u8]) -> Result<Option<T>, Row
     }
 }
 
-/// Visits rows of `from..to` in order, parsed, until `each` answers `false`.
+/// Decodes the rows in `from..to` and passes them to `each` in key order (reversed if `backward`), until it returns
+/// `false`.
 pub(crate) fn scan<T: Wire>(
     rows: &dyn Rows,
     from: &[u8],

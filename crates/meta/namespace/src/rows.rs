@@ -9,7 +9,7 @@ pub trait Rows {
     /// The value under `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError>;
 
-    /// Calls `each` with the rows of `from..to` in order (last first if `backward`) until it answers `false`.
+    /// Calls `each` with the rows in `from..to`, in key order (reversed if `backward`), until it returns `false`.
     fn scan(
         &self,
         from: &[u8],
@@ -24,14 +24,14 @@ pub trait Rows {
 pub enum Write {
     /// The row now has this value.
     Put(Vec<u8>),
-    /// There is no such row any more.
+    /// The row is deleted.
     Delete,
 }
 
 /// Changes that take effect together or not at all; each key once, in key order.
 pub type Batch = Vec<(Vec<u8>, Write)>;
 
-/// The rows cannot be read, or are not what this program writes. Never a reply: it stops the voter.
+/// A row cannot be read, or is corrupt. This is never sent as a reply: it stops the replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowsError(pub String);
 

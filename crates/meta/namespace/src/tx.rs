@@ -22,13 +22,13 @@ use crate::wire::Wire;
 const ONE: Use = Use { bytes: 0, inodes: 1 };
 pub(crate) const NOTHING: Use = Use { bytes: 0, inodes: 0 };
 
-/// Why a command did nothing.
+/// Why a command failed.
 pub(crate) enum Fail {
-    /// It is refused.
+    /// The command is refused with this error.
     Errno(Errno),
-    /// Its session is closed.
+    /// The command's session is closed.
     Fenced,
-    /// The voter stops.
+    /// A row cannot be read or is inconsistent, so the replica must stop.
     Rows(RowsError),
 }
 
@@ -44,10 +44,10 @@ impl From<RowsError> for Fail {
     }
 }
 
-/// What a step of a command comes to.
+/// The result of a command, or of a step within one.
 pub(crate) type Outcome<T> = Result<T, Fail>;
 
-/// The inode, if it has a name or a session that has it open; what waits for reclaim is gone for every query.
+/// Reads an inode that is linked or pinned. An inode that only waits for reclaim counts as gone, and gives `None`.
 pub(crate) fn live_inode(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<Option<Inode>, RowsError> {
     let Some(inode) = row::get::<Inode>(rows, &keys::inode(volume, ino))? else { return Ok(None) };
     if inode.nlink == 0 && rows.get(&keys::of_inode(volume, keys::kind::PINNED, ino))?.is_none() {
@@ -56,8 +56,10 @@ pub(crate) fn live_inode(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<
     Ok(Some(inode))
 }
 
-/// The volume's row, the inodes that the command met, and all else through the overlay. Inodes and the volume are
-/// written once, at the end: a rename may meet one inode in four roles.
+/// The state of one command on one volume.
+///
+/// It caches the volume row and the inodes that the command uses, and writes each once at the end, because a rename can
+/// use one inode in four roles. All other rows are read and written through the overlay.
 pub(crate) struct Tx<'o, 'r> {
     pub(crate) over: &'o mut Overlay<'r>,
     pub(crate) now: Nanos,
@@ -65,28 +67,28 @@ pub(crate) struct Tx<'o, 'r> {
     pub(crate) volume: Volume,
     volume_read: Volume,
     inodes: BTreeMap<Ino, (Inode, bool)>,
-    /// The caller was told of success before: nothing is refused for want of space.
+    /// The mount has already reported success to its caller, so no space limit may refuse the command.
     pub(crate) answered: bool,
-    /// Other sessions may have the volume too.
+    /// The volume may have other sessions too.
     pub(crate) may_be_shared: bool,
     /// The command is in the journal of a shared mount, which has write leases on its inodes.
     pub(crate) is_under_lease: bool,
     /// The number for a new inode, from a range that a shared mount has reserved.
     pub(crate) reserved_ino: Option<Ino>,
-    /// An exclusive mount runs the command over its cached rows.
+    /// The command is a prediction: a mount runs it locally over its cached rows.
     pub(crate) is_prediction: bool,
-    /// The volume inherits rows, so a scan steps over a tombstone for each one that it has deleted.
+    /// The volume is a clone, so a scan must skip a tombstone for each inherited row that was deleted.
     pub(crate) is_clone: bool,
     /// The number of the volume's newest snapshot; 0 without one, and in a prediction.
     pub(crate) newest_snapshot: u64,
     /// What the command adds to the volume's attribute bytes; see `footprint`.
     pub(crate) attributes_added: u64,
-    /// What it removes from them.
+    /// What the command removes from the volume's attribute bytes.
     pub(crate) attributes_removed: u64,
 }
 
 impl<'o, 'r> Tx<'o, 'r> {
-    /// `ENOENT` if there is no such volume.
+    /// Starts a transaction on a volume. `ENOENT` if the volume does not exist.
     pub(crate) fn begin(over: &'o mut Overlay<'r>, now: Nanos, id: VolumeId) -> Outcome<Tx<'o, 'r>> {
         let volume: Volume = row::get(over, &keys::volume(id))?.ok_or(Errno::ENOENT)?;
         Ok(Tx {
@@ -113,7 +115,7 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(self.is_prediction || feature_level(self.over)? >= 1)
     }
 
-    /// Writes the volume and the inodes that changed.
+    /// Writes the cached inodes and the volume row to the overlay, if they have changed.
     pub(crate) fn finish(self) {
         let Tx { over, id, volume, volume_read, inodes, .. } = self;
         for (ino, (inode, changed)) in inodes {
@@ -144,7 +146,7 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(first)
     }
 
-    /// The inode; `ESTALE` if it is gone.
+    /// Reads an inode. `ESTALE` if it does not exist or only waits for reclaim.
     pub(crate) fn inode(&mut self, ino: Ino) -> Outcome<&Inode> {
         if !self.inodes.contains_key(&ino) {
             let inode = live_inode(self.over, self.id, ino)?.ok_or(Errno::ESTALE)?;
@@ -153,7 +155,8 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(&self.inodes[&ino].0)
     }
 
-    /// A directory that can get names; `ENOTDIR`, and `ENOENT` if it was removed while open.
+    /// Reads a directory in which entries can be created. `ENOTDIR` for another type, and `ENOENT` if it was removed
+    /// while open.
     pub(crate) fn dir(&mut self, ino: Ino) -> Outcome<&Inode> {
         let inode = self.inode(ino)?;
         if !inode.is_dir() {
@@ -165,7 +168,7 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(inode)
     }
 
-    /// The inode, to be changed.
+    /// Returns an inode for modification, and marks it dirty.
     pub(crate) fn edit(&mut self, ino: Ino) -> Outcome<&mut Inode> {
         self.inode(ino)?;
         let entry = self.inodes.get_mut(&ino).expect("the inode was read just now");
@@ -173,7 +176,7 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(&mut entry.0)
     }
 
-    /// The inode, to be changed, even if it waits for reclaim and [`Tx::inode`] no longer shows it.
+    /// As [`Tx::edit`], but also returns an inode that waits for reclaim, which [`Tx::inode`] hides.
     pub(crate) fn stored_inode(&mut self, ino: Ino) -> Outcome<Option<&mut Inode>> {
         if !self.inodes.contains_key(&ino) {
             let Some(inode) = self.get::<Inode>(&keys::inode(self.id, ino))? else { return Ok(None) };
@@ -184,7 +187,8 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(Some(&mut entry.0))
     }
 
-    /// A new inode row, which takes no space yet. One more than a limit allows is `EDQUOT` or, of the volume, `ENOSPC`.
+    /// Adds an inode without allocated bytes, and returns its number. `EDQUOT` if that exceeds a quota, and `ENOSPC` if
+    /// it exceeds the volume's inode limit.
     pub(crate) fn add_inode(&mut self, inode: Inode) -> Outcome<Ino> {
         let ino = match self.reserved_ino.take() {
             Some(ino) if self.is_prediction || self.is_unused(ino)? => ino,
@@ -203,14 +207,14 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(ino)
     }
 
-    /// Whether a number may have been reserved, and no inode has it.
+    /// Whether an inode number lies in the range that was handed out, but no inode has it.
     fn is_unused(&self, ino: Ino) -> Result<bool, RowsError> {
         Ok(Ino::ROOT < ino
             && ino < self.volume.next_ino
             && self.over.get(&keys::inode(self.id, ino))?.is_none())
     }
 
-    /// The inode's row goes; it takes no space any more.
+    /// Deletes an inode's row, and subtracts the inode from the counts of the volume and of its quotas.
     pub(crate) fn forget_inode(&mut self, ino: Ino) -> Outcome<()> {
         if let Some(inode) = self.stored_inode(ino)? {
             let (label, owners) = (inode.project, inode.owners());
@@ -223,7 +227,8 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(())
     }
 
-    /// The inode lost its last name: it stays for the session that has it open, or is reclaimed.
+    /// Handles an inode that has lost its last link. It stays pinned if the session `pinned_by` has it open (on a
+    /// shared volume, for all sessions), and is otherwise queued for reclaim.
     pub(crate) fn orphan(&mut self, ino: Ino, pinned_by: Option<SessionId>) -> Outcome<()> {
         let sessions = match pinned_by {
             Some(session) if self.may_be_shared => sessions::keepers(self, session)?,
@@ -233,7 +238,7 @@ impl<'o, 'r> Tx<'o, 'r> {
         self.keep_for(ino, sessions)
     }
 
-    /// The inode has no name: it stays for these sessions, or is reclaimed if there are none.
+    /// Marks an inode as unlinked and pins it for these sessions. Without sessions, it is queued for reclaim.
     pub(crate) fn keep_for(&mut self, ino: Ino, sessions: Vec<SessionId>) -> Outcome<()> {
         let inode = self.edit(ino)?;
         inode.nlink = 0;
@@ -248,14 +253,15 @@ impl<'o, 'r> Tx<'o, 'r> {
         Ok(())
     }
 
-    /// Nothing holds the nameless inode any more.
+    /// Queues an inode for reclaim, once it is neither linked nor pinned.
     pub(crate) fn condemn(&mut self, ino: Ino) {
         let key = keys::reclaim(self.id, keys::class::INODE, ino.0);
         self.put(key, &row::Empty);
     }
 
-    /// Space that an inode takes and gives back, in bytes. Growth over a limit is `EDQUOT` or, of the volume, `ENOSPC`;
-    /// but what was `promised` to a write that was accepted is never refused.
+    /// Adds and subtracts allocated bytes for an inode, its quotas and the volume. Growth beyond a quota is `EDQUOT`,
+    /// and beyond the volume's limit `ENOSPC`. With `promised`, the space belongs to a write that was already accepted,
+    /// and is never refused.
     pub(crate) fn charge(&mut self, ino: Ino, added: u64, removed: u64, promised: bool) -> Outcome<()> {
         let inode = self.stored_inode(ino)?.ok_or(Errno::ESTALE)?;
         let (label, owners) = (inode.project, inode.owners());

@@ -1,4 +1,4 @@
-//! Which extents a protected backup may name, and the holds that a rewrite takes on them.
+//! Decides which extents a protected backup may refer to, and takes holds on them when they are rewritten.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -11,15 +11,15 @@ use crate::row::data::Extent;
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 
-/// Whether this backup, which is 0 for none, may name an extent.
+/// Whether the backup `number` may refer to an extent. The number 0 means no backup, and gives `false`.
 pub(crate) fn may_name(rows: &dyn Rows, number: u64, id: ExtentId) -> Result<bool, RowsError> {
     Ok(number > 0 && row::get::<u64>(rows, &rows::mark_key(number, id))?.is_none_or(|mark| id.counter < mark))
 }
 
-/// The protected backups for which any of these sorted extents is held, newest first.
+/// The protected backups for which any of these extents is held, newest first. `extents` must be sorted.
 ///
-/// A hold belongs to one backup, and also serves the older ones up to the first whose mark excludes the extent. So the backups are
-/// visited from the newest on, with the lowest counter that is still served in each session.
+/// A hold belongs to one backup, but also serves older backups, until the mark of one excludes the extent. The scan
+/// therefore goes from the newest backup to the oldest, and tracks each session's lowest extent that is still held.
 pub(crate) fn backups_holding(rows: &dyn Rows, extents: &[ExtentId]) -> Result<Vec<u64>, RowsError> {
     let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(Vec::new()) };
     let (prefix, mut backups) = (rows::prefix(class::BACKUP), Vec::new());
@@ -48,15 +48,16 @@ pub(crate) fn backups_holding(rows: &dyn Rows, extents: &[ExtentId]) -> Result<V
 }
 
 impl rows::Totals {
-    /// Whether the limit forbids a rewrite of an extent that the newest backup may name.
+    /// Whether the limit on held bytes forbids rewriting an extent that the newest backup may refer to.
     pub(crate) fn refuses(&self, rows: &dyn Rows, id: ExtentId) -> Result<bool, RowsError> {
         Ok(self.bytes >= self.limit && rows.get(&rows::hold_key(self.newest, id))?.is_none())
     }
 }
 
-/// Leaves the mark of the session that wrote `id`, unless it has one. Called before the extent gets its row.
+/// Records the newest backup's mark for the session that wrote `id`, unless it exists or a backup is open. Call it
+/// before the extent's row is stored.
 pub(crate) fn mark(tx: &mut Tx<'_, '_>, id: ExtentId) -> Result<(), RowsError> {
-    // Only the service has these rows.
+    // A mount does not cache backup rows, so its prediction skips them.
     if tx.is_prediction {
         return Ok(());
     }
@@ -65,7 +66,7 @@ pub(crate) fn mark(tx: &mut Tx<'_, '_>, id: ExtentId) -> Result<(), RowsError> {
     if totals.newest == 0 || totals.open > 0 || tx.over.get(&key)?.is_some() {
         return Ok(());
     }
-    // A session does not commit its extents in the order of their counters.
+    // A session commits extents out of order, so the mark must lie above its highest stored counter, not at `id`.
     let (prefix, mut highest) = (rows::extents_of_session(id), 0);
     tx.over.scan(&prefix, &keys::after(&prefix), true, &mut |key, _| {
         highest = keys::extent_of(key).map_or(0, |id| id.counter);
@@ -75,9 +76,10 @@ pub(crate) fn mark(tx: &mut Tx<'_, '_>, id: ExtentId) -> Result<(), RowsError> {
     Ok(())
 }
 
-/// Holds those of these extents that a backup may name, before a rewrite drops references to them. `EAGAIN` at the limit.
+/// Takes a hold on each of these extents that a backup may refer to, before a rewrite drops its references. `EAGAIN` if
+/// the held bytes are at their limit.
 ///
-/// An extent that keeps other references is held too, because the files that have those may be deleted.
+/// An extent that other files still refer to is held too, because those files may be deleted later.
 pub(crate) fn take(tx: &mut Tx<'_, '_>, extents: impl Iterator<Item = ExtentId>) -> Outcome<()> {
     let before = rows::totals(tx.over)?;
     let mut totals = before;
@@ -86,7 +88,8 @@ pub(crate) fn take(tx: &mut Tx<'_, '_>, extents: impl Iterator<Item = ExtentId>)
         if !may_name(tx.over, totals.newest, id)? || tx.over.get(&hold)?.is_some() {
             continue;
         }
-        // One rewrite may pass the limit, so that a window of any size can be compacted.
+        // Compare the total from before this rewrite. One rewrite may exceed the limit, so that a window of any size
+        // can be compacted.
         if before.bytes >= before.limit {
             return Err(Errno::EAGAIN.into());
         }

@@ -1,4 +1,4 @@
-//! The end of holds: when a backup is released, when their volume is purged, and in rows that were restored.
+//! Ends backup holds: when a backup is released, when a volume is purged, and when metadata is restored.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -15,7 +15,8 @@ use crate::row::{self, data::Extent};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Fail;
 
-/// Ends the protection of a backup, and deals with its next marks and holds. Returns whether it has more.
+/// Ends the protection of a backup, and processes a batch of its marks and holds. Each passes to the previous backup or
+/// is dropped. Returns whether more may remain.
 pub(super) fn step(over: &mut Overlay<'_>, totals: &mut Totals, number: u64) -> Result<bool, RowsError> {
     let Some(state) = rows::state(over, number)? else { return Ok(false) };
     let previous = protected_before(over, number)?;
@@ -52,7 +53,8 @@ pub(super) fn step(over: &mut Overlay<'_>, totals: &mut Totals, number: u64) -> 
     Ok(has_more)
 }
 
-/// Ends up to `max` holds on the extents of a purged volume, which die whatever refers to them. Returns how many it has ended.
+/// Ends up to `max` holds on the extents of a purged volume, since those extents die regardless of references. Returns
+/// the number ended.
 pub(crate) fn end_holds_in(over: &mut Overlay<'_>, volume: VolumeId, max: usize) -> Result<usize, RowsError> {
     let (mut totals, mut ended) = (rows::totals(over)?, 0);
     if totals.bytes == 0 {
@@ -101,10 +103,11 @@ fn first_rows(rows: &dyn Rows, prefix: &[u8], max: usize) -> Result<Vec<Stored>,
     Ok(found)
 }
 
-/// Takes the reference of a hold from its extent. Returns whether the extent has died of that.
+/// Drops a hold's reference to its extent. Returns whether that was the last reference.
 fn drop_reference(over: &mut Overlay<'_>, id: ExtentId) -> Result<bool, RowsError> {
     let key = keys::extent(id);
-    // The extents of a purged volume die whatever refers to them, unless clones may share them.
+    // The count may be 0 already: purging a volume kills its extents regardless of references, unless clones may share
+    // them.
     let Some(extent) = row::get::<Extent>(over, &key)?.filter(|extent| extent.refs > 0) else {
         return Ok(false);
     };
@@ -115,10 +118,11 @@ fn drop_reference(over: &mut Overlay<'_>, id: ExtentId) -> Result<bool, RowsErro
     Ok(extent.refs == 1)
 }
 
-/// Removes all protection of backups from rows that are being restored.
+/// Removes all backup holds, marks and records from metadata that is being restored.
 ///
-/// Some of their holds have ended since, and those extents are on no disk. Extents that only holds refer to lose their rows without
-/// being reclaimed. Their fragments therefore stay as long as those that were written after the backup.
+/// Some of those holds have ended since the backup, so their extents are no longer on any disk. An extent that only holds
+/// refer to therefore loses its row without going through reclaim. If its fragments still exist, they are kept as long as
+/// the fragments that were written after the backup.
 ///
 /// # Errors
 /// The rows cannot be read or written.

@@ -1,4 +1,5 @@
-//! `a`: the rows of protected backups. They lie among the cluster's rows, so that a release finds them without visiting volumes.
+//! The rows of protected backups (`a`). They are cluster-wide rows, so that a release finds them without visiting each
+//! volume.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -10,30 +11,31 @@ use crate::row;
 use crate::rows::{Rows, RowsError};
 use crate::wire::{wire_enum, wire_struct};
 
-/// The first byte of a key after the kind.
+/// Classes of backup rows: the byte that follows the kind in their keys.
 pub(crate) mod class {
     pub(crate) const TOTALS: u8 = 0;
-    /// By backup: a [`BackupState`](super::BackupState).
+    /// A [`BackupState`](super::BackupState), keyed by backup number.
     pub(crate) const BACKUP: u8 = 1;
-    /// By backup, volume and session: the counter from which the backup names no extent of the session.
+    /// A mark, keyed by backup, volume and session. The backup refers to no extent of that session with this counter or
+    /// a higher one.
     pub(crate) const MARK: u8 = 2;
-    /// By backup and extent: the bytes that the hold counts for.
+    /// A hold, keyed by backup and extent. Its value is the disk space that the extent takes.
     pub(crate) const HOLD: u8 = 3;
 }
 
-/// The bytes of an extent's ID that name its volume and session.
+/// The length of the part of an extent ID that identifies its volume and session.
 const SESSION_BYTES: usize = 10;
 
-/// What commits and rewrites need to know, in one small row.
+/// A summary of all protected backups in one small row, which commits and rewrites read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Totals {
-    /// The highest number that was ever opened.
+    /// The highest backup number that was ever opened.
     pub(crate) last: u64,
     /// The newest backup that is not released, or 0.
     pub(crate) newest: u64,
     /// How many backups are open.
     pub(crate) open: u32,
-    /// The sum over all holds.
+    /// The bytes of all holds.
     pub(crate) bytes: u64,
     pub(crate) limit: u64,
 }
@@ -42,11 +44,11 @@ wire_struct!(Totals { last, newest, open, bytes, limit });
 /// The state of a backup in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BackupState {
-    /// Its rows may not have been read yet.
+    /// The backup is in progress, and its rows may not have been read yet.
     Open,
-    /// It was taken.
+    /// The backup's rows have been read.
     Closed,
-    /// It is no longer protected, but still has holds or marks.
+    /// The backup is no longer protected, but still has holds or marks to process.
     Released,
 }
 wire_enum!(BackupState {
@@ -72,7 +74,7 @@ pub(crate) fn backup_key(number: u64) -> Vec<u8> {
     of_backup(class::BACKUP, number)
 }
 
-/// The mark of the session that wrote `id`.
+/// The key of a backup's mark for the session that wrote `id`.
 pub(crate) fn mark_key(number: u64, id: ExtentId) -> Vec<u8> {
     [&of_backup(class::MARK, number)[..], &id.to_bytes()[..SESSION_BYTES]].concat()
 }
@@ -109,7 +111,7 @@ pub(crate) fn state(rows: &dyn Rows, number: u64) -> Result<Option<BackupState>,
     row::get(rows, &backup_key(number))
 }
 
-/// The rest of a key in words.
+/// Describes the key of a backup row as text. `rest` is the part after the kind.
 pub(crate) fn key_name(rest: &mut KeyReader<'_>) -> Option<String> {
     Some(match rest.byte()? {
         class::TOTALS => "backups".to_string(),

@@ -1,4 +1,4 @@
-//! The rows of protected backups.
+//! Checks the rows of protected backups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use crate::keys::{self, KeyReader};
 use crate::rows::RowsError;
 
 impl Check<'_> {
-    /// `a`: marks and holds belong to a backup, and the total is that of the holds.
+    /// Checks that each mark and hold belongs to a known backup, and that the stored total is the sum of the holds.
     pub(super) fn backups(&mut self) -> Result<(), RowsError> {
         let totals: Totals = self.one(&rows::totals_key())?.unwrap_or_default();
         let (mut backups, mut bytes) = (BTreeSet::new(), 0_u64);
@@ -31,7 +31,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Adds the references that backups hold to those of the volume's extents.
+    /// Adds the references from backup holds to the counted references of the volume's extents.
     pub(super) fn count_backup_holds(&self, named: &mut BTreeMap<ExtentId, Named>) -> Result<(), RowsError> {
         let (prefix, mut backups) = (rows::prefix(class::BACKUP), Vec::new());
         self.rows.scan(&prefix, &keys::after(&prefix), false, &mut |key, _| {

@@ -1,4 +1,4 @@
-//! Inline bytes, maps and extents.
+//! Checks inline data, map rows and extents.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use types::{EXTENT_MAX, ExtentId, FILE_SIZE_MAX, Ino};
@@ -13,7 +13,7 @@ use crate::row::inode;
 
 use crate::rows::RowsError;
 
-/// How often, and with how many bytes, maps name an extent; how far into it.
+/// The counted references to one extent: their number, their total length, and the highest offset that they reach.
 #[derive(Default)]
 pub(super) struct Named {
     refs: u64,
@@ -29,7 +29,7 @@ impl Named {
 }
 
 impl Check<'_> {
-    /// `N` and `M`. Returns the references to extents.
+    /// Checks the inline rows and the map rows. Returns the references to extents.
     pub(super) fn data(&mut self, inodes: &mut Inodes) -> Result<BTreeMap<ExtentId, Named>, RowsError> {
         self.each(kind::INLINE, |check, key, row: Inline| {
             let Some(seen) = inodes.get_mut(&keys::last_u64(key)) else {
@@ -88,7 +88,7 @@ impl Check<'_> {
         Ok(named)
     }
 
-    /// `E` and the list of dead extents.
+    /// Checks the extent rows against the counted references and the list of dead extents.
     pub(super) fn extents(&mut self, mut named: BTreeMap<ExtentId, Named>) -> Result<(), RowsError> {
         let mut dead = BTreeSet::new();
         self.each(kind::EXTENT, |check, key, row: Extent| {
@@ -118,7 +118,7 @@ impl Check<'_> {
     }
 }
 
-/// A body that another check reads.
+/// Accepts any row body, for rows that another check decodes.
 pub(super) struct AnyBody;
 
 impl crate::wire::Wire for AnyBody {

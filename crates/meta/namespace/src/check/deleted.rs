@@ -1,4 +1,4 @@
-//! A volume that was deleted: only what tells of space has to be right.
+//! Checks a deleted volume. Its rows are being removed, so only the accounting of space must be consistent.
 
 use alloc::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::row::volume::Volume;
 use crate::rows::RowsError;
 
 impl Check<'_> {
-    /// `S`, of which there is none; `I` and `E`, which are counted; the list of dead extents.
+    /// Checks that the volume has no sessions, that its counts of inodes and extents are right, and that dead extents
+    /// are listed.
     pub(super) fn deleted(&mut self, volume: &Volume, deletion: &Deletion) -> Result<(), RowsError> {
         self.each(kind::SESSION, |check, key, _: Session| check.problem(key, Fault::WrongState))?;
         // `Check::extents` covers the extents that clones may share.

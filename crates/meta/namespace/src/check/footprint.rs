@@ -1,4 +1,4 @@
-//! The stored count of a volume's attribute bytes.
+//! Checks the stored count of a volume's attribute bytes.
 
 use super::{Check, Fault, Inodes, Seen};
 use crate::footprint::{LINK, of_row};

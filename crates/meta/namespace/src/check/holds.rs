@@ -1,4 +1,4 @@
-//! Sessions and what they hold; what waits for reclaim.
+//! Checks sessions, the rows that they own, and the reclaim queue.
 
 use alloc::collections::BTreeSet;
 use types::SessionId;
@@ -13,9 +13,9 @@ use crate::row::volume::Volume;
 use crate::rows::RowsError;
 
 impl Check<'_> {
-    /// `S`, `T`, `W`, `O`, and the classes of `G` but the dead extents.
+    /// Checks sessions, command slots, writer rows, pins, locks, and all reclaim rows except dead extents.
     pub(super) fn holds(&mut self, volume: &Volume, inodes: &mut Inodes) -> Result<(), RowsError> {
-        // Open ones, and closed ones whose rows are not all gone.
+        // The open sessions, and the closed ones whose rows are still being reclaimed.
         let mut sessions = BTreeSet::new();
         self.each(kind::SESSION, |check, key, row: Session| {
             let id = SessionId(keys::last_u64(key));

@@ -1,4 +1,4 @@
-//! The intent log.
+//! Checks the intent log.
 
 use alloc::collections::BTreeSet;
 use types::{Dseq, Ino};
@@ -10,7 +10,7 @@ use crate::keys::{self, kind};
 use crate::rows::RowsError;
 
 impl Check<'_> {
-    /// `Z` and `R`.
+    /// Checks each intent (`Z`) against its inode, and that exactly the files with intents have a marker row (`R`).
     pub(super) fn intents(&mut self, inodes: &Inodes) -> Result<(), RowsError> {
         let mut logged = BTreeSet::new();
         self.each(kind::INTENT, |check, key, row: Intent| {

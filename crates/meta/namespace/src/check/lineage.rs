@@ -1,4 +1,4 @@
-//! Snapshots and clones: the catalog, the history, the index, and the content of each snapshot.
+//! Checks snapshots and clones: the catalog, old row versions, the change index, and the content of each snapshot.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -21,7 +21,7 @@ use crate::snapshots::layered::{Layered, TOMBSTONE};
 use crate::snapshots::{self, Retention, SnapshotId, Trashed, catalog};
 
 impl Check<'_> {
-    /// The rows of the catalog. Returns the volume's lineage, and whether it is in the trash.
+    /// Checks the catalog rows. Returns the volume's lineage, and whether the volume is in the trash.
     pub(super) fn catalog(&mut self) -> Result<(Option<Lineage>, bool), RowsError> {
         let (mut lineage, mut is_trashed, mut failure) = (None, false, None);
         self.each(kind::CATALOG, |check, key, _: AnyBody| {
@@ -38,7 +38,8 @@ impl Check<'_> {
         failure.map_or(Ok((lineage, is_trashed)), Err)
     }
 
-    /// The snapshots agree with the lineage and with their clones, and each is a consistent volume.
+    /// Checks that the snapshots agree with the lineage row and with their clones, and that each is a consistent
+    /// volume.
     pub(super) fn snapshots(&mut self, lineage: &Lineage) -> Result<(), RowsError> {
         let (rows, id) = (self.rows, self.id);
         let (key, all) = (snapshots::keys::catalog(id, entry::LINEAGE), catalog::snapshots(rows, id)?);
@@ -72,7 +73,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Each old version is seen by a snapshot and is in the index, and the index has nothing else.
+    /// Checks that each old row version belongs to a snapshot and is in the change index, and that the index has no
+    /// other entries.
     fn history(&mut self, lineage: &Lineage, numbers: &[u64]) -> Result<(), RowsError> {
         let (rows, id) = (self.rows, self.id);
         let is_pruning = catalog::pruning(rows, id)?.is_some();
@@ -127,7 +129,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// The references to this volume's extents from all stored map rows: its own and those of its clones, present and old.
+    /// Counts the references to this volume's extents from all stored map rows, current and old, of the volume and its
+    /// clones.
     pub(super) fn shared_references(
         &mut self,
         lineage: Option<&Lineage>,
@@ -153,7 +156,8 @@ impl Check<'_> {
                 })?;
             }
         }
-        // The check of each ancestor covers its extents.
+        // For extents of other volumes, only check that the owner is an ancestor. The ancestor's own check counts the
+        // references.
         for (owner, (key, extent)) in foreign {
             if lineage.is_none_or(|lineage| !lineage.ancestors.contains(&owner))
                 || rows.get(&keys::volume(owner))?.is_none()
@@ -165,7 +169,8 @@ impl Check<'_> {
     }
 }
 
-/// A snapshot as a volume of its own: its versioned rows, and the few others that a clone of it would start with.
+/// Presents a snapshot as a complete volume: its versioned rows, plus the few other rows that a new clone of it would
+/// get.
 struct Frozen<'a> {
     versioned: Layered<'a>,
     others: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -189,7 +194,7 @@ impl Rows for Frozen<'_> {
         if is_versioned(local(key)) { self.versioned.get(key) } else { Rows::get(&self.others, key) }
     }
 
-    /// The rows without versions come first. The checks of their kinds do not depend on the order.
+    /// Returns the unversioned rows first, out of key order. The checks of those kinds do not depend on the order.
     fn scan(
         &self,
         from: &[u8],

@@ -1,4 +1,4 @@
-//! Advisory file locks, and requests that wait for one.
+//! Checks advisory file locks and queued lock requests.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use crate::row::lock::{Held, Owned, Place, Waiting};
 use crate::rows::RowsError;
 
 impl Check<'_> {
-    /// `L`: a lock, and a request that waits, has two rows, one by its file and one by its session.
+    /// Checks that each lock and each queued request has both its rows: one keyed by file, and one keyed by session.
     pub(super) fn locks(&mut self, sessions: &BTreeSet<SessionId>) -> Result<(), RowsError> {
         let mut found = Vec::new();
         self.each(kind::LOCK, |_, key, _: AnyBody| {
@@ -42,7 +42,7 @@ impl Check<'_> {
                     None => continue,
                 },
                 LockKey::Granted { session, .. } => (session, None),
-                // It outlasts its session.
+                // A courtesy lock outlives its session, so the session is not checked.
                 LockKey::Courtesy { .. } => {
                     self.one::<Held>(&key)?;
                     continue;

@@ -1,4 +1,4 @@
-//! The objects of the bucket, against the extents that refer to them.
+//! Checks the rows of the bucket's objects against the extents that refer to them.
 
 use alloc::collections::BTreeMap;
 use types::ObjectId;
@@ -23,10 +23,12 @@ impl Check<'_> {
                 true
             })?;
         }
-        // A takeover records the objects of other writers, as stored or dead, before the counters move to its generation. The rows
-        // do not show that generation, which may be above the restored one. So only open objects are compared with the counters.
+        // A cluster that takes over the bucket records other writers' objects as stored or dead before its counters
+        // move to its own generation. The rows do not show that generation, which may be above the restored one. So
+        // only open objects are compared with the counters.
         let unused = ObjectId::new(counters.generation, counters.next);
-        // Restored counters are lowered to the floor of the slowest partition, and number no object any more.
+        // After a restore, the counters are lowered to the floor of the slowest partition and no longer number objects,
+        // so they are not an upper bound.
         let is_counting = counters.generation >= crate::generation(self.rows)?.0;
         self.each(kind::OBJECT, |check, key, object: ObjectRow| {
             let id = ObjectId(keys::last_u64(key));

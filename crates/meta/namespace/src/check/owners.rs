@@ -1,4 +1,4 @@
-//! The accounts of users and groups.
+//! Checks the quota accounts of users and groups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use types::{Accounting, Ino};
@@ -13,7 +13,8 @@ use crate::rows::RowsError;
 use crate::tx::NOTHING;
 
 impl Check<'_> {
-    /// Each account equals the sum of its counted inodes, and the index lists exactly those with a quota.
+    /// Checks that each account equals the sum of its counted inodes, and that the index lists exactly the owners with
+    /// a quota.
     pub(super) fn accounts(&mut self, volume: &Volume, inodes: &Inodes) -> Result<(), RowsError> {
         let (accounting, mut sums, mut indexed) = (volume.accounting(), BTreeMap::new(), BTreeSet::new());
         for (_, seen) in inodes.iter().filter(|(ino, _)| accounting.covers(Ino(**ino))) {

@@ -1,4 +1,4 @@
-//! Quotas: every inode counts for the one it lies in, and what they say is what is counted.
+//! Checks directory quotas: each inode has the right project label, and each quota's usage is the sum of its inodes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,7 +17,7 @@ use crate::rows::RowsError;
 
 type Projects = BTreeMap<Ino, Project>;
 
-/// A label and all around it, the innermost first; `None` if one of them is not there, or they go in a circle.
+/// A project and all projects that enclose it, innermost first. `None` if one of them is missing or they form a cycle.
 fn chain(projects: &Projects, label: Ino) -> Option<Vec<Ino>> {
     let mut chain = Vec::new();
     let mut at = label;
@@ -31,8 +31,9 @@ fn chain(projects: &Projects, label: Ino) -> Option<Vec<Ino>> {
     Some(chain)
 }
 
-/// Whether a file that counts for `label` can have a name in a directory of the label `within`: the one lies around the
-/// other, and walks look for such files there. Until a walk is over it need not be noted that they have to.
+/// Whether a file with the project `label` may have a link in a directory of the project `within`. For that, `label`
+/// must enclose `within`, and the projects in between must have `has_strays` set. `is_noted` is `false` during a quota
+/// walk, which may not have set those flags yet.
 fn is_stray(projects: &Projects, label: Ino, within: Ino, is_noted: bool) -> bool {
     let Some(around) = chain(projects, within) else { return false };
     let mut passed = around.iter().take_while(|at| **at != label);
@@ -40,7 +41,7 @@ fn is_stray(projects: &Projects, label: Ino, within: Ino, is_noted: bool) -> boo
 }
 
 impl Check<'_> {
-    /// `U`, the labels of inodes, and what a walk has still to look into.
+    /// Checks the project rows, the project labels of inodes, and the queue of the quota walk.
     pub(super) fn projects(&mut self, volume: &Volume, inodes: &Inodes) -> Result<(), RowsError> {
         let mut projects = Projects::new();
         self.each(kind::PROJECT, |_, key, row: Project| {
@@ -78,14 +79,14 @@ impl Check<'_> {
                 self.problem(&key, Fault::WrongState);
             }
         }
-        // A walk is over as soon as nothing is left of it.
+        // The volume must be marked as counting exactly while the walk has directories left.
         if (volume.counting != NONE) == unvisited.is_empty() {
             self.problem(&keys::volume(self.id), Fault::WrongState);
         }
         if projects.is_empty() { Ok(()) } else { self.labels(volume, inodes, &projects, &unvisited) }
     }
 
-    /// Directories that the walk has still to look into.
+    /// Checks and returns the directories that the quota walk has yet to visit.
     fn unvisited(&mut self, inodes: &Inodes) -> Result<BTreeSet<u64>, RowsError> {
         let mut unvisited = BTreeSet::new();
         let mut lost = None;
@@ -105,7 +106,7 @@ impl Check<'_> {
         lost.map_or(Ok(unvisited), Err)
     }
 
-    /// What has a name counts for what its directory counts for.
+    /// Checks that each linked inode counts toward the same quota as its directory, with the exceptions below.
     fn labels(
         &mut self,
         volume: &Volume,
@@ -128,10 +129,10 @@ impl Check<'_> {
                 true => projects.get(&label).map_or(NONE, |project| project.outer),
                 false => label,
             };
-            // A file may have, or have had, a name outside, where it counts.
+            // A file that has or had a hard link outside the quota counts there instead.
             let is_file = row.kind != FileKind::Directory;
             let outside = is_file && is_stray(projects, counts_for, of_dir, unvisited.is_empty());
-            // Below another quota the walk may come to the directory later.
+            // Inside a nested quota, the walk may still reach this directory later.
             let comes = is_file && of_dir != new_label && !unvisited.is_empty();
             let waits = old_label == Some(counts_for) && (comes || unvisited.contains(&numbers(key).0));
             if counts_for != of_dir && !outside && !waits {

@@ -1,4 +1,4 @@
-//! Replications: their volumes, and the snapshots that they hold.
+//! Checks one-way replications: their volumes, and the snapshots that they need.
 
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use crate::rows::RowsError;
 use crate::snapshots;
 
 impl Check<'_> {
-    /// `p`.
+    /// Checks that the volumes of each replication row (`p`) refer back to it, and that its snapshots exist.
     pub(super) fn replications(&mut self) -> Result<(), RowsError> {
         let mut all = Vec::new();
         self.each(kind::REPLICATION, |_, key, row: Replication| all.push((key.to_vec(), row)))?;
@@ -31,7 +31,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// `C` class 6.
+    /// Checks a volume's membership row (`C` class 6) against the replication that it names.
     pub(super) fn membership(&mut self, key: &[u8]) -> Result<(), RowsError> {
         let Some(Membership { replication, stage, .. }) = self.one(key)? else { return Ok(()) };
         let state = self.one::<Replication>(&stored::key(&replication))?;

@@ -1,4 +1,4 @@
-//! Inodes, names, and the way between them.
+//! Checks the directory tree: inodes, directory entries and back-pointers.
 
 use alloc::vec::Vec;
 use types::Ino;
@@ -27,7 +27,7 @@ fn kind_name(kind: FileKind) -> &'static str {
     }
 }
 
-/// The first two numbers of a key: an inode, and a cookie or another inode.
+/// The first two numbers after a key's prefix, such as an inode number and a cookie.
 pub(super) fn numbers(key: &[u8]) -> (u64, u64) {
     let Some((_, _, mut rest)) = KeyReader::open(key) else { return (0, 0) };
     (rest.u64().unwrap_or(0), rest.u64().unwrap_or(0))
@@ -64,7 +64,8 @@ impl Check<'_> {
         Ok(inodes)
     }
 
-    /// `D`, `P`, `X`, `Y`, and the counts that follow from them.
+    /// Checks directory entries, back-pointers, extended attributes and symlink targets, and the inode fields that
+    /// count them.
     pub(super) fn names(&mut self, volume: &Volume, inodes: &mut Inodes) -> Result<(), RowsError> {
         self.dentries(volume, inodes)?;
         let id = self.id;
@@ -107,8 +108,8 @@ impl Check<'_> {
     fn dentries(&mut self, volume: &Volume, inodes: &mut Inodes) -> Result<(), RowsError> {
         let rows = self.rows;
         let id = self.id;
-        // Names of the directory whose hash is that of the last one: only they can be equal to the next.
-        let mut near: ((u64, u64), Vec<Vec<u8>>) = ((0, 0), Vec::new());
+        // The names seen so far with the same directory and hash. Only these can be duplicates of the next name.
+        let mut same_hash: ((u64, u64), Vec<Vec<u8>>) = ((0, 0), Vec::new());
         let mut lost = None;
         self.each(kind::DENTRY, |check, key, row: Dentry| {
             let (dir, cookie) = numbers(key);
@@ -118,10 +119,10 @@ impl Check<'_> {
             if names::first_cookie(volume, &row.name) != cookie & !0xff {
                 check.problem(key, Fault::WrongCookie);
             }
-            if near.0 != (dir, cookie >> 8) {
-                near = ((dir, cookie >> 8), Vec::new());
+            if same_hash.0 != (dir, cookie >> 8) {
+                same_hash = ((dir, cookie >> 8), Vec::new());
             }
-            if near.1.contains(&row.name) {
+            if same_hash.1.contains(&row.name) {
                 check.problem(key, Fault::NameTwice);
             }
             match inodes.get_mut(&dir) {
@@ -148,7 +149,7 @@ impl Check<'_> {
                 Ok(false) => check.problem(key, Fault::NoWayBack),
                 Err(error) => lost = Some(error),
             }
-            near.1.push(row.name);
+            same_hash.1.push(row.name);
         })?;
         lost.map_or(Ok(()), Err)
     }
@@ -181,25 +182,25 @@ impl Check<'_> {
         }
     }
 
-    /// Every directory that has a name leads up to the root.
+    /// Checks that every linked directory is reachable from the root, by following its parents.
     pub(super) fn reachable(&mut self, inodes: &Inodes) {
         let mut reached = alloc::collections::BTreeSet::from([Ino::ROOT.0]);
         for (ino, seen) in inodes {
             if !seen.inode.is_dir() || seen.inode.nlink == 0 {
                 continue;
             }
-            let mut way = Vec::new();
+            let mut ancestors = Vec::new();
             let mut at = *ino;
-            // A way longer than there are inodes is a circle.
-            while !reached.contains(&at) && way.len() <= inodes.len() {
-                way.push(at);
+            // A path with more steps than there are inodes must contain a cycle.
+            while !reached.contains(&at) && ancestors.len() <= inodes.len() {
+                ancestors.push(at);
                 match inodes.get(&at) {
                     Some(seen) if seen.inode.is_dir() && seen.inode.nlink > 0 => at = seen.inode.parent.0,
                     _ => break,
                 }
             }
             if reached.contains(&at) {
-                reached.extend(way);
+                reached.extend(ancestors);
             } else {
                 self.problem(&keys::inode(self.id, Ino(*ino)), Fault::Unreachable);
             }

@@ -1,4 +1,4 @@
-//! [`VolumeOptions`] as bytes, in commands, rows and answers; drawn in docs/FORMATS/rows.md.
+//! The binary encoding of [`VolumeOptions`] in commands, rows and answers, as docs/FORMATS/rows.md specifies it.
 //!
 //! Options that set only the number of copies are that one byte, which is the only form that release 0.1 reads. All other
 //! options use the extended form, a list of names and values.

@@ -1,5 +1,5 @@
-//! Queries and answers as bytes, between a client and a metadata service that is another process; drawn in
-//! docs/FORMATS/metadata-protocol.md. Nothing of it is ever on a disk.
+//! The binary encoding of queries and answers between a client and the metadata service, as
+//! docs/FORMATS/metadata-protocol.md specifies it. These messages are never stored on disk.
 
 use alloc::vec::Vec;
 use types::VolumeOptions;
@@ -9,20 +9,21 @@ use crate::lease::{LeaseRequest, LeaseResponse};
 use crate::query::{Answer, DirEntry, DiskRow, FragmentedWindow, MapSegment, Query, QuotaInfo, VolumeInfo};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
-/// The bytes of a query.
+/// Encodes a query.
 pub fn encode_query(query: &Query) -> Vec<u8> {
     versioned_bytes(VERSION, query)
 }
 
-/// Reads what [`encode_query`] wrote.
+/// Decodes what [`encode_query`] wrote.
 ///
 /// # Errors
-/// Bytes that no program of this version writes. Lists are never larger than their bytes: forged counts cost nothing.
+/// The bytes are malformed or have an unknown version. List lengths are checked against the input, so a forged length
+/// cannot cause a large allocation.
 pub fn decode_query(bytes: &[u8]) -> Result<Query, DecodeError> {
     first_version(bytes)?.whole()
 }
 
-/// The bytes of an answer.
+/// Encodes an answer.
 pub fn encode_answer(answer: &Answer) -> Vec<u8> {
     versioned_bytes(VERSION, answer)
 }
@@ -35,7 +36,7 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Answer, DecodeError> {
     first_version(bytes)?.whole()
 }
 
-/// The bytes of a lease request.
+/// Encodes a lease request.
 pub fn encode_lease_request(request: &LeaseRequest) -> Vec<u8> {
     versioned_bytes(VERSION, request)
 }
@@ -48,7 +49,7 @@ pub fn decode_lease_request(bytes: &[u8]) -> Result<LeaseRequest, DecodeError> {
     first_version(bytes)?.whole()
 }
 
-/// The bytes of the response to a lease request.
+/// Encodes the response to a lease request.
 pub fn encode_lease_response(response: &LeaseResponse) -> Vec<u8> {
     versioned_bytes(VERSION, response)
 }

@@ -1,5 +1,5 @@
-//! Codecs, redundancies and groups as bytes; drawn in docs/FORMATS/rows.md. Plain extents and groups of whole copies have the bytes
-//! that release 0.1 reads.
+//! The binary encoding of extents, codecs, redundancy schemes and placement groups, as docs/FORMATS/rows.md specifies
+//! it. Plain extents and groups of whole copies keep the encoding that release 0.1 reads.
 
 use alloc::vec::Vec;
 use types::{BlobRef, Codec, Compression, ObjectId, PathPolicy, Redundancy, Tier};
@@ -33,7 +33,7 @@ impl Wire for ObjectId {
     }
 }
 
-/// The bit of an extent's `plain_len` that announces a place in the bucket.
+/// The bit of the encoded `plain_len` that says that the extent's location in the bucket follows.
 const HAS_BLOB: u32 = 1 << 31;
 
 fn write_length(plain_len: u32, blob: Option<BlobRef>, out: &mut Vec<u8>) {
@@ -100,7 +100,7 @@ impl Wire for Codec {
     }
 }
 
-/// Only erasure codes are written this way; copies are a number.
+/// This encoding is used only for erasure codes. Whole copies are encoded as their number.
 impl Wire for Redundancy {
     fn write(&self, out: &mut Vec<u8>) {
         (self.needed() as u8, self.tolerated() as u8).write(out);
@@ -127,7 +127,7 @@ impl Wire for PathPolicy {
     }
 }
 
-/// The count of slots has 32 bits, of which the highest 8 are the number of data shards less one.
+/// The number of slots is encoded in 32 bits, whose top 8 bits hold the number of data shards minus one.
 impl Wire for GroupRow {
     fn write(&self, out: &mut Vec<u8>) {
         (self.id, self.epoch).write(out);

@@ -1,4 +1,4 @@
-//! `q`: the usage and the quota of a user or group.
+//! Account rows (`q`): the usage and the quota of a user or group.
 
 use types::Nanos;
 
@@ -17,7 +17,7 @@ pub struct Account {
     pub grace_seconds: u64,
     /// The allocated bytes of the owner's inodes.
     pub bytes: Usage,
-    /// The owner's inodes, including those without a name.
+    /// The number of inodes that the owner has, including unlinked ones.
     pub inodes: Usage,
 }
 wire_struct!(Account { has_quota, grace_seconds, bytes, inodes });
@@ -31,19 +31,19 @@ pub struct Usage {
     pub soft: u64,
     /// The limit that always applies.
     pub hard: u64,
-    /// Since when `used` has been above `soft`.
+    /// The time at which `used` rose above `soft`, or `None` if it is not above.
     pub over_since: Option<Nanos>,
 }
 wire_struct!(Usage { used, soft, hard, over_since });
 
-/// How much a usage may still grow.
+/// How many more bytes or inodes an owner may use, before and after the grace period ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Headroom {
-    /// Until `deadline`.
+    /// The growth that is allowed before `deadline`, up to the hard limit.
     pub before: u64,
     /// The earliest time at which the grace period can end.
     pub deadline: Nanos,
-    /// From `deadline` on.
+    /// The growth that is allowed from `deadline` on, when the soft limit applies too.
     pub after: u64,
 }
 
@@ -66,7 +66,7 @@ impl Usage {
 }
 
 impl Default for Account {
-    /// The account of an owner without a row.
+    /// The account of an owner that has no row: no usage and no quota.
     fn default() -> Account {
         Account::without_quota(0, 0)
     }
@@ -78,12 +78,13 @@ impl Account {
         Account { has_quota: false, grace_seconds: GRACE_SECONDS, bytes: usage(bytes), inodes: usage(inodes) }
     }
 
-    /// When the grace period of one of its usages ends, if that is above its soft limit.
+    /// When the grace period ends for `usage`, which is this account's bytes or inodes. `None` unless it is above its
+    /// soft limit.
     pub fn grace_ends(&self, usage: &Usage) -> Option<Nanos> {
         usage.over_since.map(|since| self.after_grace(since))
     }
 
-    /// How much one of its usages may grow from `now` on.
+    /// How much `usage`, which is this account's bytes or inodes, may grow from `now` on.
     pub fn headroom(&self, usage: &Usage, now: Nanos) -> Headroom {
         Headroom {
             before: usage.hard.saturating_sub(usage.used),

@@ -1,4 +1,4 @@
-//! Rows of volume 0: the cluster itself.
+//! Cluster-wide rows, which are stored under the reserved volume ID 0.
 
 use alloc::vec::Vec;
 use types::{Epoch, GroupId, Nanos, SessionId, VolumeId};
@@ -6,14 +6,14 @@ use types::{Epoch, GroupId, Nanos, SessionId, VolumeId};
 use crate::query::{GroupSlot, SlotState};
 use crate::wire::{Last, wire_enum, wire_struct};
 
-/// `t`: the time of the last entry.
+/// The clock row (`t`): the time of the last applied log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Clock {
     pub(crate) last: Nanos,
 }
 wire_struct!(Clock { last });
 
-/// `c`: the next ids.
+/// The counters row (`c`): the IDs of the next volume and the next placement group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Counters {
     pub(crate) volume: VolumeId,
@@ -21,31 +21,33 @@ pub(crate) struct Counters {
 }
 wire_struct!(Counters { volume, group });
 
-/// `r`: what the last restore from a backup left, if there was one.
+/// The restore row (`r`): the state that the last restore from a backup recorded. It exists only after a restore.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Restored {
-    /// Until then fragments of older sessions stay, named by a row or not.
+    /// Until this time, fragments of sessions from before the restore are not garbage, even if no row refers to them.
     pub(crate) keep_until: Nanos,
-    /// The epoch of new groups: stores may know lower ones of a group with the same id.
+    /// The initial epoch of new placement groups. Disks may remember lower epochs of a forgotten group with the same
+    /// ID.
     pub(crate) first_epoch: Epoch,
     /// The first session of each volume after the restore.
     pub(crate) first_sessions: Vec<(VolumeId, SessionId)>,
 }
 wire_struct!(Restored { keep_until, first_epoch, first_sessions });
 
-/// `n`, by node: its newest start.
+/// A node row (`n`), keyed by node ID: the node's latest incarnation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Node {
     pub(crate) incarnation: u64,
 }
 wire_struct!(Node { incarnation });
 
-/// `g`, by group.
+/// A placement group row (`g`), keyed by group ID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Group {
     /// Raised whenever the set of slots that must be written changes.
     pub(crate) epoch: Epoch,
-    /// A slot's place is the index in the names of its fragments. 1 to 16, of distinct disks; as many are In as are needed.
+    /// 1 to 16 slots on distinct disks. A slot's position is the index in the IDs of its fragments. Enough slots to
+    /// read the data are always In.
     pub(crate) slots: Vec<GroupSlot>,
     /// The number of data shards, if the slots hold an erasure code.
     pub(crate) data_shards: Last<u8>,
@@ -58,17 +60,17 @@ wire_enum!(SlotState {
     3 => Absent,
 });
 
-/// `d`, by disk uuid.
+/// A disk row (`d`), keyed by the disk's UUID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Disk {
-    /// What fragments may take of it.
+    /// The capacity for fragments, in bytes.
     pub(crate) bytes: u64,
-    /// It will not be used again.
+    /// Whether the disk has left the cluster for good.
     pub(crate) retired: bool,
 }
 wire_struct!(Disk { bytes, retired });
 
-/// `v`, by volume name.
+/// A volume name row (`v`), which maps a name to a volume ID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct VolumeName {
     pub(crate) volume: VolumeId,

@@ -1,4 +1,4 @@
-//! `N`, `M`, `E`: what a file's bytes are.
+//! The rows that describe file content: inline rows (`N`), map rows (`M`) and extent rows (`E`).
 
 use alloc::vec::Vec;
 use types::{Codec, ExtentId, GroupId, LayoutId};
@@ -6,20 +6,21 @@ use types::{Codec, ExtentId, GroupId, LayoutId};
 use crate::query::ExtentRow;
 use crate::wire::{wire_enum, wire_struct};
 
-/// `N`, by inode: the file's first bytes. While there is one, no map row starts below `INLINE_MAX`.
+/// An inline row (`N`), keyed by inode: the first bytes of the file. While it exists, no map row starts below
+/// `INLINE_MAX`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Inline {
-    /// 1 to `INLINE_MAX`; zeros follow up to that or the file's end.
+    /// 1 to `INLINE_MAX` bytes. After them, the file reads as zeros up to `INLINE_MAX` or its end.
     pub(crate) bytes: Vec<u8>,
 }
 wire_struct!(Inline { bytes });
 
-/// What a map row stands for.
+/// The content of the file range that a map row covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MapData {
-    /// Space set aside that reads as zeros; any length.
+    /// Preallocated space, which reads as zeros. It can have any length.
     Unwritten,
-    /// A part of an extent from `offset` on; at most 1 MiB.
+    /// Up to 1 MiB of an extent, starting at `offset` in the extent.
     Extent { id: ExtentId, offset: u32 },
 }
 wire_enum!(MapData {
@@ -27,29 +28,30 @@ wire_enum!(MapData {
     1 => Extent { id, offset },
 });
 
-/// `M`, by inode and start. No two rows of an inode overlap.
+/// A map row (`M`), keyed by inode and file offset. The map rows of one inode never overlap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Map {
     pub(crate) len: u64,
-    /// The inode's `map_gen` when it was written; see [`super::reclaim::Tail`].
+    /// The inode's `map_gen` when this row was written. It shows whether a truncate came later; see
+    /// [`super::reclaim::Tail`].
     pub(crate) generation: u32,
     pub(crate) data: MapData,
 }
 wire_struct!(Map { len, generation, data });
 
 impl Map {
-    /// The part from `from` bytes into the row, `len` bytes long.
+    /// The map row for `len` bytes of this row, starting `from` bytes into it.
     pub(crate) fn part(self, from: u64, len: u64) -> Map {
         let data = match self.data {
             MapData::Unwritten => MapData::Unwritten,
-            // `from` is inside the row, so inside its extent, whose offsets are 32 bits wide.
+            // The cast is safe: `from` lies within the row, and so within its extent, whose offsets have 32 bits.
             MapData::Extent { id, offset } => MapData::Extent { id, offset: offset + from as u32 },
         };
         Map { len, data, ..self }
     }
 }
 
-/// `E`, by extent id.
+/// An extent row (`E`), keyed by extent ID: where the extent is stored, and its reference count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
     pub(crate) group: GroupId,
@@ -58,9 +60,10 @@ pub(crate) struct Extent {
     pub(crate) plain_len: u32,
     pub(crate) stored_len: u32,
     pub(crate) content_crc: u32,
-    /// Map rows that name it, and holds of backups; at 0 it is dead for good, and listed as such.
+    /// The number of map rows and backup holds that refer to the extent. At 0 the extent is dead for good, and is on
+    /// the list of dead extents.
     pub(crate) refs: u32,
-    /// Bytes of those rows.
+    /// The total length of the map rows that refer to the extent.
     pub(crate) live: u64,
     pub(crate) blob: Option<types::BlobRef>,
 }
@@ -80,7 +83,7 @@ impl Extent {
     }
 }
 
-/// 4 KiB units that `start..start + len` touches, in bytes.
+/// The space charged for the range `start..start + len`: the bytes of all 4 KiB blocks that it touches.
 pub(crate) fn units(start: u64, len: u64) -> u64 {
     (start + len).div_ceil(types::BLOCK) * types::BLOCK - start / types::BLOCK * types::BLOCK
 }

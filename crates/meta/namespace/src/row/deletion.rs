@@ -1,20 +1,21 @@
-//! `G` class 5: how far the deletion of the volume has come.
+//! The deletion row (`G` class 5), which records the progress of a volume's deletion.
 
 use alloc::vec::Vec;
 
 use crate::wire::{wire_enum, wire_struct};
 
-/// Which rows of a deleted volume are being looked at.
+/// The phase of a volume's deletion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DeletionPhase {
-    /// Extents, which become dead: first, so that disks get room while the rest is under way.
+    /// Extents are being marked dead. This comes first, so that the disks regain space while the other rows are
+    /// deleted.
     Extents,
-    /// All others but the volume's own, which go.
+    /// All other rows are being deleted, except the volume row.
     Rest,
-    /// None: fragments of dead extents are still to be freed.
+    /// No rows are left to scan. The deletion waits until the fragments of the dead extents are freed.
     Fragments,
-    /// Before the others, if the volume has a lineage: its files, whose extents lose their references one by one. It lasts
-    /// until the last snapshot has gone.
+    /// The first phase for a clone, or a volume that has had snapshots. Its files are deleted, and drop their extent
+    /// references one by one. The phase lasts until the last snapshot is gone.
     Files,
 }
 wire_enum!(DeletionPhase {
@@ -24,19 +25,20 @@ wire_enum!(DeletionPhase {
     3 => Files,
 });
 
-/// One for each deleted volume, without a number of its own.
+/// The progress of a deletion. Each deleted volume has one such row, whose key has no ID after the class.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Deletion {
     pub(crate) phase: DeletionPhase,
-    /// The next key to look at.
+    /// The key at which the scan continues.
     pub(crate) cursor: Vec<u8>,
-    /// Extent rows before the cursor that are not dropped yet. All are dead, except those that clones share.
+    /// The number of extent rows that the scan has passed and that still exist. All are dead, except those that clones
+    /// share.
     pub(crate) extents: u64,
 }
 wire_struct!(Deletion { phase, cursor, extents });
 
 impl Deletion {
-    /// Whether an extent's row is among those that are counted.
+    /// Whether the scan has passed the extent row with this key, so that `extents` includes it.
     pub(crate) fn has_counted(&self, key: &[u8]) -> bool {
         match self.phase {
             DeletionPhase::Files => false,

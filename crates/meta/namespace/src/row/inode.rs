@@ -1,4 +1,4 @@
-//! `I`: an inode.
+//! Inode rows (`I`).
 
 use types::{Dseq, Grant, Ino, Nanos};
 
@@ -6,43 +6,45 @@ use crate::owners::Owner;
 use crate::query::{Attr, FileKind};
 use crate::wire::wire_struct;
 
-/// An `N` row holds the file's first bytes.
+/// Inode flag: an inline row (`N`) holds the file's first bytes.
 pub(crate) const INLINE: u32 = 1;
-/// A reclaim row says which of its map rows are cut off by a truncate but not yet deleted.
+/// Inode flag: some map rows were truncated away but are not deleted yet. A tail row says which.
 pub(crate) const TAIL: u32 = 2;
 
-/// The body of the row.
+/// An inode as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Inode {
     pub(crate) kind: FileKind,
-    /// 0o7777.
+    /// The permission, set-ID and sticky bits (0o7777).
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) rdev: u32,
     pub(crate) nlink: u32,
     pub(crate) size: u64,
-    /// 4 KiB units of every map row, plus one of an inline row.
+    /// Allocated bytes: the 4 KiB blocks that each map row touches, plus one block for an inline row.
     pub(crate) allocated: u64,
     pub(crate) atime: Nanos,
     pub(crate) mtime: Nanos,
     pub(crate) ctime: Nanos,
     pub(crate) btime: Nanos,
     pub(crate) change: u64,
-    /// Where its only name is: of directories, and of others while `nlink` is 1; else 0 (then `P` rows tell).
+    /// With `cookie`, the directory entry of a directory, or of a file whose `nlink` is 1. Otherwise 0: a file with
+    /// several links has a back-pointer row (`P`) for each.
     pub(crate) parent: Ino,
     pub(crate) cookie: u64,
-    /// The grant of the last writer.
+    /// The latest write grant for this file. Commits under older grants are refused.
     pub(crate) grant: Grant,
-    /// What of that grant is in the rows.
+    /// The sequence number of the last write under `grant` that is committed.
     pub(crate) applied: Dseq,
-    /// [`INLINE`], [`TAIL`].
+    /// A combination of [`INLINE`] and [`TAIL`].
     pub(crate) flags: u32,
     /// The generation of map rows written from now on; see [`super::reclaim::Tail`].
     pub(crate) map_gen: u32,
-    /// Names and values of its extended attributes.
+    /// The total length of the names and values of its extended attributes.
     pub(crate) xattr_bytes: u32,
-    /// The nearest directory with a quota that it lies in, itself included, or 0: what it counts for.
+    /// The project label: the nearest enclosing directory with a quota, which may be the inode itself, or 0. The inode
+    /// counts toward that quota.
     pub(crate) project: Ino,
 }
 wire_struct!(Inode {
@@ -104,7 +106,8 @@ impl Inode {
         self.flags & flag != 0
     }
 
-    /// Whether it can have map rows: all that it takes may be its inline row.
+    /// Whether the inode may have map rows. It has none if an inline row explains all its allocated bytes and no
+    /// truncated rows are waiting for reclaim.
     pub(crate) fn may_have_map(&self) -> bool {
         let inline = if self.has(INLINE) { types::BLOCK } else { 0 };
         self.allocated != inline || self.has(TAIL)
@@ -118,13 +121,13 @@ impl Inode {
         }
     }
 
-    /// Something other than data or names changed.
+    /// Updates the ctime and the change counter, after a change of attributes.
     pub(crate) fn touch_ctime(&mut self, now: Nanos) {
         self.ctime = now;
         self.change += 1;
     }
 
-    /// Data, or the names of a directory, changed.
+    /// Updates the mtime, the ctime and the change counter, after a change of a file's data or a directory's entries.
     pub(crate) fn touch_mtime(&mut self, now: Nanos) {
         self.mtime = now;
         self.touch_ctime(now);

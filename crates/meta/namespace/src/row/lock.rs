@@ -1,4 +1,4 @@
-//! `L`: advisory file locks, and requests that wait for one.
+//! Lock rows (`L`): advisory file locks, and queued lock requests.
 
 use alloc::vec::Vec;
 use types::{Ino, SessionId};
@@ -6,35 +6,36 @@ use types::{Ino, SessionId};
 use crate::lock::{Lock, LockKind, LockRange};
 use crate::wire::wire_struct;
 
-/// By inode, kind, session and owner: what the owner has locked.
+/// The ranges that one owner has locked on one file. Keyed by inode, lock kind, session and owner.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Held {
-    /// The process that asked last, 0 if it is not known.
+    /// The process that made the owner's last lock request, or 0 if unknown.
     pub(crate) pid: u32,
-    /// Ascending; ranges that touch differ in how they are locked.
+    /// The locked ranges in ascending order. Adjacent ranges are merged unless one is shared and the other exclusive.
     pub(crate) ranges: Vec<LockRange>,
 }
 wire_struct!(Held { pid, ranges });
 
-/// By inode, kind and number: a request that waits, in the order of their arrival.
+/// A queued lock request. Keyed by inode, lock kind and a number that gives the order of arrival.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Waiting {
     pub(crate) session: SessionId,
-    /// The kernel's number of the request.
+    /// The kernel's ID of the request.
     pub(crate) request: u64,
     pub(crate) lock: Lock,
 }
 wire_struct!(Waiting { session, request, lock });
 
-/// By session, inode, kind and owner: there is a [`Held`].
+/// The index entry through which a session finds one of its [`Held`] rows. Keyed by session, inode, lock kind and
+/// owner.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Owned {
-    /// The open file by which the owner asked last.
+    /// The file handle of the owner's last lock request.
     pub(crate) handle: u64,
 }
 wire_struct!(Owned { handle });
 
-/// By session, owner and request: where the [`Waiting`] is.
+/// The index entry through which a session finds one of its [`Waiting`] rows. Keyed by session, owner and request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
     pub(crate) ino: Ino,

@@ -1,4 +1,4 @@
-//! `D`, `P`, `X`, `Y`: names, back-pointers, extended attributes, targets.
+//! Directory entries (`D`), back-pointers (`P`), extended attributes (`X`) and symlink targets (`Y`).
 
 use alloc::vec::Vec;
 use types::Ino;
@@ -6,7 +6,7 @@ use types::Ino;
 use crate::query::FileKind;
 use crate::wire::wire_struct;
 
-/// `D`, by directory and cookie.
+/// A directory entry (`D`), keyed by directory and readdir cookie.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Dentry {
     pub(crate) ino: Ino,
@@ -15,14 +15,14 @@ pub(crate) struct Dentry {
 }
 wire_struct!(Dentry { ino, kind, name });
 
-/// `X`, by inode and name.
+/// An extended attribute (`X`), keyed by inode and attribute name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Xattr {
     pub(crate) value: Vec<u8>,
 }
 wire_struct!(Xattr { value });
 
-/// `Y`, by inode.
+/// The target of a symbolic link (`Y`), keyed by inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Target {
     pub(crate) path: Vec<u8>,

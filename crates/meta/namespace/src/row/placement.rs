@@ -1,4 +1,4 @@
-//! `f`, `l`, `h`, `k`: rows of volume 0 that exist from feature level 1 on.
+//! The cluster-wide rows of the kinds `f`, `l`, `h` and `k`, which exist from feature level 1 on.
 
 use alloc::vec::Vec;
 use types::LayoutId;
@@ -6,28 +6,28 @@ use types::LayoutId;
 use crate::placement::Successor;
 use crate::wire::wire_struct;
 
-/// `f`: the feature level.
+/// The row with the cluster's feature level (`f`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Level {
     pub(crate) level: u32,
 }
 wire_struct!(Level { level });
 
-/// `l`: the only layout number to which extents may be relocated.
+/// The open layout row (`l`): the only layout number to which extents may be relocated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct OpenLayout {
     pub(crate) layout: LayoutId,
 }
 wire_struct!(OpenLayout { layout });
 
-/// `h`, by group: the group is closed.
+/// The row that marks a placement group as closed (`h`), keyed by group ID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Closed {
     pub(crate) successor: Option<Successor>,
 }
 wire_struct!(Closed { successor });
 
-/// `k`, by key: a record of the placement driver.
+/// A key-value record (`k`) that the placement driver stores. The state machine does not interpret it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Record {
     pub(crate) value: Vec<u8>,

@@ -1,34 +1,36 @@
-//! `U`: a directory with a quota, and what counts for it.
+//! Project rows (`U`): the limits and the usage of directory quotas.
 
 use types::Ino;
 
 use crate::query::{QuotaInfo, QuotaState};
 use crate::wire::wire_struct;
 
-/// The label of what counts for no quota, and what lies outside of the outermost.
+/// The project label of inodes that are under no directory quota. It is also the parent of the outermost quotas.
 pub(crate) const NONE: Ino = Ino(0);
 
-/// The limit that nothing reaches.
+/// The value that means "no limit".
 pub(crate) const UNLIMITED: u64 = u64::MAX;
 
-/// By the directory, whose inode number is also the label of what counts for it.
+/// A directory quota, keyed by the directory's inode number. The inodes that count toward it carry that number as their
+/// label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Project {
-    /// The label of the directory around it: what counts here counts there too.
+    /// The label of the enclosing quota. Everything that counts toward this quota counts toward that one too.
     pub(crate) outer: Ino,
     pub(crate) limit_bytes: u64,
     pub(crate) limit_inodes: u64,
-    /// The sum of `allocated` of the inodes with this label or that of a project within.
+    /// The allocated bytes of all inodes in this project and in the projects nested in it.
     pub(crate) bytes: u64,
-    /// How many those are, nameless ones included.
+    /// The number of inodes in this project and in the projects nested in it, including unlinked ones.
     pub(crate) inodes: u64,
     pub(crate) state: QuotaState,
-    /// Files with names in directories of this label may count outside, where they have, or had, names too.
+    /// Whether this project's directories may contain files that count toward an enclosing quota instead, because they
+    /// have or had a hard link there.
     pub(crate) has_strays: bool,
 }
 wire_struct!(Project { outer, limit_bytes, limit_inodes, bytes, inodes, state, has_strays });
 
-/// What an inode, or all of a project, takes.
+/// The bytes and inodes that an inode or a whole project uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Use {
     pub(crate) bytes: u64,
@@ -52,7 +54,7 @@ impl Project {
         Use { bytes: self.bytes, inodes: self.inodes }
     }
 
-    /// Rows that were counted wrong are for `check` to find, not to stop at.
+    /// Adds to the usage. It saturates, because a wrong count is for fsck to report and must not stop the replica.
     pub(crate) fn add(&mut self, used: Use) {
         self.bytes = self.bytes.saturating_add(used.bytes);
         self.inodes = self.inodes.saturating_add(used.inodes);
@@ -64,10 +66,11 @@ impl Project {
     }
 }
 
-/// `G` class 6, by directory: it has the new label, what it holds may have the old one still.
+/// A directory that the quota walk has yet to finish (`G` class 6, keyed by directory). Its entries may still have the
+/// old project label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unvisited {
-    /// Names up to this cookie have been looked at.
+    /// The walk has processed the entries up to this cookie.
     pub(crate) cursor: u64,
 }
 wire_struct!(Unvisited { cursor });

@@ -1,46 +1,49 @@
-//! `G`: work that is left for later, in bounded steps. Rows of class 1 (inodes that nothing holds, by inode) and 4
-//! (extents that no map row names, by id) are keys alone: [`super::Empty`].
+//! Reclaim rows (`G`): the queue of cleanup work that runs later, in bounded steps.
+//!
+//! The rows of class 1 (inodes that are neither linked nor open) and class 4 (extents without references) consist only
+//! of their keys. Their body is [`super::Empty`].
 
 use alloc::vec::Vec;
 
 use crate::row::data::Map;
 use crate::wire::{wire_enum, wire_struct};
 
-/// Truncates that one tail row remembers; the next one deletes its rows at once.
+/// The most truncates that one tail row records. A further truncate deletes its map rows immediately.
 pub(crate) const CUTS_MAX: usize = 8;
 
-/// One truncate that left its tail to reclaim.
+/// A truncate that left the deletion of its map rows to reclaim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Cut {
-    /// The size that it set.
+    /// The file size that the truncate set.
     pub(crate) from: u64,
-    /// Map rows that start at or behind `from` and are of an older generation are cut off.
+    /// The truncate covers the map rows that start at or after `from` and have a lower generation than this.
     pub(crate) generation: u32,
 }
 wire_struct!(Cut { from, generation });
 
-/// Class 2, by inode: map rows that truncates cut off.
+/// A tail row (class 2, keyed by inode): the map rows of a file that were truncated away but are not deleted yet.
 ///
-/// A truncate sets the size at once. The rows behind it can be too many for one command: it raises the inode's map
-/// generation and notes a [`Cut`] instead. Rows behind a cut of an older generation are as good as gone: no answer
-/// shows them, and a write over one cuts it as any other. What is written later has the new generation, so the
-/// file may grow again over its old tail and reads zeros there.
+/// A truncate sets the size immediately, but there can be too many map rows beyond it to delete in one command. It then
+/// raises the inode's map generation and records a [`Cut`]. Rows that start beyond a cut and have an older generation
+/// count as deleted: no query returns them, and a write replaces them like any other row. Later writes have the new
+/// generation, so the file can grow again over its old tail, and reads zeros there.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Tail {
-    /// Ascending in both fields: a cut at or before an older one covers it.
+    /// The cuts, ascending in both offset and generation. A new cut replaces the older ones at the same or a higher
+    /// offset.
     pub(crate) cuts: Vec<Cut>,
-    /// Every cut-off row starts at or behind it.
+    /// Reclaim's position: every truncated row that still exists starts at or after this offset.
     pub(crate) cursor: u64,
 }
 wire_struct!(Tail { cuts, cursor });
 
 impl Tail {
-    /// Whether the row at `start` is cut off.
+    /// Whether the map row that starts at `start` was truncated away.
     pub(crate) fn has(&self, start: u64, row: &Map) -> bool {
         self.cuts.iter().any(|cut| cut.from <= start && row.generation < cut.generation)
     }
 
-    /// Notes a cut of the newest generation; `false` if there is no room for it.
+    /// Records a cut, which must have the newest generation. Returns `false` if the list is full.
     pub(crate) fn push(&mut self, cut: Cut) -> bool {
         let keep = self.cuts.iter().take_while(|older| older.from < cut.from).count();
         if keep == CUTS_MAX {
@@ -53,7 +56,7 @@ impl Tail {
     }
 }
 
-/// Which rows of a closed session are being looked at.
+/// The kind of rows that reclaim is cleaning up for a closed session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SessionPhase {
     Slots,
@@ -66,11 +69,11 @@ wire_enum!(SessionPhase {
     2 => Pinned,
 });
 
-/// Class 3, by session: the rows of a closed session.
+/// A closed session whose rows are still being cleaned up (class 3, keyed by session).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DeadSession {
     pub(crate) phase: SessionPhase,
-    /// The next inode to look at.
+    /// The inode number at which the scan continues.
     pub(crate) cursor: u64,
 }
 wire_struct!(DeadSession { phase, cursor });

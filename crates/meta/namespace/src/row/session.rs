@@ -1,4 +1,5 @@
-//! `S`, `T`, `W`, `O`: mounts, their slots, what they write and what they hold open.
+//! Sessions (`S`), their command slots (`T`), their write grants (`W`), and the unlinked inodes that they have open
+//! (`O`).
 
 use alloc::vec::Vec;
 use types::{Epoch, Grant, SessionId, VolumeId};
@@ -9,21 +10,24 @@ use crate::lease::Lease;
 use crate::query::SessionInfo;
 use crate::wire::{DecodeError, Last, Reader, Wire, wire_struct};
 
-/// `S`, by session; it is open as long as the row is there.
+/// A session row (`S`), keyed by session ID. The session is open as long as this row exists.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
     pub(crate) epoch: Epoch,
     pub(crate) node: u64,
     pub(crate) incarnation: u64,
-    /// Extent counters below are committed or given up.
+    /// The settled mark: each of the session's extents with a lower counter is either committed or abandoned.
     pub(crate) settled: u64,
-    /// Of the command that opened it, if that can be repeated; the row has it or ends before.
+    /// The nonce of the command that opened the session, if that command can be retried. Without one, the encoded row
+    /// ends here.
     pub(crate) nonce: Option<u64>,
-    /// Others may have the volume too. One more byte behind the nonce, which such a session has.
+    /// Whether other sessions may use the volume too. A shared session always has a nonce, and is marked by one byte
+    /// after it.
     pub(crate) is_shared: bool,
-    /// The highest lease that a shared session may hold. One more byte, unless it is none.
+    /// The highest lease that a shared session may hold. It is encoded as one more byte, which is omitted for
+    /// `Lease::None` unless `kind` follows.
     pub(crate) leases: Lease,
-    /// The kind that a gateway has set. One more byte, after that of the leases.
+    /// The session kind, if a gateway has set one. It is encoded as one more byte after `leases`.
     pub(crate) kind: Option<SessionKind>,
 }
 
@@ -77,18 +81,18 @@ impl Session {
     }
 }
 
-/// `T`, by session and slot: the last command and its answer.
+/// A command slot (`T`), keyed by session and slot number: the digest of the slot's last command, and its reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Slot {
     pub(crate) seq: u64,
     pub(crate) digest: u64,
     pub(crate) reply: Reply,
-    /// The kernel's number of the request that asked for it, if it was sent with one.
+    /// The ID of the kernel request that caused the command, if the command carried one.
     pub(crate) request: Last<u64>,
 }
 wire_struct!(Slot { seq, digest, reply, request });
 
-/// `W`, by inode: who may commit data.
+/// A writer row (`W`), keyed by inode: the session and the write grant that may commit data to the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Writer {
     pub(crate) session: SessionId,
@@ -96,7 +100,7 @@ pub(crate) struct Writer {
 }
 wire_struct!(Writer { session, grant });
 
-/// `O`, by inode: it has no name, but these sessions have it open.
+/// A pin row (`O`), keyed by inode: the sessions that keep an unlinked inode alive, because they may have it open.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Pinned {
     pub(crate) sessions: Vec<SessionId>,

@@ -1,4 +1,4 @@
-//! `V`: a volume. `B`: its attribute bytes.
+//! The volume row (`V`), and the row that counts a volume's attribute bytes (`B`).
 
 use alloc::vec::Vec;
 use types::{Accounting, Epoch, Grant, Ino, SessionId, VolumeId, VolumeOptions};
@@ -6,35 +6,38 @@ use types::{Accounting, Epoch, Grant, Ino, SessionId, VolumeId, VolumeOptions};
 use crate::query::VolumeInfo;
 use crate::wire::{Last, wire_struct};
 
-/// Bits of a name's hash that make its cookie, with the `u8` that tells equal hashes apart, in a new volume. A cookie has 31 bits
-/// then: programs of 32 bits that know no larger offset can read directories. Of 10 million names in a directory two in five are not at
-/// the first cookie of their hash, and a dozen share the fullest one; there is room for a billion.
+/// How many bits of a name's hash a new volume uses in readdir cookies. Another 8 bits distinguish names with equal
+/// hashes.
+///
+/// A cookie then has 31 bits, so 32-bit programs without large file offsets can read directories. In a directory of 10
+/// million names, two in five are not at the first cookie of their hash, and the fullest hash has about a dozen names.
+/// There is room for a billion names.
 pub(crate) const HASH_BITS: u8 = 23;
 
-/// The body of the row.
+/// A volume's name, limits, usage and ID counters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Volume {
     pub(crate) name: Vec<u8>,
-    /// Most bytes of file data that the disks are meant for.
+    /// The volume's size: the most bytes of file data that it was provisioned for.
     pub(crate) limit: u64,
     /// The sum of all inodes' `allocated`.
     pub(crate) used: u64,
-    /// Inode rows.
+    /// The number of inode rows.
     pub(crate) inodes: u64,
     pub(crate) next_ino: Ino,
     pub(crate) next_grant: Grant,
     pub(crate) next_session: SessionId,
     pub(crate) next_epoch: Epoch,
-    /// Key of the name hashes.
+    /// The secret key of the hash that turns file names into readdir cookies.
     pub(crate) hash_key: [u8; 16],
-    /// [`HASH_BITS`]; 55 in volumes that earlier releases made.
+    /// The number of hash bits in a cookie: [`HASH_BITS`], or 55 in volumes that earlier releases created.
     pub(crate) hash_bits: u8,
-    /// Most bytes of file data, and most inodes, as they were set.
+    /// With `quota_inodes`, the volume's quota on bytes of file data and on inodes, as an administrator set it.
     pub(crate) quota_bytes: u64,
     pub(crate) quota_inodes: u64,
     /// The directory whose quota is being set or removed, or 0.
     pub(crate) counting: Ino,
-    /// Its options, unless none is set.
+    /// The volume's options; `None` if all have their default values.
     pub(crate) options: Last<VolumeOptions>,
 }
 wire_struct!(Volume {
@@ -90,7 +93,7 @@ impl Volume {
         self.options = Last(Some(options).filter(|options| !options.is_default()));
     }
 
-    /// The most bytes of file data.
+    /// The effective limit on file data: the smaller of the volume's size and its quota.
     pub(crate) fn most_bytes(&self) -> u64 {
         self.limit.min(self.quota_bytes)
     }
