@@ -4,11 +4,12 @@ mod carry;
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use identity::Role;
+use parking_lot::{Mutex, MutexGuard};
 use rdma::Window;
 use request_id::RequestId;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -209,7 +210,7 @@ impl Lane {
     }
 
     pub(crate) fn calls(&self) -> MutexGuard<'_, Calls> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.lock()
     }
 
     /// Connects once, and carries calls until the connection is idle or lost. That ends all calls.

@@ -6,10 +6,11 @@
 //!
 //! A call stays on its lane, so a burst would queue up on the first one. Its calls therefore wait briefly for the next lane.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdma::Window;
 use request_id::RequestId;
 use tokio::runtime::Handle;
@@ -88,19 +89,15 @@ impl Lanes {
         Arc::new(Lanes { small, large, runtime, peer: peer.clone(), extra })
     }
 
-    fn extra(&self) -> MutexGuard<'_, Option<Vec<Extra>>> {
-        self.extra.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the extra lanes, and opens no more.
     pub(crate) fn close(&self) {
-        let extra = self.extra().take();
+        let extra = self.extra.lock().take();
         extra.iter().flatten().for_each(|extra| extra.task.abort());
     }
 
     /// The number of open TCP connections.
     pub(crate) fn connections(&self) -> usize {
-        let extra = self.extra();
+        let extra = self.extra.lock();
         let extra = extra.iter().flatten().map(|extra| &extra.lane);
         extra.chain([&self.small, &self.large]).filter(|lane| lane.is_connected()).count()
     }
@@ -186,7 +183,7 @@ impl Lanes {
     /// Adds `bytes` to the least loaded lane, and opens another if they all have a backlog. In that case it also returns the lane
     /// that is about to connect.
     fn choose(&self, bytes: usize) -> (Load, Option<Arc<Lane>>) {
-        let mut extra = self.extra();
+        let mut extra = self.extra.lock();
         let (Some(extra), Some(idle)) = (extra.as_mut(), self.peer.limits.idle) else {
             return (Load::new(&self.large, bytes), None);
         };

@@ -1,9 +1,9 @@
 //! Keepalive: when to ping, when a peer was last heard, and when its silence has lasted too long.
 
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::time::Sleep;
 
 /// Times the pings of one side. Any frame shows that its sender is alive, so a message postpones the next ping.
@@ -45,13 +45,13 @@ struct State {
 
 impl Liveness {
     pub(crate) fn beat(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         *state = State { heard: Some(Instant::now()), deaf: false };
     }
 
     /// Silence does not count until the next beat.
     pub(crate) fn pause(&self) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).deaf = true;
+        self.state.lock().deaf = true;
     }
 
     /// Time since the peer was heard; `None` if it never was.
@@ -61,14 +61,14 @@ impl Liveness {
 
     /// When the peer was last heard.
     pub(crate) fn heard(&self) -> Option<Instant> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).heard
+        self.state.lock().heard
     }
 
     /// Returns once the peer was silent for `silence`, counted from the last beat.
     pub(crate) async fn stops(&self, silence: Duration) {
         loop {
             let since = {
-                let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+                let state = self.state.lock();
                 if state.deaf {
                     Duration::ZERO
                 } else {

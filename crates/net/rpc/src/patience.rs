@@ -1,8 +1,9 @@
 //! How long a call waits for its answer.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
@@ -71,7 +72,7 @@ impl Timers {
     /// The shared timer; `None` if the peer is not being heard, or the timer is for another silence.
     fn shared(&self, silence: Duration) -> Option<watch::Receiver<bool>> {
         self.lanes.heard().filter(|since| *since < silence)?;
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         shared.take_if(|timer| *timer.has_ended.borrow());
         let timer = shared.get_or_insert_with(|| {
             let (ends, has_ended) = watch::channel(false);

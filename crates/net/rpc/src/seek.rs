@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// A process that was silent is not tried again for so long, unless another one says that it serves: each attempt would
@@ -43,7 +44,7 @@ impl Seek {
 
     /// The process at `address` says nothing.
     pub(crate) fn is_silent(&self, address: SocketAddr) {
-        *self.silent.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, Instant::now()));
+        *self.silent.lock() = Some((address, Instant::now()));
         self.not_at(address, &[]);
     }
 
@@ -51,20 +52,20 @@ impl Seek {
     pub(crate) fn reached(&self, address: SocketAddr) {
         let is_current = *self.now.borrow() == Some(address);
         if is_current {
-            self.untried.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            self.untried.lock().clear();
         }
     }
 
     /// No replica serves at `address`; one may at the addresses in `told`. Only the first answer about an address counts.
     pub(crate) fn not_at(&self, address: SocketAddr, told: &[SocketAddr]) {
         let all = self.among.borrow();
-        let silent = *self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let silent = *self.silent.lock();
         let rests = |one: &SocketAddr| silent.is_some_and(|(at, since)| at == *one && since.elapsed() < REST);
         self.now.send_if_modified(|now| {
             if *now != Some(address) {
                 return false;
             }
-            let mut untried = self.untried.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut untried = self.untried.lock();
             if !told.is_empty() {
                 *untried = told.iter().copied().filter(|told| *told != address).collect();
             }

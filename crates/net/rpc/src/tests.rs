@@ -15,11 +15,12 @@ mod strangers;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use device::IoBuf;
 use identity::{Authority, Credentials, Name, Role};
+use parking_lot::Mutex;
 use request_id::RequestId;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -142,11 +143,11 @@ impl Service {
     }
 
     fn begun(&self) -> usize {
-        self.counts.lock().unwrap().begun
+        self.counts.lock().begun
     }
 
     fn rejected(&self, why: Rejection) -> usize {
-        self.counts.lock().unwrap().rejected.get(&why).copied().unwrap_or(0)
+        self.counts.lock().rejected.get(&why).copied().unwrap_or(0)
     }
 }
 
@@ -160,7 +161,7 @@ impl Serve for Shown {
         }
         let service = self.0.clone();
         {
-            let mut counts = service.counts.lock().unwrap();
+            let mut counts = service.counts.lock();
             counts.begun += 1;
             counts.running += 1;
             counts.running_most = counts.running_most.max(counts.running);
@@ -178,13 +179,13 @@ impl Serve for Shown {
                 REFUSED => Err(Refused { code: RefusedCode::Busy, why: "ask later".into() }),
                 kind => Err(Refused { code: RefusedCode::UnknownKind, why: kind.to_string() }),
             };
-            service.counts.lock().unwrap().running -= 1;
+            service.counts.lock().running -= 1;
             answer
         })
     }
 
     fn rejected(&self, why: Rejection) {
-        *self.0.counts.lock().unwrap().rejected.entry(why).or_default() += 1;
+        *self.0.counts.lock().rejected.entry(why).or_default() += 1;
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use identity::{Name, Role};
+use parking_lot::Mutex;
 
 use crate::lanes::Lanes;
 
@@ -136,13 +137,9 @@ static ACCEPTED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 static TRAFFIC: Counters = Counters([const { [const { AtomicU64::new(0) }; 2] }; 2]);
 static FALLBACKS: AtomicU64 = AtomicU64::new(0);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Describes the connections of this process.
 pub fn transports() -> Transports {
-    let links: Vec<_> = lock(&LINKS).values().cloned().collect();
+    let links: Vec<_> = LINKS.lock().values().cloned().collect();
     Transports {
         links: links.iter().map(|lanes| link_state(lanes)).collect(),
         accepted: ACCEPTED.each_ref().map(|count| count.load(Ordering::Relaxed)),
@@ -153,7 +150,7 @@ pub fn transports() -> Transports {
 }
 
 pub(crate) fn link_state(lanes: &Lanes) -> LinkState {
-    let [small, large] = [&lanes.small, &lanes.large].map(|lane| lock(&lane.state.route).clone());
+    let [small, large] = [&lanes.small, &lanes.large].map(|lane| lane.state.route.lock().clone());
     let transport = [Transport::Rdma, Transport::Tcp]
         .into_iter()
         .find(|transport| [small.transport, large.transport].contains(&Some(*transport)));
@@ -217,17 +214,17 @@ struct Route {
 impl LaneState {
     pub(crate) fn connected(&self, peer: Option<&Name>) {
         let node = peer.map(|name| name.node.clone());
-        *lock(&self.route) = Route { node, transport: Some(Transport::Tcp), fallback: None };
+        *self.route.lock() = Route { node, transport: Some(Transport::Tcp), fallback: None };
     }
 
     pub(crate) fn disconnected(&self) {
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         (route.transport, route.fallback) = (None, None);
     }
 
     /// Notes that the lane uses RDMA, or why it does not.
     pub(crate) fn set(&self, fallback: Option<Fallback>) {
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         route.transport = Some(if fallback.is_some() { Transport::Tcp } else { Transport::Rdma });
         route.fallback = fallback;
     }
@@ -239,14 +236,14 @@ pub(crate) struct Registration(u64);
 impl Registration {
     pub(crate) fn new(lanes: Arc<Lanes>) -> Registration {
         let number = NEXT_LINK.fetch_add(1, Ordering::Relaxed);
-        lock(&LINKS).insert(number, lanes);
+        LINKS.lock().insert(number, lanes);
         Registration(number)
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&LINKS).remove(&self.0);
+        LINKS.lock().remove(&self.0);
     }
 }
 

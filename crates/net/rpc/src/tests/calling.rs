@@ -35,7 +35,7 @@ async fn answers_come_in_any_order() {
     for (number, answer) in waiting.into_iter().enumerate() {
         assert_eq!(soon(answer).await.unwrap().unwrap().head, [number as u8]);
     }
-    let peers = service.counts.lock().unwrap().peers.clone();
+    let peers = service.counts.lock().peers.clone();
     assert_eq!(peers.into_keys().collect::<Vec<_>>(), [cluster.name(Role::Client)]);
 }
 
@@ -106,7 +106,7 @@ async fn a_server_takes_no_more_calls_than_its_limit_and_loses_none() {
     for answer in waiting {
         soon(answer).await.unwrap().unwrap();
     }
-    let counts = service.counts.lock().unwrap();
+    let counts = service.counts.lock();
     assert_eq!((counts.begun, counts.running_most), (30, 3));
 }
 
@@ -115,19 +115,19 @@ async fn large_answers_do_not_hold_up_small_ones() {
     let (cluster, service) = (Cluster::new(), Service::new());
     let served = cluster.serve(&service, Limits::default()).await;
     let link = cluster.ready_link(served.address, Limits::default()).await;
-    let ends = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let ends = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let mut tasks = Vec::new();
     for kind in [vec![LARGE; 100], vec![ECHO; 1]].concat() {
         let (answer, ends) = (link.call(message(kind, &[]), plain()), ends.clone());
         tasks.push(tokio::spawn(async move {
             soon(answer).await.unwrap();
-            ends.lock().unwrap().push(kind);
+            ends.lock().push(kind);
         }));
     }
     for task in tasks {
         task.await.unwrap();
     }
-    let place = ends.lock().unwrap().iter().position(|kind| *kind == ECHO).unwrap();
+    let place = ends.lock().iter().position(|kind| *kind == ECHO).unwrap();
     assert!(place < 60, "the small answer was number {place} of 101");
 }
 

@@ -1,9 +1,10 @@
 //! Moving to RDMA and back, over a simulated fabric that can fail.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use identity::{Credentials, Name, Role};
+use parking_lot::Mutex;
 use rdma::{Offer, Window};
 use tokio::io::{DuplexStream, copy_bidirectional, duplex};
 use tokio::sync::{oneshot, watch};
@@ -56,7 +57,7 @@ impl Fabric for Simulated {
         if let Condition::ServerLacks(reason) = *self.condition.borrow() {
             return Box::pin(async move { Err(Fallback::new(reason, "the server lacks it")) });
         }
-        let ((listener, accepted), mut listeners) = (oneshot::channel(), self.listeners.lock().unwrap());
+        let ((listener, accepted), mut listeners) = (oneshot::channel(), self.listeners.lock());
         let offer =
             Offer { ticket: [listeners.len() as u8; 16], addresses: vec![(preferred.unwrap(), 1).into()] };
         listeners.push(Some(listener));
@@ -70,7 +71,7 @@ impl Fabric for Simulated {
             return Box::pin(async { Err(Fallback::new(Reason::Unreachable, "no route")) });
         }
         let ((client, mut left), (server, mut right)) = (duplex(65536), duplex(65536));
-        let _ = self.listeners.lock().unwrap()[usize::from(offer.ticket[0])].take().unwrap().send(server);
+        let _ = self.listeners.lock()[usize::from(offer.ticket[0])].take().unwrap().send(server);
         tokio::spawn(async move {
             let is_silent = tokio::select! {
                 biased;
@@ -110,12 +111,12 @@ impl Bench {
     async fn until_reason(&self, reason: Reason) -> String {
         let found = Mutex::new(None);
         until(reason.as_str(), || {
-            let mut found = found.lock().unwrap();
+            let mut found = found.lock();
             *found = self.link.state().fallback.filter(|fallback| fallback.reason == reason);
             found.is_some()
         })
         .await;
-        found.into_inner().unwrap().unwrap().why
+        found.into_inner().unwrap().why
     }
 }
 
@@ -150,7 +151,7 @@ async fn calls_survive(failure: Condition) {
     }
     assert_eq!(bench.sent(), [tcp + 2 * half, rdma + half]);
     assert!(!connected.has_changed().unwrap(), "the link lost its connection");
-    assert!(bench.service.counts.lock().unwrap().rejected.is_empty());
+    assert!(bench.service.counts.lock().rejected.is_empty());
 
     bench.fabric.condition.send_replace(Condition::Working);
     warm_up(&bench.link).await;
@@ -195,7 +196,7 @@ async fn a_link_that_carries_only_raft_and_heartbeats_asks_for_no_rdma() {
         soon(bench.link.call(message(ECHO, b"x"), repeat)).await.unwrap();
     }
     bench.until_reason(Reason::NotNeeded).await;
-    assert!(bench.fabric.listeners.lock().unwrap().is_empty());
+    assert!(bench.fabric.listeners.lock().is_empty());
     let is_listed =
         || crate::transports().links.iter().any(|link| link.address == Some(bench.served.address));
     assert!(is_listed());
@@ -236,7 +237,7 @@ async fn an_offer_is_only_for_the_identity_that_requested_it() {
         [(0, &peer(Credentials::load(&other_dir).unwrap()), false), (1, &owner, true)]
     {
         tcp.writer.message(crate::frame::What::RdmaRequest, number, None, &message(1, &[])).await.unwrap();
-        until("it listens", || bench.fabric.listeners.lock().unwrap().len() as u64 > number).await;
+        until("it listens", || bench.fabric.listeners.lock().len() as u64 > number).await;
         let offer = Offer { ticket: [number as u8; 16], addresses: Vec::new() };
         let stream = bench.fabric.connect(offer, Window::Small).await.unwrap();
         assert_eq!(soon(user.greet(async { Ok(stream) })).await.is_ok(), is_served);

@@ -1,9 +1,10 @@
 //! One of several processes serves, and a link finds it.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use identity::{Name, Role};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -19,7 +20,7 @@ struct One {
 
 impl Serve for One {
     fn call(&self, _: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
-        let serving = *self.serving.lock().unwrap();
+        let serving = *self.serving.lock();
         let answer = match serving {
             Some(at) if at.port() == self.port => {
                 Ok(Message { head: self.port.to_le_bytes().to_vec(), ..call })
@@ -51,19 +52,19 @@ async fn a_link_among_several_follows_the_one_that_serves() {
     let mut waiting = link.call(Message::default(), RetryPolicy::UntilAnswered);
     let is_over = tokio::time::timeout(std::time::Duration::from_millis(100), &mut waiting).await;
     assert!(is_over.is_err(), "no process serves yet");
-    *serving.lock().unwrap() = Some(all[1]);
+    *serving.lock() = Some(all[1]);
     let answered = |answer: Message| u16::from_le_bytes(answer.head.try_into().unwrap());
     let answer = tokio::time::timeout(PATIENCE, waiting).await.unwrap().unwrap();
     assert_eq!(answered(answer), all[1].port());
     for next in [2, 0, 1] {
-        *serving.lock().unwrap() = Some(all[next]);
+        *serving.lock() = Some(all[next]);
         let answer =
             tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));
         assert_eq!(answered(answer.await.unwrap().unwrap()), all[next].port());
     }
     // It is gone without a word, and another one serves.
     tasks[1].abort();
-    *serving.lock().unwrap() = Some(all[0]);
+    *serving.lock() = Some(all[0]);
     let answer = tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));
     assert_eq!(answered(answer.await.unwrap().unwrap()), all[0].port());
 }
@@ -84,13 +85,13 @@ async fn a_frozen_one_is_left_long_before_others_would_give_it_up() {
     let (_tell, among) = watch::channel(vec![listener.local_addr().unwrap(), all[1]]);
     let (freeze, frozen) = watch::channel(false);
     let relay = tokio::spawn(relay(listener, all[0], frozen));
-    *serving.lock().unwrap() = Some(all[0]);
+    *serving.lock() = Some(all[0]);
     let link = Link::among(among, Role::Agent, cluster.credentials(Role::Client), Limits::default());
     let call = || tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));
     call().await.unwrap().unwrap();
     freeze.send_replace(true);
     let began = std::time::Instant::now();
-    *serving.lock().unwrap() = Some(all[1]);
+    *serving.lock() = Some(all[1]);
     call().await.unwrap().unwrap();
     assert!(began.elapsed() < Limits::default().silence * 4 / 5, "it took {:?}", began.elapsed());
     relay.abort();

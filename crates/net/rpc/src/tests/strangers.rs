@@ -25,7 +25,7 @@ async fn check<F: Future<Output = ()>>(why: Rejection, stranger: impl FnOnce(Arc
     soon(stranger(cluster.clone(), served.address)).await;
     until(why.as_str(), || service.rejected(why) > 0).await;
     soon(good.call(message(ECHO, &[]), RetryPolicy::Once)).await.unwrap();
-    let counts = service.counts.lock().unwrap();
+    let counts = service.counts.lock();
     assert_eq!(counts.rejected.keys().collect::<Vec<_>>(), [&why]);
     assert_eq!(counts.begun, 2, "a stranger was served");
 }

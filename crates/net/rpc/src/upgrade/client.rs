@@ -1,9 +1,9 @@
 //! The client's side: requests RDMA once a lane is in use, falls back to TCP when it fails, and retries with backoff.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use identity::{Name, Role};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
@@ -43,26 +43,22 @@ struct Exchange {
 }
 
 impl Control {
-    fn exchange(&self) -> MutexGuard<'_, Exchange> {
-        self.exchange.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn request(&self, request: Message) -> oneshot::Receiver<Message> {
         let (offer, later) = oneshot::channel();
-        let mut exchange = self.exchange();
+        let mut exchange = self.exchange.lock();
         *exchange = Exchange { number: exchange.number + 1, unsent: Some(request), offer: Some(offer) };
         later
     }
 
     /// The request to send, with its number.
     pub(crate) fn take_request(&self) -> Option<(u64, Message)> {
-        let mut exchange = self.exchange();
+        let mut exchange = self.exchange.lock();
         Some((exchange.number, exchange.unsent.take()?))
     }
 
     /// Passes an offer on, unless its request has timed out.
     pub(crate) fn offered(&self, number: u64, message: Message) {
-        let mut exchange = self.exchange();
+        let mut exchange = self.exchange.lock();
         let is_latest = exchange.number == number;
         if let Some(offer) = exchange.offer.take_if(|_| is_latest) {
             let _ = offer.send(message);
