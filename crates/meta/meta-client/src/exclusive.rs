@@ -45,6 +45,7 @@
 mod about;
 mod beside;
 mod cache;
+mod call;
 mod command_log;
 mod fetch;
 mod maps;
@@ -65,20 +66,19 @@ use arena::CommandJournal;
 use budget::Budget;
 use clock::Clock;
 use inline_poll::InlinePolled;
-use namespace::{Answer, Batch, Command, Expected, Journaled, Reply, RowsError, SessionInfo, SlotRef};
+use namespace::{Answer, Batch, Command, Reply, RowsError, SessionInfo, SlotRef};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 use types::{ExtentId, Ino, Nanos};
 
-use self::about::{content_of, fresh_extents, inode_with_map, inodes_of, released};
+use self::about::inodes_of;
 use self::cache::{Cache, Seq};
 use self::command_log::CommandLog;
-use self::fetch::Fetched;
 use self::maps::Maps;
 pub use self::maps::Prefetch;
-use self::queue::{Queue, Withdrawn, weight};
+use self::queue::{Queue, Withdrawn};
 pub use self::resume::ResumeError;
-use self::shared::{Plan, Shared};
+use self::shared::Shared;
 use self::view::{Missing, View};
 use crate::{CallError, Session, SessionError};
 
@@ -249,159 +249,6 @@ impl WriteBackClient {
         precondition: Precondition<'_>,
     ) -> Result<Option<Reply>, SessionError> {
         self.run(unique, command, Some(precondition)).await
-    }
-
-    async fn run(
-        &self,
-        unique: u64,
-        command: Command,
-        mut precondition: Option<Precondition<'_>>,
-    ) -> Result<Option<Reply>, SessionError> {
-        // What is seldom waited for is on the heap: the future is as large as its largest branch, and one is made for
-        // each operation.
-        let (fresh, released, slot) = (fresh_extents(&command), released(&command), self.slot());
-        let (mut fetched, bytes) = (Fetched::default(), weight(&command));
-        let (mut has_drained, mut may_delete) = (false, false);
-        let mut route = self.route(unique, &command);
-        loop {
-            if self.queue.is_full() {
-                Box::pin(self.queue.wait_for_room()).await;
-            }
-            let mut state = self.lock().await;
-            self.check()?;
-            if self.queue.is_refused() && !may_delete {
-                drop(state);
-                may_delete = command.deletes();
-                Box::pin(self.admit_while_read_only(may_delete)).await?;
-                continue;
-            }
-            if let Some(barrier) = state.barrier(&self.queue) {
-                drop(state);
-                Box::pin(self.queue.wait(barrier)).await?;
-                continue;
-            }
-            if self.log.is_full_for(bytes) {
-                drop(state);
-                Box::pin(self.queue.wait_for_journal(|| !self.log.is_full_for(bytes))).await;
-                continue;
-            }
-            let time = namespace::next_time(state.last, self.clock.now());
-            let is_hopeless =
-                inode_with_map(&command).is_some_and(|ino| !state.knows(&self.queue, slot, ino));
-            let fresh = fresh.as_deref().filter(|_| !is_hopeless);
-            let found = match (&self.shared, fresh) {
-                (Some(shared), _) => match shared.plan(
-                    &mut state,
-                    &self.queue,
-                    (slot, time),
-                    &command,
-                    fresh.map(|fresh| (fresh, &*fetched.absent)),
-                    &mut route,
-                )? {
-                    Plan::Journal(found) => found,
-                    Plan::Prepare(need) => {
-                        drop(state);
-                        Box::pin(self.prepare(shared, need, &mut route)).await?;
-                        continue;
-                    }
-                    Plan::Direct => {
-                        if precondition.as_mut().is_some_and(|precondition| !precondition(None)) {
-                            return Ok(None);
-                        }
-                        return Box::pin(self.call_directly(shared, state, unique, command)).await.map(Some);
-                    }
-                },
-                // Neither can be refused, and neither changes a cached row.
-                _ if !released.is_empty() || matches!(command, Command::Intent(_)) => {
-                    Look::Found((Batch::new(), Reply::Done))
-                }
-                (None, Some(fresh)) => {
-                    state.predict(&self.queue, slot, time, &command, (fresh, &fetched.absent))?
-                }
-                (None, None) => Look::Missing(Missing::Foreign),
-            };
-            match found {
-                Look::Found((_, reply)) if namespace::is_space_error(&reply) && !has_drained => {
-                    // Reclaim may have given space back since the rows came here.
-                    Box::pin(self.queue.wait(self.queue.last())).await?;
-                    state.cache.forget_shared(self.queue.acked());
-                    has_drained = true;
-                }
-                // The service has answered that with the rows.
-                Look::Found((_, Reply::Fenced)) => {
-                    self.queue.end(&SessionError::Fenced);
-                    return Err(SessionError::Fenced);
-                }
-                Look::Found((_, reply @ Reply::Failed(_))) => {
-                    state.cache.evict(self.queue.acked());
-                    return Ok(Some(reply));
-                }
-                Look::Found((batch, reply)) => {
-                    if precondition.as_mut().is_some_and(|precondition| !precondition(Some(&reply))) {
-                        return Ok(None);
-                    }
-                    let expected = Expected::of(&command, &reply);
-                    let content_of = content_of(&command);
-                    if let Some(shared) = &self.shared {
-                        shared.note_predicted(&mut state, &command, expected);
-                    }
-                    state.last = time;
-                    let journaled = Journaled { time, expected, command };
-                    let seq = self.log.append(unique, &journaled, Some(&reply)).await;
-                    self.queue.push(seq, unique, journaled, None);
-                    if let Some(ino) = content_of {
-                        state.cache.changed_content(ino, seq);
-                    }
-                    let mapped = self.mapped_files_in(&batch);
-                    state.cache.change(seq, batch);
-                    self.update_mapped_files(&state, mapped);
-                    for ino in &released {
-                        state.cache.block(*ino, seq);
-                        state.cache.unmap(*ino, seq);
-                    }
-                    state.cache.evict(self.queue.acked());
-                    if state.cache.is_overfull() && Box::pin(self.queue.wait(seq)).await.is_ok() {
-                        // A directory that grows all the time is never idle otherwise.
-                        state.cache.evict_now(self.queue.acked());
-                    }
-                    return Ok(Some(reply));
-                }
-                Look::Missing(Missing::Foreign) => {
-                    if precondition.as_mut().is_some_and(|precondition| !precondition(None)) {
-                        return Ok(None);
-                    }
-                    let (waiter, reply) = oneshot::channel();
-                    let inodes = inodes_of(&command);
-                    state.last = time;
-                    let journaled = Journaled { time, expected: Expected::Reply, command };
-                    let seq = self.log.append(unique, &journaled, None).await;
-                    // Before the push, after which the reply may come at any time.
-                    state.cache.prepare_maps(seq, &journaled.command);
-                    self.queue.push(seq, unique, journaled, Some(waiter));
-                    match inodes {
-                        Some(inodes) => inodes.into_iter().for_each(|ino| state.cache.block(ino, seq)),
-                        None => state.unknown = seq,
-                    }
-                    drop(state);
-                    return self.reply(reply.await).map(Some);
-                }
-                Look::Missing(missing) => Box::pin(self.fetch(state, missing, &mut fetched)).await?,
-            }
-        }
-    }
-
-    /// The service was read-only when it was last heard from. A deletion may go ahead once the queue is empty; any other
-    /// command only if the service is writable again.
-    async fn admit_while_read_only(&self, is_deletion: bool) -> Result<(), SessionError> {
-        if is_deletion {
-            return self.queue.drain_for_deletion().await;
-        }
-        self.queue.wait(self.queue.last()).await?;
-        if self.queue.is_refused() {
-            self.session.check_writable().await?;
-            self.queue.clear_refusal();
-        }
-        Ok(())
     }
 
     /// Marks the queued command of the request `unique` as acknowledged to its caller, so that it is not
