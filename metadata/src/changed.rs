@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use meta_client::CallError;
 use meta_raft::LsmRows;
 use namespace::{
     Answer, ChangeMark, Changed, PlacementAnswer, PlacementQuery, Query, VolumeChanges, VolumeInfo,
 };
+use parking_lot::Mutex;
 use types::VolumeId;
 
 use crate::running::Leading;
@@ -65,7 +66,7 @@ impl ChangedVolumes {
         leading: &Leading,
         visit: &mut dyn FnMut(&VolumeInfo),
     ) -> Result<(), CallError> {
-        let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut list = self.list.lock();
         let VolumeChanges { mark, volumes } = self.describe(leading, list.mark.as_slice())?;
         let volumes = match volumes {
             Some(changed) => changed,

@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use namespace::{Answer, Batch, Rows};
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::read::ChangedRows;
 
@@ -91,7 +91,7 @@ impl ChangedKeys {
     }
 
     fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the batch of a log entry.

@@ -26,8 +26,6 @@ mod report;
 mod router;
 mod unified;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use meta_client::{CallError, MetaFuture};
 use namespace::{Answer, Lookup, Reply};
 
@@ -35,10 +33,6 @@ pub(crate) use coordinator::{Coordinator, Surroundings};
 pub(crate) use host::Host;
 pub(crate) use router::Access;
 pub(crate) use unified::{Lags, Observed};
-
-fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn unexpected(response: &dyn std::fmt::Debug) -> CallError {
     CallError::Refused(format!("unexpected response from a metadata partition: {response:?}"))

@@ -16,7 +16,7 @@ pub(crate) mod record;
 mod tests;
 mod upkeep;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
@@ -25,6 +25,7 @@ use namespace::{
     BACKUP_HOLDS_LEVEL, BackupChange, BackupHolds, Command, Envelope, PROTECTED_BACKUPS_MAX, PlacementChange,
     Reply,
 };
+use parking_lot::Mutex;
 use status::admin::AdminAnswer;
 use status::backup::{BackupProtection, BackupRequest, ProtectedBackups};
 use status::damage::DamagedBackup;
@@ -96,7 +97,7 @@ impl Protector {
 
     /// The figures for the status; `None` below the feature level, and before the first round.
     pub(crate) fn summary(&self) -> Option<BackupProtection> {
-        *self.summary.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.summary.lock()
     }
 
     /// Answers a request of an administrator or of another replica.

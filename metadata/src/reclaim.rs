@@ -1,11 +1,12 @@
 //! Garbage collection in the background: deleted files and volumes, and spent sessions, are reclaimed in steps.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use meta_raft::Space;
 use namespace::{Answer, ChangeMark, Changed, Command, Envelope, Query, Reply};
+use parking_lot::Mutex;
 use types::VolumeId;
 
 use crate::changed::ChangedVolumes;
@@ -76,11 +77,11 @@ impl Deleted {
     }
 
     fn add(&self, volume: VolumeId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
+        self.0.lock().insert(volume);
     }
 
     fn take(&self) -> BTreeSet<VolumeId> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 

@@ -10,8 +10,8 @@ mod rights;
 
 use std::collections::HashMap;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use lease_server::Waiters;
@@ -22,6 +22,7 @@ use namespace::{
     Answer, Command, Envelope, MESSAGE_MAX, Query, Reply, SessionInfo, SnapshotAnswer, SnapshotQuery,
     row_of_session, volume_of_extent_query,
 };
+use parking_lot::Mutex;
 use remote::Use;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -249,8 +250,7 @@ impl Inner {
             Some(ticket) => {
                 let call = || self.service.call_promised(envelope.clone());
                 // Called under the lock, so that commands are logged in the order of their numbers.
-                let once =
-                    self.late.lock().unwrap_or_else(PoisonError::into_inner).find(&caller, ticket, call);
+                let once = self.late.lock().find(&caller, ticket, call);
                 let late =
                     || Refused(Refusal::Late, "a later command from this client has already arrived".into());
                 let once = once.ok_or_else(late)?;
@@ -267,8 +267,7 @@ impl Inner {
 
     /// The node of an open session.
     async fn owner(self: Arc<Inner>, volume: VolumeId, session: SessionId) -> Result<Option<u64>, CallError> {
-        let known =
-            self.owners.lock().unwrap_or_else(PoisonError::into_inner).get(&(volume, session)).copied();
+        let known = self.owners.lock().get(&(volume, session)).copied();
         if known.is_some() {
             return Ok(known);
         }
@@ -321,8 +320,7 @@ impl Inner {
 
     /// Whether the session that was last found for a volume and a node is open.
     async fn is_still_open(&self, found: &Readers, volume: VolumeId, node: u64) -> Result<bool, CallError> {
-        let last =
-            found.lock().unwrap_or_else(PoisonError::into_inner).get(&(volume, node)).map(row_of_session);
+        let last = found.lock().get(&(volume, node)).map(row_of_session);
         let Some(last) = last else { return Ok(false) };
         Ok(matches!(self.service.read(last).await?, Answer::Rows(rows) if !rows.is_empty()))
     }
@@ -362,7 +360,7 @@ fn bounded(response: &Response) -> Result<Vec<u8>, Refused> {
 
 /// Adds to a cache of sessions. A full one is emptied: those that are in use come back.
 fn remember<K: Hash + Eq, V>(cache: &Mutex<HashMap<K, V>>, key: K, value: V) {
-    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = cache.lock();
     if cache.len() >= OWNERS_MAX {
         cache.clear();
     }

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use clock::{Clock, SystemClock};
@@ -13,6 +13,7 @@ use meta_raft::{
     Applied, Executor, Group, JournalLog, LsmRows, Namespace, Partition, RowStore, Setup, Stopped, Unanswered,
 };
 use namespace::{Answer, Envelope, Query, Reply};
+use parking_lot::Mutex;
 
 use crate::changed::ChangedVolumes;
 use crate::changed_keys::{ChangedKeys, ChangedRows};
@@ -159,7 +160,7 @@ impl Running {
                             return;
                         }
                     };
-                    *running.lock().unwrap_or_else(PoisonError::into_inner) = Some(partition.clone());
+                    *running.lock() = Some(partition.clone());
                     watch.look(&partition, &quiet);
                     meta_raft::spawn(watch.clone().run(partition.clone(), quiet.clone()));
                     if has_others {
@@ -179,9 +180,7 @@ impl Running {
                 };
                 // A panic of any task ends here: the partition is stopped with it, so no caller waits for ever.
                 let ended = std::panic::catch_unwind(AssertUnwindSafe(|| executor.run(main)));
-                if let (Err(panic), Some(partition)) =
-                    (ended, &*running.lock().unwrap_or_else(PoisonError::into_inner))
-                {
+                if let (Err(panic), Some(partition)) = (ended, &*running.lock()) {
                     partition.fail(&format!("a task panicked: {}", panic_text(&*panic)));
                 }
                 drop(executor);
@@ -267,7 +266,7 @@ impl Running {
 
     /// Waits for the thread, which ends as soon as the partition has stopped.
     fn join(&self) {
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if let Some(thread) = thread {
             // Its panic is the reason of the stop already.
             let _ = thread.join();

@@ -11,11 +11,12 @@ mod leader;
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clock::{Clock, SystemClock};
 use daemon::data_dir::DataDir;
+use parking_lot::Mutex;
 use status::MetadataReport;
 use types::Nanos;
 
@@ -99,7 +100,7 @@ impl ScheduledBackups {
     }
 
     fn failures(&self) -> Failures {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failures.lock().clone()
     }
 
     async fn run(self, directory: Arc<Directory>, leader: Leader, replica: Weak<Replica>) {
@@ -163,7 +164,7 @@ impl ScheduledBackups {
         if let Some(error) = &unprotected {
             tracing::warn!(error, "a scheduled metadata backup is not protected from compaction");
         }
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).unprotected = unprotected;
+        self.failures.lock().unprotected = unprotected;
         let gone = in_directory(directory, move |_| Ok(directory::gone(files))).await;
         deleted.extend(gone.unwrap_or_default());
         written?;
@@ -174,7 +175,7 @@ impl ScheduledBackups {
         if let Some(error) = &error {
             tracing::warn!(error, "a scheduled metadata backup failed; will retry");
         }
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         failures.count += u64::from(error.is_some());
         failures.last = error;
     }

@@ -7,11 +7,12 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use device::create_disk_file;
 use meta_raft::{LsmRows, Partition, Room, RowStore, Space};
+use parking_lot::Mutex;
 use types::ByteSize;
 
 use self::group::Others;
@@ -76,21 +77,17 @@ impl Watch {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Why changes are refused, if they are. A leader that is about to hand over accepts them out of its reserve, so that
     /// applications see no error.
     pub(crate) fn read_only(&self) -> Option<String> {
-        let state = self.state();
+        let state = self.state.lock();
         let own = state.short.as_ref().filter(|_| state.is_full || !state.others.can_take_over);
         own.or(state.others.no_quorum.as_ref()).cloned()
     }
 
     /// The space of this replica at the last look.
     pub(crate) fn space(&self) -> Space {
-        match &*self.state() {
+        match &*self.state.lock() {
             State { short: None, .. } => Space::Enough,
             State { is_full: false, .. } => Space::Short,
             State { is_full: true, .. } => Space::Full,
@@ -105,7 +102,7 @@ impl Watch {
             let began = Instant::now();
             let shrinks = self.space() != Space::Enough && began >= shrink_at;
             if shrinks || rows.is_deferred() {
-                self.state().shrinks = shrinks;
+                self.state.lock().shrinks = shrinks;
                 // If the partition has stopped, waiting calls get the reason.
                 let _ = partition.sync().await;
             }
@@ -124,7 +121,7 @@ impl Watch {
             self.fall_short(free);
             free = self.free.free(&self.path).unwrap_or(free);
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // Compaction must not push the service over the next threshold, not even briefly.
         let keep = if state.short.is_some() { self.below / 4 } else { self.below };
         Room::Measured { free, keep, shrink: std::mem::take(&mut state.shrinks) }
@@ -132,7 +129,7 @@ impl Watch {
 
     /// Notes that space is short, and releases the reserve.
     fn fall_short(&self, free: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.short.is_none() {
             let (path, free, below) = (self.path.display(), ByteSize(free), ByteSize(self.below));
             let enough = ByteSize(self.below.saturating_mul(2).saturating_add(self.reserve_bytes));
@@ -150,7 +147,7 @@ impl Watch {
     /// Why not even promised and essential commands can be taken, if that is so. More room lies between this and the refusal
     /// of other changes than all mounts have in memory.
     pub(crate) fn out_of_room(&self, rows: &LsmRows) -> Option<String> {
-        let why = self.state().short.clone()?;
+        let why = self.state.lock().short.clone()?;
         self.free.free(&self.path).is_ok_and(|free| self.is_out_of_room(free, rows)).then_some(why)
     }
 
@@ -165,14 +162,14 @@ impl Watch {
             Ok(free) => self.measured(free, rows),
             Err(error) => {
                 let path = self.path.display();
-                self.state().short = Some(format!("cannot get the free space of {path}: {error}"));
+                self.state.lock().short = Some(format!("cannot get the free space of {path}: {error}"));
             }
         }
         partition.set_space(self.space());
     }
 
     fn measured(&self, mut free: u64, rows: &LsmRows) {
-        let is_short = self.state().short.is_some();
+        let is_short = self.state.lock().short.is_some();
         if free < self.below || rows.is_deferred() {
             self.fall_short(free);
             free = self.free.free(&self.path).unwrap_or(free);
@@ -181,13 +178,13 @@ impl Watch {
             && self.restore()
         {
             tracing::info!(path = %self.path.display(), "the metadata has enough space again");
-            self.state().short = None;
+            self.state.lock().short = None;
         } else if !is_short && self.missing() > 0 && free >= self.below.saturating_add(self.missing()) {
             // An earlier process used it.
             self.restore();
         }
         let is_full = self.is_out_of_room(free, rows);
-        self.state().is_full = is_full;
+        self.state.lock().is_full = is_full;
     }
 
     fn missing(&self) -> u64 {

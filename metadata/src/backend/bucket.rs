@@ -1,7 +1,7 @@
 //! Runs the bucket sync on the rows of the metadata service.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bucket::{Bucket, BucketSync, MetadataSource, Observer, Options, Parts, Settings, Writer};
@@ -10,6 +10,7 @@ use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
 use meta_client::MetaService;
 use namespace::Batch;
+use parking_lot::Mutex;
 use placement::Driver;
 use status::bucket::BucketReport;
 use tokio::sync::mpsc;
@@ -123,7 +124,7 @@ impl Starter {
                 tracing::info!("the metadata partitions have changed, so the bucket sync starts again");
                 let started = self.start();
                 observed = started.0;
-                *sync.lock().unwrap_or_else(PoisonError::into_inner) = started.1;
+                *sync.lock() = started.1;
             }
             observed.measure_lag();
             if observed.yield_if_incomplete().await {
@@ -149,7 +150,7 @@ impl RunningSync {
     }
 
     fn sync(&self) -> Arc<BucketSync> {
-        Arc::clone(&self.sync.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.sync.lock())
     }
 
     fn report(&self) -> BucketReport {

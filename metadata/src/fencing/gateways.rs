@@ -1,10 +1,10 @@
 //! The liveness of gateway sessions. Several processes may share a gateway's name, so each session counts for itself.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use namespace::SessionKind;
+use parking_lot::{Mutex, MutexGuard};
 use types::{SessionId, VolumeId};
 
 use super::LOST;
@@ -30,7 +30,7 @@ pub(super) struct Silences(Mutex<HashMap<(VolumeId, SessionId), Duration>>);
 
 impl Silences {
     fn all(&self) -> MutexGuard<'_, HashMap<(VolumeId, SessionId), Duration>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The silence of a session. If it was never heard, that begins with the first call.

@@ -2,11 +2,12 @@
 //!
 //! Every command reads the header before the rows, and every release rejects a header version that it does not know.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use device::FileDisk;
 use meta_raft::LsmRows;
 use namespace::{FEATURE_LEVEL, RowsError};
+use parking_lot::Mutex;
 
 use super::{Folder, Header, OpenError};
 
@@ -24,7 +25,7 @@ impl Folder {
                      {FEATURE_LEVEL}; upgrade Holdfast"
                 )));
             }
-            let mut header = header.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut header = header.lock();
             if level > header.level {
                 let raised = Header { level, ..*header };
                 write(raised, &disk).map_err(|why| {

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use clock::SystemClock;
 use identity::Credentials;
 use meta_client::{CallError, MetaService, Remote, Wire, WireFuture};
 use namespace::{Command, PARTITIONS_MAX, PartitionChange, PlacementChange};
+use parking_lot::Mutex;
 use placement::Driver;
 use remote::{Channel, Nodes, PartitionCall, PartitionLinks};
 use status::admin::AdminAnswer;
@@ -19,8 +20,8 @@ use tokio::task::JoinSet;
 
 use super::contact::{self, INTERVAL};
 use super::link::{Link, Phase};
+use super::look_up;
 use super::router::{Access, Router, Routes};
-use super::{locked, look_up};
 use crate::{Replica, Service};
 
 /// The least time between two transfers of leadership.
@@ -92,7 +93,7 @@ impl Prepared {
         let (transfer, tasks, changing) = Default::default();
         let coordinator = Arc::new(Coordinator { around, routes, wire, term, transfer, tasks, changing });
         let running = Arc::clone(&coordinator);
-        locked(&coordinator.tasks).spawn(async move { running.run(known, own).await });
+        coordinator.tasks.lock().spawn(async move { running.run(known, own).await });
         coordinator
     }
 }
@@ -142,7 +143,7 @@ impl Coordinator {
 
     /// Ends the tasks, and fails the calls that are under way.
     pub(crate) async fn stop(&self) {
-        let mut tasks = std::mem::take(&mut *locked(&self.tasks));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         self.routes.links().iter().for_each(|link| link.set_phase(Phase::Down));
     }
@@ -224,7 +225,7 @@ impl Coordinator {
     }
 
     pub(super) fn take_successor(&self, partition: u8) -> Option<String> {
-        locked(&self.transfer).take_if(|(which, _)| *which == partition).map(|(_, address)| address)
+        self.transfer.lock().take_if(|(which, _)| *which == partition).map(|(_, address)| address)
     }
 
     fn driver(&self) -> &Arc<Driver> {
@@ -258,7 +259,7 @@ impl Coordinator {
             }
             if balanced.elapsed() >= BALANCE_INTERVAL && !links.is_empty() {
                 let groups = self.groups().into_iter().map(|one| (one.number, one.replicas));
-                *locked(&self.transfer) = next_transfer(&groups.collect::<Vec<_>>());
+                *self.transfer.lock() = next_transfer(&groups.collect::<Vec<_>>());
                 balanced = Instant::now();
             }
             tokio::time::sleep(INTERVAL).await;

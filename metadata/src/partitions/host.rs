@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -13,13 +13,14 @@ use futures_util::future::join_all;
 use identity::{Credentials, Name};
 use meta_client::protocol::Response;
 use namespace::Partitions;
+use parking_lot::Mutex;
 use remote::{Channel, PartitionCall, Replicas};
 use rpc::{BoxFuture, Limits, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 use types::ByteSize;
 
 use super::leader::PartitionLeader;
-use super::{local, locked};
+use super::local;
 use crate::{Group, Options, Replica, Service};
 
 /// How often the rows of partition 0 are checked for new partitions.
@@ -90,7 +91,7 @@ impl Host {
             });
         }
         // Duplicates of commands that were sent to an earlier leader come over earlier connections.
-        let leader = locked(&self.leaders).get(&call.partition).cloned();
+        let leader = self.leaders.lock().get(&call.partition).cloned();
         if let Some(leader) = leader.filter(|leader| leader.began() <= connected) {
             return leader.answer(peer, call);
         }
@@ -188,9 +189,9 @@ impl Host {
                 tracing::info!(partition, "this replica now leads a metadata partition");
                 let deposed = service.deposed();
                 let leader = PartitionLeader::begin(Arc::clone(&replica), service, Arc::clone(&clock));
-                locked(&leaders).insert(partition, leader);
+                leaders.lock().insert(partition, leader);
                 deposed.await;
-                locked(&leaders).remove(&partition);
+                leaders.lock().remove(&partition);
                 tracing::info!(partition, "this replica no longer leads a metadata partition");
             }
         });

@@ -1,7 +1,7 @@
 //! What runs on the leader of a partition other than 0: leases, fencing, and the server for clients and the main leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clock::Clock;
@@ -10,12 +10,13 @@ use lease_server::LeaseServer;
 use meta_client::MetaService;
 use meta_client::protocol::{Request, Response};
 use namespace::Partitions;
+use parking_lot::Mutex;
 use remote::{Channel, PartitionCall, node_number};
 use rpc::{BoxFuture, Refused, RefusedCode};
 use tokio::task::JoinHandle;
 
 use super::exchange::{Briefing, Standing};
-use super::{locked, look_up};
+use super::look_up;
 use crate::backend::{lease_report, replicas};
 use crate::session_ends::SessionEnds;
 use crate::{Caller, Fencing, MetaRpcService, Replica, Role, Service};
@@ -99,18 +100,18 @@ impl PartitionLeader {
         let (service, known) = (Arc::new(service), Arc::<Mutex<Known>>::default());
         let (noted, asked) = (Arc::clone(&known), Arc::clone(&known));
         let leases = LeaseServer::start(SessionEnds::new(service.clone(), move |volume| {
-            locked(&noted).ended.insert(volume.map(|volume| volume.0));
+            noted.lock().ended.insert(volume.map(|volume| volume.0));
         }));
         let named = Arc::clone(&known);
-        leases.name_nodes(move |node| locked(&named).names.get(&node).cloned());
-        let fencing = Fencing::new(leases.clone(), move |node| locked(&asked).silence(node));
+        leases.name_nodes(move |node| named.lock().names.get(&node).cloned());
+        let fencing = Fencing::new(leases.clone(), move |node| asked.lock().silence(node));
         let watched = Arc::clone(&fencing);
         let serve = |front: Arc<dyn MetaService>| {
             let (store, known) = (Arc::clone(&service), Arc::clone(&known));
             MetaRpcService::of_partition(
                 front,
                 move || store.out_of_room(),
-                move |request| locked(&known).redirect(request),
+                move |request| known.lock().redirect(request),
             )
         };
         let (fenced, unfenced) = (serve(fencing.clone()), serve(leases.clone()));
@@ -142,7 +143,7 @@ impl PartitionLeader {
             Channel::Exchange { term } => {
                 return Box::pin(async move { self.exchange(term, &call.body).await });
             }
-            Channel::Leader { term, fences } => match locked(&self.known).main_term {
+            Channel::Leader { term, fences } => match self.known.lock().main_term {
                 Some(known) if term < known => {
                     return Box::pin(std::future::ready(Err(deposed_main_leader())));
                 }
@@ -160,13 +161,13 @@ impl PartitionLeader {
             Channel::Client | Channel::Raft => (&self.fenced, Role::of(peer.role)),
         };
         let node = node_number(peer);
-        locked(&self.known).names.entry(node).or_insert_with(|| peer.node.clone());
+        self.known.lock().names.entry(node).or_insert_with(|| peer.node.clone());
         let response = served.answer(&Caller { role, node }, &call.body);
         Box::pin(async move { Ok(response.await) })
     }
 
     fn is_refused(&self, peer: &Name) -> bool {
-        locked(&self.known).briefing.as_ref().is_some_and(|(_, told)| told.refused.contains(&peer.node))
+        self.known.lock().briefing.as_ref().is_some_and(|(_, told)| told.refused.contains(&peer.node))
     }
 
     async fn exchange(&self, term: u64, body: &[u8]) -> Result<Vec<u8>, Refused> {
@@ -181,7 +182,7 @@ impl PartitionLeader {
         }
         let successor = briefing.successor.clone();
         let (serial, ended, intent_bytes) = {
-            let mut known = locked(&self.known);
+            let mut known = self.known.lock();
             if known.main_term > Some(term) {
                 return Err(deposed_main_leader());
             }

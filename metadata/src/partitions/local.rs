@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use namespace::{Answer, Partitions, Query};
+use parking_lot::Mutex;
 
-use super::locked;
 use crate::Replica;
 use crate::folder::Folder;
 
@@ -22,19 +22,19 @@ pub(crate) struct Siblings(Mutex<BTreeMap<u8, Arc<Replica>>>);
 
 impl Siblings {
     pub(crate) fn get(&self, partition: u8) -> Option<Arc<Replica>> {
-        locked(&self.0).get(&partition).cloned()
+        self.0.lock().get(&partition).cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<(u8, Arc<Replica>)> {
-        locked(&self.0).iter().map(|(partition, replica)| (*partition, Arc::clone(replica))).collect()
+        self.0.lock().iter().map(|(partition, replica)| (*partition, Arc::clone(replica))).collect()
     }
 
     pub(super) fn insert(&self, partition: u8, replica: Arc<Replica>) {
-        locked(&self.0).insert(partition, replica);
+        self.0.lock().insert(partition, replica);
     }
 
     pub(super) fn remove(&self, partition: u8) -> Option<Arc<Replica>> {
-        locked(&self.0).remove(&partition)
+        self.0.lock().remove(&partition)
     }
 
     /// The replica of a partition, if it has received that partition's rows. They may be stale.

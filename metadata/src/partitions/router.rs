@@ -11,16 +11,16 @@ mod reads;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize};
-use std::sync::{Arc, Mutex};
 
 use meta_client::{Affinity, MetaFuture, MetaService};
 use namespace::{Answer, Envelope, LeaseRequest, LeaseResponse, Partitions, Query, Reply};
+use parking_lot::Mutex;
 use placement::{Driver, GroupProvisioner};
 use types::VolumeId;
 
 use super::link::Link;
-use super::locked;
 
 /// Who uses a router, which decides how it treats the other partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,12 +68,12 @@ impl Routes {
     }
 
     pub(super) fn division(&self) -> Partitions {
-        *locked(&self.division)
+        *self.division.lock()
     }
 
     /// Takes in the current row of partition 0.
     pub(super) fn learn(&self, row: Partitions) {
-        *locked(&self.division) = row;
+        *self.division.lock() = row;
     }
 
     pub(super) fn links(&self) -> &[Arc<Link>] {

@@ -1,11 +1,12 @@
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::{Clock, SimClock};
 use meta_client::MetaService;
 use meta_client::memory::MemoryService;
 use namespace::{BackupChange, BackupHolds, BackupState, Command, PlacementChange};
+use parking_lot::Mutex;
 use status::admin::{AdminAnswer, FileFault};
 use status::backup::BackupRequest;
 use status::damage::DamagedBackup;
@@ -41,7 +42,7 @@ impl Installation for Arc<Cluster> {
     }
 
     fn damaged_backups(&self) -> Option<Vec<DamagedBackup>> {
-        self.damaged.lock().unwrap().clone()
+        self.damaged.lock().clone()
     }
 }
 
@@ -136,7 +137,7 @@ async fn the_list_shows_damage_until_a_current_check_finds_none() {
         (None, Some(fault)),
         (Some(Vec::new()), None),
     ] {
-        *bench.cluster.damaged.lock().unwrap() = checked;
+        *bench.cluster.damaged.lock() = checked;
         assert_eq!(bench.after(1).await, [1, 2]);
         let AdminAnswer::Backups(all) = bench.ask(BackupRequest::List).await else { panic!("no list") };
         assert_eq!(Vec::from_iter(all.backups.iter().map(|backup| backup.fault)), [None, listed]);

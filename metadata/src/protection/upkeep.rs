@@ -3,7 +3,7 @@
 //! A lack of space never ends a protection. It lowers the limit, which pauses the rewrites that would need further holds.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -76,7 +76,7 @@ impl Protector {
             let (backups, rewrites_paused) =
                 (protected.len() as u64, !protected.is_empty() && held >= limit_bytes);
             let summary = BackupProtection { backups, held_bytes: held, limit_bytes, rewrites_paused };
-            *self.summary.lock().unwrap_or_else(PoisonError::into_inner) = Some(summary);
+            *self.summary.lock() = Some(summary);
         }
         aligned.into_iter().try_fold(false, |has_more, one| Ok(has_more | one?))
     }

@@ -1,12 +1,13 @@
 //! Replicas on real files, each on a thread of its own, in one process.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::MetaService;
 use meta_raft::{CheckpointPolicy, Group, PeerFuture, Peers, Unreachable};
 use namespace::{Answer, Command, Cred, Envelope, Query, Reply};
+use parking_lot::Mutex;
 use types::{Epoch, SessionId, VolumeId};
 
 use super::Replica;
@@ -22,7 +23,7 @@ struct Wire(Arc<Mutex<BTreeMap<String, Arc<Replica>>>>);
 
 impl Peers for Wire {
     fn call(&self, address: &str, request: Vec<u8>) -> PeerFuture {
-        let to = self.0.lock().unwrap().get(address).cloned();
+        let to = self.0.lock().get(address).cloned();
         Box::pin(async move {
             let Some(to) = to else { return Err(Unreachable("no replica is there".into())) };
             to.answer(request).await.map_err(|stopped| Unreachable(stopped.to_string()))
@@ -49,12 +50,12 @@ impl Wire {
             may_begin: true,
         };
         let replica = Arc::new(Replica::open(data, options, group).unwrap());
-        self.0.lock().unwrap().insert(address.to_owned(), Arc::clone(&replica));
+        self.0.lock().insert(address.to_owned(), Arc::clone(&replica));
         replica
     }
 
     fn stop(&self, address: &str) -> Arc<Replica> {
-        self.0.lock().unwrap().remove(address).unwrap()
+        self.0.lock().remove(address).unwrap()
     }
 }
 

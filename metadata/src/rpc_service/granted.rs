@@ -3,11 +3,12 @@
 //! Without that it would ask again and again, and a lock would change hands only at its next question.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::protocol::Response;
 use namespace::{Answer, Command, Query, is_granted_to};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -39,7 +40,7 @@ pub(super) struct PollPermit<'a> {
 
 impl Polls {
     pub(super) fn waiting(&self) -> MutexGuard<'_, HashMap<u64, usize>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     pub(super) fn enter(&self, node: u64) -> Option<PollPermit<'_>> {

@@ -5,7 +5,7 @@ mod waiters;
 
 use std::collections::BTreeSet;
 use std::future::ready;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -13,6 +13,7 @@ use meta_client::memory::MemoryService;
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{MetaFuture, MetaService, Session};
 use namespace::{Answer, Command, Cred, Envelope, MESSAGE_MAX, NewKind, Query, Reply, SessionInfo, SlotRef};
+use parking_lot::{Condvar, Mutex};
 use types::{Errno, Ino, Nanos, SessionId, VolumeId};
 
 use self::line::Line;
@@ -227,14 +228,13 @@ impl MetaService for Stuck {
     }
 
     fn read(&self, _query: Query) -> MetaFuture<Answer> {
-        let mut state = self.state.lock().expect("no test panicked");
+        let mut state = self.state.lock();
         state.reading += 1;
         state.most = state.most.max(state.reading);
         let limit = Duration::from_secs(60);
-        let waited = self.goes_on.wait_timeout_while(state, limit, |state| !state.goes_on);
-        let (mut state, timeout) = waited.expect("no test panicked");
+        self.goes_on.wait_while_for(&mut state, |state| !state.goes_on, limit);
         state.reading -= 1;
-        assert!(!timeout.timed_out(), "no other read had a turn");
+        assert!(state.goes_on, "no other read had a turn");
         Box::pin(ready(Ok(Answer::Time(Nanos(1)))))
     }
 }
@@ -249,17 +249,17 @@ async fn reads_that_block_hold_no_command_up_and_are_bounded() {
             tokio::spawn(async move { ask(&served, OPERATOR, Request::Read(Query::Time)).await })
         })
         .collect();
-    while stuck.state.lock().expect("no test panicked").reading < READS_MAX {
+    while stuck.state.lock().reading < READS_MAX {
         tokio::task::yield_now().await;
     }
     let limit = Command::SetLimit { volume: VolumeId(1), limit: 1 };
     assert_eq!(free(&served, OPERATOR, limit).await, reply(Reply::Done));
-    stuck.state.lock().expect("no test panicked").goes_on = true;
+    stuck.state.lock().goes_on = true;
     stuck.goes_on.notify_all();
     for read in reads {
         assert_eq!(read.await.expect("an end"), Response::Answer(Answer::Time(Nanos(1))));
     }
-    assert_eq!(stuck.state.lock().expect("no test panicked").most, READS_MAX);
+    assert_eq!(stuck.state.lock().most, READS_MAX);
 }
 
 /// Writers, and mounts that come and go, on the real service over a line that loses, repeats and delays messages, while the

@@ -4,13 +4,14 @@
 //! could not name a node that failed before its election, which is when the name is needed most.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Clock;
 use identity::{Name, Role};
 use meta_client::{CallError, MetaService};
 use namespace::{Answer, Command, Envelope, PlacementAnswer, PlacementChange, PlacementQuery, Query, Reply};
+use parking_lot::Mutex;
 use placement::Driver;
 use remote::{Nodes, node_number};
 
@@ -36,7 +37,7 @@ impl ClientNames {
     }
 
     pub(super) fn name_of(&self, node: u64) -> Option<String> {
-        self.recorded().get(&node).cloned()
+        self.recorded.lock().get(&node).cloned()
     }
 
     /// Reads the records, and keeps them current until it is dropped.
@@ -66,7 +67,7 @@ impl ClientNames {
             service.read(Query::Placement(PlacementQuery::Records)).await?
         {
             let names = records.iter().filter_map(|(key, _)| str::from_utf8(key).ok()?.strip_prefix(PREFIX));
-            self.recorded().extend(names.map(|name| (self.number_of(name), name.to_owned())));
+            self.recorded.lock().extend(names.map(|name| (self.number_of(name), name.to_owned())));
         }
         Ok(())
     }
@@ -78,19 +79,19 @@ impl ClientNames {
         is_gone: impl Fn(u64) -> bool,
     ) -> Result<(), CallError> {
         let (new, gone): (Vec<String>, Vec<String>) = {
-            let recorded = self.recorded();
+            let recorded = self.recorded.lock();
             let known: BTreeSet<&String> = recorded.values().collect();
             let gone = recorded.iter().filter(|(node, _)| is_gone(**node)).map(|(_, name)| name.clone());
             (live.into_iter().filter(|name| !known.contains(name)).collect(), gone.collect())
         };
         for name in new {
             if put(service, &name, Some(b"{}".to_vec())).await? {
-                self.recorded().insert(self.number_of(&name), name);
+                self.recorded.lock().insert(self.number_of(&name), name);
             }
         }
         for name in gone {
             if put(service, &name, None).await? {
-                self.recorded().remove(&self.number_of(&name));
+                self.recorded.lock().remove(&self.number_of(&name));
             }
         }
         Ok(())
@@ -98,10 +99,6 @@ impl ClientNames {
 
     fn number_of(&self, node: &str) -> u64 {
         node_number(&Name { cluster: self.own.cluster, role: Role::Client, node: node.to_owned() })
-    }
-
-    fn recorded(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use admin_api::Failure;
 use admin_api::forward::Forwarded;
@@ -13,6 +13,7 @@ use daemon::http::StatusSource;
 use daemon::rejections::Refusals;
 use identity::Name;
 use meta_client::MetaService;
+use parking_lot::Mutex;
 use placement::Driver;
 use remote::{Metadata, node_number};
 use rpc::{BoxFuture, Rejection};
@@ -60,7 +61,7 @@ impl VolumeHandler {
 
     /// From now on they are for these; without them they have to wait.
     pub fn serve(&self, leading: Option<LeaderServices>) {
-        *self.leading.lock().unwrap_or_else(PoisonError::into_inner) = leading;
+        *self.leading.lock() = leading;
     }
 
     fn fence(&self, volume: u32, node: &str, fencing: &Fencing) -> Result<Answer, Refusal> {
@@ -78,7 +79,7 @@ impl VolumeHandler {
 impl Handler for VolumeHandler {
     fn handle(&self, request: Request, _: Option<OwnedFd>) -> Result<Answer, Refusal> {
         let _turn = self.busy.take(&request)?;
-        let leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let leading = self.leading.lock().clone();
         let LeaderServices { service, driver, fencing } = leading
             .ok_or_else(|| Refusal::new(ErrorCode::Later, "this metadata replica is not the leader"))?;
         if let Request::Fence { volume, node } = &request {
@@ -187,7 +188,7 @@ impl Metadata for RpcHandlers {
     }
 
     fn garbage(&self, ids: Vec<ExtentId>) -> BoxFuture<Vec<ExtentId>> {
-        let leading = self.volume_handler.leading.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let leading = self.volume_handler.leading.lock().clone();
         Box::pin(async move {
             let Some(LeaderServices { service, .. }) = leading else { return Vec::new() };
             match service.read(namespace::Query::Garbage { ids }).await {

@@ -4,10 +4,11 @@
 //! afterwards. A silent agent blocks it only for a while: old agents keep working at every level, so waiting for them only keeps a
 //! rollback possible, while the commands that remove a dead node need the level.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use namespace::FEATURE_LEVEL;
+use parking_lot::Mutex;
 use remote::{NodeStatus, Nodes};
 use store::DiskId;
 use tokio::task::JoinHandle;
@@ -58,7 +59,7 @@ impl LevelRaiser {
 
     /// What blocked the last attempt, in a sentence each.
     pub fn blockers(&self) -> Vec<String> {
-        self.raise.blockers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.raise.blockers.lock().clone()
     }
 }
 
@@ -83,7 +84,7 @@ impl Raise {
             }
         }
         let is_done = blockers.is_empty();
-        let mut last = self.blockers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.blockers.lock();
         if !is_done && *last != blockers {
             tracing::info!(why = blockers.join("; "), "cannot raise the feature level yet");
         }

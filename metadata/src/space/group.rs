@@ -32,7 +32,7 @@ pub(super) struct Others {
 impl Watch {
     /// The space of another replica, if this one leads and knows it.
     pub(crate) fn space_of(&self, id: u64) -> Option<Space> {
-        self.state().others.spaces.get(&id).copied()
+        self.state.lock().others.spaces.get(&id).copied()
     }
 
     /// Runs until the partition stops.
@@ -57,7 +57,7 @@ impl Watch {
         let leads = partition.standing().borrow().leads.is_some();
         if !leads {
             let can_take_over = members.iter().any(|one| one.votes && one.id != id);
-            self.state().others = Others { can_take_over, ..Others::default() };
+            self.state.lock().others = Others { can_take_over, ..Others::default() };
             return Vec::new();
         }
         let mut spaces = BTreeMap::new();
@@ -70,7 +70,7 @@ impl Watch {
         spaces.insert(id, self.space());
         let (successors, no_quorum) = (successors(id, &members, &spaces), no_quorum(&members, &spaces));
         let can_take_over = can_take_over(id, &members, spaces.clone());
-        self.state().others = Others { spaces, can_take_over, no_quorum };
+        self.state.lock().others = Others { spaces, can_take_over, no_quorum };
         successors
     }
 }

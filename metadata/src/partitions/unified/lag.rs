@@ -1,12 +1,10 @@
 //! How far this process's replicas are behind their leaders. A recovery point is no newer than the replica that it was taken from.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use status::bucket::{BucketReport, BucketState};
-
-use crate::partitions::locked;
 
 /// A replica counts as up to date for this long, because leaders report only twice a second.
 const SLACK: Duration = Duration::from_secs(3);
@@ -50,7 +48,7 @@ impl Lags {
         applied: Option<u64>,
         cause: impl FnOnce() -> String,
     ) {
-        let mut all = locked(&self.0);
+        let mut all = self.0.lock();
         let new = || Lag { current_at: now, target: None, gap: None, cause: String::new() };
         let lag = all.entry(partition).or_insert_with(new);
         let (before, was_behind) = (lag.current_at, lag.is_behind(now));
@@ -68,12 +66,12 @@ impl Lags {
 
     /// For how long a replica has been behind, if it is.
     pub(super) fn of(&self, partition: u8, now: Instant) -> Option<Duration> {
-        locked(&self.0).get(&partition).filter(|lag| lag.is_behind(now)).map(|lag| now - lag.current_at)
+        self.0.lock().get(&partition).filter(|lag| lag.is_behind(now)).map(|lag| now - lag.current_at)
     }
 
     /// Gives the recovery point the age of its oldest partition.
     pub(crate) fn amend(&self, report: &mut BucketReport, now: Instant) {
-        let all = locked(&self.0);
+        let all = self.0.lock();
         if let Some(lag) = all.values().find(|lag| lag.is_behind(now) && !lag.cause.is_empty())
             && report.state == BucketState::Behind
         {

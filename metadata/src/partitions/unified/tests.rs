@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
 use meta_client::memory::MemoryService;
@@ -12,12 +12,13 @@ use namespace::{
     Answer, BucketChange, Command, Envelope, Lookup, MemoryRows, NAMESPACE_TABLE, ObjectState,
     PARTITIONS_MAX, PartitionChange, PlacementChange, Query, Reply, Write, bucket_counters, objects_from,
 };
+use parking_lot::Mutex;
 use types::{ExtentId, ObjectId, SessionId, VolumeId};
 
 use super::{Replicas, Unified};
 use crate::partitions::link::{Link, Phase};
+use crate::partitions::look_up;
 use crate::partitions::router::Routes;
-use crate::partitions::{locked, look_up};
 
 #[derive(Default)]
 struct Copies {
@@ -41,7 +42,7 @@ impl Copies {
     }
 
     fn stop(&self) {
-        *locked(&self.stopped) = Some(self.rows(2));
+        *self.stopped.lock() = Some(self.rows(2));
     }
 }
 
@@ -55,7 +56,7 @@ impl Replicas for Copies {
     }
 
     fn has(&self, partition: u8) -> bool {
-        !locked(&self.missing).contains(&partition)
+        !self.missing.lock().contains(&partition)
     }
 
     fn lags(&self, _: u8) -> bool {
@@ -63,7 +64,7 @@ impl Replicas for Copies {
     }
 
     fn peek(&self, partition: u8, query: &Query) -> Option<Answer> {
-        let stopped = locked(&self.stopped).clone().filter(|_| partition == 2);
+        let stopped = self.stopped.lock().clone().filter(|_| partition == 2);
         namespace::query(&stopped.unwrap_or_else(|| self.rows(partition)), query).ok()
     }
 
@@ -175,7 +176,7 @@ async fn garbage_stays_while_recovery_points_have_stale_rows_of_its_partition() 
         assert!(!cluster.unified.can_continue(3).await);
 
         cluster.unified.link(2).set_phase(Phase::Up);
-        *locked(&cluster.copies.stopped) = None;
+        *cluster.copies.stopped.lock() = None;
         cluster.change(BucketChange::Cut).await?;
         assert_eq!(cluster.states().await[..2], [(0, ObjectState::Dead(1)), (1, ObjectState::Dead(3))]);
         assert!(cluster.unified.can_continue(4).await);
@@ -189,11 +190,11 @@ async fn no_recovery_point_is_made_from_a_replica_that_is_missing_or_older_than_
     let cluster = Cluster::new().await;
     let old = cluster.copies.rows(2);
     cluster.change(BucketChange::Cut).await?;
-    *locked(&cluster.copies.stopped) = Some(old);
+    *cluster.copies.stopped.lock() = Some(old);
     for _ in 0..2 {
         assert_eq!(cluster.change(BucketChange::Cut).await, Err(CallError::Lost(super::is_behind(2))));
     }
-    locked(&cluster.copies.missing).insert(2);
+    cluster.copies.missing.lock().insert(2);
     assert_eq!(cluster.change(BucketChange::Cut).await, Err(CallError::Lost(super::no_replica(2))));
     cluster.begin(0, 2).await
 }
@@ -208,7 +209,7 @@ async fn reclaim_spares_an_extent_until_the_local_replica_has_seen_it_die() {
             counter: 0,
         })
     };
-    locked(&cluster.copies.missing).insert(1);
+    cluster.copies.missing.lock().insert(1);
     assert_eq!([0, 1, 2].map(is_spared), [false, false, true]);
 }
 

@@ -51,7 +51,7 @@ async fn the_level_is_recorded_by_entries_snapshots_and_restores_and_an_old_repl
     let [a, b] = ["a", "b"].map(|name| create(folder.path(), name));
     let group = Group { peers: net.clone(), address: "a".into(), others: Vec::new(), may_begin: true };
     let first = Arc::new(Replica::open(&a, small(), group).unwrap());
-    net.wire.0.lock().unwrap().insert("a".into(), Arc::clone(&first));
+    net.wire.0.lock().insert("a".into(), Arc::clone(&first));
     make(&[&first], "before").await;
     assert_eq!(version(&a), 2);
     assert_eq!(call(&[&first], raise()).await, Reply::Done);

@@ -1,12 +1,13 @@
 //! A line to the real service that loses, repeats and delays requests.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::SystemClock;
 use meta_client::protocol::Response;
 use meta_client::{MetaService, Remote, Wire, WireFuture};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 
 use super::{Caller, MetaRpcService};
@@ -105,7 +106,7 @@ impl Line {
     }
 
     fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
-        look(&mut self.state.lock().expect("no test panicked"))
+        look(&mut self.state.lock())
     }
 
     async fn deliver(&self, caller: Caller, request: &[u8]) -> Option<Vec<u8>> {
