@@ -111,16 +111,8 @@ impl Head {
 
     /// When the backup was taken, in the basic format of ISO 8601: `20261226T191743Z`.
     pub fn time(&self) -> String {
-        let seconds = self.made.0.div_euclid(1_000_000_000);
-        let (days, time) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-        // Years begin on 1 March, so that a leap day comes last. An era has 400 years.
-        let days = days + 719_468;
-        let (era, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-        let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-        let day = day - (365 * year + year / 4 - year / 100);
-        let month = (5 * day + 2) / 153;
-        let day = day - (153 * month + 2) / 5 + 1;
-        let (year, month) = (era * 400 + year + i64::from(month >= 10), (month + 2) % 12 + 1);
-        format!("{year:04}{month:02}{day:02}T{:02}{:02}{:02}Z", time / 3_600, time / 60 % 60, time % 60)
+        let seconds = u64::try_from(self.made.secs()).unwrap_or(0);
+        let [year, month, day, hour, minute, second] = types::calendar(seconds);
+        format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
     }
 }
