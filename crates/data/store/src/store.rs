@@ -163,11 +163,6 @@ impl Store {
         self.shared.send(Op::Group { id: group, group: Group { epoch, state }, answer, _admitted })?;
         answered.await.unwrap_or(Err(IoError::Gone))
     }
-
-    /// The epoch below which puts of a group are refused; 0 if none was ever set.
-    pub fn group_epoch(&self, group: GroupId) -> Epoch {
-        self.shared.epoch_of(group)
-    }
 }
 
 impl Shared {

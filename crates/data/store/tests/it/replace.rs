@@ -61,15 +61,9 @@ async fn behind_a_fence_no_earlier_put_comes_and_before_it_all_are_listed() {
         let disk = formatted(8 << 20).await;
         let running = open(&disk).await;
         let mut puts = Vec::new();
-        for n in 1..40 {
+        for n in 1..39 {
             let store = running.store.clone();
-            puts.push(tokio::spawn(async move {
-                // The others race with the fence. On a loaded machine all of them may win.
-                while n == 39 && store.group_epoch(GroupId(1)) != Epoch(2) {
-                    tokio::task::yield_now().await;
-                }
-                put(&store, n, &[n as u8; 5000]).await
-            }));
+            puts.push(tokio::spawn(async move { put(&store, n, &[n as u8; 5000]).await }));
         }
         let mut stored = 0;
         for put in puts.drain(..round) {
@@ -78,6 +72,9 @@ async fn behind_a_fence_no_earlier_put_comes_and_before_it_all_are_listed() {
         }
         running.store.fence(GroupId(1), Epoch(2)).await.expect("fenced");
         let listed = running.store.list(GroupId(1), None, 100).await.expect("a list").len();
+        // The others race with the fence. On a loaded machine all of them may win.
+        let store = running.store.clone();
+        puts.push(tokio::spawn(async move { put(&store, 39, &[39; 5000]).await }));
         let stale = Err(PutError::StaleEpoch { sent: Epoch(1), current: Epoch(2) });
         for put in puts {
             match put.await.expect("no panic") {
