@@ -164,18 +164,6 @@ impl Arena {
         self.read().header.engines_before
     }
 
-    /// The flags of the kernel's FUSE_INIT, as [`Arena::set_init_flags`] kept them; 0 before.
-    pub fn init_flags(&self) -> u64 {
-        self.read().header.init_flags
-    }
-
-    /// Keeps the flags of the kernel's FUSE_INIT for the next engine.
-    pub fn set_init_flags(&self, init_flags: u64) -> Result<(), MemoryFailed> {
-        let mut state = self.write();
-        let header = Header { init_flags, ..state.header };
-        state.set_header(header)
-    }
-
     /// Raises the format to the version that allows logged writes and grant 0. An engine of release 0.1, which would
     /// mishandle both, refuses the arena from then on.
     pub fn allow_intents(&self) -> Result<(), MemoryFailed> {

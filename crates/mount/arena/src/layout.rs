@@ -55,6 +55,7 @@ pub struct Owner {
 pub(crate) struct Header {
     pub(crate) version: u32,
     pub(crate) owner: Owner,
+    /// Unused, but part of the format.
     pub(crate) init_flags: u64,
     /// Every dseq that was given out is below it.
     pub(crate) dseq_below: u64,

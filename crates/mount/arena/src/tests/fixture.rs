@@ -3,7 +3,7 @@
 use types::{Dseq, Errno, Ino};
 
 use super::{fd_of, frozen, peek, poke, small, write};
-use crate::layout::{CHUNKS_AT, ERRORS, JOURNAL, SLOTS};
+use crate::layout::{CHUNKS_AT, ERRORS, Header, JOURNAL, SLOTS};
 use crate::ring::RING_START;
 use crate::{Arena, Entry, FoundCommandJournal, FoundEntry, RanEntry, Write};
 
@@ -48,7 +48,8 @@ fn hex(bytes: &[u8]) -> String {
 /// An arena with something in each part.
 fn sample() -> Arena {
     let arena = small();
-    arena.set_init_flags(0x0102_0304_0506_0708).expect("kept");
+    let header = Header { init_flags: 0x0102_0304_0506_0708, ..arena.state.read().header };
+    arena.state.write().set_header(header).expect("stored");
     let write = Write { kill_priv: true, ..write(0x77, 0x1000, 0x55, b"hold fast") };
     arena.accept(write).expect("room");
     let journal = arena.journal();
@@ -89,7 +90,7 @@ fn version_2_is_read() {
     let sample = sample();
     assert_eq!(found.records(Ino(0x77), Dseq(1)), sample.records(Ino(0x77), Dseq(1)));
     assert_eq!(found.late_error(Ino(0x77)), sample.late_error(Ino(0x77)));
-    assert_eq!(found.init_flags(), sample.init_flags());
+    assert_eq!(found.state.read().header.init_flags, 0x0102_0304_0506_0708);
     let mut bytes = [0; 9];
     found.overlay(Ino(0x77), 0x1000, &mut bytes).expect("overlay");
     assert_eq!(&bytes, b"hold fast");

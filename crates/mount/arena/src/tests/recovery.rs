@@ -30,11 +30,10 @@ fn shown(arena: &Arena) -> Vec<u8> {
 #[test]
 fn everything_is_found_again() {
     let arena = three_records();
-    arena.set_init_flags(0xabcd).expect("kept");
     arena.raise_late_error(Ino(8), Errno::EIO).expect("raised");
     let (found, recovery) = Arena::recover(fd_of(&arena)).expect("an arena");
     assert_eq!((recovery.records, recovery.damaged.len()), (3, 0));
-    assert_eq!((found.owner(), found.init_flags()), (OWNER, 0xabcd));
+    assert_eq!(found.owner(), OWNER);
     assert_eq!(found.records(Ino(7), ALL), arena.records(Ino(7), ALL));
     assert_eq!(found.summary(Ino(7)), arena.summary(Ino(7)));
     assert_eq!(found.find_unique(11), arena.find_unique(11));
