@@ -7,6 +7,7 @@
 //! | `ids` | the types of identifiers |
 //! | `errno` | the errors of system calls |
 //! | `size`, `time` | byte counts and timestamps |
+//! | `backoff` | pauses between retries |
 //! | `volume_options`, `redundancy`, `reduction`, `consistency` | the options of a volume, and their text forms |
 //! | `path_policy` | the options that a directory or a file can override |
 //! | `accounting` | whether a volume counts the usage of users and groups |
@@ -19,6 +20,7 @@
 extern crate alloc;
 
 mod accounting;
+mod backoff;
 mod bucket;
 mod codec;
 mod consistency;
@@ -34,6 +36,7 @@ mod time;
 mod volume_options;
 
 pub use accounting::Accounting;
+pub use backoff::Backoff;
 pub use bucket::{BlobRef, ObjectId, Tier};
 pub use codec::{Codec, FRAMES_MAX};
 pub use consistency::{Consistency, ConsistencyError};
