@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use namespace::{BucketChange, ObjectState};
 use object::ObjectError;
-use types::{ObjectId, VolumeId};
+use types::{Backoff, ObjectId, VolumeId};
 
 use crate::changes::PIECE;
 use crate::objects::{self, ROOTS, Slot};
@@ -46,14 +46,13 @@ impl Shared {
     where
         F: Future<Output = Result<T, Trouble>>,
     {
-        let mut pause = RETRY / 4;
+        let mut backoff = Backoff::new(RETRY / 4, RETRY.max(self.parts.settings.rpo / 4));
         loop {
             let outcome = step().await;
             if let Some(done) = self.judge(task, outcome)? {
                 return Ok(done);
             }
-            self.sleep(pause).await;
-            pause = (2 * pause).min(RETRY.max(self.parts.settings.rpo / 4));
+            self.sleep(backoff.next_pause()).await;
         }
     }
 
