@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use types::Backoff;
 
 use crate::Inner;
 use crate::errors::{Cause, Failure};
@@ -34,10 +35,10 @@ impl Repeat {
     }
 }
 
-/// A random time in the upper half of the limit for this attempt, so that requests that failed together spread out.
-fn backoff(attempt: u32) -> Duration {
+/// A random time in the upper half of `limit`, so that requests that failed together spread out.
+fn jitter(limit: Duration) -> Duration {
     let random = f64::from(getrandom::u32().unwrap_or(u32::MAX)) / f64::from(u32::MAX);
-    (FIRST_PAUSE * (1 << (attempt - 1))).mul_f64(0.5 + random / 2.0)
+    limit.mul_f64(0.5 + random / 2.0)
 }
 
 impl Inner {
@@ -48,6 +49,7 @@ impl Inner {
         attempt: impl Fn() -> F,
     ) -> Result<T, Failure> {
         let (mut number, mut first_failure) = (0, None);
+        let mut backoff = Backoff::new(FIRST_PAUSE, Duration::MAX);
         loop {
             number += 1;
             let (outcome, began) = (self.keys.prepare().await, Instant::now());
@@ -66,7 +68,7 @@ impl Inner {
             };
             // Time in which bytes have moved does not count, so a long upload that is cut off is repeated too.
             let (failed, silence) = *first_failure.get_or_insert((Instant::now(), failure.silence));
-            let pause = backoff(number).max(failure.retry_after);
+            let pause = jitter(backoff.next_pause()).max(failure.retry_after);
             if !may_repeat || number == ATTEMPTS || silence + failed.elapsed() + pause > repeat.window() {
                 return Err(failure);
             }
