@@ -1,7 +1,8 @@
 //! The bytes that a mount may still accept for each user and group.
 //!
-//! An allowance is what an owner's account had left when it was read. Each accepted byte uses it up, even if it only overwrites
-//! another, so the mount need not track what its commits add. When an allowance runs out, the account is read again.
+//! An allowance is what an owner's quota had left when its account was last read. Each buffered byte uses up
+//! the allowance, even if it only overwrites existing data, so the mount need not track how much its commits
+//! really add. When an allowance runs out, the account is read again.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::errno;
 use crate::shared::credit_for;
 use crate::volume::Volume;
 
-/// Above this many owners, those without buffered writes are forgotten.
+/// Above this many owners, the owners without buffered writes are dropped from memory.
 const OWNERS_MAX: usize = 16_384;
 
 /// The owners that a file's writes are charged to; `None` on a volume without user and group quotas.
@@ -29,7 +30,7 @@ impl Owners {
     }
 }
 
-/// See the module.
+/// The allowances of all users and groups that have written through this mount.
 pub(crate) struct Allowances {
     /// Set unless the volume is known to have no user or group quota. It changes only while `state` is locked.
     apply: AtomicBool,
@@ -40,7 +41,7 @@ pub(crate) struct Allowances {
 #[derive(Default)]
 struct State {
     owners: HashMap<Owner, Allowance>,
-    /// Counts the expiries. An answer to a query from before one is stale.
+    /// Incremented whenever the allowances expire. The answer to a query from an earlier epoch is stale.
     epoch: u64,
 }
 
@@ -48,7 +49,7 @@ struct State {
 struct Allowance {
     /// All bytes that were ever charged.
     charged: u64,
-    /// Those of them that are committed or dropped.
+    /// The charged bytes that have since been committed or discarded.
     released: u64,
     /// The account's headroom, with the value that `released` had before it was read.
     known: Option<(Headroom, u64)>,
@@ -76,7 +77,8 @@ impl Allowances {
         self.state().epoch
     }
 
-    /// Notes the volume's state, which was read in `epoch`.
+    /// Records whether the volume has user or group quotas. `epoch` is the value from before `accounting` was
+    /// read; a stale answer cannot turn the checks off.
     pub(crate) fn follow(&self, accounting: Accounting, epoch: u64) {
         let state = self.state();
         if accounting.has_quotas() || state.epoch == epoch {
@@ -115,7 +117,8 @@ impl Allowances {
         !self.apply() || owners.iter().all(|owner| new <= state.owners.get(owner).and_then(left).unwrap_or(0))
     }
 
-    /// Charges `growth` bytes if there is room for the `new` ones among them, and `charge_rest` succeeds too.
+    /// Charges `growth` bytes to each owner, if all have room for the `new` bytes among them and
+    /// `charge_rest` succeeds too.
     pub(crate) fn charge(
         &self,
         owners: &[Owner],
@@ -149,7 +152,8 @@ impl Allowances {
 }
 
 impl Volume {
-    /// Reads the accounts of these owners. A shared mount takes only a part of what they have left.
+    /// Reads the accounts of these owners to renew their allowances. A shared mount takes only a part of what
+    /// each owner has left.
     pub(crate) async fn renew_allowances(&self, owners: &[Owner]) -> Result<(), Errno> {
         if owners.is_empty() || !self.allowances.apply() {
             return Ok(());
@@ -179,7 +183,7 @@ impl Volume {
                 (headroom.before, headroom.after) = (credit_for(headroom.before), credit_for(headroom.after));
             }
             let known = &mut state.owners.entry(*owner).or_default().known;
-            // A later renewal may have overtaken this one.
+            // A renewal that started later may have finished first; keep its result.
             if known.is_none_or(|(_, other)| other <= released) {
                 *known = Some((headroom, released));
             }

@@ -1,4 +1,4 @@
-//! Attributes: answered, changed, cached.
+//! Inode attributes: stat(2), changes to attributes, and how long the kernel may cache them.
 
 use std::time::Duration;
 
@@ -13,24 +13,24 @@ use crate::node::{Node, NodeState, has_data, without_set_id};
 use crate::op::{Ctx, Outcome, TimeToLive};
 use crate::vfs::Vfs;
 
-/// How long the kernel may keep a name, or that there is none. Names change through this mount only, and the kernel
-/// drops what its own calls change.
+/// How long the kernel may cache a directory entry, or its absence. Names change only through this mount, and
+/// the kernel itself invalidates the entries that its calls change.
 const NAME_TTL: Duration = Duration::from_secs(3600);
 
-/// How long the kernel may keep attributes that do not change by themselves. It drops them where its own calls change
-/// them. What remains is a reply that is overtaken, on its way to the kernel, by the reply to a change; for the
-/// inode that a call is about the kernel sees that by itself, for the directory of a name it does not. So the time
-/// bounds how long such an accident lasts.
+/// How long the kernel may cache attributes that change only through its own calls, which invalidate them.
+/// One race remains: a reply with old attributes can reach the kernel after the reply to a later change. The
+/// kernel detects this for the inode that the call targets, but not for the parent directory of a name. This
+/// timeout bounds how long such stale attributes last.
 const ATTR_TTL: Duration = Duration::from_secs(60);
 
 /// As [`ATTR_TTL`], for directories.
 const DIRECTORY_TTL: Duration = Duration::from_secs(1);
 
-/// As [`ATTR_TTL`], for a file whose buffered writes will be stored as they are shown. It is short because a flush may fail, or
-/// meet a clock that was set back.
+/// As [`ATTR_TTL`], for a file with buffered writes whose flush will not change the reported attributes. It
+/// is short because the flush may fail, or the clock may be set back.
 const BUFFERED_TTL: Duration = Duration::from_secs(1);
 
-/// The most buffered writes that are searched for a hole behind the stored end of a file.
+/// The most buffered writes that are searched for a hole beyond the committed end of a file.
 const SEARCHED_RECORDS: usize = 256;
 
 impl Vfs {
@@ -43,7 +43,7 @@ impl Vfs {
         Ok(Outcome::Attr { attr, ttl: ttl.attr })
     }
 
-    /// The attributes of the rows, remembered or asked for.
+    /// The inode's committed attributes, from the inode cache or else from the metadata client.
     pub(crate) async fn known_attr(&self, node: &Node) -> Result<Attr, Errno> {
         if let Some(attr) = self.current_attr(node) {
             return Ok(attr);
@@ -51,7 +51,7 @@ impl Vfs {
         self.fetch_attr(node).await
     }
 
-    /// The remembered attributes, unless another mount may have changed them since.
+    /// The cached attributes, unless another mount may have changed them since they were read.
     pub(crate) fn current_attr(&self, node: &Node) -> Option<Attr> {
         let state = node.state();
         state.attr().filter(|_| {
@@ -75,28 +75,30 @@ impl Vfs {
         }
     }
 
-    /// The attributes as a caller sees them, and for how long.
+    /// The attributes to report to a caller, including buffered writes, and how long the kernel may cache
+    /// them.
     pub(crate) async fn shown(&self, node: &Node) -> Result<(Attr, TimeToLive), Errno> {
         let attr = self.known_attr(node).await?;
         Ok(self.show(node, attr))
     }
 
-    /// As [`Vfs::shown`], of attributes that were just answered.
+    /// As [`Vfs::shown`], for attributes that the metadata client has just returned.
     pub(crate) fn show(&self, node: &Node, attr: Attr) -> (Attr, TimeToLive) {
         let dirty = if has_data(attr.kind) { self.dirty(node) } else { None };
         let is_predictable = dirty.as_ref().is_some_and(|dirty| self.flushes_as_shown(&attr, dirty));
         let mut state = node.state();
         state.atime_is_untold = false;
-        // What is remembered may be newer by now, and what is not remembered may be old already.
+        // The cached attributes may be newer than `attr`. If none are cached, `attr` may already be stale.
         let remembered = state.attr();
         let newest = remembered.filter(|known| known.change >= attr.change).unwrap_or(attr);
-        // Of a write that takes set-id bits away the kernel does not learn that. It must not go on with them.
+        // The kernel is not told when a write clears set-id bits, so it must not cache them while the file
+        // may be written.
         let settled = remembered.is_some()
             && state.is_stable(dirty.as_ref(), is_predictable && newest == attr)
             && !(has_set_id(&newest) && self.may_be_written(&state));
         let mut shown = state.shown(newest, dirty.as_ref(), self.volume.now());
-        // Archivers take a file without blocks for empty and do not look into it. But stores through a mapping may be
-        // in the kernel's pages alone.
+        // Archivers treat a file without blocks as empty and skip reading it. But data written through
+        // mmap(2) may exist only in the kernel's page cache, so report one block.
         let is_hole = has_data(shown.kind) && shown.size > 0 && shown.allocated == 0;
         if is_hole && self.is_mappable(&state) {
             shown.allocated = BLOCK;
@@ -110,7 +112,8 @@ impl Vfs {
         (shown, TimeToLive { entry: NAME_TTL, attr: attr_ttl })
     }
 
-    /// Whether a flush will leave the shown attributes as they are. Databases ask for the size of a busy file all the time.
+    /// Whether a flush will leave the reported attributes unchanged, so that the kernel may cache them. This
+    /// matters for databases, which stat a busy file constantly.
     ///
     /// The number of blocks is only an estimate until the flush, unless the file has no holes. On a shared mount the times are too.
     fn flushes_as_shown(&self, attr: &Attr, dirty: &Summary) -> bool {
@@ -122,26 +125,27 @@ impl Vfs {
                 || dirty.records <= SEARCHED_RECORDS && self.arena.covers(attr.ino, attr.size, appended))
     }
 
-    /// What was accepted for a node and is to be seen.
+    /// A summary of the inode's buffered writes, unless a truncation in progress hides them all.
     pub(crate) fn dirty(&self, node: &Node) -> Option<Summary> {
         let dirty = self.arena.summary(node.ino)?;
         let gone = node.state().gone_through;
         gone.is_none_or(|gone| dirty.last > gone).then_some(dirty)
     }
 
-    /// How long the kernel may remember that there is no such name.
+    /// How long the kernel may cache that a name does not exist.
     pub(crate) fn absent_ttl(&self) -> Duration {
         NAME_TTL
     }
 
-    /// The size of a file as a caller sees it.
+    /// The size of a file, including its buffered writes.
     pub(crate) fn size_shown(attr: &Attr, dirty: Option<&Summary>) -> u64 {
         dirty.map_or(attr.size, |dirty| attr.size.max(dirty.end))
     }
 
-    /// As [`Vfs::size_shown`], when `attr` may be older than what is looked up now.
+    /// As [`Vfs::size_shown`], for an `attr` that may be outdated by now.
     pub(crate) fn size_now(&self, node: &Node, attr: Attr) -> u64 {
-        // In this order: what was accepted may have been stored since `attr` was asked for, and would be in neither.
+        // Read the buffered writes first. In the other order, a write that is committed between the two reads
+        // would be counted in neither.
         let dirty = self.dirty(node);
         let newest = node.state().attr().filter(|known| known.change >= attr.change).unwrap_or(attr);
         Vfs::size_shown(&newest, dirty.as_ref())
@@ -159,7 +163,7 @@ impl Vfs {
             return Err(Errno::EFBIG);
         }
         let node = self.node(ino);
-        // No write is accepted, and no atime stored, while the attributes change.
+        // This lock keeps out writes and atime updates while the attributes change.
         let _alone = node.size.write().await;
         let kill_priv = kill_priv || self.truncate_kills_priv(&node, &set).await?;
         let attr = if set == SetAttr::default() && !kill_priv {
@@ -171,12 +175,13 @@ impl Vfs {
         Ok(Outcome::Attr { attr, ttl: ttl.attr })
     }
 
-    /// What the kernel sends before a write that may not keep set-id bits, and for a chown(2) with both ids -1, which
-    /// may be called of any file. The write says by itself that the bits are to go. With the chown they go as with
-    /// every other, if its caller may change the file.
+    /// Handles a SETATTR request that sets nothing. The kernel sends one in two cases. Before a write that
+    /// must clear set-id bits, nothing needs doing, because the write carries its own flag. For chown(2) with
+    /// both IDs -1, which anyone may call on any file, the bits are cleared as for every chown, provided that
+    /// the caller may change the file.
     async fn set_nothing(&self, ctx: Ctx, node: &Node) -> Result<Attr, Errno> {
         let attr = self.known_attr(node).await?;
-        // A chown takes them from pipes and devices too, which are not written here.
+        // A chown also clears the bits of pipes and devices, whose writes never reach this filesystem.
         let has_lost_them = node.state().kill_priv.is_some();
         if attr.kind == FileKind::Directory || has_lost_them || without_set_id(attr.mode) == attr.mode {
             return Ok(attr);
@@ -192,12 +197,13 @@ impl Vfs {
         }
     }
 
-    /// Whether the kernel may have bytes of a file that it has not written yet: stores through a shared mapping. Must not block.
+    /// Whether the kernel may have dirty pages of a file, written through a shared mapping. Must not block.
     pub fn may_be_mapped(&self, ino: Ino) -> bool {
         self.table.find(ino).map_or(self.resumed, |node| self.is_mappable(&node.state()))
     }
 
-    /// The files of which that is known. An earlier engine may have opened others, to which nothing was done since.
+    /// The cached files for which [`Vfs::may_be_mapped`] is true. Files that a previous engine opened are
+    /// missing unless they were used since.
     pub fn mapped(&self) -> Vec<Ino> {
         self.table.inodes_that(|state| {
             state.attr().is_none_or(|attr| has_data(attr.kind)) && self.is_mappable(state)
@@ -208,22 +214,23 @@ impl Vfs {
         state.is_mappable() || (self.resumed && state.may_be_referred_to)
     }
 
-    /// Whether it may be open for writing.
+    /// Whether the file may be open for writing.
     fn may_be_written(&self, state: &NodeState) -> bool {
         state.writers > 0 || (self.resumed && state.may_be_referred_to)
     }
 
-    /// Changes attributes of a node whose `size` lock the caller has alone.
+    /// Changes an inode's attributes. The caller holds the node's `size` lock exclusively.
     async fn change_attr(&self, ctx: Ctx, node: &Node, set: SetAttr, kill_priv: bool) -> Result<Attr, Errno> {
         let no_flush = node.flush.lock().await;
         let dirty = self.arena.summary(node.ino);
         let emptied = set.size == Some(0);
-        // Accepted data that the new size cuts is to be the file's before, or its commit would take the size back.
+        // Buffered writes beyond the new size must be committed first, or their commit would extend the file
+        // again.
         let cut = dirty.as_ref().filter(|dirty| set.size.is_some_and(|size| size < dirty.end));
         let applied = cut.map(|dirty| (dirty.grant, dirty.last));
-        // So would it bits that are set now, if it is to clear them.
+        // Likewise, the commit of a write that clears set-id bits would clear bits that are set now.
         let kills_priv = node.state().kill_priv.is_some();
-        // And a replay of logged writes would move an mtime that is set now.
+        // Likewise, a replay of writes from the intent log would overwrite an mtime that is set now.
         let sets_time =
             matches!(set.mtime, Some(SetTime::To(_))) && !planted_bugs::is(Bug::TimesOvertakeIntents);
         let order_matters = cut.is_some() || kills_priv || (sets_time && self.intents.has(node.ino));
@@ -239,7 +246,8 @@ impl Vfs {
         if set.mtime.is_some()
             && let Err(error) = self.arena.times_are_set(node.ino)
         {
-            // Before the command: if the engine dies in between, the request comes again.
+            // The mtime is recorded before the command is sent. If the engine dies in between, the kernel
+            // resends the request.
             tracing::warn!(ino = node.ino.0, %error, "cannot record an explicit mtime; a failover may replace it with the time of the last write");
         }
         if let (Some(size), Some(before)) = (set.size, before) {
@@ -262,7 +270,8 @@ impl Vfs {
             let mut state = node.state();
             state.store(asked, attr);
             if emptied {
-                // Before the records go: a reader that finds none has to know for what to wait.
+                // Set this before the buffered writes are dropped: a sync that finds none must know which
+                // command to wait for.
                 state.committed = Some(self.volume.session.mark());
             }
             if set.atime.is_some() {
@@ -281,11 +290,13 @@ impl Vfs {
         Ok(attr)
     }
 
-    /// Notes that a file was read: its atime shows at once, and is stored by the flusher.
+    /// Records that a file was read. The new atime is visible at once, and the flusher stores it later.
     pub(crate) fn touch(&self, node: &Node) {
-        /// More reads than that in one round leave some atimes as they were, as relatime may.
+        /// The most atime updates that wait for the flusher. Further reads leave the atime unchanged, as
+        /// relatime allows.
         const TOUCHED_MAX: usize = 4096;
-        // On a shared mount it would turn every read into a change, which recalls the leases of all other readers.
+        // On a shared mount, atime updates would turn every read into a change, which recalls the leases of
+        // all other readers.
         if self.is_shared() {
             return;
         }
@@ -305,17 +316,19 @@ impl Vfs {
         }
     }
 
-    /// Whether the atime of an inode moved since its attributes were last told. Asked again it did not.
+    /// Whether an inode's atime has changed since its attributes were last reported to the kernel. The call
+    /// resets this flag.
     pub fn atime_moved(&self, ino: Ino) -> bool {
         self.table.find(ino).is_some_and(|node| std::mem::take(&mut node.state().atime_is_untold))
     }
 
-    /// Stores the atime of a node that was read.
+    /// Sends an inode's pending atime update to the metadata service.
     pub(crate) async fn store_touch(&self, node: &Node) {
-        // A utimes call must not be overtaken by a read that came before it.
+        // The atime of an earlier read must not overwrite the result of a concurrent utimes(2).
         let _not_while_set = node.size.read().await;
         let Some(at) = node.state().touched else { return self.touch_is_done(node) };
-        // Whether the atime moves is judged by the mtime, which must be in the rows for that.
+        // The service compares the atime with the mtime to decide on the update, so the mtime of buffered
+        // writes must be committed first.
         let _told_elsewhere = self.flush_node(node).await;
         let asked = self.table.asked();
         let reply = self.volume.call(Command::Touch { ino: node.ino, at }).await;
@@ -325,7 +338,7 @@ impl Vfs {
                 errno::of_wrong_reply(&other);
                 None
             }
-            // An atime that is lost is not an error; a session that ended has been reported.
+            // Losing an atime update is not an error, and an ended session has been reported elsewhere.
             Err(error) => {
                 tracing::debug!(ino = node.ino.0, %error, "cannot store an atime");
                 None
@@ -341,7 +354,7 @@ impl Vfs {
         self.touch_is_done(node);
     }
 
-    /// The node's atime is stored, or need not be, unless it was read again.
+    /// Removes an inode from the pending atime updates, unless it was read again meanwhile.
     fn touch_is_done(&self, node: &Node) {
         let state = node.state();
         if state.touched.is_none() {
@@ -350,7 +363,7 @@ impl Vfs {
     }
 }
 
-/// Whether a write takes set-id bits away from the file, unless its writer may keep them.
+/// Whether the file has set-id bits that a write by an unprivileged caller would clear.
 fn has_set_id(attr: &Attr) -> bool {
     has_data(attr.kind) && without_set_id(attr.mode) != attr.mode
 }

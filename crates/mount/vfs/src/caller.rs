@@ -1,8 +1,9 @@
-//! The caller's rights, where the kernel leaves the check to the filesystem.
+//! Checks of the caller's privileges that the kernel leaves to the filesystem.
 //!
-//! The kernel has checked permissions before a request comes, with all groups, capabilities and mapped ids of the
-//! caller. Left are set-id bits that go, and names of attributes that only the privileged see. On a mount that can be
-//! id-mapped only requests that make an inode name a user; for others the caller's process is looked up.
+//! The kernel checks permissions before it sends a request, using all of the caller's groups, capabilities
+//! and mapped IDs. What remains for the filesystem is when to clear set-id bits, and whether to list extended
+//! attributes that only privileged callers may see. On a mount that supports ID mapping, only requests that
+//! create an inode carry a user ID. For other requests, the caller's process is looked up in /proc.
 
 mod access;
 pub(crate) mod threads;
@@ -16,11 +17,11 @@ use namespace::Cred;
 
 use crate::op::Ctx;
 
-/// The id of a caller that the request does not name.
+/// The user or group ID in a request that does not identify its caller.
 pub(crate) const UNNAMED: u32 = u32::MAX;
 
-/// Credentials for what the kernel has already checked: sticky directories too, with groups, capabilities and mapped
-/// ids that no request tells.
+/// Root's credentials, for commands whose permissions the kernel has already checked. That includes the
+/// sticky-directory check, which depends on groups, capabilities and mapped IDs that requests do not carry.
 pub(crate) const CHECKED: Cred = Cred { uid: 0, gid: 0 };
 
 /// Capabilities by their numbers in linux/capability.h.
@@ -41,7 +42,7 @@ const CHOWNS: &[libc::c_long] = &[
     libc::SYS_lchown,
 ];
 
-/// System calls that move a name.
+/// System calls that rename a file.
 const RENAMES: &[libc::c_long] = &[
     libc::SYS_renameat2,
     libc::SYS_renameat,
@@ -49,7 +50,7 @@ const RENAMES: &[libc::c_long] = &[
     libc::SYS_rename,
 ];
 
-/// System calls that make a name without opening it: the callers of `filename_create` in fs/namei.c.
+/// System calls that create a name without opening it: the callers of `filename_create` in fs/namei.c.
 const CREATIONS: &[libc::c_long] = &[
     libc::SYS_mkdirat,
     libc::SYS_mknodat,
@@ -77,35 +78,36 @@ const ASYNCHRONOUS: &[libc::c_long] = &[
     246,
 ];
 
-/// How often it is looked what a caller waits for that is still on its way to sleep, and the interval. On a busy machine it may wait
-/// for a processor meanwhile.
+/// How many times, and at what interval, /proc is polled for the system call of a caller that has not gone to
+/// sleep yet. On a busy machine the caller may first have to wait for a CPU.
 const LOOKS: u32 = 1_000;
 const LOOK: Duration = Duration::from_millis(1);
 
 /// The most ancestors of a caller that are looked up.
 const ANCESTORS_MAX: usize = 32;
 
-/// What /proc tells of a process.
+/// The credentials of a process, from /proc.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Process {
-    /// With which it uses files.
+    /// Its filesystem user ID.
     uid: u32,
-    /// Those that count here, by bits.
+    /// Its effective capabilities as a bit mask; empty if it is in another user namespace.
     capabilities: u64,
 }
 
 impl Ctx {
-    /// Whether set-id bits stay when the caller writes.
+    /// Whether the caller's writes keep a file's set-id bits.
     pub fn keeps_set_id(self) -> bool {
         self.has(CAP_FSETID)
     }
 
-    /// Whether the caller sees attributes that are the privileged's.
+    /// Whether the caller may see `trusted.*` extended attributes.
     pub fn is_admin(self) -> bool {
         self.has(CAP_SYS_ADMIN)
     }
 
-    /// Whether the caller owns what belongs to `uid`, or may act as its owner; `None` if that cannot be seen.
+    /// Whether the caller is the owner of a file that belongs to `uid`, or may act as its owner. `None` if
+    /// that cannot be determined.
     pub fn owns(self, uid: u32) -> Option<bool> {
         let process = match self.cred.uid {
             UNNAMED => Process::look(self.pid)?,
@@ -114,8 +116,8 @@ impl Ctx {
         if process.may(CAP_FOWNER) {
             return Some(true);
         }
-        // Through an id-mapped mount another id than the stored one is the owner's, and the request does not tell
-        // through which mount it came.
+        // Through an ID-mapped mount the owner has a different ID than the stored one, and the request does
+        // not say which mount it came through.
         let mounts = fs::read(format!("/proc/{}/mountinfo", self.pid)).ok()?;
         (!has_mapped_ids(&String::from_utf8_lossy(&mounts))).then_some(process.uid == uid)
     }
@@ -134,29 +136,30 @@ impl Ctx {
                 && fs::exists(format!("/proc/{process}/task/{}", self.pid)).unwrap_or(false)
     }
 
-    /// The parent of the caller's process, its parent and so on, as far as they can be seen.
+    /// The process IDs of the caller's parent, grandparent and so on, as far as /proc shows them.
     pub fn ancestors(self) -> impl Iterator<Item = u32> {
         std::iter::successors(parent_of(self.pid), |pid| parent_of(*pid)).take(ANCESTORS_MAX)
     }
 
-    /// Whether the caller waits for chown(2) or one of its kind; `None` if that cannot be seen.
+    /// Whether the caller is in chown(2) or a variant of it. `None` if that cannot be determined.
     pub async fn is_in_chown(self, clock: &dyn Clock) -> Option<bool> {
         is_one_of(CHOWNS, &self.syscall(clock).await?)
     }
 
-    /// The same for rename(2).
+    /// Whether the caller is in rename(2) or a variant of it. `None` if that cannot be determined.
     pub async fn is_in_rename(self, clock: &dyn Clock) -> Option<bool> {
         is_one_of(RENAMES, &self.syscall(clock).await?)
     }
 
-    /// The same for mkdir(2) and its kind, which a thread of io_uring may be in too.
+    /// Whether the caller is in mkdir(2) or another call that creates a name without opening it. A kernel or
+    /// io_uring thread may be, so it counts too. `None` if that cannot be determined.
     pub async fn is_in_creation(self, clock: &dyn Clock) -> Option<bool> {
         let syscall = self.syscall(clock).await?;
         Some(is_of_kernel(&syscall) || is_one_of(CREATIONS, &syscall)?)
     }
 
-    /// Whether the kernel sets the size of a file in place of the caller, whose asynchronous write has failed; `None` if that cannot
-    /// be seen.
+    /// Whether a size change comes from the kernel undoing the caller's failed asynchronous write, rather
+    /// than from a truncation. `None` if that cannot be determined.
     pub async fn is_rolled_back(self, clock: &dyn Clock) -> Option<bool> {
         let syscall = self.syscall(clock).await?;
         if is_of_kernel(&syscall) {
@@ -166,7 +169,8 @@ impl Ctx {
         is_one_of(ASYNCHRONOUS, &syscall)
     }
 
-    /// The caller's proc_pid_syscall(5), once it sleeps.
+    /// The caller's proc_pid_syscall(5) line. Waits until the caller sleeps, because it is not available
+    /// before.
     async fn syscall(self, clock: &dyn Clock) -> Option<String> {
         if !is_visible(self.pid) {
             return None;
@@ -189,14 +193,15 @@ impl Ctx {
     }
 }
 
-/// Whether /proc knows a request's thread by this ID. A /proc of another PID namespace would show a stranger under it.
+/// Whether /proc shows a request's thread under this ID. The /proc of another PID namespace would show an
+/// unrelated thread.
 fn is_visible(tid: u32) -> bool {
     static IS_OWN: OnceLock<bool> = OnceLock::new();
     let check = || {
         let is_own = match fs::read("/proc/self/status") {
             Ok(status) => is_of_own_namespace(&String::from_utf8_lossy(&status)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
-            // A lack of memory or descriptors passes.
+            // A lack of memory or descriptors is temporary, so this result is not cached.
             Err(_) => return false,
         };
         if IS_OWN.set(is_own).is_ok() && !is_own {
@@ -209,7 +214,8 @@ fn is_visible(tid: u32) -> bool {
     tid != 0 && IS_OWN.get().copied().unwrap_or_else(check)
 }
 
-/// Whether a process is in the PID namespace of the /proc that shows this status. `NSpid` lists its IDs from there down to its own.
+/// Whether a process is in the same PID namespace as the /proc that its `status` came from. `NSpid` lists its
+/// ID in each namespace from that of /proc down to its own.
 fn is_of_own_namespace(status: &str) -> bool {
     field_of(status, "NSpid").is_none_or(|ids| ids.split_ascii_whitespace().count() == 1)
 }
@@ -225,7 +231,8 @@ fn is_one_of(calls: &[libc::c_long], syscall: &str) -> Option<bool> {
     Some(calls.contains(&syscall.split(' ').next()?.parse().ok()?))
 }
 
-/// Whether it is of a thread of the kernel or of io_uring, which has no stack but the kernel's.
+/// Whether a proc_pid_syscall(5) line belongs to a kernel or io_uring thread, which has no user-space stack
+/// pointer.
 fn is_of_kernel(syscall: &str) -> bool {
     syscall.trim_end().ends_with(" 0x0 0x0")
 }
@@ -235,13 +242,13 @@ fn flags_of(stat: &str) -> Option<u32> {
     stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(6)?.parse().ok()
 }
 
-/// Whether one of these mounts is id-mapped: see proc_pid_mountinfo(5), whose sixth field has the options of each.
+/// Whether any mount in proc_pid_mountinfo(5) is ID-mapped. The sixth field has each mount's options.
 fn has_mapped_ids(mounts: &str) -> bool {
     let options = mounts.lines().filter_map(|mount| mount.split(' ').nth(5));
     options.flat_map(|options| options.split(',')).any(|option| option == "idmapped")
 }
 
-/// Whether a process is in the user namespace of this one.
+/// Whether a process is in the same user namespace as this process.
 fn shares_user_namespace(pid: u32) -> bool {
     let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
     namespace("self").is_some_and(|ours| namespace(&pid.to_string()) == Some(ours))
@@ -253,13 +260,13 @@ fn field_of<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 }
 
 impl Process {
-    /// `None` if it is not visible from here.
+    /// Reads a process's credentials. `None` if /proc does not show the process.
     fn look(pid: u32) -> Option<Process> {
         if !is_visible(pid) {
             return None;
         }
         let process = Process::parse(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)?;
-        // Capabilities in a user namespace of its own are none here.
+        // Capabilities in another user namespace grant nothing here.
         let capabilities = if shares_user_namespace(pid) { process.capabilities } else { 0 };
         Some(Process { capabilities, ..process })
     }

@@ -1,4 +1,21 @@
-//! What accepted writes are charged for: the volume, the quotas of their file's directories and owners, and the disks.
+//! Reserves space for buffered writes against all limits: the volume's size, the quotas of the file's
+//! directories and owners, and the disks.
+//!
+//! A write returns before it is stored, so it must not be accepted unless it will fit. A [`Charge`] is the
+//! reservation. The fast path, [`Vfs::charge`], assumes that every block of the write is new, and checks that
+//! against cached usage. It takes all reservations or none.
+//!
+//! If that fails, [`Vfs::wait_for_space`] finds out whether the write really does not fit. It runs for one
+//! write at a time, and gets more exact in steps:
+//!
+//! 1. It releases deleted files, reads the current usage and limits, and lets growable disks grow.
+//! 2. It flushes all buffered writes, which replaces their pessimistic charges with their real usage. It also
+//!    subtracts the blocks that the write only overwrites.
+//! 3. It repeats step 2 for as long as space may still appear: from reclaim after a deletion, from other
+//!    mounts' reservations, from compaction, or from offloading to the bucket.
+//!
+//! Compaction, offloading and other mounts free only disk space, so they are not waited for if the volume's
+//! size or a quota is the limit.
 
 use std::ops::Range;
 
@@ -11,19 +28,22 @@ use crate::node::Node;
 use crate::space::{Charge, RECLAIM_WAIT, RECLAIM_WAITS, WALKS_MAX};
 use crate::vfs::Vfs;
 
-/// However much others delete and compaction finds, a write waits no longer than a minute, unless its volume lives in the bucket.
+/// The most retries of a write that waits for space: one minute, however much is deleted or compacted
+/// meanwhile. A volume that offloads to the bucket may wait longer.
 pub(crate) const WAITS_MAX: u32 = 600;
 
-/// How long a write waits for space that the service has announced, such as that of the trash.
+/// How many retries a write makes for space that the service has announced it will free, such as that of the
+/// trash.
 pub(crate) const ANNOUNCED_WAITS: u32 = 50;
 
 impl Vfs {
-    /// Charges this, if it fits for sure although all of it may be new.
+    /// Reserves `charge` if it certainly fits, even if none of its blocks exists yet.
     pub(crate) fn charge(&self, charge: Charge) -> bool {
         self.charge_new(charge, charge.growth)
     }
 
-    /// Charges this if the `new` bytes of its growth that are not there yet fit.
+    /// Reserves `charge` if the limits have room for `new`, the part of its growth that the file does not
+    /// have yet.
     pub(crate) fn charge_new(&self, charge: Charge, new: u64) -> bool {
         if !self.quotas.charge(charge.label, charge.growth, new) {
             return false;
@@ -36,14 +56,15 @@ impl Vfs {
         fits
     }
 
-    /// Gives back what was charged.
+    /// Releases a reservation.
     pub(crate) fn give_back(&self, charge: Charge) {
         self.quotas.release(charge.label, charge.growth);
         self.volume.allowances.release(charge.owners.all(), charge.growth);
         self.space.release(charge);
     }
 
-    /// Adds a charge to that of the same file, under whose label and owners it counts from now on.
+    /// Adds `charge` to an earlier charge of the same file. If the file's quota directory or owners have
+    /// changed, the earlier charge moves to the new ones.
     pub(crate) fn add_charge(&self, to: &mut Charge, charge: Charge) {
         if to.is_nothing() {
             *to = charge;
@@ -60,7 +81,7 @@ impl Vfs {
         to.add(charge);
     }
 
-    /// A file, which has these attributes now, took `before` bytes of the volume.
+    /// Updates the cached usage after a file's allocation has changed from `before` bytes to that in `attr`.
     pub(crate) fn moved(&self, before: u64, attr: &Attr) {
         self.quotas.moved(attr.project, before, attr.allocated);
         self.space.moved(before, attr.allocated);
@@ -85,10 +106,10 @@ impl Vfs {
         }
     }
 
-    /// Charges for the blocks of a range what did not fit for sure, or finds that it does not fit: `EDQUOT` if a quota
-    /// has no room for it, else `ENOSPC`.
+    /// Reserves space for a range of a file after the fast path has failed, waiting if space may be freed.
+    /// Fails with `EDQUOT` if a quota has no room, and otherwise with `ENOSPC`.
     ///
-    /// The caller holds no lock of a node.
+    /// The caller must not hold any inode lock.
     pub(crate) async fn wait_for_space(
         &self,
         ino: Ino,
@@ -97,7 +118,7 @@ impl Vfs {
     ) -> Result<Charge, Errno> {
         let owners = charge.owners;
         let owners_have_room = |growth| self.volume.allowances.has_room(owners.all(), growth);
-        // Before the lock, which a user who is at a limit may hold for seconds.
+        // Try this before taking the lock, which another user who is at a quota limit may hold for seconds.
         if self.space.fits(charge.growth) && !owners_have_room(charge.growth) {
             self.volume.renew_allowances(owners.all()).await?;
             if self.charge(charge) {
@@ -106,7 +127,7 @@ impl Vfs {
         }
         let _one_at_a_time = self.space.close_look.lock().await;
         self.release_orphans().await;
-        self.look_for(ino, &mut charge).await?;
+        self.refresh_limits(ino, &mut charge).await?;
         self.space.let_disks_grow(&self.volume, charge).await;
         if self.charge(charge) {
             return Ok(charge);
@@ -117,19 +138,20 @@ impl Vfs {
         while round < WAITS_MAX {
             let flushed = self.flush_everything().await;
             let (shrank, epoch) = (self.space.take_shrank(), self.volume.allowances.epoch());
-            self.look_for(ino, &mut charge).await?;
+            self.refresh_limits(ino, &mut charge).await?;
             let growth = charge.growth.saturating_sub(self.allocated_in(ino, range).await?);
             self.space.let_disks_grow(&self.volume, charge).await;
             if self.charge_new(charge, growth) {
                 return Ok(charge);
             }
             if self.volume.allowances.epoch() != epoch {
-                // A quota has changed, and what was just read has been forgotten.
+                // A quota has changed, which has expired the allowances that were just read.
                 (waits, round) = (if shrank { RECLAIM_WAITS } else { waits }, round + 1);
                 continue;
             }
-            // Other mounts give back room on the disks only: what they delete, and within a second or so what they were promised
-            // and did not need. They may always write more, so that is waited for once.
+            // Other mounts can free only disk space: by deleting files, and within about a second by
+            // releasing reservations that they did not need. They may keep reserving more, so their
+            // reservations are waited for only once.
             let only_disks_are_full = self.space.fits(growth) && self.quotas_have_room(&charge, growth);
             if only_disks_are_full && flushed.is_ok() && self.volume.extents.is_offloading() {
                 // An outage of the bucket must not hold up the volumes that stay on the disks.
@@ -146,12 +168,12 @@ impl Vfs {
             if shrank || only_disks_are_full && comes {
                 (waits, has_waited) = (RECLAIM_WAITS, true);
             }
-            // Compaction brings back no byte of the volume or of a quota, only of the disks.
+            // Compaction frees only disk space; it reduces neither the volume's usage nor a quota's.
             let may_come = only_disks_are_full && self.compaction.may_find_room();
             let has_walked_enough = self.compaction.walks() > walks + WALKS_MAX;
             if waits == 0 && !may_come || has_walked_enough && !(only_disks_are_full && is_announced) {
-                // If flushing failed for another reason that is the one to tell.
-                return Err(flushed.err().map_or(self.full(&charge, growth), |failed| failed.errno));
+                // If the flush failed for another reason, report that error instead.
+                return Err(flushed.err().map_or(self.no_room_errno(&charge, growth), |failed| failed.errno));
             }
             if may_come {
                 hurry.get_or_insert_with(|| self.compaction.wait_for_room());
@@ -159,7 +181,7 @@ impl Vfs {
             (waits, round) = (waits.saturating_sub(1), round + 1);
             self.volume.clock.sleep(RECLAIM_WAIT).await;
         }
-        Err(self.full(&charge, charge.growth))
+        Err(self.no_room_errno(&charge, charge.growth))
     }
 
     fn quotas_have_room(&self, charge: &Charge, growth: u64) -> bool {
@@ -167,16 +189,17 @@ impl Vfs {
             && self.volume.allowances.has_room(charge.owners.all(), growth)
     }
 
-    /// What to answer if there is no room for a charge of `growth` new bytes.
-    fn full(&self, charge: &Charge, growth: u64) -> Errno {
+    /// The errno for a charge of `growth` new bytes that does not fit.
+    fn no_room_errno(&self, charge: &Charge, growth: u64) -> Errno {
         match self.quotas_have_room(charge, growth) {
             true => Errno::ENOSPC,
             false => Errno::EDQUOT,
         }
     }
 
-    /// Asks for everything that limits a charge of this inode, whose label may be another by now.
-    async fn look_for(&self, ino: Ino, charge: &mut Charge) -> Result<(), Errno> {
+    /// Reads the current usage and limits that apply to an inode's charge. Also updates the charge's quota
+    /// directory, which may have changed.
+    async fn refresh_limits(&self, ino: Ino, charge: &mut Charge) -> Result<(), Errno> {
         self.space.refresh(&self.volume).await?;
         if charge.label != Ino(0) || self.quotas.is_counting() {
             let quotas = self.quotas.refresh(&self.volume, ino).await?;
@@ -185,7 +208,7 @@ impl Vfs {
         self.volume.renew_allowances(charge.owners.all()).await
     }
 
-    /// How many bytes of whole blocks in a range the file has already.
+    /// The bytes that the file already has allocated in a range, counted in whole blocks.
     async fn allocated_in(&self, ino: Ino, range: &Range<u64>) -> Result<u64, Errno> {
         const SEGMENTS: u32 = 256;
         let end = range.end.next_multiple_of(BLOCK);

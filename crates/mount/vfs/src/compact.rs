@@ -1,13 +1,21 @@
-//! Compaction: bytes that lie in too many extents, or in extents that hold little else any more, are written anew.
+//! Compaction: rewrites file data that is spread over too many extents, or that keeps mostly dead extents
+//! alive.
 //!
-//! A walk over the map rows, of everything or of what was just written, finds windows of 1 MiB that would take less in
-//! one extent. One window at a time is read, sealed, and committed by comparing its rows, without a lock: whatever
-//! changed a row meanwhile wins, and the new extents are garbage. No more of it can be seen than that an extent, once
-//! read from the map, may be gone a moment later.
+//! Extents are immutable, and one is freed only when no file refers to any part of it. So small overwrites
+//! waste disk space, and lengthen file maps.
 //!
-//! While there is much room only what is worth it is rewritten, slowly and beside other work. The less room is left the
-//! less a window must give back; writers that find none wait as long as compaction finds something. It works with
-//! room that is not reserved for accepted writes, and when that is short only where what it takes comes back at once.
+//! A *walk* scans map rows, either of the whole volume or of recently written ranges. It finds *windows*,
+//! aligned 1 MiB ranges of a file, that would take less space or fewer rows as one extent. Each window is
+//! read, sealed into new extents, and committed with a compare-and-swap on its map rows. No lock is held: a
+//! concurrent write wins, and the new extents are discarded. The only effect on readers is that an extent may
+//! be freed just after they found it in the map, so they read the map again.
+//!
+//! The effort depends on the free space ([`Need`]). With plenty, only very wasteful windows are rewritten,
+//! slowly, and preferably between flushes. With less, smaller gains suffice. Writers that find no space wait
+//! for as long as compaction makes progress.
+//!
+//! Compaction needs space itself. It never uses space that is reserved for buffered writes. When space is
+//! nearly gone, it rewrites only windows that immediately free at least as much as they take.
 
 mod rewrite;
 mod walk;
@@ -31,36 +39,38 @@ use crate::errno;
 use crate::space::{Space, WALKS_MAX};
 use crate::volume::Volume;
 
-/// A window may have so many rows that one extent would not need.
+/// A window may have this many more map rows than one extent would need, before it is compacted for that
+/// reason alone.
 const NEEDLESS_ROWS: u32 = 32;
 
-/// How long what was rewritten takes to be reclaimed, at most: tries, and the wait between two.
+/// How many times, and at what interval, a writer retries while the space that compaction has freed is
+/// reclaimed.
 const RECLAIM_TRIES: u32 = 30;
 const RECLAIM_WAIT: Duration = Duration::from_millis(100);
 
-/// What compaction has done.
+/// Counters of compaction's work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CompactionStats {
-    /// Walks over all map rows.
+    /// Completed scans of the whole volume.
     pub walks: u64,
-    /// Windows of files that were written anew.
+    /// Windows (1 MiB file ranges) that were rewritten.
     pub windows: u64,
-    /// Their bytes.
+    /// The bytes that were rewritten.
     pub bytes: u64,
-    /// Windows that were changed meanwhile.
+    /// Rewrites that were abandoned because the window changed meanwhile.
     pub lost: u64,
     /// Windows that could not be read or written.
     pub failed: u64,
 }
 
-/// How much must come back for a window to be rewritten.
+/// How urgently space is needed, which decides how wasteful a window must be to be rewritten.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Need {
-    /// There is room: half of the bytes must be waste, or the rows many.
+    /// There is plenty of space. A window's waste must be half of its size, or it must have many rows.
     Little,
-    /// Less than a fifth of the disks is free: an eighth.
+    /// Less than a fifth of the disks is free. A window's waste must be an eighth of its size.
     Some,
-    /// A writer waits for room, or will soon: a thirty-second.
+    /// A writer waits for space, or soon will. A window's waste must be 1/32 of its size.
     Urgent,
 }
 
@@ -71,35 +81,36 @@ impl Need {
             Need::Some => 8,
             Need::Urgent => 32,
         };
-        // A new extent has a header too: where not even that is given back nothing is.
+        // The new extent needs a header block, so a smaller saving is no gain.
         let gives = window.waste >= types::BLOCK && window.waste * part >= window.bytes;
-        // Fewer rows alone give nothing back: extents that other files share stay.
+        // Merely reducing rows frees no space, because extents that other files share stay allocated.
         match self {
             Need::Little => gives || window.needless_rows > NEEDLESS_ROWS,
             Need::Some => gives,
-            // What it takes has to come back at once: other windows may never get their turn.
+            // The rewrite must free at least what it takes: other windows that share the old extents may
+            // never be rewritten.
             Need::Urgent => gives && window.frees >= window.bytes,
         }
     }
 }
 
-/// Shared by the compactor and the writers that wait for it.
+/// The state that the compactor shares with the writers that wait for it.
 pub(crate) struct Compaction {
     volume: Arc<Volume>,
     space: Arc<Space>,
-    /// Flushes of files that succeeded: compaction gives way to them, and each may have left something to compact.
+    /// Counts successful file flushes. Compaction yields to flushes, and each may create more to compact.
     flushes: Arc<AtomicU64>,
     running: AtomicBool,
     waiting: AtomicU32,
     wake: Notify,
-    /// How many flushes there had been, plus one, when a walk began that was urgent and found nothing.
+    /// The flush count, plus one, at the start of the last urgent walk that rewrote nothing.
     barren: AtomicU64,
     walks: AtomicU64,
     windows: AtomicU64,
     bytes: AtomicU64,
     lost: AtomicU64,
     failed: AtomicU64,
-    /// Windows that were written in pieces since the walk that looked at them.
+    /// Windows that have had small writes since they were last examined.
     written: Mutex<BTreeSet<(Ino, u64)>>,
 }
 
@@ -126,7 +137,7 @@ impl Compaction {
         self.written.lock()
     }
 
-    /// Walks that have ended.
+    /// The number of completed walks over the whole volume.
     pub(crate) fn walks(&self) -> u64 {
         self.walks.load(Ordering::Relaxed)
     }
@@ -143,7 +154,7 @@ impl Compaction {
     }
 }
 
-/// A writer waits for room: while this lives compaction hurries.
+/// Marks that a writer waits for space. Compaction runs at full speed until this is dropped.
 pub(crate) struct WaitsForRoom<'a>(&'a Compaction);
 
 impl Drop for WaitsForRoom<'_> {
@@ -177,11 +188,11 @@ impl Compaction {
                 }
             };
             let pause = if self.is_waited_for() { pause.min(Duration::from_millis(1)) } else { pause };
-            // A simulated clock does not wait, so others get their turn here.
+            // A simulated clock returns at once, so yield to let other tasks run.
             tokio::task::yield_now().await;
             tokio::select! {
                 biased;
-                // Nothing is half done between two steps: all three only wait.
+                // Canceling any of these waits is safe, and no rewrite is in progress between two steps.
                 () = &mut stop => return,
                 () = self.wake.notified() => {}
                 () = self.volume.clock.sleep(pause) => {}
@@ -189,14 +200,15 @@ impl Compaction {
         }
     }
 
-    /// Asks compaction to hurry as long as the answer lives.
+    /// Makes compaction run at full speed until the returned guard is dropped.
     pub(crate) fn wait_for_room(&self) -> WaitsForRoom<'_> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.wake.notify_one();
         WaitsForRoom(self)
     }
 
-    /// Whether compaction may still find room: it runs, and no urgent walk since the last flush has found nothing.
+    /// Whether compaction may still free space: it is running, and no urgent walk since the last flush has
+    /// come up empty.
     pub(crate) fn may_find_room(&self) -> bool {
         let flushes = self.flushes.load(Ordering::Relaxed);
         self.running.load(Ordering::Relaxed)
@@ -204,8 +216,8 @@ impl Compaction {
             && self.volume.broken().is_none()
     }
 
-    /// Seals the first `len` bytes of `buffer`. While no disk has room it waits for compaction, as long as that finds something, and a moment longer
-    /// for what was found to be reclaimed.
+    /// Seals the first `len` bytes of `buffer` into extents. If the disks are full, waits for as long as
+    /// compaction makes progress, and a little longer for the freed space to be reclaimed.
     pub(crate) async fn seal_when_there_is_room(
         &self,
         policy: types::PathPolicy,

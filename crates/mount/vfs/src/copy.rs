@@ -1,4 +1,5 @@
-//! copy_file_range(2): the destination names the extents of the source; what is small or inline is written anew.
+//! copy_file_range(2). The destination shares the source's extents; small ranges and inline data are copied
+//! instead.
 
 use std::ops::Range;
 
@@ -13,16 +14,18 @@ use crate::space::Charge;
 use crate::vfs::Vfs;
 use crate::write::kills_priv;
 
-/// The most bytes of one call: a longer copy is told short, as copy_file_range(2) may, and the caller goes on.
+/// The most bytes that one call copies. A longer request gets a short count, as copy_file_range(2) allows,
+/// and the caller continues.
 const COPY_MAX: u64 = 1 << 30;
 
-/// Less than this is written anew: a map row and half an extent for it would cost more than the bytes.
+/// Ranges shorter than this are copied. Sharing them would cost a map row and keep a mostly unused extent
+/// alive, which is more than the bytes are worth.
 const SHARE_MIN: u64 = 16 << 10;
 
-/// Bytes that are written anew in one step.
+/// The most bytes that one call copies by reading and writing.
 const BYTES_MAX: u64 = 256 << 10;
 
-/// A place in an open file.
+/// An offset in an open file.
 #[derive(Clone, Copy)]
 pub(crate) struct FilePosition {
     pub(crate) ino: Ino,
@@ -31,7 +34,8 @@ pub(crate) struct FilePosition {
 }
 
 impl Vfs {
-    /// Nothing of it is durable on return, unless the destination was opened `sync`.
+    /// Serves copy_file_range(2). The copy is not durable on return, unless the destination was opened with
+    /// `O_SYNC`.
     pub(crate) async fn copy_range(
         &self,
         ctx: Ctx,
@@ -53,12 +57,14 @@ impl Vfs {
         if from.ino == to.ino && !apart {
             return Err(Errno::EINVAL);
         }
-        // One step for each call: what it leaves shows that the request was run, and how far. The caller goes on.
+        // Each call makes a single change, so that after a failover that change shows whether the request
+        // ran, and how much it copied. The caller continues after a short count.
         let outcome = match len {
             0 => Outcome::Written(0),
             _ => match self.share(ctx, &source, from, &target, to, len).await? {
                 0 => {
-                    // That nothing was shared shows nothing: what comes now does.
+                    // The attempt to share changed nothing, so drop its record. The write below becomes the
+                    // evidence that the request ran.
                     self.volume.session.answered(ctx.unique);
                     self.changes.take_back(ctx.unique);
                     self.copy_bytes(ctx, from, to, len).await?
@@ -70,7 +76,8 @@ impl Vfs {
         Ok(outcome)
     }
 
-    /// Names the source's extents in the destination; 0 if the first bytes cannot be shared.
+    /// Makes the destination refer to the source's extents. Returns the bytes shared, which is 0 if the start
+    /// of the range cannot be shared.
     async fn share(
         &self,
         ctx: Ctx,
@@ -80,17 +87,17 @@ impl Vfs {
         to: FilePosition,
         len: u64,
     ) -> Result<u64, Errno> {
-        // What is not stored yet cannot be shared, and to write a little of it anew takes less time than to store it.
+        // Buffered data cannot be shared, and copying a small amount is faster than flushing it first.
         if len < SHARE_MIN || (len <= BYTES_MAX && self.arena.covers(source.ino, from.offset, len)) {
             return Ok(0);
         }
         if !self.volume.has_same_redundancy(source.ino, target.ino).await? {
             return Ok(0);
         }
-        // Everything that was accepted for the source before this call is to be in the copy.
+        // The copy must include all writes to the source that returned before this call.
         self.flush_node(source).await?;
         let range = to.offset..to.offset + len;
-        // The disks get nothing new.
+        // Shared extents take no additional disk space.
         let charge = Charge { growth: block_bytes(&range), ..Charge::default() };
         let charged = self.charge_for_command(target, &range, charge).await?;
         let shared = self.share_charged(ctx, from, target, &range).await;
@@ -105,7 +112,7 @@ impl Vfs {
         target: &Node,
         range: &Range<u64>,
     ) -> Result<u64, Errno> {
-        // What was written to the destination before lies below the copy, and what comes after above it.
+        // These locks order the copy after earlier writes to the destination, and before later ones.
         let _alone = target.size.write().await;
         let no_flush = target.flush.lock().await;
         // On a shared mount the command may wait for other mounts, and a recall must not need these locks meanwhile.
@@ -132,8 +139,8 @@ impl Vfs {
         }
     }
 
-    /// Reads and writes what is not shared: no further than the first block of either file, whose bytes may lie in a
-    /// row.
+    /// Copies by reading and writing. A copy that starts in the first block of either file ends with that
+    /// block, because only that block can be inline and so unshareable.
     async fn copy_bytes(
         &self,
         ctx: Ctx,

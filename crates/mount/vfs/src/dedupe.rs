@@ -1,8 +1,10 @@
-//! Deduplication: a file that has just got an extent with the plaintext of an older one is switched to the older one.
+//! Deduplication: if a newly written extent has the same plaintext as an older extent, the file is switched
+//! to the older one.
 //!
-//! It follows the write in the background, so it saves space but no bandwidth, and adds nothing to a write but a hash. The switch is
-//! a [`Command::Rewrite`], which every concurrent change of the file or of either extent makes fail without harm. The older extent is
-//! read first, so neither a stale index nor a damaged extent can replace good data.
+//! Deduplication runs in the background after the write. So it saves space but no bandwidth, and adds only a
+//! hash to the write path. The switch is a [`Command::Rewrite`], which fails harmlessly if the file or either
+//! extent changes concurrently. The older extent is read and verified first, so neither a stale index nor a
+//! damaged extent can replace good data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -18,22 +20,23 @@ use crate::vfs::Vfs;
 /// Smaller extents are not worth two rows in the index.
 const EXTENT_MIN: usize = 64 << 10;
 
-/// The most extents that wait, up to 64 GiB of data. Further ones stay as they are.
+/// The most extents in the deduplication queue, for up to 64 GiB of data. Further extents are not
+/// deduplicated.
 const WAITING_MAX: usize = 1 << 16;
 
-/// Extents that are looked up at once.
+/// How many extents are looked up in the index at once.
 const BATCH: usize = 8;
 
-/// An older extent whose disks are away is not waited for.
+/// The timeout for verifying an older extent, whose disks may be unavailable.
 const READ_WITHIN: std::time::Duration = std::time::Duration::from_secs(4);
 
-/// The map rows of a file that may name one extent.
+/// The most map rows of a file that are switched for one extent.
 const ROWS: u32 = 256;
 
-/// An extent that was written, and may have a twin.
+/// A newly written extent that may be a duplicate.
 struct Written {
     ino: Ino,
-    /// Where it lies in the file.
+    /// The range of the file that the extent holds.
     range: Range<u64>,
     extent: ExtentId,
     fingerprint: Fingerprint,
@@ -72,7 +75,7 @@ impl Vfs {
     /// Deduplicates some extents whose commits have ended. Returns whether there were any.
     ///
     /// # Errors
-    /// The metadata service has refused. The extents then stay as they are.
+    /// If the metadata service refuses a request. The extents are then not deduplicated.
     pub async fn deduplicate(&self) -> Result<bool, Errno> {
         let (volume, settled) = (&self.volume, self.volume.extents.settled());
         let batch: Vec<Written> = {
@@ -85,7 +88,7 @@ impl Vfs {
             return Ok(false);
         }
         let (session, failed) = (volume.session.session(), |error| volume.session_failed(&error));
-        // The index takes only extents that the service knows.
+        // The index accepts only extents whose commits have reached the service.
         volume.session.sync().await.map_err(failed)?;
         let query =
             namespace::rows_of_fingerprints(volume.id(), batch.iter().map(|written| &written.fingerprint));
@@ -120,7 +123,7 @@ impl Vfs {
         (self.volume.extents.fingerprint(&row, &plaintext) == *fingerprint).then_some(row)
     }
 
-    /// Has the file use `older` wherever it still uses the extent that was written.
+    /// Switches the file to `older` wherever it still uses the newly written extent.
     async fn switch(&self, written: &Written, older: &ExtentRow) -> Result<(), Errno> {
         let (ino, Range { start, end }) = (written.ino, written.range.clone());
         let Ok(Answer::Map { segments, .. }) =

@@ -7,11 +7,11 @@ use crate::errno;
 use crate::op::{Listed, Outcome, TimeToLive};
 use crate::vfs::Vfs;
 
-/// The cookies of `.` and `..`; those of names are above.
+/// The readdir cookies of `.` and `..`. All other entries have higher cookies.
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
 
-/// More entries than that are not answered at once: they are in memory as long as the answer.
+/// The most entries in one reply, which bounds its memory.
 const ENTRIES_MAX: u32 = 4096;
 
 /// The directory in a volume's root where S3 gateways keep multipart uploads. Listings leave it out, so that backups and
@@ -37,7 +37,7 @@ impl Vfs {
         }
         if after < DOT_DOT && entries.len() < max {
             let parent = match self.parent_of(ino).await {
-                // It was removed while it is open.
+                // The directory was removed while it is open.
                 Err(Errno::ENOENT | Errno::ESTALE) if self.is_shared() || node.state().is_nameless() => ino,
                 parent => parent?,
             };
@@ -49,7 +49,8 @@ impl Vfs {
                 volume: self.volume.id(),
                 ino,
                 after: after.max(DOT_DOT),
-                // A short listing means the end of the directory, so the hidden entry needs a substitute.
+                // A short listing means the end of the directory, so ask for one more entry to make up for
+                // the hidden one.
                 max: wanted as u32 + u32::from(ino == Ino::ROOT),
                 attrs: plus,
             };

@@ -1,4 +1,4 @@
-//! Errors mapped to errno values: nowhere else.
+//! The only place where lower-level errors are mapped to errno values.
 
 use arena::{AcceptError, MemoryFailed};
 use extents::{ReadExtentError, SealError};
@@ -7,10 +7,10 @@ use namespace::{Answer, Reply};
 use store::PutError;
 use types::Errno;
 
-/// What a caller is told when the metadata service does not answer.
+/// The errno for a failed call to the metadata service.
 pub fn of_session(error: &SessionError) -> Errno {
     match error {
-        // Nothing can grow any more, and it may pass: programs know how to live with a full disk.
+        // A read-only service accepts no growth, and may recover. Programs know how to handle a full disk.
         SessionError::Call(CallError::ReadOnly(_)) => Errno::ENOSPC,
         SessionError::Fenced
         | SessionError::Closed
@@ -27,7 +27,7 @@ pub fn session_goes_on(error: &SessionError) -> bool {
     matches!(error, SessionError::Call(CallError::ReadOnly(_)))
 }
 
-/// What a caller is told whose bytes could not be stored.
+/// The errno for data that could not be stored.
 pub fn of_seal(error: &SealError) -> Errno {
     match error {
         SealError::NoSpace(_) | SealError::Put { source: PutError::NoSpace(_), .. } => Errno::ENOSPC,
@@ -39,7 +39,7 @@ pub fn of_seal(error: &SealError) -> Errno {
     }
 }
 
-/// What a caller is told whose bytes could not be read.
+/// The errno for data that could not be read.
 pub fn of_read(error: &ReadExtentError) -> Errno {
     match error {
         ReadExtentError::OutOfRange { .. }
@@ -53,7 +53,8 @@ pub fn of_read(error: &ReadExtentError) -> Errno {
     }
 }
 
-/// `None`: the arena is full, and the write waits.
+/// The errno for a write that the arena did not accept. `None` if the arena is full, in which case the write
+/// waits.
 pub(crate) fn of_accept(error: &AcceptError) -> Option<Errno> {
     match error {
         AcceptError::ArenaFull => None,
@@ -67,7 +68,8 @@ pub(crate) fn of_memory(_failed: &MemoryFailed) -> Errno {
     Errno::ENOMEM
 }
 
-/// The service answered something that does not answer what it was asked.
+/// The errno for a reply that the caller did not expect: the command's own error, or `EIO` for a reply of the
+/// wrong type.
 pub fn of_wrong_reply(reply: &Reply) -> Errno {
     match reply {
         Reply::Failed(errno) => *errno,

@@ -1,4 +1,21 @@
-//! Write-back of one file: accepted writes are sealed into extents, then committed in their order.
+//! Write-back of one file: its buffered writes are sealed into extents, and then committed in write order.
+//!
+//! Each buffered write is a *record* in the arena. A flush holds the inode's `flush` lock, and handles the
+//! records that existed when it began, in batches:
+//!
+//! 1. *Seal*: store the batch's data on the disks as new extents, completing partial blocks with the file's
+//!    old data. A small file is stored inline in its metadata row instead.
+//! 2. *Commit*: send one command that adds the extents to the file's map, and names the batch's last record.
+//! 3. Free the records. Reads now find the data through the map.
+//!
+//! Batches of whole blocks do not depend on the old data, so several are sealed concurrently. They are still
+//! committed in order, so a file always contains a prefix of its writes.
+//!
+//! Records are freed only after their commit is in the journal, so a crash of the engine loses nothing. The
+//! space reserved for them is released only once the commit is durable; see `pending_commits`.
+//!
+//! If a flush fails, the remaining records and the reservation stay, and the flush is retried with backoff.
+//! New extents are given up only if it is certain that no commit refers to them.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,11 +41,12 @@ fn overlap() -> usize {
     (budget::sizing().threads / 4).max(2)
 }
 
-/// Between two tries of a flush that failed.
+/// The first and the longest pause before a failed flush is retried.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// What was charged for the writes that a flush stores. Given back to the node if the flush fails or is dropped.
+/// The space reservation of the writes that a flush is storing. It returns to the inode if the flush fails or
+/// is canceled.
 struct TakenCharge<'a> {
     vfs: &'a Vfs,
     node: &'a Node,
@@ -38,22 +56,22 @@ struct TakenCharge<'a> {
 impl<'a> TakenCharge<'a> {
     fn take(vfs: &'a Vfs, node: &'a Node) -> TakenCharge<'a> {
         let mut state = node.state();
-        // Blocks that are written from here on are charged anew: this flush may not hold them.
+        // Charge later writes to the same blocks again, because this flush may not include them.
         state.charged_run = (0, 0);
         let charge = std::mem::take(&mut state.charge);
         state.flushing = charge.growth;
         TakenCharge { vfs, node, charge }
     }
 
-    /// Splits off the growth that one commit of the flush has stored, to be given back with that commit: else it would count twice
-    /// until the last one.
+    /// Splits off the reservation for the `stored` bytes that one commit of the flush has added, to be
+    /// released with that commit. Otherwise those bytes would count twice until the flush's last commit.
     fn split_off(&mut self, stored: u64) -> Charge {
         let growth = stored.min(self.charge.growth);
         self.charge.growth -= growth;
         Charge { growth, disk: 0, ..self.charge }
     }
 
-    /// The flush has succeeded: the rest is given back when its commits are durable.
+    /// Ends a successful flush. The remaining reservation is released when the flush's commits are durable.
     fn release_when_durable(mut self) {
         let charge = std::mem::take(&mut self.charge);
         if !charge.is_nothing() {
@@ -76,8 +94,9 @@ impl Drop for TakenCharge<'_> {
 }
 
 impl Vfs {
-    /// Commits everything that was accepted for a file before this was called. Its data is on the disks then; it is
-    /// durable as part of the file with the next [`Vfs::wait_durable`], and whatever is done to the file comes after it.
+    /// Commits all writes that were buffered for a file before this call. On return the data is on the disks,
+    /// and all later changes of the file are ordered after it. The commits are durable after the next
+    /// [`Vfs::wait_durable`].
     pub(crate) async fn flush_node(&self, node: &Node) -> Result<(), Errno> {
         if self.arena.summary(node.ino).is_none() {
             return Ok(());
@@ -88,8 +107,9 @@ impl Vfs {
 
     /// As [`Vfs::flush_node`]; the caller holds the node's `flush` lock.
     pub(crate) async fn flush_all_of(&self, node: &Node, _alone: &MutexGuard<'_, ()>) -> Result<(), Errno> {
-        // Before the look at the records: a write adds both at once, so whatever was charged up to here is theirs. A
-        // charge of a later record that this flush gave back would let more be accepted than there is room for.
+        // Take the reservation before listing the records. A write adds its record and its charge atomically,
+        // so everything charged so far belongs to a listed record. Releasing the charge of a later record
+        // would let the mount accept more than fits.
         let mut charge = TakenCharge::take(self, node);
         let Some(dirty) = self.arena.summary(node.ino) else {
             charge.release_when_durable();
@@ -144,12 +164,13 @@ impl Vfs {
             };
             match flushed {
                 Ok(()) => {}
-                // It was deleted: what was written to it is not needed.
+                // The file was deleted, so its writes are not needed.
                 Err(Errno::ESTALE) if self.is_deleted(node).await => {
                     self.free_records(node, last);
                     return Ok(());
                 }
-                // There, but not as this mount left it: it must not be taken for a deleted file.
+                // The file exists, but not in the state that this mount expects. Callers must not take it for
+                // deleted.
                 Err(Errno::ESTALE) => return Err(Errno::EIO),
                 Err(errno) => return Err(errno),
             }
@@ -161,7 +182,7 @@ impl Vfs {
         self.volume.ask(query).await == Err(Errno::ESTALE)
     }
 
-    /// Commits records that follow one another in the inode's order, all of one grant.
+    /// Seals and commits consecutive records of an inode, which all have the same write grant.
     async fn flush_batch(
         &self,
         node: &Node,
@@ -175,8 +196,8 @@ impl Vfs {
         self.commit(node, records, &before, content, charge).await
     }
 
-    /// Seals each batch while the one before it is committed. The batches consist of whole blocks, so their extents do not depend
-    /// on what the file contains.
+    /// Seals each batch while the previous one is committed. The batches consist of whole blocks, so their
+    /// extents do not depend on the file's old data.
     async fn flush_overlapping(
         &self,
         node: &Node,
@@ -226,6 +247,10 @@ impl Vfs {
         charge: &mut TakenCharge<'_>,
     ) -> Result<(), Errno> {
         let Some(last) = records.last() else { return Ok(()) };
+        debug_assert!(
+            records.iter().all(|record| record.grant == last.grant),
+            "a commit has one write grant"
+        );
         let size = records.iter().map(|record| record.range().end).fold(before.attr.size, u64::max);
         let (ids, pieces): (Vec<_>, Vec<_>) = match &content {
             Content::Segments { extents, segments } => {
@@ -266,7 +291,8 @@ impl Vfs {
                 let mut state = node.state();
                 state.store(asked, attr);
                 state.flushing = state.flushing.saturating_sub(stored);
-                // Before the records go: a reader that finds none has to know for what to wait.
+                // Set this before the records are freed: a sync that finds no records must know which command
+                // to wait for.
                 state.committed = Some(self.volume.session.mark());
                 if state.kill_priv.is_some_and(|dseq| kill_priv && dseq <= last.dseq) {
                     state.kill_priv = None;
@@ -280,7 +306,8 @@ impl Vfs {
                 Err(errno::of_wrong_reply(&refused))
             }
             Err(error) => {
-                // After anything but a refusal it is unknown whether rows name them: they stay in flight.
+                // Unless the service refused the commit, map rows may refer to the extents, so they stay
+                // marked as in flight.
                 if errno::session_goes_on(&error) {
                     ids.iter().for_each(|id| self.volume.extents.abandoned(*id));
                 }
@@ -289,8 +316,8 @@ impl Vfs {
         }
     }
 
-    /// Drops accepted writes that are not needed any more, and what was charged for them. No write comes in, and no flush can
-    /// commit them.
+    /// Discards a file's buffered writes up to `through`, and releases their reservation. The caller ensures
+    /// that no new write arrives and that no flush can commit them.
     pub(crate) fn drop_records(&self, node: &Node, through: Dseq) {
         let charge = {
             let mut state = node.state();
@@ -304,10 +331,10 @@ impl Vfs {
     }
 
     fn free_records(&self, node: &Node, through: Dseq) {
-        // Before they go, so that a read that misses them sees it.
+        // Count this before freeing, so that a concurrent read that misses the records notices and retries.
         node.state().mapped += 1;
         if let Err(error) = self.arena.mapped(node.ino, through) {
-            // They are gone for this engine; only their memory may not be.
+            // The records are gone for this engine; only their memory may still be allocated.
             tracing::warn!(ino = node.ino.0, %error, "cannot release unused arena memory");
         }
         self.intents.release(node.ino, through);

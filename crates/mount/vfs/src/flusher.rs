@@ -1,4 +1,4 @@
-//! When dirty data is written back: by age, on close, under memory pressure, at the end.
+//! Decides when buffered writes are flushed: by age, on close, under memory pressure, and at unmount.
 
 mod running;
 #[cfg(test)]
@@ -21,11 +21,11 @@ use self::running::Running;
 use crate::node::Node;
 use crate::vfs::Vfs;
 
-/// No accepted write is older than this when its flush begins.
+/// A buffered write is due for a flush at this age.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
-/// How long files gather that were closed: many that are flushed side by side share the flushes of the disk (group
-/// commit). An fsync does not wait for that: it flushes its file at once.
+/// How long closed files are collected before they are flushed. Files that are flushed together share the
+/// disk's cache flushes (group commit). An fsync does not wait for this; it flushes its file at once.
 const LINGER: Duration = Duration::from_millis(10);
 
 /// How many files are flushed at once. The budget for seals limits their memory.
@@ -33,26 +33,26 @@ fn files_at_once() -> usize {
     (2 * budget::sizing().threads).max(8)
 }
 
-/// How many are looked at in one round.
+/// How many dirty files one round of the flusher examines.
 const ROUND: usize = 256;
 
-/// Dirty files are flushed, however young, when the arena has taken more than this many hundredths of what it may.
+/// When the arena is this many percent full, all dirty files are flushed regardless of age.
 const PRESSURE: u64 = 60;
 
-/// A file with so many bytes to flush is flushed at once: a stream that is synced at its end finds most of it stored,
-/// and the disk has work while more is accepted.
+/// A file with this many buffered bytes is flushed at once. A sequential writer's final sync then finds most
+/// data already stored, and the disks stay busy while more is buffered.
 pub(crate) const STREAM_BYTES: u64 = 8 << 20;
 
 /// Inodes that were closed with data to flush.
 #[derive(Debug, Default)]
 struct Closed {
     inos: BTreeSet<Ino>,
-    /// When the first of them was.
+    /// When the first of the files was closed.
     since: Duration,
 }
 
 impl Closed {
-    /// Whether it is the first.
+    /// Adds a closed file. Returns whether the set was empty.
     fn add(&mut self, ino: Ino, now: Duration) -> bool {
         let first = self.inos.is_empty();
         if first {
@@ -62,12 +62,12 @@ impl Closed {
         first
     }
 
-    /// After which time they are to be flushed, if there are any.
+    /// The time until the closed files are due for a flush; `None` if there are none.
     fn due_in(&self, now: Duration) -> Option<Duration> {
         (!self.inos.is_empty()).then(|| (self.since + LINGER).saturating_sub(now))
     }
 
-    /// All of them, if it is time.
+    /// Takes all closed files if they are due, or if `hurry` is set.
     fn take(&mut self, hurry: bool, now: Duration) -> BTreeSet<Ino> {
         match self.due_in(now) {
             Some(left) if hurry || left.is_zero() => std::mem::take(&mut self.inos),
@@ -76,23 +76,23 @@ impl Closed {
     }
 }
 
-/// What the flusher knows between two rounds, and what it has done.
+/// The flusher's state between two rounds, and its counters.
 #[derive(Default)]
 pub(crate) struct Flusher {
-    /// It looks again within a second by itself.
+    /// The flusher will run again within a second without being woken.
     looks_soon: AtomicBool,
     closed: Mutex<Closed>,
     /// Inodes whose atime is to be stored.
     touched: Mutex<BTreeSet<Ino>>,
     /// The error of the last background flushes, if none of them succeeded.
     stuck: Mutex<Option<Errno>>,
-    /// Flushes of one file that succeeded.
+    /// The number of successful file flushes.
     pub(crate) flushes: Arc<AtomicU64>,
-    /// Commits of new extents.
+    /// The number of commits that added extents.
     pub(crate) stored: AtomicU64,
-    /// Flushes of one file that failed.
+    /// The number of failed file flushes.
     pub(crate) failures: AtomicU64,
-    /// Files whose accepted data was lost.
+    /// The number of files that have lost buffered writes.
     pub(crate) lost: AtomicU64,
 }
 
@@ -112,22 +112,24 @@ impl Flusher {
     }
 }
 
-/// Not everything that was accepted is durable.
+/// Some buffered writes could not be made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("cannot flush the data of {files} files: {errno}")]
 pub struct FlushAllError {
-    /// How many files.
+    /// How many files are affected.
     pub files: usize,
     /// The last error.
     pub errno: Errno,
 }
 
 impl Vfs {
-    /// Flushes written data in the background until `stop` resolves: what is a second old, what was closed,
-    /// files with much to flush, logged files when the intent log fills, and everything while the arena is nearly full. A flush that failed is tried again, at growing intervals.
+    /// Flushes buffered writes in the background until `stop` resolves. A file is flushed when its oldest
+    /// write is a second old, when it is closed, or when it has much buffered data. Files with intents are
+    /// flushed when the intent log fills up, and all files while the arena is nearly full. A failed flush is
+    /// retried with backoff.
     ///
-    /// When it ends it finishes the flushes that were due, but not the rest: see [`Vfs::flush_everything`]. Dropping the future between two
-    /// polls leaves nothing half done that a later flush would not do again.
+    /// On stopping it finishes the flushes that were due, but starts no others; see
+    /// [`Vfs::flush_everything`]. Dropping the future is safe: a later flush redoes any unfinished work.
     pub async fn run_flusher(&self, stop: impl Future<Output = ()>) {
         let mut stop = pin!(stop);
         let mut running = Running::new(self);
@@ -139,7 +141,8 @@ impl Vfs {
             }
             self.flusher.looks_soon.store(false, Ordering::SeqCst);
             let pause = self.flush_round(&mut running).await;
-            // What comes before this wakes the flusher, what comes after it can wait.
+            // Work that arrived before this store has woken the flusher. Later work can wait for a round that
+            // is due within a second.
             self.flusher.looks_soon.store(pause.is_some_and(|span| span <= AGE_MAX), Ordering::SeqCst);
             let pause = async {
                 match pause {
@@ -149,7 +152,7 @@ impl Vfs {
             };
             tokio::select! {
                 biased;
-                // Nothing was begun: all of them only wait.
+                // All branches only wait, so canceling the others loses nothing.
                 () = &mut stop => return running.finish().await,
                 () = running.next() => {}
                 () = self.volume.work.notified() => {}
@@ -159,21 +162,21 @@ impl Vfs {
         }
     }
 
-    /// There is something for the flusher that may wait a second. It is woken only if it would sleep longer: waking it
-    /// takes longer than to accept a write.
+    /// Signals work that can wait for up to a second. The flusher is woken only if it would sleep longer than
+    /// that, because waking it costs more than buffering a write.
     pub(crate) fn wake_flusher(&self) {
         if !self.flusher.looks_soon.load(Ordering::SeqCst) {
             self.volume.work.notify_one();
         }
     }
 
-    /// Makes everything durable that was accepted before this was called, failed flushes included.
+    /// Makes all writes durable that were buffered before this call, including those whose flush had failed.
     pub async fn flush_everything(&self) -> Result<(), FlushAllError> {
         self.store_touches().await;
         let mut seen = BTreeSet::new();
         let mut failed = None;
         loop {
-            // Those that failed stay in the list, before others that were not tried yet.
+            // Files whose flush failed stay in the list ahead of untried files, so ask for that many more.
             let dirty = self.arena.dirty(ROUND + seen.len());
             let fresh: Vec<Ino> = dirty.iter().map(|one| one.ino).filter(|ino| seen.insert(*ino)).collect();
             if fresh.is_empty() {
@@ -193,8 +196,8 @@ impl Vfs {
         }
     }
 
-    /// Makes durable what is accepted now, each file once: unlike [`Vfs::flush_everything`] it comes to an end while
-    /// others write on.
+    /// Flushes each currently dirty file once, and waits until that is durable. Unlike
+    /// [`Vfs::flush_everything`], it ends even while other files keep being written.
     pub async fn flush_accepted(&self) -> Result<(), FlushAllError> {
         self.store_touches().await;
         let dirty: Vec<Ino> = self.arena.dirty(usize::MAX).iter().map(|one| one.ino).collect();
@@ -207,8 +210,8 @@ impl Vfs {
         }
     }
 
-    /// Stores atimes and starts the flushes that are due. Returns after which time another file may be due, `None` if none
-    /// will be until the next write or the end of a flush.
+    /// Stores atimes and starts the flushes that are due. Returns the time until another file may be due, or
+    /// `None` if none will be before the next write or the end of a flush.
     async fn flush_round(&self, running: &mut Running<'_>) -> Option<Duration> {
         if self.orphans.due_in(self.volume.clock.elapsed()).is_some_and(|span| span.is_zero()) {
             running.beside(self.release_orphans()).await;
@@ -230,7 +233,7 @@ impl Vfs {
         self.next_round(running)
     }
 
-    /// The data of a closed file, if it has any, is to be flushed soon.
+    /// Schedules a flush of a closed file, if it has buffered writes.
     pub(crate) fn flush_soon(&self, ino: Ino) {
         if self.arena.summary(ino).is_some() && self.flusher.closed().add(ino, self.volume.clock.elapsed()) {
             self.volume.work.notify_one();
@@ -238,7 +241,7 @@ impl Vfs {
     }
 
     fn next_round(&self, running: &Running<'_>) -> Option<Duration> {
-        /// Not to spin when clocks are set or disagree.
+        /// The shortest pause, so that the flusher does not spin if the clock is changed or clocks disagree.
         const SHORTEST: Duration = Duration::from_millis(5);
         let now = self.volume.clock.elapsed();
         let touched = !self.flusher.touched().is_empty();
@@ -259,7 +262,8 @@ impl Vfs {
         if touched { Some(soonest.unwrap_or(AGE_MAX).min(AGE_MAX)) } else { soonest }
     }
 
-    /// Flushes these files, several at once; how many succeeded, and the errors of the others.
+    /// Flushes these files, several at a time. Returns the number of successes, and the errors of the
+    /// failures.
     pub(crate) async fn flush_these(&self, inos: Vec<Ino>) -> (usize, Vec<Errno>) {
         let flushes = stream::iter(inos).map(|ino| self.flush_one(ino));
         let results: Vec<Result<(), Errno>> = flushes.buffer_unordered(files_at_once()).collect().await;
@@ -281,7 +285,8 @@ impl Vfs {
         stores.buffer_unordered(files_at_once()).collect::<()>().await;
     }
 
-    /// Something has landed, or nothing ever will.
+    /// Completes the commits that have become durable. If the session has ended instead, reports the
+    /// remaining commits as lost.
     async fn after_pending_commit(&self) {
         self.complete_commits();
         if let Some(first) = self.first_pending_commit()
@@ -292,7 +297,7 @@ impl Vfs {
         }
     }
 
-    /// What a file has that is not stored is known as lost once nothing can be stored any more.
+    /// If the session has ended and the file has writes that are not durable, records them as lost now.
     pub(crate) fn lose_if_broken(&self, node: &Node) {
         let Some(errno) = self.volume.broken() else { return };
         let (lost, committed) = {
@@ -305,7 +310,8 @@ impl Vfs {
         }
     }
 
-    /// Nothing can be stored any more: each open handle of a file with lost data gets the error.
+    /// Records all writes that are neither durable nor in the intent log as lost, because the session has
+    /// ended. Each open handle of such a file will report `errno`.
     pub(crate) fn give_up(&self, errno: Errno) {
         let accepted = self.arena.dirty(usize::MAX).into_iter();
         let accepted = accepted.filter(|dirty| !self.is_logged(dirty.ino, dirty.last)).map(|dirty| dirty.ino);
@@ -335,7 +341,7 @@ impl Vfs {
         failing.is_none_or(|failing| failing.next <= self.volume.clock.elapsed())
     }
 
-    /// Whether writes fill the arena faster than age flushes it.
+    /// Whether the arena is so full that flushing by age is not keeping up with writes.
     pub(crate) fn is_under_pressure(&self) -> bool {
         self.arena.used() * 100 >= self.arena.room() * PRESSURE
     }

@@ -1,4 +1,5 @@
-//! Keeps cached file maps useful: they are fetched ahead of streams, and corrected when an extent was moved or freed.
+//! Maintains the cached file maps: prefetches them for sequential readers, and corrects them when an extent
+//! was moved or freed.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use types::{ExtentId, Ino};
 use crate::volume::Volume;
 
 impl Volume {
-    /// Starts to fetch the map ahead of a stream at `offset`, unless enough of it is cached. Does not wait.
+    /// Starts prefetching the file map for a sequential reader at `offset`, unless enough of it is cached.
+    /// Does not wait.
     pub(crate) fn prefetch_map(&self, ino: Ino, offset: u64) {
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && let Some(prefetch) = self.session.begin_map_prefetch(ino, offset)
@@ -38,7 +40,7 @@ pub(crate) async fn read_extent(
         }
         now
     };
-    // On the heap, because few reads need it.
+    // Boxed to keep the future small, because few reads need to follow a moved extent.
     extents.read_following(row, range, || Box::pin(follow())).await
 }
 

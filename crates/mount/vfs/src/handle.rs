@@ -1,4 +1,4 @@
-//! The bits of an open file: `mode 4 | error sample 28 | serial 32`.
+//! The bit layout of a file handle: `mode 4 | error sample 28 | serial 32`.
 
 use crate::op::{Handle, OpenFlags};
 
@@ -7,11 +7,12 @@ const WRITE: u64 = 2;
 const APPEND: u64 = 4;
 const SYNC: u64 = 8;
 
-/// Late errors are counted in as many bits as a handle has for them; the count wraps around.
+/// A handle stores its inode's count of late (write-back) errors in 28 bits, so the count wraps around.
 pub(crate) const SAMPLE_MASK: u32 = (1 << 28) - 1;
 
 impl Handle {
-    /// A handle opened as `flags` say, when the inode's count of late errors was `sample`.
+    /// A handle for a file opened with `flags`. `sample` is the inode's count of late (write-back) errors at
+    /// that time.
     pub fn new(flags: OpenFlags, sample: u32, serial: u32) -> Handle {
         let bit = |set: bool, bit: u64| if set { bit } else { 0 };
         let mode = bit(flags.read, READ)
@@ -21,12 +22,12 @@ impl Handle {
         Handle(mode << 60 | u64::from(sample & SAMPLE_MASK) << 32 | u64::from(serial))
     }
 
-    /// Whether data can be read through it.
+    /// Whether the file was opened for reading.
     pub fn reads(self) -> bool {
         self.0 >> 60 & READ != 0
     }
 
-    /// Whether data can be written through it.
+    /// Whether the file was opened for writing.
     pub fn writes(self) -> bool {
         self.0 >> 60 & WRITE != 0
     }
@@ -36,12 +37,12 @@ impl Handle {
         self.0 >> 60 & SYNC != 0
     }
 
-    /// The count of late errors that its opener knows of.
+    /// The inode's count of late errors when the file was opened. The handle reports only later errors.
     pub(crate) fn sample(self) -> u32 {
         (self.0 >> 32) as u32 & SAMPLE_MASK
     }
 
-    /// Tells it from the mount's other handles.
+    /// Distinguishes this handle from the mount's other handles.
     pub(crate) fn serial(self) -> u32 {
         self.0 as u32
     }

@@ -1,4 +1,5 @@
-//! Small syncs through the intent log: one metadata commit instead of a flush to the disks followed by a commit.
+//! The intent log, which makes small syncs fast. An *intent* stores a few buffered writes in the metadata, so
+//! that a sync needs one metadata commit instead of a flush to the disks followed by a commit.
 //!
 //! The logged writes stay in the arena and are flushed like any others. Their commit deletes the intents.
 //! docs/design/intent-log.md has the invariants; `replay.rs` and `shared/replay.rs` read intents back.
@@ -18,21 +19,23 @@ use types::{Dseq, Errno, Ino};
 use crate::node::Node;
 use crate::vfs::Vfs;
 
-/// The most bytes of intents that a mount has at a time. Every arena can hold that much, so a replay needs no disk space.
+/// The most bytes of intents that a mount has outstanding. Every arena can hold that much, so a replay needs
+/// no disk space.
 const BYTES_MAX: u64 = 1792 << 10;
 const _: () = assert!(BYTES_MAX + INTENT_MAX < Arena::LEAST);
 
 /// The most files with intents, which bounds the round trips of a replay.
 const FILES_MAX: usize = 256;
 
-/// From here on the logged files are flushed, so that syncs seldom meet the limits.
+/// At this many bytes or files in the intent log, the logged files are flushed, so that syncs seldom reach
+/// the limits.
 const FLUSH_BYTES: u64 = 1 << 20;
 const FLUSH_FILES: usize = FILES_MAX / 2;
 
-/// How long a shared mount remembers whether its volume is replicated both ways.
+/// How long a shared mount caches whether its volume has two-way replication.
 const TWO_WAY_TTL: Duration = Duration::from_secs(1);
 
-/// The intents of a mount that no commit includes yet.
+/// Tracks a mount's intents whose writes have not been committed yet.
 #[derive(Default)]
 pub(crate) struct Intents {
     logged: Mutex<Logged>,
@@ -50,11 +53,12 @@ struct Logged {
 
 #[derive(Default)]
 struct LoggedFile {
-    /// The last record and the cost of each intent, in order.
+    /// For each intent in order: its last record, and its size in the log.
     costs: VecDeque<(Dseq, u64)>,
-    /// An earlier engine or session logged some of its records, and it is not known which.
+    /// A previous engine or session logged some of the file's records, and it is not known which.
     is_inherited: bool,
-    /// Every record up to this one is in an intent or committed, and is durable once the journal is, up to this position.
+    /// A record and a journal position. All records up to that record are in an intent or committed, and are
+    /// durable once the journal is durable up to that position.
     through: Option<(Dseq, LogPosition)>,
 }
 
@@ -63,7 +67,7 @@ impl Intents {
         self.logged.lock()
     }
 
-    /// Intents sent since the engine started, and the bytes of those that are left.
+    /// The number of intents sent since the engine started, and the bytes of the outstanding intents.
     pub(crate) fn stats(&self) -> (u64, u64) {
         (self.sent.load(Ordering::Relaxed), self.logged().bytes)
     }
@@ -79,9 +83,10 @@ impl Intents {
         if logged.is_filling() { logged.files.keys().copied().collect() } else { Vec::new() }
     }
 
-    /// Counts all records of a file as logged. It takes no new intents until they are flushed.
+    /// Counts all recovered records of a file against the intent log's limits. The file gets no new intents
+    /// until they are flushed.
     ///
-    /// `replayed` is given if all of them are known to come from the log.
+    /// `replayed` is the current journal position if all of the records are known to come from the log.
     pub(crate) fn inherit(&self, dirty: &Summary, replayed: Option<LogPosition>) {
         let cost = dirty.bytes + dirty.records as u64 * LOGGED_WRITE_OVERHEAD;
         let mut logged = self.logged();
@@ -90,7 +95,8 @@ impl Intents {
         file.through = replayed.map(|place| (dirty.last, place));
     }
 
-    /// The records of a file up to `through` are committed or dropped.
+    /// Stops counting a file's intents up to the record `through`, because their writes are committed or
+    /// discarded.
     pub(crate) fn release(&self, ino: Ino, through: Dseq) {
         let Logged { files, bytes } = &mut *self.logged();
         let Some(file) = files.get_mut(&ino) else { return };
@@ -100,9 +106,10 @@ impl Intents {
         if file.costs.is_empty() {
             files.remove(&ino);
         }
+        debug_assert!(!files.is_empty() || *bytes == 0, "all logged bytes belong to some file");
     }
 
-    /// The record after which a file's next intent begins; `None` if it takes none.
+    /// The record after which a file's next intent begins. `None` if the file must be flushed instead.
     fn logged_through(&self, ino: Ino) -> Option<Dseq> {
         match self.logged().files.get(&ino) {
             Some(file) => (!file.is_inherited).then(|| file.through.map_or(Dseq(0), |(last, _)| last)),
@@ -121,7 +128,8 @@ impl Intents {
         has_room
     }
 
-    /// The reserved intent is in the journal. Returns whether the logged files are due for a flush.
+    /// Records that a reserved intent is in the journal at `place`. Returns whether the logged files are due
+    /// for a flush.
     fn journaled(&self, ino: Ino, last: Dseq, place: LogPosition) -> bool {
         self.sent.fetch_add(1, Ordering::Relaxed);
         let mut logged = self.logged();
@@ -146,7 +154,7 @@ impl Logged {
 }
 
 impl Vfs {
-    /// Whether any accepted write exists only in this node's memory.
+    /// Whether any buffered write exists only in this node's memory.
     pub fn has_unlogged_writes(&self) -> bool {
         self.arena.dirty(usize::MAX).iter().any(|dirty| !self.is_logged(dirty.ino, dirty.last))
     }
@@ -173,13 +181,14 @@ impl Vfs {
         if self.has_extended_intents() { features.extended_intents } else { features.intents }
     }
 
-    /// Whether its intents are of a kind that release 0.2 does not know.
+    /// Whether this mount's intents use a format that release 0.2 does not know.
     fn has_extended_intents(&self) -> bool {
         self.is_shared() || self.is_encrypted()
     }
 
-    /// Two-way replication sends only committed data, and cannot replay. If this mount were lost, the other site would get its
-    /// files without their logged writes.
+    /// Whether the volume may have two-way replication, which rules out intents. It sends only committed
+    /// data, and cannot replay. If this mount were lost, the other site would get its files without their
+    /// logged writes.
     async fn may_be_two_way(&self) -> bool {
         let now = self.volume.clock.elapsed();
         let known = *self.intents.two_way.lock();
@@ -195,7 +204,8 @@ impl Vfs {
 
     /// Journals the writes that are not logged yet. Returns `false` if the file must be flushed instead.
     ///
-    /// This does not wait for a flush that is under way. The service ignores writes that its commit has already included.
+    /// This does not wait for a running flush. The service ignores logged writes that the flush has already
+    /// committed.
     async fn log_intent(&self, node: &Node) -> bool {
         if !self.logs_intents() || self.volume.broken().is_some() {
             return false;
@@ -223,19 +233,21 @@ impl Vfs {
         if is_journaled && self.intents.journaled(node.ino, last, self.volume.session.mark()) {
             self.volume.work.notify_one();
         }
-        // A flush that ended before the reservation could not release it.
+        // A flush that ended before `reserve` could not release the reservation, so release it here.
         let first_left = self.arena.summary(node.ino).map_or(Dseq(u64::MAX), |dirty| dirty.first);
         self.intents.release(node.ino, Dseq(first_left.0 - 1));
         is_journaled
     }
 
-    /// The records that the file's next intent would contain; `None` if a flush is needed or no slower.
+    /// The records that the file's next intent would contain. `None` if a flush is required, or would be just
+    /// as fast.
     fn unlogged_records(&self, node: &Node, dirty: &Summary) -> Option<Vec<Record>> {
         let needs_flush = {
             let state = node.state();
-            // The commit of such a small file carries its bytes anyway.
+            // The commit of an inline file carries its data anyway, so it is as fast as an intent.
             let is_inline = state.attr().is_some_and(|attr| attr.size.max(dirty.end) <= self.inline_max());
-            // An intent cannot say that the mtime was set after a write. And a sync reports disks that are failing.
+            // An intent cannot express that the mtime was set after a write. And after a failed flush, a sync
+            // must flush in order to report the failing disks.
             is_inline || state.has_times_set_after(dirty.first) || state.failing.is_some()
         };
         let after = self.intents.logged_through(node.ino).filter(|_| !needs_flush)?;

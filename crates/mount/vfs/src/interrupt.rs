@@ -1,8 +1,8 @@
-//! Interrupted changes: requests whose callers were killed before the end.
+//! Handles signals that interrupt the caller of a request which changes something.
 //!
-//! Until a change begins it can be left undone, whatever it waits for: its caller is told `EINTR` at once. What it
-//! comes to once it has begun may be known before the service has said so; then a killed caller need not wait for it,
-//! and later requests for the inode do.
+//! Until the change begins, it can be canceled whatever it is waiting for, and the caller gets `EINTR` at
+//! once. After it has begun, its outcome may be known before the service confirms it. A killed caller then
+//! gets an *early reply*, and later requests for the inode wait for the change instead.
 
 use std::collections::BTreeMap;
 
@@ -12,25 +12,26 @@ use types::{Dseq, Errno, Ino};
 use crate::op::Outcome;
 use crate::vfs::Vfs;
 
-/// The early reply to a killed caller of a change that has begun.
+/// The reply that a killed caller can be given while its change is still in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct EarlyReply {
     pub(crate) outcome: Outcome,
-    /// The inode whose attributes are unknown until the change is done, and the last of its records that goes with it.
+    /// The inode whose attributes are unknown until the change is done, and the last buffered write that the
+    /// change truncates.
     pub(crate) changes: Option<(Ino, Option<Dseq>)>,
 }
 
 #[derive(Default)]
 struct Change {
     begun: bool,
-    /// Its caller is gone: nothing more of it is to begin.
+    /// The caller was interrupted, so no further part of the change may begin.
     unwanted: bool,
     promise: Option<Box<EarlyReply>>,
-    /// Its caller has heard that.
-    is_told: bool,
+    /// The early reply has been sent.
+    has_replied_early: bool,
 }
 
-/// The changes that are being made, by their request's number.
+/// The changes in progress, by request ID.
 #[derive(Default)]
 pub(crate) struct Changes(Mutex<BTreeMap<u64, Change>>);
 
@@ -39,14 +40,14 @@ impl Changes {
         self.0.lock()
     }
 
-    /// A request is there that will change something. It is known until what this answers is dropped.
+    /// Registers a request that will change something, until the returned guard is dropped.
     pub(crate) fn start(&self, unique: u64) -> Running<'_> {
         self.map().insert(unique, Change::default());
         Running { changes: self, unique }
     }
 
-    /// To be asked in the last moment before something is changed: `false` if it must not be any more. What no request asks for
-    /// may begin at any time.
+    /// Call this immediately before changing anything. Returns `false` if the request was interrupted and
+    /// must not proceed. Work that belongs to no request may always begin.
     pub(crate) fn begin(&self, unique: u64) -> bool {
         match self.map().get_mut(&unique) {
             Some(change) if change.unwanted => false,
@@ -58,36 +59,37 @@ impl Changes {
         }
     }
 
-    /// Whether a change has begun; `None`: there is none.
+    /// Whether a request's change has begun. `None` if the request is not registered.
     #[cfg(test)]
     pub(crate) fn has_begun(&self, unique: u64) -> Option<bool> {
         self.map().get(&unique).map(|change| change.begun)
     }
 
-    /// Nothing was changed after all.
+    /// Reverts [`Changes::begin`], because nothing was changed after all.
     pub(crate) fn take_back(&self, unique: u64) {
         if let Some(change) = self.map().get_mut(&unique) {
             change.begun = false;
         }
     }
 
-    /// From its beginning on this is what comes of it.
+    /// Sets the reply that a killed caller may get once the change has begun.
     pub(crate) fn set_early_reply(&self, unique: u64, promise: EarlyReply) {
         if let Some(change) = self.map().get_mut(&unique) {
             change.promise = Some(Box::new(promise));
         }
     }
 
-    /// Something else came of it. Whether its caller was told what was promised.
+    /// Withdraws the early reply, because the change had a different outcome. Returns whether that reply was
+    /// already sent.
     pub(crate) fn revoke_early_reply(&self, unique: u64) -> bool {
         let mut changes = self.map();
         let Some(change) = changes.get_mut(&unique) else { return false };
         change.promise = None;
-        change.is_told
+        change.has_replied_early
     }
 }
 
-/// A change that is being made, as long as it lives.
+/// Keeps a change registered until it is dropped.
 pub(crate) struct Running<'a> {
     changes: &'a Changes,
     unique: u64,
@@ -100,9 +102,9 @@ impl Drop for Running<'_> {
 }
 
 impl Vfs {
-    /// A signal reached the caller of a request that [is not idempotent](crate::Op::is_non_idempotent) (`is_killed`:
-    /// SIGKILL). Returns the reply that can be sent now, if the caller need not wait for the end; the request runs
-    /// on, and its own outcome is dropped then.
+    /// Handles a signal to the caller of a request that [is not idempotent](crate::Op::is_non_idempotent);
+    /// `is_killed` means SIGKILL. Returns a reply to send now if the caller need not wait. The request then
+    /// keeps running, and its own result is discarded.
     pub fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
         let mut changes = self.changes.map();
         let change = changes.get_mut(&unique)?;
@@ -112,18 +114,18 @@ impl Vfs {
         {
             if let Some((ino, gone)) = promise.changes {
                 if !self.volume.session.promise(unique) {
-                    // It is about to be, or was answered just now.
+                    // The command is not queued: it is about to be journaled, or has just completed.
                     return None;
                 }
                 self.table.is_changing(&self.node(ino), gone);
             }
-            change.is_told = true;
+            change.has_replied_early = true;
             return Some(Ok(promise.outcome.clone()));
         }
         change.unwanted = true;
         let begun = change.begun;
         drop(changes);
-        // It may wait for room.
+        // Wake the request in case it is waiting for space in the arena.
         self.volume.freed.notify_waiters();
         (!begun).then_some(Err(Errno::EINTR))
     }

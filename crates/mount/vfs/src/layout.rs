@@ -1,28 +1,29 @@
-//! The layout of dirty ranges in extents. Pure.
+//! Computes how dirty ranges are grouped into commits and extents. Does no I/O.
 
 use std::ops::Range;
 
 use types::{BLOCK, EXTENT_MAX, Grant};
 
-/// An accepted write, as far as its place matters.
+/// The file range and write grant of a buffered write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Dirty {
     pub(crate) range: Range<u64>,
     pub(crate) grant: Grant,
 }
 
-/// One commit brings in at most so many bytes and records: they are in the arena until it is done, and its segments are
-/// one log entry. A full batch ends where an extent ends if it can.
+/// The most bytes and records in one commit. They occupy the arena until the commit is done, and its segments
+/// must fit in one log entry. A full batch ends at an extent boundary if possible.
 const BATCH_BYTES: u64 = 8 * EXTENT_MAX;
 const BATCH_RECORDS: usize = 256;
 
-/// How many of these writes, which are in their order, go into one commit: at least one, and all of one grant.
+/// How many of these writes, given in write order, go into the next commit: at least one, and all with the
+/// same grant.
 pub(crate) fn batch(writes: &[Dirty]) -> usize {
     let (mut bytes, mut aligned) = (0, 0);
     for (count, write) in writes.iter().enumerate() {
         bytes += write.range.end - write.range.start;
         if count > 0 && (write.grant != writes[0].grant || bytes > BATCH_BYTES || count == BATCH_RECORDS) {
-            // Cut in the second half only, or a batch could become tiny.
+            // Cut at an extent boundary only in the second half, or the batch could become tiny.
             let cut_aligned = write.grant == writes[0].grant && aligned > count / 2;
             return if cut_aligned { aligned } else { count };
         }
@@ -33,7 +34,7 @@ pub(crate) fn batch(writes: &[Dirty]) -> usize {
     writes.len()
 }
 
-/// The first [batches](batch) of these writes, as far as they cover only whole blocks.
+/// The leading [batches](batch) of these writes that cover only whole blocks.
 pub(crate) fn whole_block_batches(writes: &[Dirty]) -> Vec<Range<usize>> {
     let is_whole = |range: &Range<u64>| range.start.is_multiple_of(BLOCK) && range.end.is_multiple_of(BLOCK);
     let (mut batches, mut start) = (Vec::new(), 0);
@@ -48,7 +49,7 @@ pub(crate) fn whole_block_batches(writes: &[Dirty]) -> Vec<Range<usize>> {
     batches
 }
 
-/// The bytes that are in any of these ranges, ascending and apart.
+/// The union of these ranges, as sorted ranges that neither overlap nor adjoin.
 pub(crate) fn union(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
     let mut ranges: Vec<Range<u64>> = ranges.into_iter().filter(|range| !range.is_empty()).collect();
     ranges.sort_by_key(|range| range.start);
@@ -62,8 +63,9 @@ pub(crate) fn union(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u
     apart
 }
 
-/// The extents that hold these bytes of a file of `size` bytes: whole blocks but at the file's end, at most 1 MiB each
-/// and over no multiple of that. A file's first `whole` bytes go together.
+/// The file ranges to store as extents for the `dirty` bytes of a file of `size` bytes. Each consists of
+/// whole blocks, except at the end of the file, and crosses no 1 MiB boundary. If any of the file's first
+/// `whole` bytes is dirty, all of them are included.
 pub(crate) fn extents(dirty: &[Range<u64>], size: u64, whole: u64) -> Vec<Range<u64>> {
     let blocks = dirty.iter().map(|range| {
         let start = if range.start < whole { 0 } else { range.start / BLOCK * BLOCK };
@@ -81,7 +83,7 @@ pub(crate) fn extents(dirty: &[Range<u64>], size: u64, whole: u64) -> Vec<Range<
     extents
 }
 
-/// The bytes of `range` that are in none of these, which are ascending and apart.
+/// The parts of `range` that `dirty` does not cover. `dirty` must be sorted and must not overlap.
 pub(crate) fn gaps(range: &Range<u64>, dirty: &[Range<u64>]) -> Vec<Range<u64>> {
     let mut gaps = Vec::new();
     let mut at = range.start;

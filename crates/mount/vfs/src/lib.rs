@@ -15,13 +15,13 @@
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
 //! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
-//! | `owner_quota`, `allowances` | user and group quotas: their changes and chown(2); the bytes that each owner may still write |
+//! | `owner_quota`, `allowances` | user and group quotas: setting them, and chown(2); the bytes that each owner may still write |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact`, `dedupe` | compaction; deduplication |
 //! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
-//! | `notice` | what a filesystem tells the kernel without being asked |
-//! | `table`, `node`, `handle`, `orphans` | the inode cache, an inode, open files, removed inodes |
-//! | `interrupt` | changes whose callers were killed |
+//! | `notice` | cache invalidations that the filesystem sends to the kernel |
+//! | `table`, `node`, `handle`, `orphans` | the inode cache; a cached inode; file handles; removed inodes |
+//! | `interrupt` | requests whose callers are interrupted or killed |
 //! | `resent`, `resume` | failover: resent requests; recovery of buffered writes |
 //! | `errno` | translation of lower-level errors to errno values |
 

@@ -1,4 +1,5 @@
-//! The memory budgets that all mounts of a process share, so that their number does not multiply it.
+//! The memory budgets that all mounts of a process share, so that memory use does not grow with the number of
+//! mounts.
 
 use std::sync::Arc;
 
@@ -8,25 +9,26 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use types::EXTENT_MAX;
 
-/// What each mount has of the rows for itself.
+/// The bytes of metadata cache that are guaranteed to each mount.
 const OWN_ROWS: u64 = 256 << 10;
 
 /// The budgets of all mounts of a process.
 pub struct Memory {
-    /// How much each of them is.
+    /// The size of each budget.
     pub plan: MemoryPlan,
-    /// Accepted writes that are not stored yet, in arenas.
+    /// For buffered writes in the arenas.
     pub writes: Arc<Budget>,
-    /// Rows that mounts keep.
+    /// For cached metadata rows.
     pub rows: Arc<Budget>,
-    /// Data that was fetched ahead of sequential readers.
+    /// For data that was fetched ahead of sequential readers.
     pub reads: Arc<Budget>,
-    /// Extents that are being stored.
+    /// For extents that are being written to the disks.
     pub seals: Arc<Budget>,
 }
 
 impl Memory {
-    /// Budgets of these sizes. One mount alone may have four fifths of what is beyond the guaranteed parts of all.
+    /// Creates budgets of these sizes. A single mount may use four fifths of what remains after all mounts'
+    /// guaranteed parts.
     pub fn new(plan: MemoryPlan) -> Memory {
         Memory {
             plan,
@@ -45,7 +47,8 @@ impl Default for Memory {
     }
 }
 
-/// Extents that a mount is storing. Others wait for them, never for those of another mount.
+/// Limits the memory of the extents that a mount is writing to the disks. A new extent waits only for this
+/// mount's extents, never for those of another mount.
 pub(crate) struct SealBudget {
     share: Mutex<Share>,
     ended: Notify,
@@ -62,10 +65,12 @@ impl SealBudget {
         SealBudget { share: Mutex::new(budget.join()), ended: Notify::new() }
     }
 
-    /// Waits until there is memory for an extent of so many bytes. The first of a mount always has it.
+    /// Waits until there is memory for an extent of this size. A mount that has no extent in progress never
+    /// waits.
     pub(crate) async fn begin(&self, bytes: u64) -> SealPermit<'_> {
         loop {
-            // Made before the look at the share, or an end in between would not be heard of.
+            // Register for the notification before checking the budget, or a release in between would be
+            // missed.
             let ended = self.ended.notified();
             if self.has_begun(bytes) {
                 return SealPermit { seals: self, bytes };

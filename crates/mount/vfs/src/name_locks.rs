@@ -1,11 +1,13 @@
-//! Locks of names: while a name is made, moved or taken away, no other change of it begins.
+//! Locks on directory entries. While a name is being created, renamed or removed, no other change of that
+//! name begins.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tokio::sync::{Mutex, MutexGuard};
 use types::Ino;
 
-/// Names are locked by hash; two that share a lock only wait for each other.
+/// The number of locks. Names are assigned to locks by hash; a collision only makes two changes wait for each
+/// other.
 const LOCKS: usize = 128;
 
 /// The locks of all names of a mount.
@@ -16,7 +18,7 @@ impl NameLocks {
         NameLocks(std::array::from_fn(|_| Mutex::new(())))
     }
 
-    /// Keeps others from changing what a name stands for.
+    /// Locks a name against changes by other requests.
     pub(crate) async fn lock(&self, parent: Ino, name: &[u8]) -> MutexGuard<'_, ()> {
         self.0[index(parent, name)].lock().await
     }

@@ -1,4 +1,4 @@
-//! Names: looked up, made, taken away, moved.
+//! Operations on names: lookup, create, link, unlink and rename.
 
 use namespace::limits::NAME_MAX;
 use namespace::{Answer, Attr, Command, FileKind, NewKind, Publish, Query, RenameMode, Reply};
@@ -11,7 +11,7 @@ use crate::op::{Ctx, Handle, OpenFlags, Outcome, RenameFlags};
 use crate::table::NodeRef;
 use crate::vfs::Vfs;
 
-/// A name that can be made or taken away.
+/// Checks that a name is valid for creation or removal.
 pub(crate) fn check_name(name: &[u8]) -> Result<(), Errno> {
     match name {
         b"" => Err(Errno::ENOENT),
@@ -39,7 +39,7 @@ impl Vfs {
         }
     }
 
-    /// Counts one reference of the kernel to an inode that was answered, and shows it.
+    /// Builds the reply to a lookup, and counts the kernel's new reference to the inode.
     async fn entry(&self, asked: AttrEpoch, attr: Attr) -> Outcome {
         let node = self.refer(asked, attr).await;
         let (attr, ttl) = self.show(&node, attr);
@@ -48,13 +48,13 @@ impl Vfs {
 
     /// Counts a reference of the kernel to the inode with these attributes.
     ///
-    /// If they may be old already they are asked for again: the kernel takes the size that it is told for that of the file,
-    /// and appends there.
+    /// If the attributes may already be stale, they are fetched again, because the kernel trusts the reported
+    /// size and appends there.
     pub(crate) async fn refer(&self, asked: AttrEpoch, attr: Attr) -> NodeRef<'_> {
         let node = self.node(attr.ino);
         let is_known = node.state().store(asked, attr);
         if !is_known && has_data(attr.kind) {
-            // Of an inode that is gone since there is nothing newer.
+            // An error is ignored: if the inode was deleted meanwhile, there are no newer attributes.
             let _newer = Box::pin(self.known_attr(&node)).await;
         }
         node.state().lookups += 1;
@@ -156,7 +156,7 @@ impl Vfs {
         }
     }
 
-    /// The outcome of a request that has made a name or a file, and an open file if `open` says so.
+    /// The reply to a request that has created a name or a file. With `open`, the file is opened too.
     pub(crate) async fn made(&self, asked: AttrEpoch, attr: Attr, open: Option<OpenFlags>) -> Outcome {
         let Some(flags) = open else { return self.entry(asked, attr).await };
         let node = self.refer(asked, attr).await;
@@ -215,7 +215,8 @@ impl Vfs {
         }
     }
 
-    /// Takes back the references and the open file that an outcome has counted, for a caller that is not a kernel.
+    /// Releases the inode references and the open file that an outcome has counted. For callers other than
+    /// the kernel, which never send `Forget`.
     pub fn drop_references(&self, outcome: &Outcome) {
         let forget = |attr: &Attr| _ = self.forget(attr.ino, 1);
         match outcome {
@@ -229,12 +230,13 @@ impl Vfs {
         }
     }
 
-    /// Keeps this mount from changing a name. That is of no use on a shared mount, where others change it too.
+    /// Locks a name against other changes by this mount. A shared mount takes no lock, because other mounts
+    /// could change the name anyway.
     async fn lock_name(&self, parent: Ino, name: &[u8]) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         if self.is_shared() { None } else { Some(self.names.lock(parent, name).await) }
     }
 
-    /// What a name stands for now.
+    /// The inode that a name currently refers to, if any.
     pub(crate) async fn named(&self, parent: Ino, name: &[u8]) -> Result<Option<Ino>, Errno> {
         let query = Query::Lookup { volume: self.volume.id(), parent, name: name.to_vec() };
         match self.volume.ask(query).await {
@@ -279,9 +281,9 @@ impl Vfs {
         Ok(Outcome::Done)
     }
 
-    /// One of an inode's names went, after which it has these attributes. Without a name it stays as it is while it
-    /// is open, a working directory, or a mount point: only the kernel knows its users, and forgets the inode when
-    /// none is left.
+    /// Handles the removal of one of an inode's names; `attr` is its state afterwards. An inode without names
+    /// is kept while it is open, a working directory or a mount point. Only the kernel knows all those users,
+    /// and it sends `Forget` when none is left.
     fn lost_a_name(&self, asked: AttrEpoch, attr: Attr) {
         let node = self.node(attr.ino);
         self.table.store_change(&node, asked, attr);
@@ -293,7 +295,7 @@ impl Vfs {
             let mut state = node.state();
             state.set_nameless();
             if state.opens == 0 {
-                // As a rule the kernel forgets it as soon as it is answered.
+                // The kernel usually forgets the inode right after the reply, so its space will be free soon.
                 self.space.shrank();
                 self.orphans.is_removed();
             }
@@ -347,7 +349,7 @@ impl Vfs {
             true => None,
             false => Some(self.names.lock_both((parent, &name), (new_parent, &new_name)).await),
         };
-        // The whiteout belongs to its maker.
+        // A whiteout is owned by the caller who creates it.
         let cred = if flags.whiteout { ctx.cred } else { CHECKED };
         let rename = |(name, new_name)| Command::Rename {
             parent,
@@ -360,8 +362,9 @@ impl Vfs {
         };
         let changing = (from.change(), to.change());
         let asked = self.table.asked();
-        // Programs write a new file and rename it over the old one: a power cut must leave one of the two. What is
-        // committed before it becomes durable before it.
+        // Programs write a new file and rename it over the old one, and a power cut must leave one of the two
+        // intact. So a replacing rename waits until the new file is flushed: commands become durable in
+        // order.
         let mut precondition = |reply: &Reply| match reply {
             Reply::Renamed { moved, other: Some(_) } if mode_replaces(mode) => {
                 self.arena.summary(moved.ino).is_none()
@@ -395,7 +398,8 @@ impl Vfs {
         Ok(Outcome::Done)
     }
 
-    /// These went from one directory to the other, or back.
+    /// Records the directories that a rename has moved between two parents, because the kernel's cached
+    /// listings of them have a stale `..`.
     pub(crate) fn have_gone(&self, moved: &[Option<Attr>], from: Ino, to: Ino) {
         // The kernel caches no listings of a shared mount.
         if from != to && !self.is_shared() {
@@ -404,7 +408,7 @@ impl Vfs {
         }
     }
 
-    /// A handle for an inode that is open once more.
+    /// Creates a handle for a new open of an inode.
     pub(crate) fn new_handle(&self, ino: Ino, flags: OpenFlags) -> Handle {
         Handle::new(flags, self.arena.late_error(ino).count, self.next_serial())
     }
@@ -426,7 +430,7 @@ fn rename_mode(flags: RenameFlags) -> Result<RenameMode, Errno> {
     }
 }
 
-/// Whether opening it is opening a directory.
+/// Whether the inode is a directory.
 pub(crate) fn is_directory(attr: &Attr) -> bool {
     attr.kind == FileKind::Directory
 }

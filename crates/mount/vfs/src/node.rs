@@ -1,4 +1,4 @@
-//! A cached inode: what the mount remembers of it.
+//! A *node*: the mount's in-memory state of one inode.
 
 use std::time::Duration;
 
@@ -12,77 +12,83 @@ use crate::op::{Handle, OpenFlags};
 use crate::shared::Leased;
 use crate::space::Charge;
 
-/// An inode that the kernel refers to, or that has work left.
+/// The in-memory state of an inode that the kernel refers to, or that has unfinished work.
 ///
-/// Locks are taken in this order: names, `size`, `flush` or `logging`, `state`; those of two inodes in ino order.
+/// Lock order: name locks, `size`, `flush` or `logging`, `state`. The locks of two inodes are taken in order
+/// of inode number.
 pub(crate) struct Node {
     pub(crate) ino: Ino,
-    /// Shared by writes; exclusive for changes of its size or of other attributes.
+    /// Held shared by writes, and exclusively by changes of the size or other attributes.
     pub(crate) size: tokio::sync::RwLock<()>,
-    /// Held by the one flush, and by what must not run beside one.
+    /// Held by the running flush, and by operations that must not overlap with a flush.
     pub(crate) flush: tokio::sync::Mutex<()>,
-    /// Held while an intent is put together and journaled, so that intents have no gaps.
+    /// Held while an intent is built and journaled, so that a file's intents have no gaps.
     pub(crate) logging: tokio::sync::Mutex<()>,
     /// Held by an append on a shared mount, where the kernel does not know the end of the file.
     pub(crate) appending: tokio::sync::Mutex<()>,
     state: Mutex<NodeState>,
 }
 
-/// The part of a node behind a short lock.
+/// The fields of a node that are protected by its short-lived lock.
 #[derive(Debug, Default)]
 pub(crate) struct NodeState {
-    /// References that the kernel has, as far as they were counted since the node was made.
+    /// The kernel's references to the inode (the FUSE lookup count), counted since this node was created.
     pub(crate) lookups: u64,
-    /// The kernel may have references that an earlier node of the inode counted.
+    /// The kernel may also hold references that were counted by an evicted node or a previous engine.
     pub(crate) may_be_referred_to: bool,
-    /// Open files and directories.
+    /// The number of open handles.
     pub(crate) opens: u32,
-    /// Those of them that can be written through.
+    /// The number of handles that are open for writing.
     pub(crate) writers: u32,
-    /// Those that can be read through too: their file may be mapped, and be written by stores.
+    /// The number of handles that are open for reading and writing, through which the file may be written
+    /// with mmap(2).
     mappers: u32,
-    /// It was opened to be written with O_DIRECT, and not closed by all since.
+    /// The file was opened for writing with O_DIRECT, and has had a writer ever since.
     pub(crate) written_directly: bool,
     attr: Option<Attr>,
-    /// When the last change ended whose outcome for this inode was not told: what was asked before may be old.
+    /// The epoch at the end of the last change whose reply did not include this inode's attributes.
+    /// Attributes that were requested earlier may be stale.
     pub(crate) unsure: AttrEpoch,
-    /// Such changes in flight.
+    /// The number of changes in flight whose replies will not include this inode's attributes.
     pub(crate) changing: u32,
-    /// It has no row any more: what is remembered is all there is, until the kernel forgets it.
+    /// The inode is deleted from the metadata. This node's cached state is all that remains, until the kernel
+    /// forgets the inode.
     gone: bool,
-    /// It has no name any more, or none yet: it is kept until the kernel refers to it no more.
+    /// The inode has no name (unlinked, or `O_TMPFILE`). It is kept until the kernel no longer refers to it.
     nameless: bool,
-    /// Under which the mount may write it.
+    /// The write grant under which this mount commits writes to the file.
     pub(crate) grant: Option<Grant>,
-    /// A write without the right to keep set-id bits was accepted since the last flush.
-    /// The last record of such a write.
+    /// The last uncommitted write that must clear the file's set-id bits and capabilities.
     pub(crate) kill_priv: Option<Dseq>,
-    /// When it was flushed last, none of its bytes were in a row.
+    /// After the last flush, the file had no inline data.
     pub(crate) is_in_extents: bool,
-    /// Where the last commit of its data has its place.
+    /// The journal position of the last commit of the file's data.
     pub(crate) committed: Option<LogPosition>,
-    /// The records up to this one are not to be seen any more: the kernel believes that they were cut off.
+    /// Buffered writes up to this one are hidden, because the kernel got an early reply to a truncation that
+    /// removes them.
     pub(crate) gone_through: Option<Dseq>,
-    /// The mtime was set after this record was written: it stays when that is committed.
+    /// The mtime was set explicitly after this buffered write, so committing the write must not change it.
     times_set: Option<Dseq>,
-    /// What accepted writes may take.
+    /// The space reserved for the file's buffered writes.
     pub(crate) charge: Charge,
-    /// Bytes that the file takes more when what is being flushed is committed.
+    /// The bytes by which the running flush may still grow the file's allocation.
     pub(crate) flushing: u64,
-    /// The blocks of the last charged writes, one after the other: written again they are not charged again.
+    /// The contiguous range of blocks that the latest writes were charged for. Rewriting those blocks is not
+    /// charged as growth again.
     pub(crate) charged_run: (u64, u64),
-    /// How often records were freed: a read that saw it move reads again.
+    /// Counts how often buffered writes were freed. A read that sees it change starts again.
     pub(crate) mapped: u64,
-    /// What was accepted for it can never be stored, and its open handles got the error.
+    /// The file's buffered writes can never be stored, and the error was recorded for its open handles.
     pub(crate) lost: bool,
     pub(crate) failing: Option<FailedFlush>,
-    /// Read since the last atime was stored: the atime to show.
+    /// The atime of a read that has not been stored yet.
     pub(crate) touched: Option<Nanos>,
-    /// The atime moved since attributes were last told.
+    /// The atime has changed since the attributes were last reported to the kernel.
     pub(crate) atime_is_untold: bool,
-    /// Handles that were told of late errors after they were opened: serial and count.
+    /// For each handle that has reported a late error: its serial number, and the error count that it
+    /// reported.
     pub(crate) told: Vec<(u32, u32)>,
-    /// On a shared mount: the leases under which the other fields were learned.
+    /// On a shared mount: the leases under which the other fields were cached.
     pub(crate) leased: Leased,
 }
 
@@ -96,8 +102,9 @@ pub(crate) struct FailedFlush {
     pub(crate) delay: Duration,
 }
 
-/// A moment of the mount, taken before something is asked that answers attributes: the count of events after which an
-/// earlier answer may be old: changes whose outcome for some inode was not told, and nodes that were forgotten.
+/// A logical timestamp that is taken before attributes are requested, to detect stale answers. It counts the
+/// events after which an earlier answer may be stale: changes whose replies omit an affected inode's
+/// attributes, and evictions of nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct AttrEpoch(pub(crate) u64);
 
@@ -113,20 +120,20 @@ impl Node {
         }
     }
 
-    /// Never held across an await.
+    /// Locks the node's state. The guard must never be held across an await.
     pub(crate) fn state(&self) -> MutexGuard<'_, NodeState> {
         self.state.lock()
     }
 }
 
 impl NodeState {
-    /// The attributes of the rows, if they are known.
+    /// The committed attributes, if they are cached.
     pub(crate) fn attr(&self) -> Option<Attr> {
         self.attr
     }
 
-    /// Remembers attributes that were answered, unless newer ones are known or may be on their way. Whether as new ones
-    /// are known now.
+    /// Caches attributes that were requested at `asked`, unless newer ones are cached or a change may have
+    /// outdated them. Returns whether attributes at least as new are now cached.
     pub(crate) fn store(&mut self, asked: AttrEpoch, attr: Attr) -> bool {
         if self.gone {
             return true;
@@ -141,7 +148,7 @@ impl NodeState {
         self.attr.is_some()
     }
 
-    /// A change ended at `now` whose outcome for this inode was not told.
+    /// Drops the cached attributes, because a change that ended at `now` did not return the new ones.
     pub(crate) fn forget_attr(&mut self, now: AttrEpoch) {
         self.unsure = self.unsure.max(now);
         if !self.gone {
@@ -149,7 +156,7 @@ impl NodeState {
         }
     }
 
-    /// It is open once more.
+    /// Counts a new open handle.
     pub(crate) fn opened(&mut self, flags: OpenFlags) {
         self.opens += 1;
         self.writers += u32::from(flags.write);
@@ -157,21 +164,21 @@ impl NodeState {
         self.written_directly |= flags.write && flags.direct;
     }
 
-    /// It is open once less.
+    /// Counts the release of a handle.
     pub(crate) fn closed(&mut self, handle: Handle) {
-        // There may be handles of an earlier engine, which this one did not count.
+        // Handles that a previous engine opened were never counted here.
         self.opens = self.opens.saturating_sub(1);
         self.writers = self.writers.saturating_sub(u32::from(handle.writes()));
         self.mappers = self.mappers.saturating_sub(u32::from(handle.writes() && handle.reads()));
         self.written_directly &= self.writers > 0;
     }
 
-    /// Whether the kernel may have stores through a mapping that it has not written yet.
+    /// Whether the kernel may have dirty pages of the file, written through a shared mapping.
     pub(crate) fn is_mappable(&self) -> bool {
         self.mappers > 0
     }
 
-    /// The inode's rows are gone, and these were its last attributes.
+    /// Marks the inode as deleted, with its final attributes.
     pub(crate) fn set_gone(&mut self, attr: Attr) {
         self.attr = Some(Attr { nlink: 0, ..attr });
         self.gone = true;
@@ -183,34 +190,37 @@ impl NodeState {
         self.nameless
     }
 
-    /// It has no name any more, or none yet.
+    /// Marks the inode as having no name.
     pub(crate) fn set_nameless(&mut self) {
         self.nameless = true;
     }
 
-    /// It got a name: it is kept for that.
+    /// Marks the inode as having a name again, so that it is not deleted on its last close.
     pub(crate) fn set_named(&mut self) {
         self.nameless = false;
     }
 
-    /// Whether it was kept for the kernel alone, which refers to it no more.
+    /// Whether the inode can be deleted: it has no name, and the kernel no longer refers to it.
     pub(crate) fn is_over(&self) -> bool {
-        // An open that was not told to the kernel is taken back only after it has forgotten the inode.
+        // Check `opens` too: an open whose reply never reached the kernel may be undone only after the kernel
+        // has forgotten the inode.
         let is_referred_to = self.lookups > 0 || self.may_be_referred_to || self.opens > 0;
         self.nameless && !self.gone && !is_referred_to
     }
 
-    /// The kernel gives references back. Whether [it is over](NodeState::is_over) with that.
+    /// Drops `count` kernel references. Returns whether the inode [can now be deleted](NodeState::is_over).
     pub(crate) fn forget(&mut self, count: u64) -> bool {
-        // It gives all back at once, those among them that an earlier engine or node has counted. But for a reply that it had no use
-        // for: that is of a name, and of an inode without one there are no such replies.
+        // The kernel normally drops all its references at once, including those that a previous engine or
+        // node counted. The exception is a single reference from a lookup reply that it did not use, and a
+        // nameless inode cannot be looked up.
         let all = self.nameless || count > self.lookups;
         self.lookups = self.lookups.saturating_sub(count);
         self.may_be_referred_to &= !all;
         self.is_over()
     }
 
-    /// A reference that was counted did not reach the kernel. Whether [it is over](NodeState::is_over) with that.
+    /// Drops a reference whose reply never reached the kernel. Returns whether the inode [can now be
+    /// deleted](NodeState::is_over).
     pub(crate) fn undo_lookup(&mut self) -> bool {
         self.lookups = self.lookups.saturating_sub(1);
         self.is_over()
@@ -220,19 +230,20 @@ impl NodeState {
         self.gone
     }
 
-    /// Neither the kernel refers to it nor is there work left for it.
+    /// Whether the node has neither kernel references nor unfinished work.
     pub(crate) fn is_idle(&self) -> bool {
         self.lookups == 0 && !self.has_work()
     }
 
-    /// All that is remembered can be asked for again, or is worth nothing.
+    /// Whether the node can be evicted, because all its useful state can be fetched again.
     pub(crate) fn is_unused(&self) -> bool {
         !self.gone && !self.nameless && !self.has_work()
     }
 
-    /// It is open, or there is something to be done for it.
+    /// Whether the inode is open or has unfinished work.
     fn has_work(&self) -> bool {
-        // A handle of an earlier engine is not counted, but must not be told of an error twice.
+        // A previous engine's handle is not in `opens`, but its entry in `told` must stay so that it does not
+        // report an error twice.
         self.opens > 0
             || !self.told.is_empty()
             || (self.nameless && !self.gone)
@@ -242,7 +253,7 @@ impl NodeState {
             || self.failing.is_some()
     }
 
-    /// What keeps it from being forgotten, for tests that wonder.
+    /// Describes what keeps the node in the cache, for the failure messages of tests.
     #[cfg(test)]
     pub(crate) fn kept_by(&self) -> String {
         let NodeState { lookups, opens, nameless, gone, .. } = self;
@@ -254,9 +265,10 @@ impl NodeState {
         )
     }
 
-    /// The attributes as a caller sees them: those of the rows, with what was accepted since.
+    /// The attributes to report to a caller: the committed attributes, adjusted for buffered writes.
     ///
-    /// What was accepted will be stored by the rules of a commit, so it is shown by them.
+    /// The adjustment follows the rules of a commit, so that flushing the writes does not change what callers
+    /// see.
     pub(crate) fn shown(&self, attr: Attr, dirty: Option<&Summary>, now: Nanos) -> Attr {
         let mut shown = attr;
         if let Some(dirty) = dirty {
@@ -281,45 +293,45 @@ impl NodeState {
         shown
     }
 
-    /// The mtime was set, when the records up to this one were not committed yet.
+    /// Records that the mtime was set explicitly while the writes up to `last` were still buffered.
     pub(crate) fn set_times(&mut self, last: Dseq) {
         self.times_set = Some(last);
     }
 
-    /// Whether the mtime was set after this record was written.
+    /// Whether the mtime was set explicitly after this buffered write.
     pub(crate) fn has_times_set_after(&self, record: Dseq) -> bool {
         self.times_set.is_some_and(|last| record <= last)
     }
 
-    /// Everything up to this record is committed, or not needed.
+    /// Records that all buffered writes up to `through` are committed or discarded.
     pub(crate) fn flushed(&mut self, through: Dseq) {
         self.failing = None;
         self.times_set = self.times_set.filter(|last| *last > through);
     }
 
-    /// Whether the attributes will not change by themselves, so that the kernel may cache them. `is_predictable`: a flush of the
-    /// buffered writes will leave them as they are shown.
+    /// Whether the attributes change only through the kernel's own calls, so that it may cache them.
+    /// `is_predictable` says that a flush of the buffered writes will not change the reported attributes.
     pub(crate) fn is_stable(&self, dirty: Option<&Summary>, is_predictable: bool) -> bool {
         let is_flushed = dirty.is_none() && self.kill_priv.is_none();
-        // An atime that is not stored yet will be stored as it is shown. Of an asynchronous write with O_DIRECT the kernel does
-        // not ask again when it has ended.
+        // A pending atime does not matter, because it will be stored as reported. O_DIRECT does: the kernel
+        // does not refresh attributes when an asynchronous direct write ends.
         self.changing == 0 && (is_flushed || is_predictable) && !self.written_directly
     }
 
-    /// Whether a read moves the atime.
+    /// Whether a read should update the atime (relatime).
     pub(crate) fn is_due_for_touch(&self, shown: &Attr, now: Nanos) -> bool {
         !self.gone && namespace::is_due_for_touch(shown.atime, shown.mtime, shown.ctime, now)
     }
 }
 
-/// A mode after a write without the right to keep set-id bits: set-group-id of a file that its group cannot execute
-/// means mandatory locking, not privilege, and stays.
+/// The mode after a write by an unprivileged caller, which clears set-id bits. Set-group-id stays if the
+/// group cannot execute the file, because it then means mandatory locking instead of privilege.
 pub fn without_set_id(mode: u32) -> u32 {
     let mode = mode & !0o4000;
     if mode & 0o010 != 0 { mode & !0o2000 } else { mode }
 }
 
-/// Whether a kind has data that is read and written here.
+/// Whether this filesystem serves reads and writes for this kind of inode. Only regular files qualify.
 pub(crate) fn has_data(kind: FileKind) -> bool {
     kind == FileKind::File
 }

@@ -1,6 +1,7 @@
-//! The operations of a mount, as an adapter hands them over, and their outcomes.
+//! The operations that a protocol adapter passes to a mount, and their outcomes.
 //!
-//! `vfs::Vfs::handle(op, ctx)` answers `Result<Outcome, Errno>`; each variant of [`Op`] names its [`Outcome`].
+//! `vfs::Vfs::handle(op, ctx)` returns `Result<Outcome, Errno>`. The comment on each variant of [`Op`] names
+//! the [`Outcome`] that it returns.
 
 use std::time::Duration;
 
@@ -11,20 +12,20 @@ use types::Ino;
 
 use crate::read::Chunks;
 
-/// The caller, and the number of its request.
+/// The identity of a request and of its caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ctx {
     /// The caller's credentials.
     pub cred: Cred,
     /// The caller's process, 0 if it is not visible from here.
     pub pid: u32,
-    /// The kernel's number of the request, without its resend bit; 0 for what no request asks for.
+    /// The kernel's request ID, without its resend bit. 0 for work that belongs to no request.
     pub unique: u64,
-    /// It was read by an earlier engine, which may have run it.
+    /// A previous engine had read this request, and may have run it.
     pub resent: bool,
 }
 
-/// An open file. It carries no state of this process: `mode 4 | error sample 28 | serial 32` bits.
+/// A file handle. It refers to no state in this process; its bits are `mode 4 | error sample 28 | serial 32`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Handle(pub u64);
 
@@ -39,7 +40,7 @@ pub struct OpenFlags {
     pub append: bool,
     /// `O_TRUNC`.
     pub truncate: bool,
-    /// `O_EXCL`: with `O_CREAT`, it fails if the name is there.
+    /// `O_EXCL`: with `O_CREAT`, fail if the name exists.
     pub exclusive: bool,
     /// `O_DIRECT`.
     pub direct: bool,
@@ -49,31 +50,31 @@ pub struct OpenFlags {
     pub keeps_atime: bool,
 }
 
-/// How one read is done, beyond how its file is open.
+/// Flags of a single read, in addition to those of its open file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReadFlags {
-    /// `O_DIRECT`: past the kernel's pages.
+    /// `O_DIRECT`: the read bypasses the page cache.
     pub direct: bool,
     /// `O_NOATIME`: the atime stays as it is.
     pub keeps_atime: bool,
     /// The kernel is filling its page cache, for a cached read, a mapping or sendfile(2).
     pub fills_pages: bool,
-    /// The caller takes [`Outcome::Chunks`], which saves a copy.
+    /// The caller accepts [`Outcome::Chunks`], which saves a copy.
     pub vectored: bool,
 }
 
-/// How one write is done, beyond how its file is open.
+/// Flags of a single write, in addition to those of its open file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WriteFlags {
-    /// The writer may not keep set-id bits and capabilities.
+    /// The write must clear the file's set-id bits and capabilities.
     pub kill_priv: bool,
-    /// `RWF_DSYNC` or `RWF_SYNC`: it is durable before it returns, whatever the file was opened with.
+    /// `RWF_DSYNC` or `RWF_SYNC`: the write is durable before it returns, however the file was opened.
     pub sync: bool,
-    /// `O_DIRECT`: past the kernel's pages.
+    /// `O_DIRECT`: the write bypasses the page cache.
     pub direct: bool,
-    /// `O_APPEND`: where the file ends, whatever the kernel takes for its end.
+    /// `O_APPEND`: write at the real end of the file, even if the kernel's cached size differs.
     pub append: bool,
-    /// The kernel writes dirty pages of a shared mapping.
+    /// The kernel is writing back dirty pages of a shared mapping.
     pub write_back: bool,
 }
 
@@ -97,16 +98,16 @@ pub enum SeekTo {
     Hole,
 }
 
-/// How long the kernel may use what it was told without asking again.
+/// How long the kernel may cache the parts of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimeToLive {
-    /// That the name stands for the inode (or for nothing).
+    /// For the mapping from the name to its inode, or for the name's absence.
     pub entry: Duration,
-    /// The attributes.
+    /// For the attributes.
     pub attr: Duration,
 }
 
-/// An entry of a directory, and how long the kernel may use it.
+/// A directory entry, and how long the kernel may cache it.
 #[derive(Clone, PartialEq, Debug)]
 #[allow(missing_docs)]
 pub struct Listed {
@@ -114,16 +115,16 @@ pub struct Listed {
     pub ttl: TimeToLive,
 }
 
-/// What statfs(2) tells; block size 4,096.
+/// The result of statfs(2), in blocks of 4,096 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StatFs {
-    /// Blocks in all.
+    /// Total blocks.
     pub blocks: u64,
-    /// Blocks free.
+    /// Free blocks.
     pub free: u64,
-    /// Inodes in all.
+    /// Total inodes.
     pub files: u64,
-    /// Inodes free.
+    /// Free inodes.
     pub files_free: u64,
 }
 
@@ -131,23 +132,25 @@ pub struct StatFs {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // the fields are those of the system call that the variant names
 pub enum Op {
-    /// A name is looked up; `.` and `..` too: `Entry`, or `NoEntry` if nothing has it. Each answered entry counts one reference for `Forget`.
+    /// Looks up a name, which may be `.` or `..`: `Entry`, or `NoEntry` if it does not exist. Each returned
+    /// entry counts one reference for `Forget`.
     Lookup { parent: Ino, name: Vec<u8> },
-    /// The kernel drops references that `Lookup`, `Create`, `CreateNameless`, `Link` or `ReadDir` with attributes gave
-    /// it, as a rule all that it has: `Done`.
+    /// The kernel drops references that it got from `Lookup`, `Create`, `CreateNameless`, `Link` or `ReadDir`
+    /// with attributes, usually all at once: `Done`.
     Forget { ino: Ino, count: u64 },
-    /// Such a reference was answered and did not reach the kernel: `Done`.
+    /// Drops one reference whose reply never reached the kernel: `Done`.
     UndoLookup { ino: Ino },
     /// stat(2): `Attr`.
     GetAttr { ino: Ino },
-    /// chmod(2), chown(2), truncate(2), utimensat(2): `Attr`. `by_path`: a kernel sets the size without naming an open file, for
-    /// truncate(2) or `O_TRUNC`.
+    /// chmod(2), chown(2), truncate(2), utimensat(2): `Attr`. `by_path` says that the kernel sets the size
+    /// without an open file, for truncate(2) or `O_TRUNC`.
     SetAttr { ino: Ino, set: SetAttr, kill_priv: bool, by_path: bool },
     /// readlink(2): `Bytes`.
     ReadLink { ino: Ino },
     /// mknod(2), mkdir(2), symlink(2): `Entry`. open(2) with `O_CREAT`, `open` given: `Created`.
     Create { parent: Ino, name: Vec<u8>, kind: NewKind, mode: u32, umask: u32, open: Option<OpenFlags> },
-    /// open(2) with `O_TMPFILE`: `Created`. The last close is the file's end, unless a `Link` gave it a name.
+    /// open(2) with `O_TMPFILE`: `Created`. The last close deletes the file, unless a `Link` has given it a
+    /// name.
     CreateNameless { parent: Ino, mode: u32, umask: u32, open: OpenFlags },
     /// unlink(2): `Done`.
     Unlink { parent: Ino, name: Vec<u8> },
@@ -155,7 +158,8 @@ pub enum Op {
     Rmdir { parent: Ino, name: Vec<u8> },
     /// renameat2(2): `Done`.
     Rename { parent: Ino, name: Vec<u8>, new_parent: Ino, new_name: Vec<u8>, flags: RenameFlags },
-    /// link(2): `Entry`. A file without a name may get one while it is open; the kernel refuses that to one that was unlinked.
+    /// link(2): `Entry`. An open `O_TMPFILE` file may get a name this way; the kernel refuses that for an
+    /// unlinked file.
     Link { ino: Ino, parent: Ino, name: Vec<u8> },
     /// open(2): `Opened`, or `Passthrough`.
     Open { ino: Ino, flags: OpenFlags },
@@ -163,47 +167,49 @@ pub enum Op {
     Read { ino: Ino, handle: Handle, offset: u64, len: u32, flags: ReadFlags },
     /// pwritev2(2): `Written`.
     Write { ino: Ino, handle: Handle, offset: u64, data: Vec<u8>, flags: WriteFlags },
-    /// close(2) of one descriptor: `Done`, or the late error of an earlier write. `owner`: whose record locks on the file go with it,
-    /// by the kernel's number.
+    /// close(2) of one descriptor: `Done`, or the write-back error of an earlier write. `owner` is the
+    /// kernel's ID of the lock owner whose record locks on the file are released.
     Flush { ino: Ino, handle: Handle, owner: u64 },
     /// The last descriptor of the handle is closed: `Done`.
     Release { ino: Ino, handle: Handle },
-    /// fcntl(2) with `F_GETLK`: `Lock`, what keeps the range from the owner.
+    /// fcntl(2) with `F_GETLK`: `Lock`, with a lock that conflicts with the owner's range.
     GetLock { ino: Ino, owner: LockOwner, range: LockRange },
-    /// fcntl(2) with `F_SETLK`, flock(2): `Done`. While another owner has it: `EAGAIN`, or it `waits`, and is `EINTR` if its caller is
-    /// interrupted.
+    /// fcntl(2) with `F_SETLK`, flock(2): `Done`. If another owner holds a conflicting lock, it fails with
+    /// `EAGAIN` unless `waits` is set. An interrupted wait fails with `EINTR`.
     SetLock { ino: Ino, lock: Lock, waits: bool },
-    /// The same with `F_UNLCK`, `LOCK_UN`: `Done`.
+    /// fcntl(2) with `F_UNLCK`, flock(2) with `LOCK_UN`: `Done`.
     Unlock { ino: Ino, owner: LockOwner, start: u64, last: u64 },
     /// fsync(2), fdatasync(2): `Done`.
     Fsync { ino: Ino, handle: Handle, data_only: bool },
     /// opendir(3): `Opened`.
     OpenDir { ino: Ino },
-    /// readdir(3) behind `after` (0 to start; the first two are `.` with cookie 1 and `..` with cookie 2), at most
-    /// `max` entries: `Entries`. `plus`: with attributes; each entry that has them counts a reference for `Forget`.
+    /// readdir(3): `Entries`, with at most `max` entries after the cookie `after` (0 to start; `.` has cookie
+    /// 1 and `..` has cookie 2). With `plus` the entries include attributes, and each that does counts a
+    /// reference for `Forget`.
     ReadDir { ino: Ino, handle: Handle, after: u64, max: u32, plus: bool },
     /// closedir(3): `Done`.
     ReleaseDir { ino: Ino, handle: Handle },
     /// fsync(2) of a directory: `Done`.
     FsyncDir { ino: Ino, handle: Handle, data_only: bool },
-    /// Everything that was written and changed before is made durable: `Done`.
+    /// Makes all earlier writes and changes durable: `Done`.
     SyncFs,
-    /// statfs(2): `StatFs`, of the innermost quota around the inode, or of the volume.
+    /// statfs(2): `StatFs`, for the innermost directory quota that contains the inode, or else for the
+    /// volume.
     StatFs {
         /// Any inode.
         ino: Ino,
     },
-    /// setxattr(2): `Done`. `in_group`: whether the caller is in the file's group, or may act so, if that is known: else
-    /// set-group-id goes with a new access control list.
+    /// setxattr(2): `Done`. `in_group` says, if known, whether the caller is in the file's group or has an
+    /// equivalent privilege. If not, setting an ACL clears set-group-id.
     SetXattr { ino: Ino, name: Vec<u8>, value: Vec<u8>, mode: XattrMode, in_group: Option<bool> },
-    /// getxattr(2): `Bytes`, whole.
+    /// getxattr(2): `Bytes`, with the whole value.
     GetXattr { ino: Ino, name: Vec<u8> },
     /// listxattr(2): `Names`.
     ListXattr { ino: Ino },
     /// removexattr(2): `Done`.
     RemoveXattr { ino: Ino, name: Vec<u8> },
-    /// lseek(2) with `SEEK_DATA` or `SEEK_HOLE`: `Offset`. `ENXIO` at and behind the end, and for data where only a
-    /// hole follows.
+    /// lseek(2) with `SEEK_DATA` or `SEEK_HOLE`: `Offset`. `ENXIO` at or beyond the end of the file, and for
+    /// `SEEK_DATA` if only a hole follows.
     Seek { ino: Ino, handle: Handle, offset: u64, to: SeekTo },
     /// copy_file_range(2): `Written`, maybe less than was asked for; 0 only at the end of the source.
     CopyRange { ino: Ino, handle: Handle, offset: u64, to: Ino, to_handle: Handle, to_offset: u64, len: u64 },
@@ -212,7 +218,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// For `Forget` and `UndoLookup`: the inode, and how many references of the kernel go.
+    /// For `Forget` and `UndoLookup`: the inode, and how many kernel references are dropped.
     pub fn drops_references(&self) -> Option<(Ino, u64)> {
         match self {
             Op::Forget { ino, count } => Some((*ino, *count)),
@@ -221,8 +227,8 @@ impl Op {
         }
     }
 
-    /// Whether a repeat would change something again: what shows that it was run is kept until
-    /// [`Vfs::answered`](crate::Vfs::answered).
+    /// Whether running the operation twice would change something twice. The evidence that such an operation
+    /// has run is kept until [`Vfs::answered`](crate::Vfs::answered).
     pub fn is_non_idempotent(&self) -> bool {
         match self {
             Op::SetAttr { .. }
@@ -243,18 +249,19 @@ impl Op {
     }
 }
 
-/// What came of an operation.
+/// The result of a successful operation.
 #[derive(Clone, PartialEq, Debug)]
 #[allow(missing_docs)]
 pub enum Outcome {
     Done,
-    /// `nodeid`: what the kernel calls the inode from now on: its number, or on a shared mount an alias.
+    /// A directory entry. `nodeid` is the ID that the kernel uses for the inode: its number, or on a shared
+    /// mount an alias.
     Entry {
         nodeid: Ino,
         attr: Attr,
         ttl: TimeToLive,
     },
-    /// Nothing has the name, and the kernel may remember that for `ttl` (FUSE: an entry with node id 0).
+    /// The name does not exist, and the kernel may cache that for `ttl` (in FUSE, an entry with node ID 0).
     NoEntry {
         ttl: Duration,
     },
@@ -270,13 +277,15 @@ pub enum Outcome {
         keep_cache: bool,
         direct: bool,
     },
-    /// `keep_cache`: pages that the kernel has of the file, or names of the directory, are still right. `direct`: bypass them.
+    /// An open file or directory. With `keep_cache`, the kernel's cached pages or listing are still valid.
+    /// With `direct`, it must bypass them.
     Opened {
         handle: Handle,
         keep_cache: bool,
         direct: bool,
     },
-    /// An open file that the kernel reads from the backing file with this ID. `direct`: it only maps that, and sends reads.
+    /// An open file that the kernel reads from the backing file with this ID. With `direct`, the kernel uses
+    /// the backing file only for mmap(2), and still sends reads.
     Passthrough {
         handle: Handle,
         backing: u32,
@@ -289,6 +298,7 @@ pub enum Outcome {
     Entries(Vec<Listed>),
     StatFs(StatFs),
     Names(Vec<Vec<u8>>),
-    /// A lock, and the process that has it: 0 if it is not one of this node. `None`: the range is free.
+    /// A conflicting lock and the ID of the process that holds it (0 if that is on another node). `None` if
+    /// the range is free.
     Lock(Option<(LockRange, u32)>),
 }

@@ -1,4 +1,5 @@
-//! Files and directories: opened, closed, pinned.
+//! Opening, closing and syncing files and directories, and the reporting of *late errors*: write-back
+//! failures that occur after write(2) has returned.
 
 use namespace::SetAttr;
 use types::{Errno, Ino};
@@ -37,8 +38,9 @@ impl Vfs {
         }
         let handle = self.new_handle(ino, flags);
         if flags.read && !flags.keeps_atime {
-            // Reads from the kernel's cache do not come here. To drop what it has of a file that was just written, only
-            // so that it asks, would cost more than an atime that moves without a read.
+            // Reads from the page cache never reach this filesystem, so update the atime on open. Dropping
+            // the cached pages of a just-written file, only to see its reads, would cost more than an atime
+            // update without a read.
             self.touch(&node);
         }
         Ok(Outcome::Opened { handle, keep_cache: true, direct: false })
@@ -55,8 +57,8 @@ impl Vfs {
             return Err(Errno::ESTALE);
         }
         state.opens += 1;
-        // The kernel fills one list of names for all readers of the directory, and a reader that goes on in it misses
-        // what was made since another one had begun it. So only a lone reader fills and reads it.
+        // The kernel fills one cached listing for all readers of a directory. A reader that uses it would
+        // miss names created after another reader began to fill it. So only a sole reader uses the cache.
         let direct = state.opens > 1;
         drop(state);
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
@@ -65,18 +67,20 @@ impl Vfs {
         Ok(Outcome::Opened { handle: self.new_handle(ino, flags), keep_cache, direct })
     }
 
-    /// close(2) of one descriptor: the flush of its data begins, and it hears of what went wrong so far, unless fsync has told.
+    /// Serves close(2) of one descriptor. Schedules a flush of the file, and returns any write-back error
+    /// that fsync has not already reported.
     ///
-    /// fsync returns an error nonetheless that a close has returned: a program that starts another one closes copies
-    /// of its descriptors there, and does not check those results.
+    /// fsync still returns an error that a close has returned. A program that starts another program closes
+    /// copies of its descriptors in the child, and ignores those results.
     pub(crate) fn close(&self, ino: Ino, handle: Handle) -> Result<Outcome, Errno> {
-        // Also of an inode that is not remembered: its late error is.
+        // Create the node if it is not cached, because the inode's late error is kept in the arena
+        // regardless.
         let node = self.node(ino);
         if handle.writes() {
             self.flush_soon(ino);
         }
         self.lose_if_broken(&node);
-        if let Some((errno, _)) = self.untold_error(&node, handle) {
+        if let Some((errno, _)) = self.pending_late_error(&node, handle) {
             if handle.writes() {
                 let _ = self.take_unreported(ino);
             }
@@ -88,7 +92,8 @@ impl Vfs {
         };
         let is_at_risk = || self.arena.summary(ino).is_some_and(|dirty| !self.is_logged(ino, dirty.last));
         match failing {
-            // The data is still there and will be tried again, but after this close the caller may not ask again.
+            // The data is still buffered and will be retried, but this close may be the caller's last chance
+            // to learn of the failure.
             Some(failing) if is_at_risk() => Err(failing.errno),
             _ => Ok(Outcome::Done),
         }
@@ -105,7 +110,7 @@ impl Vfs {
         Ok(Outcome::Done)
     }
 
-    /// One open file less.
+    /// Releases one open handle, and queues the inode for deletion if it has no name and no other user.
     pub(crate) fn close_one(&self, node: &Node, handle: Handle) {
         let is_over = {
             let mut state = node.state();
@@ -121,44 +126,46 @@ impl Vfs {
         let node = self.node(ino);
         let synced = self.sync_node(&node, handle).await;
         if synced.is_err() && self.volume.broken().is_some() {
-            // What the file has lost is told with this, and its close has nothing to add.
+            // This fsync reports the file's loss, so a later close must not report it again.
             self.lose_if_broken(&node);
-            let _ = self.hear_of_late_error(&node, handle);
+            let _ = self.report_late_error(&node, handle);
         }
         synced.map(|()| Outcome::Done)
     }
 
     pub(crate) async fn fsync_dir(&self, ino: Ino, handle: Handle) -> Result<Outcome, Errno> {
         self.wait_durable().await?;
-        self.hear_of_late_error(&self.node(ino), handle).map(|()| Outcome::Done)
+        self.report_late_error(&self.node(ino), handle).map(|()| Outcome::Done)
     }
 
-    /// Fails once after a loss that no call has returned. If the session is over, that is left to the next one.
+    /// Fails once after a loss in this file that no call has reported. If the session has ended, the next
+    /// session reports it instead.
     fn take_unreported(&self, ino: Ino) -> Result<(), Errno> {
         if self.is_shared() && !self.is_over() { self.unreported.take(ino) } else { Ok(()) }
     }
 
     async fn sync_node(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
-        // The file's name and attributes too: also of one that was not written.
+        // fsync also covers the file's name and attributes, even if it was not written.
         let before = self.volume.session.mark();
         let stored = self.log_or_flush(node).await?;
-        // A caller hears of one error at a time; the other one is not forgotten.
-        self.hear_of_late_error(node, handle)?;
+        // Only one error is returned at a time. If the flush failed above, a late error stays pending for the
+        // next call.
+        self.report_late_error(node, handle)?;
         self.wait_durable_to(stored.map_or(before, |place| place.max(before))).await
     }
 
-    /// The late error of an inode, if this handle has not heard of it. It has from now on.
-    fn hear_of_late_error(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
+    /// Returns the inode's late error if this handle has not reported it yet, and marks it as reported.
+    fn report_late_error(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
         let unreported = self.take_unreported(node.ino);
-        let Some((errno, count)) = self.untold_error(node, handle) else { return unreported };
+        let Some((errno, count)) = self.pending_late_error(node, handle) else { return unreported };
         let mut state = node.state();
         state.told.retain(|(serial, _)| *serial != handle.serial());
         state.told.push((handle.serial(), count));
         Err(errno)
     }
 
-    /// The late error of an inode, if this handle has not heard of it, and the count that says so.
-    fn untold_error(&self, node: &Node, handle: Handle) -> Option<(Errno, u32)> {
+    /// The inode's late error and its error count, if this handle has not reported that error yet.
+    fn pending_late_error(&self, node: &Node, handle: Handle) -> Option<(Errno, u32)> {
         let late = self.arena.late_error(node.ino);
         let count = late.count & SAMPLE_MASK;
         let state = node.state();

@@ -1,8 +1,8 @@
-//! Orphans: inodes without a name that are not open any more.
+//! Orphans: inodes that have no name and are no longer open, and wait to be deleted.
 //!
-//! The kernel forgets a removed file as soon as it has heard that it is removed. To release it at that moment would
-//! make two commands of each unlink. So they are released in batches: by the unlink that finds one full, by a request
-//! for space, and by the flusher what is left.
+//! The kernel forgets a removed file right after the reply to its unlink. Releasing the inode at that moment
+//! would cost a second command per unlink. So orphans are released in batches: by an unlink that finds a full
+//! batch, by a request that needs space, and otherwise by the flusher.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,22 +16,23 @@ use crate::op::Ctx;
 use crate::space::{RECLAIM_WAIT, RECLAIM_WAITS};
 use crate::vfs::Vfs;
 
-/// How long the flusher leaves them to further unlinks.
+/// How long the flusher waits for more orphans to join a batch.
 const LINGER: Duration = Duration::from_millis(20);
 
-/// How many one command releases.
+/// How many orphans one command releases.
 pub(crate) const BATCH: usize = 64;
 
-/// Those that are to end.
+/// The orphans that wait to be released.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
     inos: VecDeque<Ino>,
-    /// When the first of them came.
+    /// When the oldest waiting orphan was queued.
     since: Duration,
-    /// How many inodes were removed, and how many that were when a command had waited in vain for their places.
+    /// Counts inode removals. `removed_in_vain` is the count when a command last waited for reclaim without
+    /// success; no command waits again until more inodes are removed.
     removed: u64,
     removed_in_vain: u64,
 }
@@ -41,20 +42,20 @@ impl Orphans {
         self.0.lock()
     }
 
-    /// After which time they are to end, if there are any.
+    /// The time until the orphans are due for release; `None` if there are none.
     pub(crate) fn due_in(&self, now: Duration) -> Option<Duration> {
         let waiting = self.waiting();
         (!waiting.inos.is_empty()).then(|| (waiting.since + LINGER).saturating_sub(now))
     }
 
-    /// An inode has lost its last name, and as a rule is not open.
+    /// Counts the removal of an inode, whose space will soon be reclaimed.
     pub(crate) fn is_removed(&self) {
         self.waiting().removed += 1;
     }
 }
 
 impl Vfs {
-    /// An inode [is over](crate::node::NodeState::is_over).
+    /// Queues an inode that [can be deleted](crate::node::NodeState::is_over).
     pub(crate) fn queue_orphan(&self, ino: Ino) {
         {
             let mut waiting = self.orphans.waiting();
@@ -66,7 +67,7 @@ impl Vfs {
         self.wake_flusher();
     }
 
-    /// Releases all that are to end. One that is being flushed has time.
+    /// Releases all queued orphans. An orphan that is being flushed is queued again for later.
     pub(crate) async fn release_orphans(&self) {
         let count = self.orphans.waiting().inos.len();
         for _ in 0..count.div_ceil(BATCH) {
@@ -74,7 +75,7 @@ impl Vfs {
         }
     }
 
-    /// Releases one batch, if there is a full one: removals then cannot outrun their release.
+    /// Releases one batch if a full one is waiting, so that removals cannot outrun their release.
     pub(crate) async fn release_full_batch(&self) {
         if self.orphans.waiting().inos.len() >= BATCH {
             Box::pin(self.release_batch()).await;
@@ -89,7 +90,7 @@ impl Vfs {
         };
         let mut inos = Vec::with_capacity(batch.len());
         for ino in batch {
-            if self.end(&self.node(ino)).await {
+            if self.try_delete(&self.node(ino)).await {
                 inos.push(ino);
             }
         }
@@ -99,7 +100,7 @@ impl Vfs {
             _ => Command::UnpinAll { inos },
         };
         if let Err(error) = self.volume.call(command).await {
-            // They go with the session at the latest.
+            // The service releases these inodes when the session ends, at the latest.
             tracing::debug!(%error, "cannot release unlinked files");
         }
     }
@@ -109,8 +110,8 @@ impl Vfs {
         self.retry_while_reclaiming(|| self.call_for(ctx, command.clone())).await
     }
 
-    /// Repeats an attempt that finds no room. Removed inodes count toward every limit until they are reclaimed, usually
-    /// within a second.
+    /// Retries an attempt that fails for lack of space or quota. Removed inodes count toward every limit
+    /// until they are reclaimed, usually within a second.
     pub(crate) async fn retry_while_reclaiming<T, F: Future<Output = Result<T, Errno>>>(
         &self,
         attempt: impl Fn() -> F,
@@ -132,8 +133,9 @@ impl Vfs {
         last
     }
 
-    /// An inode without a name is kept no longer, if it [is over](crate::node::NodeState::is_over). Whether it is to be unpinned.
-    async fn end(&self, node: &Node) -> bool {
+    /// Marks an orphan as deleted if it still [can be](crate::node::NodeState::is_over). Returns whether the
+    /// service should be told to release it.
+    async fn try_delete(&self, node: &Node) -> bool {
         if !node.state().is_over() {
             return false;
         }
@@ -142,12 +144,12 @@ impl Vfs {
             self.queue_orphan(node.ino);
             return false;
         };
-        self.is_gone(node, attr);
+        self.mark_deleted(node, attr);
         true
     }
 
-    /// A node has no name and is not open: what was accepted for it is not needed.
-    fn is_gone(&self, node: &Node, attr: Attr) {
+    /// Marks a node as deleted, and discards its buffered writes.
+    fn mark_deleted(&self, node: &Node, attr: Attr) {
         let dirty = self.arena.summary(node.ino);
         let mut shown = attr;
         shown.size = Vfs::size_shown(&attr, dirty.as_ref());

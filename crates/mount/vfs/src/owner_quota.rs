@@ -9,7 +9,8 @@ use crate::vfs::Vfs;
 use crate::volume::succeeded;
 
 impl Vfs {
-    /// Keeps the change of an owner's quota out of the log while release 0.1, which cannot read it, is in use.
+    /// Checks that a user or group quota may be changed. Such a command must stay out of the log while
+    /// release 0.1, which cannot decode it, is in use.
     pub(crate) async fn admit_owner_quota(&self, is_removal: bool) -> Result<(), Errno> {
         if self.volume_info().await?.options.accounting.has_quotas() {
             return Ok(());
@@ -25,7 +26,7 @@ impl Vfs {
         }
     }
 
-    /// As [`Vfs::setattr`], for a change that names an owner, on a volume with user or group quotas.
+    /// As [`Vfs::setattr`], for a change of owner on a volume with user or group quotas.
     pub(crate) async fn chown(
         &self,
         ctx: Ctx,
@@ -54,7 +55,8 @@ impl Vfs {
         self.retry_while_reclaiming(attempt).await
     }
 
-    /// Charges bytes to owners, whose accounts lack the writes that are buffered for them. `EDQUOT` if they do not fit.
+    /// Charges bytes to owners, also counting their buffered writes, which their stored accounts do not
+    /// include yet. `EDQUOT` if the bytes do not fit.
     async fn reserve(&self, owners: &[Owner], bytes: u64) -> Result<(), Errno> {
         let allowances = &self.volume.allowances;
         let charge = || allowances.charge(owners, bytes, bytes, || true);

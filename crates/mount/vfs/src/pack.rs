@@ -1,12 +1,12 @@
-//! Packs many ranges of a file into one extent. Pure.
+//! Packs several ranges of a file into one extent. Does no I/O.
 
 use std::ops::Range;
 
 use namespace::{ExtentRow, Segment};
 use types::EXTENT_MAX;
 
-/// Ascending ranges of at most an extent each, together where they fit into one. An extent of its own costs a page
-/// that is written alone as much again for its header, an entry in a disk's index, and a row.
+/// Groups sorted ranges, each no longer than an extent, into packs that fit in one extent. Stored alone, a
+/// single page would need a header block of the same size, an entry in a disk's index, and a metadata row.
 pub(crate) fn packs(ranges: &[Range<u64>]) -> Vec<Vec<Range<u64>>> {
     let mut packs: Vec<Vec<Range<u64>>> = Vec::new();
     let mut room = 0;
@@ -24,8 +24,8 @@ pub(crate) fn packs(ranges: &[Range<u64>]) -> Vec<Vec<Range<u64>>> {
     packs
 }
 
-/// What becomes of ranges whose bytes, one behind the other, lie in these extents. Neighbours stay one where an extent
-/// holds both.
+/// The map segments for file ranges whose concatenated bytes are stored in these extents. Adjacent ranges in
+/// the same extent become one segment.
 pub(crate) fn segments(ranges: &[Range<u64>], extents: &[ExtentRow]) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
     let (mut extents, mut offset) = (extents.iter(), 0);
@@ -35,7 +35,7 @@ pub(crate) fn segments(ranges: &[Range<u64>], extents: &[ExtentRow]) -> Vec<Segm
         while start < range.end {
             let Some(extent) = current else { return segments };
             let left = u64::from(extent.plain_len - offset);
-            // It is not more than is left of an extent, whose length has 32 bits.
+            // The cast is safe: the value is at most the rest of an extent, whose length has 32 bits.
             let len = left.min(range.end - start) as u32;
             match segments.last_mut() {
                 Some(last) if last.extent == extent.id && last.start + u64::from(last.len) == start => {

@@ -1,4 +1,5 @@
-//! The storage policy of a file: its own and those of the directories above it, the nearest first.
+//! Resolves a file's storage policy from its own policy and those of its ancestor directories. The nearest
+//! setting wins.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,10 +16,11 @@ use crate::volume::Volume;
 /// The most inodes whose policy is remembered.
 const RESOLVED_MAX: usize = 16_384;
 
-/// Deeper than any tree that is not being moved under the walk.
+/// Bounds the walk to the root. Only concurrent renames could make it this long.
 const DEPTH_MAX: usize = 1 << 16;
 
-/// On a shared mount a lookup may wait for another mount's lease, and that mount for this flush.
+/// How long a flush waits for a policy lookup. On a shared mount the lookup may wait for another mount's
+/// lease, while that mount waits for this flush.
 const FLUSH_WAITS: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -30,7 +32,7 @@ struct Known {
     unnamed: BTreeMap<Ino, Ino>,
 }
 
-/// What a mount knows of its volume's path policies.
+/// A mount's cache of its volume's path policies.
 #[derive(Default)]
 pub(crate) struct PolicyCache(Mutex<Known>);
 
@@ -48,7 +50,7 @@ impl Volume {
             return Ok(None);
         }
         if self.policies.known().generation != generation {
-            // The mount's cached rows would never see a change.
+            // Bypass the metadata cache, which would never see a change of this row.
             let answer = self.session.session().read(namespace::row_of_path_policies(self.id())).await;
             let own = match answer.map_err(|error| self.session_failed(&error))? {
                 Answer::Rows(rows) => namespace::path_policies(&rows).map_err(|_| Errno::EIO)?,
@@ -61,7 +63,7 @@ impl Volume {
         Ok((!known.own.is_empty()).then(|| (known.generation, Arc::clone(&known.own))))
     }
 
-    /// The policy of an inode. One that has lost its name has only its own.
+    /// The effective policy of an inode. An unlinked inode has only its own policy.
     pub(crate) async fn policy_of(&self, ino: Ino) -> Result<PathPolicy, Errno> {
         let Some((generation, own)) = self.path_policies().await? else { return Ok(PathPolicy::INHERIT) };
         let (mut chain, mut at) = (Vec::new(), ino);
@@ -93,7 +95,7 @@ impl Volume {
         Ok(policy)
     }
 
-    /// Has a file without a name follow the policy of the directory in which it was created.
+    /// Makes a nameless file follow the policy of the directory in which it was created.
     pub(crate) fn adopt_policy(&self, ino: Ino, directory: Ino) {
         let unnamed = &mut self.policies.known().unnamed;
         unnamed.insert(ino, directory);
@@ -119,7 +121,8 @@ impl Volume {
         }
     }
 
-    /// Whether data can pass from one inode to the other without being stored again.
+    /// Whether two inodes have the same redundancy, so that data can move between them without being
+    /// rewritten.
     pub(crate) async fn has_same_redundancy(&self, one: Ino, other: Ino) -> Result<bool, Errno> {
         if one == other || self.extents.paths().schemes.is_empty() {
             return Ok(true);
@@ -130,8 +133,8 @@ impl Volume {
 }
 
 impl Vfs {
-    /// `EXDEV` if a rename would give stored data another redundancy; mv(1) then copies it. Returns whether the two directories have
-    /// different policies.
+    /// Fails with `EXDEV` if a rename would change the redundancy of stored data; mv(1) then copies it.
+    /// Returns whether the two directories have different policies.
     pub(crate) async fn check_move(&self, (from, name): (Ino, &[u8]), to: Ino) -> Result<bool, Errno> {
         let volume = &self.volume;
         let Some((_, own)) = volume.path_policies().await?.filter(|_| from != to) else { return Ok(false) };
@@ -145,7 +148,7 @@ impl Vfs {
         Ok(old != new)
     }
 
-    /// Some inode has moved to a directory with another policy.
+    /// Drops the resolved policies, because an inode has moved to a directory with a different policy.
     pub(crate) fn forget_policies(&self) {
         self.volume.policies.known().resolved.clear();
     }

@@ -1,8 +1,8 @@
-//! Pending commits: done in the order of the mount's commands, and not durable yet.
+//! Pending commits: commits that are in the mount's journal, but not yet durable at the metadata service.
 //!
-//! A commit is answered at once, and its records are freed: it shows, and whatever is done to the file comes after it.
-//! What others may only learn when rows of the service say the same waits here: extents that are no garbage any more,
-//! and space that was charged and is used now.
+//! A commit takes effect on this mount at once: its buffered writes are freed, reads see it, and later
+//! changes are ordered after it. Some bookkeeping must wait until the service has the commit too, and is
+//! queued here: marking its extents as committed, and turning its space reservation into usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +15,24 @@ use types::{Errno, ExtentId, Ino};
 use crate::space::Charge;
 use crate::vfs::Vfs;
 
-/// Commits of one file that are on their way.
+/// The deferred bookkeeping for a commit of one file.
 #[derive(Debug)]
 pub(crate) struct PendingCommit {
     pub(crate) ino: Ino,
-    /// Extents that they name.
+    /// The new extents that the commit refers to.
     pub(crate) ids: Vec<ExtentId>,
-    /// Where those start that are shorter than a window of compaction.
+    /// The file offsets of the commit's segments that are shorter than a compaction window.
     pub(crate) pieces: Vec<u64>,
-    /// Bytes that the file took of the volume before, and its attributes after.
+    /// The file's allocated bytes before the commit, and its attributes afterwards.
     pub(crate) moved: Option<(u64, Attr)>,
-    /// What was charged for it.
+    /// The space reservation to release.
     pub(crate) charge: Charge,
-    /// It has writes that are not in the intent log, and so are lost unless it becomes durable.
+    /// The commit includes writes that are not in the intent log, and are lost unless it becomes durable.
     pub(crate) has_unlogged: bool,
 }
 
 impl PendingCommit {
-    /// One that changes nothing yet.
+    /// An entry for this inode with no work in it yet.
     pub(crate) fn of(ino: Ino) -> PendingCommit {
         PendingCommit {
             ino,
@@ -45,11 +45,12 @@ impl PendingCommit {
     }
 }
 
-/// In the order in which they become durable. There are never more than commands that wait to be sent.
+/// The pending commits in journal order. Their number is bounded by that of the queued metadata commands.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCommits {
     by_place: Mutex<BTreeMap<LogPosition, Vec<PendingCommit>>>,
-    /// How many commits were submitted and are not among those yet. The rows may have them already.
+    /// How many commits were submitted to the metadata client but are not in `by_place` yet. The service may
+    /// have applied them already.
     submitted: watch::Sender<usize>,
 }
 
@@ -63,7 +64,8 @@ impl Drop for Submitted<'_> {
 }
 
 impl PendingCommits {
-    /// To be held from before a commit is submitted until it is pending.
+    /// Counts a commit as submitted. Hold the guard from before the commit is sent until it has been added as
+    /// pending.
     pub(crate) fn submit(&self) -> Submitted<'_> {
         self.submitted.send_modify(|count| *count += 1);
         Submitted(self)
@@ -79,13 +81,14 @@ impl PendingCommits {
         *self.submitted.borrow() == 0 && self.all().is_empty()
     }
 
-    /// Resolves when no commit is submitted and not pending yet.
+    /// Resolves when every submitted commit has been added as pending.
     pub(crate) async fn none_submitted(&self) {
         // The sender is not dropped while it is borrowed.
         let _ = self.submitted.subscribe().wait_for(|count| *count == 0).await;
     }
 
-    /// Waits for what was put in order up to `place`. Whether nothing was waiting before.
+    /// Adds a commit that is durable once the journal is durable up to `place`. Returns whether no commit was
+    /// pending before.
     fn add(&self, place: LogPosition, pending: PendingCommit) -> bool {
         let mut all = self.all();
         let first = all.is_empty();
@@ -99,16 +102,17 @@ impl PendingCommits {
 }
 
 impl Vfs {
-    /// Does what is to be done once everything that was put in order so far is durable, at once if it is.
+    /// Runs a commit's bookkeeping once all commands journaled so far are durable, or at once if they already
+    /// are.
     pub(crate) fn complete_when_durable(&self, pending: PendingCommit) {
         if self.pending_commits.add(self.volume.session.mark(), pending) {
-            // The flusher waits for the first, if no sync does.
+            // The flusher waits for the oldest pending commit, in case no sync does.
             self.wake_flusher();
         }
         self.complete_commits();
     }
 
-    /// Does what waited for what is durable by now.
+    /// Runs the bookkeeping of all pending commits that have become durable.
     pub(crate) fn complete_commits(&self) {
         loop {
             let landed = {
@@ -122,7 +126,7 @@ impl Vfs {
                 pending.ids.iter().for_each(|id| self.volume.extents.committed(*id));
                 if let Some((before, attr)) = pending.moved {
                     self.moved(before, &attr);
-                    // Not before: the rows that compaction looks at are the service's.
+                    // Tell compaction only now, because it scans the service's rows.
                     match self.is_shared() {
                         true => self.pieces.note(&attr, &pending.pieces),
                         false => self.compaction.written_in_pieces(pending.ino, attr.size, &pending.pieces),
@@ -133,7 +137,8 @@ impl Vfs {
         }
     }
 
-    /// Resolves when something can land or never will; never while nothing is on its way.
+    /// Resolves when the oldest pending commit is durable or the session has ended. Never resolves if no
+    /// commit is pending.
     pub(crate) async fn next_pending_commit(&self) {
         match self.first_pending_commit() {
             Some(place) => self.volume.session.passed(place).await,
@@ -151,7 +156,8 @@ impl Vfs {
         all.values().flatten().map(|pending| pending.ino).collect::<BTreeSet<Ino>>().len()
     }
 
-    /// Nothing can be stored any more: files that lose writes because a commit will never be durable. Their extents stay in flight.
+    /// Drops the pending commits after the session has ended, and returns the files that thereby lose writes.
+    /// The commits' extents stay marked as in flight.
     pub(crate) fn take_lost_commits(&self) -> Vec<Ino> {
         self.complete_commits();
         let lost = std::mem::take(&mut *self.pending_commits.all());
@@ -162,12 +168,12 @@ impl Vfs {
             .collect()
     }
 
-    /// Waits until everything that was answered is durable.
+    /// Waits until all commands journaled so far are durable.
     pub(crate) async fn wait_durable(&self) -> Result<(), Errno> {
         self.wait_durable_to(self.volume.session.mark()).await
     }
 
-    /// Waits until everything up to this place is durable.
+    /// Waits until all commands up to the journal position `place` are durable.
     pub(crate) async fn wait_durable_to(&self, place: LogPosition) -> Result<(), Errno> {
         self.volume.check_not_broken()?;
         let settled = self.volume.session.sync_to(place).await;

@@ -1,8 +1,17 @@
-//! Quotas of directories: a byte is accepted only where every quota around its file has room for it.
+//! Directory quotas. A write is accepted only if every quota above its file has room for it.
 //!
-//! The rows count what is stored; what is accepted and not stored yet is counted here, by the label of its file (the
-//! nearest directory with a quota). What is known of the rows may be old only towards too much being used: then a
-//! close look asks them.
+//! Each inode carries a *label*: the nearest ancestor directory that has a quota. A *project* is such a
+//! directory with its limit and usage, and projects can nest. The metadata counts committed data. This module
+//! adds the buffered writes: each is charged to its file's label, and so to all enclosing projects.
+//!
+//! The cached usage may be too high, but never too low. So a write that fits the cached figures is safe to
+//! accept. A write that does not fit makes `charge.rs` read the real figures. A commit that completes during
+//! such a read may be missing from the answer although its charge is already released; the read is then
+//! repeated, and finally the higher of the two values is used.
+//!
+//! Setting a quota on an existing tree starts a *count*, in which the service relabels the tree's inodes step
+//! by step. During a count, cached labels cannot be trusted, so every write looks up its file's label. All
+//! buffered writes are flushed before the count begins, and again before the mount trusts cached labels.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,35 +26,35 @@ use crate::node::Node;
 use crate::vfs::Vfs;
 use crate::volume::Volume;
 
-/// What counts for no quota.
+/// The label of a file that is under no directory quota.
 const NONE: Ino = Ino(0);
 
-/// Names that one step counts.
+/// How many directory entries one step of a count processes.
 const STEPS: u32 = 1_000;
 
-/// A step that was refused, because the service takes no changes now, is tried again after this.
+/// The pause before retrying a step of a count that failed, for example because the service is read-only.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// How often quotas are asked for because something was stored meanwhile.
+/// How many times the quotas are read if concurrent commits keep changing the usage.
 const LOOKS: u32 = 4;
 
-/// What the mount knows of quotas.
+/// The mount's view of its directory quotas.
 pub(crate) struct Quotas {
     known: Mutex<Known>,
     /// One quota is set or removed at a time.
     change: tokio::sync::Mutex<()>,
-    /// A quota may have to be counted.
+    /// Signals that a count may need to be continued.
     to_count: Notify,
 }
 
 #[derive(Default)]
 struct Known {
     projects: HashMap<Ino, Project>,
-    /// What accepted writes may add, by the label that they were charged to.
+    /// The bytes reserved for buffered writes, by label.
     charged: HashMap<Ino, u64>,
-    /// How often something was stored or deleted.
+    /// Counts changes of usage, to detect those that race with a read of the quotas.
     moves: u64,
-    /// Labels change behind the mount: it asks for them each time.
+    /// A count is relabeling inodes, so labels must be looked up instead of cached.
     counting: bool,
 }
 
@@ -54,12 +63,12 @@ struct Project {
     outer: Ino,
     limit: u64,
     used: u64,
-    /// The sum of `charged` of its label and of those within.
+    /// The bytes reserved under this project's label, and under the labels of nested projects.
     charged: u64,
 }
 
 impl Known {
-    /// The project of a label and those around it; `None` if one is not known.
+    /// The project of a label and all enclosing projects. `None` if any of them is not cached.
     fn chain(&self, label: Ino) -> Option<Vec<Ino>> {
         let mut chain = Vec::new();
         let mut at = label;
@@ -72,7 +81,7 @@ impl Known {
         Some(chain)
     }
 
-    /// What is known of the chain of a label is changed.
+    /// Applies `change` to a label's project and all enclosing projects, if they are all cached.
     fn each(&mut self, label: Ino, mut change: impl FnMut(&mut Project)) {
         for at in self.chain(label).unwrap_or_default() {
             self.projects.get_mut(&at).into_iter().for_each(&mut change);
@@ -89,7 +98,7 @@ impl Known {
         })
     }
 
-    /// Sums up again what is charged, after projects came or moved.
+    /// Recomputes each project's reserved bytes, after projects were added or changed.
     fn sum_up(&mut self) {
         self.projects.values_mut().for_each(|project| project.charged = 0);
         for (label, bytes) in self.charged.clone() {
@@ -100,12 +109,13 @@ impl Known {
 
 impl Quotas {
     pub(crate) fn new() -> Quotas {
-        // Until the first look it is not known whether a quota is just being counted.
+        // Until the volume's state has been read, a count may be in progress.
         let known = Known { counting: true, ..Known::default() };
         Quotas { known: Mutex::new(known), change: tokio::sync::Mutex::new(()), to_count: Notify::new() }
     }
 
-    /// Charges `growth` bytes to a label if `new` bytes, which are not stored yet, fit for sure.
+    /// Charges `growth` bytes to a label, if its quotas certainly have room for the `new` bytes among them
+    /// that the file does not have yet.
     pub(crate) fn charge(&self, label: Ino, growth: u64, new: u64) -> bool {
         if label == NONE {
             return true;
@@ -119,7 +129,7 @@ impl Quotas {
         fits
     }
 
-    /// Gives back what was charged to a label.
+    /// Releases bytes that were charged to a label.
     pub(crate) fn release(&self, label: Ino, growth: u64) {
         if label == NONE || growth == 0 {
             return;
@@ -133,7 +143,7 @@ impl Quotas {
         known.each(label, |project| project.charged = project.charged.saturating_sub(growth));
     }
 
-    /// What was charged to one label counts for another: the file was given that one meanwhile.
+    /// Moves a charge to another label, because the file was relabeled.
     pub(crate) fn recharge(&self, from: Ino, to: Ino, growth: u64) {
         self.release(from, growth);
         if to != NONE && growth > 0 {
@@ -143,12 +153,13 @@ impl Quotas {
         }
     }
 
-    /// Whether labels change behind the mount just now.
+    /// Whether a count may be relabeling inodes at the moment.
     pub(crate) fn is_counting(&self) -> bool {
         self.known.lock().counting
     }
 
-    /// A file with this label took `before` bytes and takes `after` now.
+    /// Updates the cached usage after a file with this label has changed its allocation from `before` to
+    /// `after` bytes.
     pub(crate) fn moved(&self, label: Ino, before: u64, after: u64) {
         if label == NONE {
             return;
@@ -163,12 +174,12 @@ impl Quotas {
         label == NONE || self.known.lock().has_room(label, new)
     }
 
-    /// What accepted writes may add to what counts for this quota.
+    /// The bytes that are reserved for buffered writes under this directory's quota.
     pub(crate) fn charged(&self, dir: Ino) -> u64 {
         self.known.lock().projects.get(&dir).map_or(0, |project| project.charged)
     }
 
-    /// Asks the rows for the quotas around an inode, the innermost first.
+    /// Reads the quotas above an inode, innermost first, and caches them.
     pub(crate) async fn refresh(&self, volume: &Volume, ino: Ino) -> Result<Vec<QuotaInfo>, Errno> {
         let mut looks = 0;
         loop {
@@ -190,7 +201,8 @@ impl Quotas {
         let current = known.moves == moves;
         for quota in quotas {
             let before = known.projects.get(&quota.dir);
-            // What was stored since the question was asked has given its charge back, and may not be in the answer.
+            // A commit that completed during the query has released its charge, but may be missing from the
+            // answer.
             let used = match before {
                 Some(before) if !current => before.used.max(quota.used_bytes),
                 _ => quota.used_bytes,
@@ -201,7 +213,7 @@ impl Quotas {
         known.sum_up();
     }
 
-    /// From now on, or no longer, labels change by themselves. What was known of quotas is asked for anew.
+    /// Records that a count has started or ended, and drops the cached projects.
     fn set_counting(&self, counting: bool) {
         let mut known = self.known.lock();
         known.counting = counting;
@@ -222,17 +234,19 @@ impl Vfs {
         Ok(self.known_attr(node).await?.project)
     }
 
-    /// Sets limits of a directory, or of the volume if it is the root: `None` leaves one as it is, `u64::MAX` is none.
+    /// Sets the limits of a directory, or of the volume if `dir` is the root. `None` leaves a limit
+    /// unchanged, and `u64::MAX` means unlimited.
     ///
-    /// Durable on return. A directory that had no quota is counted by then as far as one command gets;
-    /// [`Vfs::run_counting`] does the rest, and until it is done limits hold for what is counted. `EBUSY` while another
-    /// one is being counted, `ENOTDIR`, `ESTALE` if it is gone.
+    /// Durable on return. For a new quota, the directory's existing contents must be counted. This call
+    /// counts as much as one command can, and [`Vfs::run_counting`] does the rest; until then the limits
+    /// apply to the part already counted. Fails with `EBUSY` while another quota is being counted, `ENOTDIR`
+    /// if `dir` is not a directory, and `ESTALE` if it is deleted.
     pub async fn set_quota(&self, dir: Ino, bytes: Option<u64>, inodes: Option<u64>) -> Result<(), Errno> {
         self.change_quota(Command::SetQuota { dir, bytes, inodes }).await
     }
 
-    /// Takes a directory's quota, or the volume's limits, away; `ENODATA` if there are none, `EBUSY` as
-    /// [`Vfs::set_quota`].
+    /// Removes a directory's quota, or the volume's limits. Fails with `ENODATA` if there are none, and with
+    /// `EBUSY` as [`Vfs::set_quota`] does.
     pub async fn remove_quota(&self, dir: Ino) -> Result<(), Errno> {
         self.change_quota(Command::RemoveQuota { dir }).await
     }
@@ -245,7 +259,8 @@ impl Vfs {
             self.admit_owner_quota(limits.is_none()).await?;
         }
         let _one = self.quotas.change.lock().await;
-        // From here on each write asks what it counts for, and what was accepted before is counted where it lies.
+        // From here on each write looks up its label. Earlier writes are flushed, so that the count includes
+        // them.
         self.quotas.set_counting(true);
         let flushed = self.flush_everything().await;
         let reply = match flushed {
@@ -276,15 +291,16 @@ impl Vfs {
         }
     }
 
-    /// Labels are what they stay: what was remembered of them is forgotten.
+    /// Ends a count. Labels are stable again, and cached attributes are dropped because their labels may be
+    /// old.
     fn counted(&self) {
         self.table.forget_attrs();
         self.volume.allowances.expire();
         self.quotas.set_counting(false);
     }
 
-    /// Goes on with a quota that is being counted, also one that an earlier start left, and waits for the next.
-    /// Dropping it between two steps is safe: the rows know how far it came.
+    /// Runs quota counts in the background, including a count that was interrupted by a restart. Dropping the
+    /// future is safe, because the metadata records the progress.
     pub async fn run_counting(&self) {
         loop {
             let next = self.quotas.to_count.notified();
@@ -303,11 +319,12 @@ impl Vfs {
         while self.is_counting().await? {
             self.volume.call(Command::CountQuota { steps: STEPS }).await?;
         }
-        // They were computed from incomplete counts.
+        // The allowances were computed from incomplete counts.
         self.volume.allowances.expire();
         let _one = self.quotas.change.lock().await;
         if self.quotas.is_counting() && !self.is_counting().await? {
-            // What was accepted under an old label is stored under the new one before that is relied upon.
+            // Flush the writes that were charged to old labels, so that the usage of the new labels is
+            // complete before it is trusted.
             self.flush_everything().await.map_err(|failed| failed.errno)?;
             self.counted();
         }

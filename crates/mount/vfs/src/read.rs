@@ -1,4 +1,17 @@
-//! Reads: the committed bytes that a file's map names, with buffered writes laid over them.
+//! Reads: the committed data that a file's map refers to, overlaid with the file's buffered writes.
+//!
+//! A read looks up the map, gets the extent ranges from read-ahead, the disks or the bucket, fills holes with
+//! zeros, and copies the buffered writes over the result. If buffered writes cover the whole range, it skips
+//! the map.
+//!
+//! A read normally holds no lock, so it checks for three races and retries:
+//!
+//! - A flush commits buffered writes and frees them, between the read of the map and the overlay. The read
+//!   would miss those writes. After a few retries it takes the flush lock.
+//! - An extent is freed after the map was read, because its range was overwritten or compacted. Extents are
+//!   immutable, so this causes an error and never wrong data. The read gets the map again.
+//! - On a shared mount, another mount changes the file between two parts of a long map. The file's change
+//!   counter reveals that.
 
 mod abandon;
 mod chunks;
@@ -26,14 +39,15 @@ use crate::vfs::Vfs;
 /// How many segments are asked for at once.
 const SEGMENTS: u32 = 256;
 
-/// How often a map is read again because one of its extents was freed. Each try loses only to another change of the same range.
+/// How many times a map is read again because one of its extents was freed. An attempt fails only if the same
+/// range has changed again.
 const MAP_TRIES: u32 = 1_000;
 
 /// How often a shared mount reads a long map again because the file changed in between. After that, the parts may be of different
 /// versions.
 const CONSISTENT_TRIES: u32 = 8;
 
-/// How often a read starts again because records were freed under it, before it keeps them from being freed.
+/// How many times a read restarts because a flush freed buffered writes under it, before it blocks flushes.
 const READ_TRIES: u32 = 3;
 
 impl Vfs {
@@ -61,7 +75,8 @@ impl Vfs {
         let chunks = loop {
             match self.read_shown(&node, offset, len, &ahead).await {
                 Err(Errno::ENOSPC) => Box::pin(self.volume.until_takes_changes()).await,
-                // Buffered writes may cover the bytes that are lost. Once they are flushed, the map does not name those.
+                // Buffered writes may cover the unreadable bytes. After a flush, the map no longer refers to
+                // those bytes.
                 Err(Errno::EIO) if !has_flushed && self.arena.has_any(ino, range.clone()) => {
                     has_flushed = true;
                     Box::pin(self.flush_node(&node)).await.map_err(|_| Errno::EIO)?;
@@ -75,10 +90,11 @@ impl Vfs {
         Ok(if flags.vectored { Outcome::Chunks(chunks) } else { Outcome::Bytes(chunks.into_vec()) })
     }
 
-    /// The bytes of a file as a caller sees them: records over rows. `ahead` is what read-ahead has of the range.
+    /// Reads a range of a file, including its buffered writes. `ahead` holds the read-ahead batches that
+    /// overlap the range.
     ///
-    /// A flush brings records into the rows and then frees them. A read that asked the rows before and the records
-    /// after would miss both, so it looks whether any were freed meanwhile.
+    /// A flush commits buffered writes and then frees them. A read that saw the map before the commit and the
+    /// arena after the free would miss those writes, so it retries if any were freed meanwhile.
     async fn read_shown(
         &self,
         node: &Node,
@@ -117,7 +133,7 @@ impl Vfs {
         let range = offset..offset + len;
         if dirty.is_some() && self.arena.covers(node.ino, offset, len) {
             let mut bytes = vec![0; len as usize];
-            // If some records were freed in between, the rows have them by now.
+            // If some of the buffered writes were freed in between, they are in the map by now.
             if self.lay_records(node, offset, &mut bytes)? == len {
                 return Ok(bytes.into());
             }
@@ -131,7 +147,8 @@ impl Vfs {
         Ok(bytes.into())
     }
 
-    /// Reads a file that other mounts may be changing. The size comes with the map, so that both are of the same moment.
+    /// Reads a file that other mounts may be changing. The size is taken from the same answer as the map, so
+    /// that the two are consistent.
     async fn read_committed(
         &self,
         node: &Node,
@@ -154,7 +171,8 @@ impl Vfs {
     /// Fills `bytes` with the committed bytes of the file from `offset` on, and with zeros after its end.
     pub(crate) async fn read_rows(&self, ino: Ino, offset: u64, bytes: &mut [u8]) -> Result<Attr, Errno> {
         let range = offset..offset + bytes.len() as u64;
-        // Erased, because the compiler otherwise exceeds its recursion limit in the callers of a flush.
+        // The type is erased, because the compiler otherwise exceeds its recursion limit in the callers of a
+        // flush.
         let read: BoxFuture<'_, _> = Box::pin(self.read_mapped(ino, &range, &[]));
         let (chunks, attr) = Abandonment::scope(None, read).await?;
         let mut filled = 0;
@@ -208,7 +226,8 @@ impl Vfs {
             if *version.get_or_insert(attr.change) != attr.change && may_retry {
                 return Err(RowsError::Changed);
             }
-            // A full answer says nothing about the bytes after its last segment.
+            // An answer with the maximum number of segments says nothing about the bytes after its last
+            // segment.
             let end = match segments.last() {
                 Some(last) if segments.len() == SEGMENTS as usize => range.end.min(last.start + last.len),
                 _ => range.end,
@@ -243,7 +262,7 @@ fn not_read(ino: Ino, error: ReadExtentError) -> RowsError {
     RowsError::Failed(errno::of_read(&error))
 }
 
-/// Why the rows did not give a file's bytes.
+/// Why a file's committed data could not be read.
 enum RowsError {
     /// An extent was freed: the file was changed after its map was read.
     Freed(Box<ReadExtentError>),

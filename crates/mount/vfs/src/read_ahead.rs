@@ -1,7 +1,16 @@
 //! Read-ahead: fetches the data that sequential readers will need next.
 //!
-//! It fetches the ranges that the file's map names, in batches. Extents never change, and every read compares its own map with
-//! the batch's, so a batch needs no invalidation: where the file has changed, the read fetches its own bytes.
+//! Every read is reported to [`ReadAhead::note`], which looks for *streams*: sequential readers, of which a
+//! file can have several. Each stream has a window that says how far to fetch ahead. When the window has
+//! room, a background task reads the file's map for the next range and fetches those extent ranges as a
+//! *batch*. A later read takes its bytes from the batches that overlap it, and waits if they are still in
+//! flight. Small files are fetched whole on their first read.
+//!
+//! A batch needs no invalidation. Extents never change, and every read compares the file's current map with
+//! the extent ranges in the batch. Where the file has changed, the read fetches its own bytes.
+//!
+//! Read-ahead never reports an error and never waits for memory. What fails or exceeds the budget is left to
+//! the read that needs it.
 //!
 //! | module | has |
 //! |---|---|
@@ -49,13 +58,13 @@ const SEGMENTS: u32 = 4096;
 /// A file of at most this many bytes is fetched whole when its start is read.
 const SMALL_FILE: u64 = 256 << 10;
 
-/// So many small files can be fetched whole before one of them is read to its end.
+/// How many small files may be fetched whole without any of them being read to its end.
 const WHOLE_FILE_CREDITS: u32 = 128;
 
-/// A read, as far as read-ahead is concerned.
+/// The properties of a read that matter for read-ahead.
 pub(crate) struct Read {
     pub(crate) handle: Handle,
-    /// It ends at or before `size`.
+    /// The range to read. It ends at or before `size`.
     pub(crate) range: Range<u64>,
     /// The committed size of the file, or `u64::MAX` if that is unknown.
     pub(crate) size: u64,
@@ -102,7 +111,7 @@ impl ReadAhead {
         batches
     }
 
-    /// Drops what was read ahead for an open file that is closed.
+    /// Drops the read-ahead data of a file handle that is being closed.
     pub(crate) fn close(&self, ino: Ino, handle: Handle) {
         let mut shard = self.shard(ino);
         if shard.get_mut(&ino).is_some_and(|readers| !readers.close(handle)) {
@@ -110,7 +119,7 @@ impl ReadAhead {
         }
     }
 
-    /// Drops what idle readers hold. To be called once a second.
+    /// Frees the read-ahead data of idle readers. Call it once a second.
     pub(crate) fn trim(&self) {
         let is_memory_short = self.pool.is_short();
         for shard in &self.shards {
@@ -126,8 +135,9 @@ impl ReadAhead {
         self.pool.stats()
     }
 
-    /// Each small file that is fetched whole costs a credit, and each that is read to its end earns two. A program that reads
-    /// only headers therefore soon fetches only those.
+    /// Whether to fetch a small file whole. Doing so costs a credit, and each small file that is read to its
+    /// end earns two. So for a program that reads only file headers, the mount soon stops fetching whole
+    /// files.
     fn should_fetch_whole(&self, ino: Ino, read: &Read) -> bool {
         let update = |change: fn(u32) -> Option<u32>| {
             self.whole_file_credits.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
@@ -154,13 +164,13 @@ impl ReadAhead {
         Some(batch)
     }
 
-    /// Reads the map of an ordered batch, hands the batch to its stream, and fetches it. No read waits for the map: until the
-    /// stream has the batch, reads fetch their own bytes.
+    /// Reads the map for a requested batch, hands the batch to its stream, and fetches it. No read waits for
+    /// the map: until the stream has the batch, reads fetch their own bytes.
     async fn fetch_batch(self: Arc<Self>, volume: Arc<Volume>, ino: Ino, order: Order) {
         let Order { range, reach, memory } = order;
         let account = Arc::clone(&memory.account);
         let (mut parts, mut end) = parts_of(&volume, ino, range.clone()).await;
-        // The extents of one span share a GET only if they are in the same batch.
+        // The extents of one span of a bucket object share a GET only if they are in the same batch.
         if let Some(span) = parts.last().and_then(|last| bucket_span(&last.extent))
             && end < reach
         {
@@ -197,7 +207,7 @@ impl ReadAhead {
     fn with_readers<T>(&self, ino: Ino, work: impl FnOnce(&mut Readers) -> T) -> T {
         let mut shard = self.shard(ino);
         if shard.len() >= FILES_MAX && !shard.contains_key(&ino) {
-            // An eighth goes at once, so that the search is rare.
+            // Evict an eighth of the files at once, so that this sort is rare.
             let mut files: Vec<_> =
                 shard.iter().map(|(ino, readers)| (readers.holds_memory(), !readers.idle, *ino)).collect();
             files.sort_unstable();
@@ -211,7 +221,8 @@ impl ReadAhead {
     }
 }
 
-/// The parts of a range, and the offset up to which they are complete. After an error there are none: a read will report it.
+/// The extent ranges of a file range, and the offset up to which that list is complete. After an error the
+/// list is empty; a later read reports the error.
 async fn parts_of(volume: &Volume, ino: Ino, range: Range<u64>) -> (Vec<Part>, u64) {
     let query = Query::Map { volume: volume.id(), ino, start: range.start, end: range.end, max: SEGMENTS };
     let Ok(Answer::Map { segments, attr, .. }) = volume.ask(query).await else {

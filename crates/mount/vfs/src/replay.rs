@@ -1,4 +1,5 @@
-//! Replay of the intent log: writes that were synced but not committed become records of the arena again.
+//! Replay of the intent log: writes that were synced but not committed are put back into the arena as
+//! buffered writes.
 //!
 //! From there they are read and flushed like the writes of an engine that died. Replay changes no row, so it can be interrupted
 //! any number of times. A shared mount does this only for its own session; `shared/replay.rs` replays the intents of others.
@@ -11,8 +12,9 @@ use crate::errno;
 use crate::vfs::{Parts, Vfs};
 
 impl Vfs {
-    /// A mount over a session that was just opened and an empty arena, with the synced writes that earlier sessions left in
-    /// the intent log. [`Vfs::run_flusher`] has to be run beside it, and [`Vfs::run_compactor`] should be.
+    /// Creates a mount from a newly opened session and an empty arena, and recovers the synced writes that
+    /// earlier sessions left in the intent log. The caller must run [`Vfs::run_flusher`] concurrently, and
+    /// should run [`Vfs::run_compactor`].
     ///
     /// # Errors
     /// If the service does not answer, or there is no memory for the writes. They stay in the log.
@@ -22,7 +24,7 @@ impl Vfs {
         Ok(vfs)
     }
 
-    /// Completes the arena from the intent log, and takes over all its records.
+    /// Restores logged writes that the arena lacks, and then adopts all buffered writes in the arena.
     pub(crate) async fn recover_writes(&self) -> Result<(), Errno> {
         let mut logged = self.logged_files().await?;
         if let Some(leases) = self.leases() {
@@ -60,7 +62,7 @@ impl Vfs {
         }
     }
 
-    /// A file's next intents that have a write above `after`, in plaintext.
+    /// Reads and decrypts the next intents of a file that contain a write after `after`.
     pub(crate) async fn intents_after(&self, ino: Ino, after: Dseq) -> Result<Vec<Intent>, Errno> {
         let rows = self.rows(namespace::rows_of_intents(self.volume.id(), ino, after)).await?;
         let mut intents = namespace::intents(&rows).map_err(unreadable)?;
@@ -78,7 +80,7 @@ impl Vfs {
         let applied = match self.volume.ask(Query::GetAttr { volume: self.volume.id(), ino }).await {
             Ok(Answer::Attr(attr)) => attr.applied,
             Ok(other) => return Err(errno::of_wrong_answer(&other)),
-            // It is deleted, and reclaim will delete its intents.
+            // The file is deleted, and reclaim will delete its intents.
             Err(Errno::ESTALE) => return Ok(()),
             Err(errno) => return Err(errno),
         };

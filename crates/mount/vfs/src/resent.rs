@@ -1,7 +1,8 @@
-//! Exactly-once for resent requests: after a failover the kernel sends again what the dead engine had read.
+//! Runs resent requests exactly once. After a failover, the kernel resends the requests that the dead engine
+//! had read but not answered.
 //!
-//! What shows that a request was run is the same store as its effect: the last record of a write, the journal's entry of
-//! a command. docs/design/takeover.md has the order of stores.
+//! The evidence that a request has run is stored atomically with its effect: it is a write's last record in
+//! the arena, or a command's journal entry. docs/design/takeover.md gives the order of these stores.
 
 use namespace::{Answer, Attr, Query, Reply};
 use types::{Errno, Ino};
@@ -10,19 +11,20 @@ use crate::errno;
 use crate::op::{Ctx, Op, OpenFlags, Outcome};
 use crate::vfs::Vfs;
 
-/// What the kernel may have cached wrongly after a failover: messages to or from the dead engine were lost.
+/// Kernel state that may be stale after a failover, because messages to or from the dead engine were lost.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StaleKernelState {
-    /// Inodes without a name that are kept for it alone. If it does not know one it has said [`Op::Forget`].
+    /// Unlinked inodes that are kept only because the kernel may refer to them. If the kernel no longer knows
+    /// such an inode, its [`Op::Forget`] was lost.
     pub inodes: Vec<Ino>,
-    /// Directories, and names in them that were made or taken away. The caller may have been killed before the reply,
-    /// and the kernel have cached what was before.
+    /// Directory entries that were created or removed. The caller may have been killed before the reply, so
+    /// that the kernel still caches the old state.
     pub names: Vec<(Ino, Vec<u8>)>,
 }
 
 impl Vfs {
-    /// What is to be put right with the kernel, once no request of an earlier engine comes again. The second answer is
-    /// empty.
+    /// The kernel state to repair once all requests of the previous engine have been resent. A second call
+    /// returns nothing.
     pub fn stale_kernel_state(&self) -> StaleKernelState {
         StaleKernelState {
             inodes: std::mem::take(&mut *self.found_nameless()),
@@ -30,8 +32,8 @@ impl Vfs {
         }
     }
 
-    /// A request whose [`Op::is_non_idempotent`] has its reply, or will not come again for another reason. Without this
-    /// call the arena fills up.
+    /// Frees the evidence that a [non-idempotent](Op::is_non_idempotent) request has run, because the kernel
+    /// has its reply or will not resend it. Without this call the arena fills up.
     pub fn answered(&self, unique: u64) {
         self.volume.session.answered(unique);
         if let Err(error) = self.arena.answered(unique) {
@@ -39,8 +41,8 @@ impl Vfs {
         }
     }
 
-    /// No request of an earlier engine comes again but those that came by now and are not [`Vfs::answered`]: `running` are
-    /// those.
+    /// Declares that the kernel has resent all requests of the previous engine. `running` lists the resent
+    /// requests that are not [`Vfs::answered`] yet; the evidence for all others is freed.
     pub fn resends_ended(&self, running: &[u64]) {
         self.volume.session.resends_ended(running);
         if let Err(error) = self.arena.resends_ended(running) {
@@ -48,12 +50,14 @@ impl Vfs {
         }
     }
 
-    /// The outcome of a resent request that was run; `None` if it was not, or leaves nothing and may run again.
+    /// The outcome of a resent request that has already run. `None` if it has not run, or can safely run
+    /// again.
     pub(crate) async fn replay_outcome(&self, op: &Op, ctx: Ctx) -> Result<Option<Outcome>, Errno> {
         if !op.is_non_idempotent() {
             return Ok(None);
         }
-        // Nothing has waited up to here, so no caller was told that it is left undone.
+        // There was no await up to here, so an interrupt cannot have told the caller that the request was
+        // canceled.
         if let Some(record) = self.arena.find_unique(ctx.unique) {
             self.changes.begin(ctx.unique);
             let outcome = match op {
@@ -64,7 +68,7 @@ impl Vfs {
                 Op::CopyRange { to, to_handle, .. } => {
                     self.written(ctx, Some(&self.node(*to)), to_handle.is_sync(), record.len.into()).await?
                 }
-                _ => return Err(foreign(ctx)),
+                _ => return Err(mismatched_evidence(ctx)),
             };
             return Ok(Some(outcome));
         }
@@ -102,26 +106,27 @@ impl Vfs {
             (Op::CopyRange { to_handle, .. }, Reply::Copied { bytes, .. }) => {
                 self.written(ctx, None, to_handle.is_sync(), bytes).await?
             }
-            _ => return Err(foreign(ctx)),
+            _ => return Err(mismatched_evidence(ctx)),
         };
         Ok(Some(outcome))
     }
 
-    /// Drops the result of a resent request that changed nothing, so that it is run anew.
+    /// Drops the stored result of a resent request that changed nothing, so that it runs again.
     fn run_again(&self, ctx: Ctx) -> Option<Outcome> {
         self.volume.session.answered(ctx.unique);
         self.changes.take_back(ctx.unique);
         None
     }
 
-    /// What was made, as it is now: others may have changed it since.
+    /// The outcome of a resent request that had created an inode or a link. It has the current attributes,
+    /// because others may have changed them since.
     async fn made_before(&self, attr: Attr, open: Option<OpenFlags>) -> Result<Outcome, Errno> {
         let asked = self.table.asked();
         match self.volume.ask(Query::GetAttr { volume: self.volume.id(), ino: attr.ino }).await {
             Ok(Answer::Attr(now)) => Ok(self.made(asked, now, open).await),
             Ok(other) => Err(errno::of_wrong_answer(&other)),
             Err(Errno::ESTALE) => {
-                // Removed since: what the reply said is all that is left of it.
+                // The inode was deleted since, so the attributes in the stored reply are all that is left.
                 let node = self.node(attr.ino);
                 node.state().set_gone(attr);
                 Ok(self.made(asked, attr, open).await)
@@ -131,8 +136,8 @@ impl Vfs {
     }
 }
 
-/// What is kept of a request does not belong to it.
-fn foreign(ctx: Ctx) -> Errno {
+/// Logs that the stored evidence does not match the resent request, and returns `EIO`.
+fn mismatched_evidence(ctx: Ctx) -> Errno {
     tracing::error!(
         unique = ctx.unique,
         "the saved state of a resent request belongs to a different request; this is a bug"

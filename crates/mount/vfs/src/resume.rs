@@ -1,4 +1,4 @@
-//! Failover: a mount goes on with what an earlier engine had accepted.
+//! Engine failover: a new engine continues with the writes that the previous engine had buffered.
 
 use arena::Record;
 use namespace::{Answer, Attr, Lease, Query};
@@ -9,18 +9,21 @@ use crate::space::Charge;
 use crate::vfs::{Parts, Vfs};
 use crate::write::extend_run;
 
-/// Inodes that one question answers.
+/// How many inodes one query returns.
 const PAGE: u32 = 1024;
 
 impl Vfs {
-    /// A mount over the arena of an engine that is dead, and a session whose commands are all at the service
-    /// ([`meta_client::WriteBackClient::resume`]). Extents must be numbered above those of every engine before.
+    /// Creates a mount from the arena of a dead engine, and a session whose journaled commands are all
+    /// durable ([`meta_client::WriteBackClient::resume`]). New extents must get higher IDs than those of all
+    /// previous engines.
     ///
-    /// On return everything that was accepted shows, and is flushed as this engine's own; what a commit has taken, or
-    /// is not needed, is gone. Dropping the future leaves the arena to the next engine.
+    /// On return all buffered writes are visible, and are flushed like this engine's own. Writes that were
+    /// already committed, or whose file is deleted, are freed. Dropping the future leaves the arena usable by
+    /// the next engine.
     ///
     /// # Errors
-    /// If the service does not answer, or the arena is not that of the session. What was accepted stays in the arena.
+    /// If the service does not answer, or the arena does not belong to the session. The buffered writes stay
+    /// in the arena.
     pub async fn resume(parts: Parts) -> Result<Vfs, Errno> {
         let mut vfs = Vfs::new(parts);
         vfs.table.was_before();
@@ -42,7 +45,7 @@ impl Vfs {
         Ok(vfs)
     }
 
-    /// Takes over all records of the arena, none of which this engine has accepted.
+    /// Adopts all buffered writes in the arena. None of them may have been accepted by this engine.
     pub(crate) async fn adopt_all(&self) -> Result<(), Errno> {
         for dirty in self.arena.dirty(usize::MAX) {
             self.adopt(dirty.ino).await?;
@@ -50,7 +53,7 @@ impl Vfs {
         Ok(())
     }
 
-    /// Inodes without a name that are kept for the kernel.
+    /// Finds the nameless inodes that the session keeps alive for the kernel.
     async fn find_nameless(&self) -> Result<(), Errno> {
         let info = self.volume.session.info();
         let mut after = Ino(0);
@@ -64,7 +67,8 @@ impl Vfs {
                 let node = self.node(*ino);
                 node.state().set_nameless();
                 let attr = self.known_attr(&node).await?;
-                // The thread that has just made one may not have run since, and the kernel not know it yet: it stays.
+                // Skip an untouched `O_TMPFILE` file. Its creating thread may not have run since, so the
+                // kernel may not know the inode yet, and it must be kept.
                 if attr.ctime != attr.btime || self.arena.summary(*ino).is_some() {
                     self.found_nameless().push(*ino);
                 }
@@ -76,12 +80,12 @@ impl Vfs {
         }
     }
 
-    /// Takes over the records of an inode.
+    /// Adopts an inode's buffered writes: frees those that are committed, and reserves space for the rest.
     async fn adopt(&self, ino: Ino) -> Result<(), Errno> {
         let attr = match self.volume.ask(Query::GetAttr { volume: self.volume.id(), ino }).await {
             Ok(Answer::Attr(attr)) => attr,
             Ok(other) => return Err(errno::of_wrong_answer(&other)),
-            // It was deleted, and the records were to go next.
+            // The file was deleted, and the previous engine died before it freed the writes.
             Err(Errno::ESTALE) => return self.free(ino, Dseq(u64::MAX)),
             Err(error) => return Err(error),
         };
@@ -114,7 +118,8 @@ impl Vfs {
             let (run, growth) =
                 extend_run(state.charged_run, (range.start / BLOCK, range.end.div_ceil(BLOCK)));
             let charge = Charge::of(&range, growth, label, owners).with_tags(self.is_encrypted());
-            // There was room for it when it was accepted, and nothing of that was given to others.
+            // Skip the check of the limits: the write fit when it was accepted, and that space was not given
+            // to anyone else.
             match self.charge_new(charge, 0) {
                 true => self.add_charge(&mut state.charge, charge),
                 false => tracing::warn!(ino = ino.0, "cannot reserve space again for recovered writes"),
@@ -135,7 +140,8 @@ impl Vfs {
     }
 }
 
-/// Whether a commit has taken it. A file gets a new grant only when all records of the one before are taken.
+/// Whether a buffered write is already committed. A file gets a new grant only after all writes of the
+/// previous grant are committed.
 fn is_mapped(record: &Record, attr: &Attr) -> bool {
     record.grant < attr.grant || (record.grant == attr.grant && record.dseq <= attr.applied)
 }

@@ -1,4 +1,4 @@
-//! Free space: room on the disks for writes that are stored at once, and what statfs(2) reports.
+//! Free space: disk reservations for writes that are not buffered, and the figures that statfs(2) reports.
 
 use std::sync::Arc;
 
@@ -10,11 +10,12 @@ use crate::op::StatFs;
 use crate::space::DiskReservations;
 use crate::statfs::room_on;
 
-/// What is free on disks to which other mounts write too: what those have accepted, and not stored yet, is theirs.
+/// Reserves space on disks that other mounts write to as well. It respects what those mounts have reserved
+/// for their buffered writes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiskRoom(Arc<DiskReservations>);
 
-/// Room that is set aside until this is dropped.
+/// Disk space that is reserved until this is dropped.
 #[derive(Debug)]
 pub(crate) struct TakenRoom {
     of: Arc<DiskReservations>,
@@ -27,37 +28,38 @@ impl Drop for TakenRoom {
     }
 }
 
-/// What an extent of so many bytes takes at most: whole blocks, and one of header.
+/// The most disk space that an extent of this length takes: whole blocks, plus one header block.
 fn footprint(len: u64) -> u64 {
     len.next_multiple_of(BLOCK) + BLOCK
 }
 
 impl DiskRoom {
-    /// The room that others leave who use the same disks.
+    /// Creates a view of the free space that is left by these reservations.
     pub(crate) fn beside(others: &Arc<DiskReservations>) -> DiskRoom {
         DiskRoom(Arc::clone(others))
     }
 
-    /// Sets room for an extent of `len` bytes aside; `None` if there is none on `disks`.
+    /// Reserves space for an extent of `len` bytes. `None` if `disks` has too little.
     pub(crate) fn take(&self, len: u64, disks: impl FnOnce() -> Space) -> Option<TakenRoom> {
         let bytes = footprint(len);
         self.0.set_aside(bytes, disks).then(|| TakenRoom { of: Arc::clone(&self.0), bytes })
     }
 
-    /// What has to be free on disks of `total` bytes for an extent of `len` bytes.
+    /// How much must be free on disks of `total` bytes to reserve an extent of `len` bytes.
     pub(crate) fn needs(&self, len: u64, total: u64) -> u64 {
         self.0.needs(footprint(len), total)
     }
 
-    /// Bytes of files that `disks` have room for once `coming` more are free.
+    /// How much file data fits on `disks` once `coming` more bytes are freed.
     pub(crate) fn left(&self, disks: Space, coming: u64) -> u64 {
         room_on(disks, self.0.needs(0, 0), coming)
     }
 }
 
 impl StatFs {
-    /// What statfs(2) tells of an inode of `volume` that counts for these quotas, the innermost first. `room`: bytes of files
-    /// that the disks have room for. What was accepted and is not stored yet counts too: `growth` bytes in all, and `charged` to a quota.
+    /// The result of statfs(2) for an inode of `volume` under these directory quotas, innermost first. `room`
+    /// is how much file data fits on the disks. Buffered writes count as used: `growth` bytes in the volume,
+    /// and `charged` bytes in a directory's quota.
     pub(crate) fn of(
         volume: &VolumeInfo,
         quotas: &[QuotaInfo],
@@ -65,7 +67,7 @@ impl StatFs {
         growth: u64,
         charged: impl Fn(Ino) -> u64,
     ) -> StatFs {
-        // Removed files count no more: a write that needs their room waits until it is there.
+        // Removed files do not count as used, because a write that needs their space waits for reclaim.
         let used = volume.used - volume.leaving + growth;
         let mut free = volume.limit.saturating_sub(used).min(room);
         let mut names_free = volume.inode_limit().saturating_sub(volume.inodes);

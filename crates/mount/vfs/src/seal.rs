@@ -1,4 +1,4 @@
-//! Turns a batch of accepted writes into the content of a commit: extents on the disks, or inline bytes.
+//! Turns a batch of buffered writes into the content of a commit: extents on the disks, or inline data.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -20,21 +20,25 @@ use crate::{errno, layout, pack};
 /// How many extents of one batch are sealed at once.
 const SEALS: usize = 8;
 
-/// Larger extents of new bytes only are copied from the arena by the thread that encodes them.
+/// Extents above this size that contain only new data are copied from the arena by the thread that encodes
+/// them.
 const LARGE: u64 = 64 << 10;
 
-/// What a file's rows hold before a commit.
+/// A file's committed state before a commit.
 pub(crate) struct Before {
     pub(crate) attr: Attr,
-    /// The bytes that are in a row and not in extents: the whole file, or its first bytes.
+    /// The file's inline data, which is stored in a metadata row instead of an extent: the whole file, or its
+    /// first bytes.
     inline: Vec<u8>,
 }
 
 impl Vfs {
-    /// What the rows hold before a commit of these records, and what the file holds after it. `end`: that of the last byte written.
+    /// Seals these records. Returns the file's state before their commit, and the content to commit. `end` is
+    /// the highest file offset that they reach.
     ///
-    /// A file that had all of its bytes in extents most likely still has, and its size is known here. So it is sealed while
-    /// the service is asked, and a sync waits for the service once, not twice.
+    /// A file that had no inline data most likely still has none, and its size is cached. So its data is
+    /// sealed while the service is asked to confirm that, and a sync waits for the service once instead of
+    /// twice. If the guess was wrong, the data is sealed again.
     pub(crate) async fn content_after(
         &self,
         node: &Node,
@@ -65,7 +69,7 @@ impl Vfs {
             let (before, content) = if size <= self.inline_max() {
                 let before = asks.await;
                 match self.small_content(node, through, size).await {
-                    // The old bytes are in an extent that is lost, so they cannot move into the row.
+                    // The old bytes are in an unreadable extent, so the file cannot be made inline.
                     Err(Errno::EIO) => {
                         (before, Box::pin(self.seal_all(node, through, records, inline as u64, size)).await)
                     }
@@ -96,12 +100,13 @@ impl Vfs {
         self.volume.extents.is_encrypted()
     }
 
-    /// The largest file that is kept in a row. Rows are not encrypted.
+    /// The largest file that is stored inline. It is 0 on an encrypted volume, because metadata rows are not
+    /// encrypted.
     pub(crate) fn inline_max(&self) -> u64 {
         if self.is_encrypted() { 0 } else { INLINE_MAX }
     }
 
-    /// All of a file that is kept in a row.
+    /// The whole new content of an inline file.
     async fn small_content(&self, node: &Node, through: Dseq, size: u64) -> Result<Content, Errno> {
         let mut bytes = vec![0; size as usize];
         self.read_rows(node.ino, 0, &mut bytes).await?;
@@ -117,7 +122,8 @@ impl Vfs {
         }
     }
 
-    /// Seals what records up to `through` wrote, with what the rows have around it in the same blocks.
+    /// Seals the data of the records up to `through`, completing partial blocks with the file's committed
+    /// data.
     pub(crate) async fn seal_all(
         &self,
         node: &Node,
@@ -143,7 +149,7 @@ impl Vfs {
                 }
             })
             .collect();
-        // After a failure those that were begun are waited for: what they stored is to be given back.
+        // After a failure, still wait for the seals that have begun, so that their extents can be discarded.
         let mut sealed = pin!(stream::iter(seals).buffered(SEALS));
         while let Some(sealed) = sealed.next().await {
             match sealed {
@@ -171,7 +177,8 @@ impl Vfs {
         }
     }
 
-    /// Seals ranges, one behind the other, into one extent, or into several where the disks have no run that long.
+    /// Seals the concatenated ranges into one extent, or into several if the disks have no contiguous free
+    /// space that large.
     async fn seal(
         &self,
         node: &Node,
@@ -238,7 +245,8 @@ impl Vfs {
         }
     }
 
-    /// The new content of ranges of `len` bytes, one behind the other, and the ranges without old bytes that are lost.
+    /// Assembles the new content of the ranges, `len` bytes in all, in one buffer. Old bytes that are
+    /// unreadable are left out; the returned ranges say what the buffer contains.
     async fn gather(
         &self,
         node: &Node,
@@ -257,7 +265,8 @@ impl Vfs {
             filled = place(range).end;
             let mut lost = Vec::new();
             for gap in layout::gaps(range, dirty) {
-                // The first block is read by itself: it may be inline, and then none of it may be left out.
+                // Read the first block separately: it may be inline, and inline bytes must not be left out
+                // because a later extent is unreadable.
                 let middle = INLINE_MAX.clamp(gap.start, gap.end);
                 for gap in [gap.start..middle, middle..gap.end].into_iter().filter(|gap| !gap.is_empty()) {
                     match self.read_rows(node.ino, gap.start, &mut bytes[place(&gap)]).await {

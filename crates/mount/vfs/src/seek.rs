@@ -10,18 +10,20 @@ use crate::layout;
 use crate::op::{Handle, Outcome, SeekTo};
 use crate::vfs::Vfs;
 
-/// How many segments of a map are asked for at first, and at most: what is looked for is near as a rule.
+/// How many map segments the first query asks for, and the most that later queries do. The target is usually
+/// close.
 const FEW: u32 = 8;
 const MANY: u32 = 256;
 
-/// The data of a part of a file: ascending ranges; what is between them up to `end` is holes.
+/// The sorted ranges that contain data in a part of a file. Everything else up to `end` is a hole.
 struct Part {
     data: Vec<Range<u64>>,
     end: u64,
 }
 
 impl Vfs {
-    /// Data is what was ever written, in whole blocks or less; space that was only set aside is a hole.
+    /// Finds the next data or hole. Anything that was written counts as data, which may be rounded to blocks.
+    /// Space that was only preallocated counts as a hole.
     pub(crate) async fn seek(
         &self,
         ino: Ino,
@@ -41,8 +43,8 @@ impl Vfs {
         let node = self.node(ino);
         let attr = self.known_attr(&node).await?;
         self.check_data(&attr, handle.reads() || handle.writes())?;
-        // What is accepted and what is in the rows are looked at one after the other: none may become the other
-        // between.
+        // The buffered writes and the map are examined one after the other, so no flush may move data between
+        // them meanwhile.
         let _no_flush = node.flush.lock().await;
         let attr = self.known_attr(&node).await?;
         let dirty = self.arena.summary(ino);
@@ -62,13 +64,13 @@ impl Vfs {
             at = known.end;
         }
         match to {
-            // There is always a hole behind the end.
+            // There is an implicit hole at the end of every file.
             SeekTo::Hole if offset < size => Ok(Outcome::Offset(size)),
             _ => Err(Errno::ENXIO),
         }
     }
 
-    /// What the rows have as data in a range, from its beginning as far as so many segments tell.
+    /// The committed data ranges at the start of `range`, as far as `count` map segments reach.
     async fn stored_data(&self, ino: Ino, range: Range<u64>, count: u32) -> Result<Part, Errno> {
         let (at, size) = (range.start, range.end);
         let query = Query::Map { volume: self.volume.id(), ino, start: at, end: size, max: count };
@@ -92,7 +94,8 @@ impl Vfs {
     }
 }
 
-/// The first byte of `within` that is what is looked for; `data` is all that is data in it, ascending and apart.
+/// The first offset of data or of a hole in `within`. `data` lists all data ranges in `within`, sorted and
+/// disjoint.
 fn find(data: &[Range<u64>], within: &Range<u64>, to: SeekTo) -> Option<u64> {
     match (to, data.first()) {
         (SeekTo::Data, first) => first.map(|first| first.start),

@@ -1,14 +1,14 @@
 //! What differs on a shared mount, where other mounts change the volume too.
 //!
-//! What a node remembers is used only while the lease under which it was learned lasts. Writes are buffered under a write lease,
-//! and written through otherwise.
+//! An inode's cached state is used only while the lease under which it was read lasts. Writes are buffered
+//! under a write lease, and written through otherwise.
 //!
 //! | module | has |
 //! |---|---|
 //! | `buffer` | buffering under a write lease, and its credit of space |
 //! | `write_through` | writes that are durable when they return |
 //! | `replay` | replay of the intents that another shared mount has left behind |
-//! | `loss`, `discard`, `unreported` | what a fenced session has lost; giving up one file's writes; losses that no call has returned |
+//! | `loss`, `discard`, `unreported` | changes lost with a fenced session; discarding one file's writes; losses that no call has reported |
 //! | `inherited` | the replies of fenced sessions, which the arena keeps |
 //! | `privileges` | removal of file capabilities when data changes |
 //! | `compact` | compaction of small writes beside other writers |
@@ -39,18 +39,19 @@ use crate::node::Node;
 use crate::op::{Handle, ReadFlags, StatFs};
 use crate::vfs::Vfs;
 
-/// The leases under which a node's state was learned.
+/// The lease-dependent state of a cached inode on a shared mount.
 #[derive(Debug, Default)]
 pub(crate) struct Leased {
-    /// The lease stamp from before its attributes were read.
+    /// The lease stamp taken before the cached attributes were read.
     pub(crate) attr_stamp: Option<u64>,
-    /// The term of the write lease under which its grant was taken.
+    /// Identifies the write lease under which the write grant was taken; see [`Leases::write_term`].
     pub(crate) term: Option<u64>,
-    /// It has had no file capabilities during that term.
+    /// The file is known to have no file capabilities during that write lease.
     pub(crate) has_no_capability: bool,
-    /// It is removed, and was found during that term to be kept for this session.
+    /// The file is unlinked, and the service confirmed during that write lease that it keeps the file for
+    /// this session.
     pub(crate) is_pinned: bool,
-    /// Writes that are being written through. None is buffered meanwhile.
+    /// The number of write-through writes in progress. No write is buffered meanwhile.
     pub(crate) writing_through: u32,
     /// The buffered writes up to this one were discarded, and must not be committed.
     pub(crate) discarded: Option<Dseq>,
@@ -91,7 +92,7 @@ impl Vfs {
         self.volume.call(command).await
     }
 
-    /// The errno for an error of [`Vfs::client`]. Notes if the session is over.
+    /// The errno for an error from [`Vfs::client`]. If the error ends the session, that is recorded too.
     pub fn session_failed(&self, error: &SessionError) -> Errno {
         self.volume.session_failed(error)
     }
@@ -104,7 +105,7 @@ impl Vfs {
         }
     }
 
-    /// Reads the volume's row, and applies its number of copies.
+    /// Reads the volume's row, and applies its current options, such as the number of copies, to new extents.
     pub async fn volume_info(&self) -> Result<VolumeInfo, Errno> {
         match self.ask(Query::Volume { volume: self.volume.id() }).await? {
             Answer::Volume(volume) => {
@@ -137,7 +138,8 @@ impl Vfs {
         self.flush_these(dirty.collect()).await.1.pop().map_or(Ok(()), Err)
     }
 
-    /// Checks a read, and returns the size of the file as far as it is known without asking.
+    /// Checks that a read is allowed. Returns the file's size if it is cached and current, and otherwise
+    /// `u64::MAX`.
     pub(crate) async fn prepare_shared_read(
         &self,
         node: &Node,
@@ -147,7 +149,8 @@ impl Vfs {
         if !handle.reads() {
             return Err(Errno::EBADF);
         }
-        // Another mount may be buffering writes by now, and the map would be read without recalling them.
+        // If the lease has expired, another mount may be buffering writes. A map read would not recall them,
+        // but a read of the attributes does.
         if !flags.fills_pages && self.leases().is_some_and(|leases| leases.is_doubtful(node.ino)) {
             self.fetch_attr(node).await?;
         }

@@ -1,8 +1,20 @@
-//! Space reservation: a byte is accepted only where it can be kept.
+//! Space reservation against the volume's size and the disks. A write is buffered only if it is sure to fit,
+//! because `ENOSPC` can no longer be returned once write(2) has succeeded.
 //!
-//! What a write may take is charged when it is accepted, as if nothing of it were there yet, and given back when it
-//! is in the rows. Near the limit that is too pessimistic: then everything is flushed, so that nothing is charged, and
-//! the map is asked what the write really adds.
+//! When a write is buffered, it is *charged* the most that it may take, as if none of its blocks existed yet.
+//! The charge is released when its commit is durable. Near the limit this is too pessimistic, so `charge.rs`
+//! then flushes everything and asks the file's map how much the write really adds.
+//!
+//! A [`Charge`] has two parts:
+//!
+//! - `growth` counts against the volume's size. Cached usage plus all charges must stay within the limit. On
+//!   a shared mount the limit is only this mount's credit.
+//! - `disk` counts against the free space of the disks. All mounts that use the same disks share one
+//!   [`DiskReservations`], so no byte is promised twice. A margin stays free, which new writes may not
+//!   reserve but compaction may borrow.
+//!
+//! Data must never be missing from both the charges and the usage. So free disk space is read under the lock
+//! that releases charges, and a query of the volume's usage is repeated if a commit completed meanwhile.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,28 +31,28 @@ use crate::layout::block_bytes;
 use crate::shared::credit_for;
 use crate::volume::Volume;
 
-/// A write may take twice its blocks of the disk: a block of data comes with a block of header.
+/// A write is charged twice its blocks on the disks, because each data block may need a header block.
 const PHYSICAL: u64 = 2;
 
-/// How often the volume is asked for its size because it changed meanwhile.
+/// How many times the volume's usage is read if concurrent commits keep changing it.
 pub(crate) const LOOKS: u32 = 4;
 
-/// Space that was freed comes back when it was reclaimed: a write that needs it waits for so long.
+/// How many times, and at what interval, a write retries while the space of deleted data is reclaimed.
 pub(crate) const RECLAIM_WAITS: u32 = 20;
 pub(crate) const RECLAIM_WAIT: Duration = Duration::from_millis(100);
 
-/// A write waits for so many walks of compaction, which may find ever more while others write.
+/// The most compaction walks that a write waits for. While others write, compaction might find work forever.
 pub(crate) const WALKS_MAX: u64 = 8;
 
-/// What every mount on the same disks has to do with their space.
+/// The disk space reservations of all mounts that use the same disks.
 #[derive(Debug, Default)]
 pub struct DiskReservations(Mutex<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// What accepted writes of all of them may take.
+    /// The bytes reserved by all mounts together.
     bytes: u64,
-    /// How often something was deleted whose space will come back.
+    /// Counts deletions whose space will be reclaimed.
     shrinks: u64,
 }
 
@@ -49,10 +61,10 @@ impl DiskReservations {
         self.0.lock()
     }
 
-    /// Sets bytes of the disks aside, unless others have them or they are kept for the unforeseen.
+    /// Reserves disk space. Fails if it would take space that is already reserved, or the safety margin.
     pub(crate) fn set_aside(&self, bytes: u64, disks: impl FnOnce() -> store::Space) -> bool {
         let mut shared = self.shared();
-        // Asked under the lock, as for every other charge.
+        // Read the free space under the lock, as for every other charge.
         let disks = disks();
         let needs = shared.bytes.saturating_add(bytes).saturating_add(margin_of(disks.total));
         let fits = needs <= disks.free;
@@ -62,71 +74,73 @@ impl DiskReservations {
         fits
     }
 
-    /// What was set aside is used, or not needed.
+    /// Releases a reservation, because the space is now allocated or not needed.
     pub(crate) fn give_back(&self, bytes: u64) {
         self.shared().bytes -= bytes;
     }
 
-    /// What has to be free on the disks, which have `total` bytes, for so many more.
+    /// How much must be free on disks of `total` bytes to reserve `bytes` more.
     pub(crate) fn needs(&self, bytes: u64, total: u64) -> u64 {
         self.shared().bytes.saturating_add(bytes).saturating_add(margin_of(total))
     }
 }
 
-/// What the mount knows of its volume's space.
+/// The mount's view of its volume's usage and limit, and its reservations.
 pub(crate) struct Space {
     known: Mutex<Known>,
     /// The volume as the metadata service last reported it.
     last: Mutex<Option<VolumeInfo>>,
-    /// With the bytes of `known.charged`; locked after it.
+    /// Includes this mount's `known.charged.disk`. Its lock is taken after that of `known`.
     reservations: Arc<DiskReservations>,
-    /// One write at a time looks closely.
+    /// Held by the one write that is in the slow path for space; see `Vfs::wait_for_space`.
     pub(crate) close_look: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Known {
-    /// The most bytes of the volume; 0 as long as nothing is known.
+    /// The volume's size limit in bytes, or 0 until it has been read.
     limit: u64,
-    /// What its files take, as far as this mount knows.
+    /// The bytes that the volume's files take, as far as this mount knows.
     used: u64,
-    /// What accepted writes may take.
+    /// The space reserved for buffered writes.
     charged: Charge,
     /// How often `used` changed.
     moves: u64,
-    /// Something was deleted since the last look.
+    /// Something was deleted since the last [`Space::take_shrank`].
     shrank: bool,
-    /// How often that was, and how often it was in other mounts up to the last look.
+    /// The number of this mount's deletions, and that of other mounts' deletions at the last
+    /// [`Space::others_shrank`].
     shrinks: u64,
     others: u64,
 }
 
-/// What accepted writes may take, in bytes.
+/// A space reservation for buffered writes, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Charge {
-    /// Of the volume: blocks that were accepted several times count once.
+    /// Reserved in the volume. A block that is written several times in a row counts once.
     pub(crate) growth: u64,
-    /// Of the disks. Each record counts for itself: two of the same block may be sealed by two commits, and what the
-    /// later one replaces is freed only when it was reclaimed.
+    /// Reserved on the disks. Each write counts separately: two writes of one block may be sealed by two
+    /// commits, and the first copy is freed only when it is reclaimed.
     pub(crate) disk: u64,
-    /// The label of the file, whose quotas get the growth too.
+    /// The file's quota directory, whose quotas are charged `growth` too.
     pub(crate) label: Ino,
-    /// The user and group of the file, whose quotas do too.
+    /// The file's user and group, whose quotas are charged `growth` too.
     pub(crate) owners: Owners,
 }
 
 impl Charge {
-    /// For writing a range, of which `growth` bytes are new to the volume.
+    /// The charge for writing a range, of which `growth` bytes are new to the volume.
     pub(crate) fn of(range: &Range<u64>, growth: u64, label: Ino, owners: Owners) -> Charge {
         Charge { growth, disk: block_bytes(range) * PHYSICAL, label, owners }
     }
 
-    /// The same on a volume that may be encrypted, where the tags of whole blocks take one more.
+    /// Adds a block of disk space for the authentication tags if the volume is encrypted.
     pub(crate) fn with_tags(self, is_encrypted: bool) -> Charge {
         Charge { disk: self.disk + u64::from(is_encrypted) * BLOCK, ..self }
     }
 
-    /// For setting a range aside. Nothing is written: what it takes of the disks later has headers of whole extents.
+    /// The charge for preallocating a range. Its later data is assumed to be stored in full extents, with one
+    /// header block each.
     pub(crate) fn of_reserve(range: &Range<u64>) -> Charge {
         let bytes = block_bytes(range);
         let extents = bytes.div_ceil(EXTENT_MAX) + 1;
@@ -143,7 +157,7 @@ impl Charge {
     }
 }
 
-/// Bytes of the disks that are lent until this is dropped.
+/// Disk space that is lent to compaction until this is dropped.
 pub(crate) struct Lent<'a> {
     space: &'a Space,
     charge: Charge,
@@ -165,10 +179,16 @@ impl Space {
         }
     }
 
-    /// Charges what the volume and the disks have room for, for sure; `new` of the volume's part are not there yet.
+    /// Reserves `charge` if the volume and the disks certainly have room. Only `new` bytes of its growth must
+    /// fit the volume; the rest exists already.
     pub(crate) fn charge(&self, charge: Charge, new: u64, disks: impl FnOnce() -> store::Space) -> bool {
         let (mut known, mut reservations) = (self.known(), self.reservations.shared());
-        // Asked under the lock: what was given back before it has been taken from the disks, and shows.
+        debug_assert!(
+            reservations.bytes >= known.charged.disk,
+            "the shared reservations include this mount's"
+        );
+        // Read the free space under the lock, so that it reflects the data of every charge that was released
+        // before.
         let disks = disks();
         let reserve = margin_of(disks.total);
         let fits = known.used.saturating_add(known.charged.growth).saturating_add(new) <= known.limit;
@@ -180,12 +200,12 @@ impl Space {
         fits && room
     }
 
-    /// What has to be free on the disks, which have `total` bytes, for a charge of so many.
+    /// How much must be free on disks of `total` bytes for a charge of `disk` bytes.
     fn needs(&self, disk: u64, total: u64) -> u64 {
         self.reservations.needs(disk, total)
     }
 
-    /// Lends bytes of the disks that are not reserved, what is kept for the unforeseen among them.
+    /// Lends unreserved disk space, which may include the safety margin.
     pub(crate) fn lend(&self, disk: u64, disks: impl FnOnce() -> store::Space) -> Option<Lent<'_>> {
         let (mut known, mut reservations) = (self.known(), self.reservations.shared());
         let fits = reservations.bytes.saturating_add(disk) <= disks().free;
@@ -194,7 +214,8 @@ impl Space {
             reservations.bytes += disk;
         }
         drop((known, reservations));
-        // Not `then_some`: what was refused must not be given back.
+        // Not `then_some`: it would create and drop a `Lent` on failure, releasing bytes that were never
+        // reserved.
         fits.then(|| Lent { space: self, charge: Charge { disk, ..Charge::default() } })
     }
 
@@ -204,7 +225,7 @@ impl Space {
         known.used.saturating_add(known.charged.growth).saturating_add(growth) <= known.limit
     }
 
-    /// Gives back what was charged.
+    /// Releases a reservation.
     pub(crate) fn release(&self, charge: Charge) {
         let mut known = self.known();
         let charged = &mut known.charged;
@@ -217,13 +238,13 @@ impl Space {
         self.reservations.shared().bytes -= charge.disk;
     }
 
-    /// Whether other mounts have accepted what they have not stored yet, which may take less than they were promised.
+    /// Whether other mounts have disk reservations, which may turn out larger than they need.
     pub(crate) fn has_rivals(&self) -> bool {
         let known = self.known();
         self.reservations.shared().bytes > known.charged.disk
     }
 
-    /// A file took `before` bytes of the volume and takes `after` now.
+    /// Updates the cached usage after a file has changed its allocation from `before` to `after` bytes.
     pub(crate) fn moved(&self, before: u64, after: u64) {
         let mut known = self.known();
         known.used = (known.used + after).saturating_sub(before);
@@ -240,7 +261,7 @@ impl Space {
         last.as_ref().is_some_and(|volume| volume.options.is_read_only)
     }
 
-    /// Asks the rows for the size of the volume, and how much of it is used.
+    /// Reads the volume's size limit and usage from the metadata, and caches them.
     pub(crate) async fn refresh(&self, volume: &Volume) -> Result<VolumeInfo, Errno> {
         let mut looks = 0;
         loop {
@@ -256,8 +277,8 @@ impl Space {
             if known.moves != moves && looks < LOOKS {
                 continue;
             }
-            // A flush that ended since the question was asked has given its charge back, and its bytes may not be in the
-            // answer.
+            // A flush that ended during the query has released its charge, but its bytes may be missing from
+            // the answer.
             known.used = if known.moves == moves { info.used } else { known.used.max(info.used) };
             known.limit = if volume.session.leases().is_some() {
                 known.used + credit_for(info.limit.saturating_sub(info.used))
@@ -280,12 +301,12 @@ impl Space {
         Some(VolumeInfo { used: self.known().used, ..last })
     }
 
-    /// How often the bytes changed that files take, as far as this mount knows.
+    /// Counts the changes of the cached usage.
     pub(crate) fn moves(&self) -> u64 {
         self.known().moves
     }
 
-    /// Has disks that grow by themselves take the room for a charge. Only what they have got by then can be reserved.
+    /// Asks growable disks to grow enough for a charge. Only space that they already have can be reserved.
     pub(crate) async fn let_disks_grow(&self, volume: &Volume, charge: Charge) {
         let needs = self.needs(charge.disk, volume.extents.space().total);
         if self.fits(0) && !volume.extents.make_free(needs).await {
@@ -293,7 +314,7 @@ impl Space {
         }
     }
 
-    /// Something went whose space will come back.
+    /// Records a deletion whose space will be reclaimed.
     pub(crate) fn shrank(&self) {
         let mut known = self.known();
         known.shrank = true;
@@ -301,19 +322,19 @@ impl Space {
         self.reservations.shared().shrinks += 1;
     }
 
-    /// Whether something was deleted since this was asked last.
+    /// Whether this mount has deleted anything since the last call.
     pub(crate) fn take_shrank(&self) -> bool {
         std::mem::take(&mut self.known().shrank)
     }
 
-    /// Whether something was deleted in other mounts since this was asked last.
+    /// Whether other mounts on the same disks have deleted anything since the last call.
     pub(crate) fn others_shrank(&self) -> bool {
         let mut known = self.known();
         let others = self.reservations.shared().shrinks - known.shrinks;
         std::mem::replace(&mut known.others, others) != others
     }
 
-    /// What accepted writes may take.
+    /// The space reserved for this mount's buffered writes.
     pub(crate) fn charged(&self) -> Charge {
         self.known().charged
     }
@@ -324,7 +345,7 @@ impl Space {
 }
 
 impl Drop for Space {
-    /// A mount that ends is promised nothing any more.
+    /// Releases the mount's remaining disk reservations.
     fn drop(&mut self) {
         self.reservations.shared().bytes -= self.known().charged.disk;
     }

@@ -1,4 +1,4 @@
-//! statfs(2): what of a volume, or of a directory with a quota, is used and free.
+//! statfs(2): the used and free space of a volume, or of a directory with a quota.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::op::{Outcome, StatFs};
 use crate::space::LOOKS;
 use crate::vfs::Vfs;
 
-/// How long statfs(2) waits for flushes to take note of their commits, before it asks again.
+/// How long statfs(2) waits for running flushes to register their commits, before it reads the usage again.
 const COMMIT_WAIT: Duration = Duration::from_millis(20);
 
 /// How long statfs(2) waits for the metadata service before it reports the last known figures.
@@ -40,29 +40,31 @@ impl Vfs {
         }
     }
 
-    /// statfs(2) of an inode: the volume, or the innermost quota around it. What is said to be free can be written, in
-    /// large pieces; what is said to be there in all is that and what is used.
+    /// Serves statfs(2) for an inode, from the innermost quota above it or else from the volume. The reported
+    /// free space can really be written, given large writes. The reported total is the sum of used and free.
     pub(crate) async fn statfs(&self, ino: Ino) -> Result<Outcome, Errno> {
         self.release_orphans().await;
         self.read_statfs(ino).await
     }
 
-    /// Cancel safe.
+    /// Reads the figures for statfs(2). Cancel safe.
     async fn read_statfs(&self, ino: Ino) -> Result<Outcome, Errno> {
         let mut looks = 0;
         let (quotas, volume) = loop {
             let moves = self.space.moves();
-            // First: the answer comes with the effect of every command before, so that the volume's has it too.
+            // Read the quotas first. That query waits for all earlier commands, so the volume's usage below
+            // includes them too.
             let quotas = match self.quotas.refresh(&self.volume, ino).await {
                 Ok(quotas) => quotas,
-                // It was removed while it is open: only the volume is left around it.
+                // The inode was removed while it is open, so no directory quota applies.
                 Err(Errno::ESTALE) => Vec::new(),
                 Err(error) => return Err(error),
             };
             let volume = self.space.refresh(&self.volume).await?;
             self.complete_commits();
             looks += 1;
-            // What is on its way would count twice, in the rows and as charged, and what landed since then not at all.
+            // A pending commit would count twice, as usage and as a charge. A commit that completed after the
+            // query would not count at all.
             let is_of_one_moment = self.pending_commits.is_empty() && self.space.moves() == moves;
             if is_of_one_moment || looks == LOOKS || self.wait_durable().await.is_err() {
                 break (quotas, volume);
@@ -79,9 +81,9 @@ impl Vfs {
         Ok(Outcome::StatFs(StatFs::of(&volume, &quotas, room, charged.growth, charged_to)))
     }
 
-    /// Bytes of files that the disks have room for, in extents of full size, beside `accepted` that are not stored yet.
-    /// That these may take more of the disks for a while does not count: a write that needs the room flushes them. `coming`: bytes
-    /// that will be given back.
+    /// How much file data fits on the disks in full-size extents, in addition to `accepted` buffered bytes.
+    /// The larger disk reservation of those bytes is ignored, because a write that needs the space flushes
+    /// them. `coming` is the bytes that reclaim will free.
     fn room_on_disks(&self, accepted: u64, coming: u64) -> u64 {
         match self.volume.extents.offloads() {
             true => u64::MAX,
@@ -90,7 +92,7 @@ impl Vfs {
     }
 }
 
-/// Bytes of files that disks with so much space have room for; see `Vfs::room_on_disks`.
+/// How much file data fits on disks with this space; see `Vfs::room_on_disks`.
 pub(crate) fn room_on(disks: store::Space, accepted: u64, coming: u64) -> u64 {
     let reserve = extents::margin_of(disks.total);
     let free = (disks.free + coming).min(disks.total).saturating_sub(reserve).saturating_sub(accepted);

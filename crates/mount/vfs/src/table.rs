@@ -1,4 +1,21 @@
-//! The inode cache: nodes by inode number.
+//! The inode cache: a table from inode number to [`Node`], the in-memory state of an inode.
+//!
+//! A node is removed as soon as it is not in use, has no unfinished work, and has no kernel references. But
+//! the kernel may refer to millions of inodes, so nodes with references are evicted too, oldest first, if all
+//! their state can be fetched again. Their reference counts are lost. So after its first eviction, a shard
+//! marks each new node as possibly referenced, and such an inode is not deleted until the kernel forgets it.
+//!
+//! The hard part is to never cache stale attributes. An answer can arrive after a newer change. If the node
+//! has attributes, their change counter shows which are newer. But the node may have none, because it was
+//! evicted meanwhile, or because a change did not return them (creating a file changes its directory). The
+//! table therefore keeps a logical clock, [`AttrEpoch`]:
+//!
+//! - A caller reads the clock with [`Table::asked`] before it requests attributes.
+//! - Each such change and each removal of a node advances the clock.
+//! - Each node has the earliest time from which answers are trusted. A new node inherits that from the table:
+//!   it is later than the last use of any removed node.
+//!
+//! An answer that is too old is still returned to its caller, but is not cached.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -14,44 +31,47 @@ use crate::node::{AttrEpoch, Node, NodeState};
 
 const SHARDS: usize = 16;
 
-/// How many nodes are remembered of which all can be asked for again: the kernel may refer to millions of inodes, and
-/// forgets them only when it is short of memory itself.
+/// About how many evictable nodes are kept. The kernel may refer to millions of inodes, and forgets them only
+/// when it is short of memory itself.
 const NODES_MAX: usize = 16 * 1024;
 
-/// How many of the oldest nodes of a shard are looked at for each new one.
+/// How many of a shard's oldest nodes are considered for eviction when a node is added.
 const LOOKS: usize = 4;
 
-/// Inode numbers to nodes: of inodes that are in use or have work left, and of some that the kernel refers to.
+/// The nodes of all inodes that are in use or have unfinished work, and of some that the kernel only refers
+/// to.
 pub(crate) struct Table {
     shards: [Mutex<Shard>; SHARDS],
-    /// How many nodes a shard remembers before it drops those that can be asked for again.
+    /// How many nodes a shard holds before it starts to evict.
     shard_max: usize,
-    /// Counts the changes that [`NodeRef::change`] began and that have ended, and the nodes that were forgotten.
+    /// The current [`AttrEpoch`]. It advances when a [`NodeRef::change`] ends, and when a node is removed.
     changes: AtomicU64,
-    /// No answer that was asked for before this count is as new as what was known of a forgotten node.
+    /// Attributes that were requested before this epoch may be older than those of a removed node.
     forgotten: AtomicU64,
 }
 
 #[derive(Default)]
 struct Shard {
     nodes: FxHashMap<Ino, Remembered>,
-    /// The order in which nodes are looked at for dropping. What has another number than the node has gone meanwhile.
+    /// The eviction order. An entry is obsolete if its sequence number differs from that of the inode's
+    /// current node.
     order: VecDeque<(u64, Ino)>,
-    /// The last number.
+    /// The last sequence number in `order`.
     last: u64,
-    /// Nodes were dropped that the kernel refers to, or an earlier engine had them.
+    /// The kernel may hold references that no node counts, because nodes were evicted or belonged to a
+    /// previous engine.
     dropped: bool,
 }
 
 struct Remembered {
     node: Arc<Node>,
-    /// Its number in the order.
+    /// The sequence number of the node's entry in the eviction order.
     number: u64,
-    /// The count when its last use ended: nothing newer is known of it.
+    /// The epoch when the node's last use ended. Its cached attributes are not newer than that.
     used: AttrEpoch,
 }
 
-/// A node in use. When the last use ends and nothing else refers to the inode, the table forgets it.
+/// A reference to a node in use. When the last one is dropped, an idle node is removed from the table.
 pub(crate) struct NodeRef<'a> {
     table: &'a Table,
     node: Option<Arc<Node>>,
@@ -62,7 +82,7 @@ impl Table {
         Table::of(NODES_MAX)
     }
 
-    /// A table that remembers about `nodes_max` nodes of inodes that are not in use.
+    /// A table that keeps about `nodes_max` nodes of inodes that are not in use.
     pub(crate) fn of(nodes_max: usize) -> Table {
         Table {
             shards: std::array::from_fn(|_| Mutex::default()),
@@ -72,12 +92,12 @@ impl Table {
         }
     }
 
-    /// There was an engine before this one: the kernel may refer to any inode.
+    /// Records that a previous engine served this mount, so the kernel may refer to any inode.
     pub(crate) fn was_before(&self) {
         self.shards.iter().for_each(|shard| shard.lock().dropped = true);
     }
 
-    /// The node of an inode; a new one if it was not remembered.
+    /// The node of an inode, which is created if it is not cached.
     pub(crate) fn node(&self, ino: Ino) -> NodeRef<'_> {
         let mut shard = self.shard(ino);
         if let Some(found) = shard.nodes.get(&ino) {
@@ -95,9 +115,10 @@ impl Table {
         NodeRef { table: self, node: Some(node) }
     }
 
-    /// Drops the oldest nodes of a full shard as far as nothing but memory is lost by it.
+    /// If a shard is full, evicts those of its oldest nodes whose state can be fetched again.
     fn evict(&self, shard: &mut Shard) {
-        // More than one look for each new node, or a shard that was filled with nodes in use would never shrink again.
+        // Try several nodes per insertion, or a shard that was once filled with busy nodes would never
+        // shrink.
         for _ in 0..LOOKS {
             if shard.nodes.len() < self.shard_max {
                 return;
@@ -116,15 +137,16 @@ impl Table {
         }
     }
 
-    /// With a node goes the knowledge of how new an answer must be: one that was asked for after its last `used` will
-    /// do. A walk over many inodes forgets old nodes all the time, and answers of this moment must be remembered.
+    /// Records the removal of a node, after which only attributes requested after its last use (`used`) may
+    /// be cached. The limit is not the current epoch, because a walk over many inodes evicts old nodes
+    /// constantly, and fresh answers must still be cached.
     fn was_forgotten(&self, used: AttrEpoch) {
         self.next_moment();
         self.forgotten.fetch_max(used.0 + 1, Ordering::SeqCst);
     }
 
-    /// Remembers what a change answered of a node that was not held while it ran. If that cannot be remembered, nothing
-    /// that was asked before now can.
+    /// Caches the attributes that a change returned for a node that was not held during the change. If they
+    /// cannot be cached, no attributes requested earlier may be cached either.
     pub(crate) fn store_change(&self, node: &Node, asked: AttrEpoch, attr: Attr) {
         let mut state = node.state();
         if !state.store(asked, attr) {
@@ -132,37 +154,38 @@ impl Table {
         }
     }
 
-    /// The kernel believes a change of a node to be made that is still under way: until then it is told nothing else of it.
-    /// `gone`: the last record that the change takes away.
+    /// Handles an early reply: the kernel believes that a change is done while it is still in progress. Drops
+    /// the cached attributes, so that the old state is not reported again. `gone` is the last buffered write
+    /// that the change truncates.
     pub(crate) fn is_changing(&self, node: &Node, gone: Option<Dseq>) {
         let mut state = node.state();
         state.forget_attr(self.next_moment());
         state.gone_through = gone;
     }
 
-    /// What is remembered of attributes is no longer true of some node.
+    /// Drops the cached attributes of all nodes, because some of them are no longer valid.
     pub(crate) fn forget_attrs(&self) {
         for shard in &self.shards {
             let shard = shard.lock();
-            // As at the end of a change: what was asked before now may be old.
+            // As at the end of a change, attributes that were requested before now may be stale.
             let now = self.next_moment();
             self.forgotten.fetch_max(now.0, Ordering::SeqCst);
             shard.nodes.values().for_each(|found| found.node.state().forget_attr(now));
         }
     }
 
-    /// The node of an inode, if it is remembered.
+    /// The node of an inode, if it is cached.
     pub(crate) fn find(&self, ino: Ino) -> Option<NodeRef<'_>> {
         let node = Arc::clone(&self.shard(ino).nodes.get(&ino)?.node);
         Some(NodeRef { table: self, node: Some(node) })
     }
 
-    /// The moment before something is asked.
+    /// The current epoch. Take it before requesting attributes, and pass it when caching them.
     pub(crate) fn asked(&self) -> AttrEpoch {
         AttrEpoch(self.changes.load(Ordering::SeqCst))
     }
 
-    /// A moment after which every answer was asked for later than all that were asked for so far.
+    /// Advances the epoch, and returns a value that is later than that of every request so far.
     fn next_moment(&self) -> AttrEpoch {
         AttrEpoch(self.changes.fetch_add(1, Ordering::SeqCst) + 1)
     }
@@ -170,12 +193,13 @@ impl Table {
     fn end_use(&self, node: Arc<Node>) {
         let ino = node.ino;
         let mut shard = self.shard(ino);
-        // Only now: of two uses that end at once, the last one sees that nothing is left, and no lookup finds the
-        // node out of use before it is noted when that was.
+        // Drop the reference only under the shard's lock. Then the last of two concurrent users sees that the
+        // node is unused, and no lookup finds it unused before `used` is updated.
         drop(node);
         let Some(found) = shard.nodes.get_mut(&ino) else { return };
         found.used = self.asked();
-        // A new reference can only be had from this shard, which is locked: one left is the shard's own.
+        // New references come only from this shard, which is locked. So a count of one is the shard's own
+        // reference.
         if Arc::strong_count(&found.node) == 1 && found.node.state().is_idle() {
             self.was_forgotten(found.used);
             shard.nodes.remove(&ino);
@@ -183,7 +207,7 @@ impl Table {
         }
     }
 
-    /// Those that are remembered and are such.
+    /// The cached inodes whose state satisfies a predicate.
     pub(crate) fn inodes_that(&self, are: impl Fn(&NodeState) -> bool) -> Vec<Ino> {
         let of = |shard| -> Vec<Ino> {
             let shard = shard.lock();
@@ -193,7 +217,7 @@ impl Table {
         self.shards.iter().flat_map(of).collect()
     }
 
-    /// How many nodes are remembered.
+    /// The number of cached nodes.
     pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().nodes.len()).sum()
     }
@@ -208,9 +232,10 @@ impl Shard {
         self.last += 1;
         self.nodes.insert(ino, Remembered { node, number: self.last, used });
         self.order.push_back((self.last, ino));
+        debug_assert!(self.order.len() >= self.nodes.len(), "every node is in the eviction order");
     }
 
-    /// What has gone stays in the order until it is looked at, but must not outgrow what is there.
+    /// Removes obsolete entries from the eviction order once they outnumber the nodes.
     fn tidy(&mut self) {
         if self.order.len() > 2 * self.nodes.len() + LOOKS {
             let nodes = &self.nodes;
@@ -220,15 +245,15 @@ impl Shard {
 }
 
 impl NodeRef<'_> {
-    /// Begins a change of another inode that changes this one too, as a new name changes its directory. Its end makes
-    /// the attributes of this one unknown.
+    /// Begins an operation that also changes this inode without returning its attributes, as creating a name
+    /// changes the directory. Dropping the guard invalidates the cached attributes.
     pub(crate) fn change(&self) -> Changing<'_> {
         self.state().changing += 1;
         Changing(self)
     }
 }
 
-/// A change in flight whose outcome for the node will not be told.
+/// A change in flight whose reply will not include this node's attributes.
 pub(crate) struct Changing<'a>(&'a NodeRef<'a>);
 
 impl Drop for Changing<'_> {

@@ -1,4 +1,4 @@
-//! A mount: its parts, and which function serves which operation.
+//! A mount: its components, and the dispatch of operations to the functions that serve them.
 
 use std::collections::HashSet;
 use std::future::Future;
@@ -31,31 +31,31 @@ use crate::space::{DiskReservations, Space};
 use crate::table::{NodeRef, Table};
 use crate::volume::{Volume, succeeded};
 
-/// Handles that one engine makes before their numbers are those of the next one's.
+/// Each engine numbers its handles in a range of this many bits, before it runs into the next engine's range.
 const SERIAL_BITS: u32 = 20;
 
-/// What a mount stands on.
+/// The components from which a mount is built.
 pub struct Parts {
-    /// Its way to the metadata service.
+    /// The client of the metadata service.
     pub session: Arc<WriteBackClient>,
-    /// Where its accepted writes are: empty, but for [`Vfs::resume`].
+    /// The shared memory for buffered writes. It must be empty, except for [`Vfs::resume`].
     pub arena: Arc<Arena>,
-    /// Its way to file data.
+    /// Reads and writes file data.
     pub extents: Arc<Extents>,
-    /// The time that writes are stamped with. It should be the metadata service's.
+    /// The clock for the timestamps of writes. It should agree with the metadata service's clock.
     pub clock: Arc<dyn Clock>,
-    /// What all mounts on the same disks were promised of them.
+    /// The space reservations of all mounts that use the same disks.
     pub reservations: Arc<DiskReservations>,
-    /// The memory of all mounts of this process.
+    /// The memory budgets that all mounts of this process share.
     pub memory: Arc<Memory>,
 }
 
-/// What a mount has done and holds, for metrics.
+/// A mount's counters and gauges, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VfsStats {
-    /// Inodes that are remembered.
+    /// Inodes in the inode cache.
     pub nodes: u64,
-    /// Bytes accepted and not flushed yet.
+    /// Buffered bytes that are not flushed yet.
     pub dirty_bytes: u64,
     /// Syncs that were served by the intent log.
     pub intents: u64,
@@ -63,11 +63,11 @@ pub struct VfsStats {
     pub intent_bytes: u64,
     /// Lookups of a file's map that waited for the metadata service.
     pub map_misses: u64,
-    /// Flushes of one file that succeeded.
+    /// Successful file flushes.
     pub flushes: u64,
-    /// Flushes of one file that failed; their data waits for the next.
+    /// Failed file flushes. Their data stays buffered for the next attempt.
     pub flush_failures: u64,
-    /// Files whose accepted data was lost.
+    /// Files that have lost buffered writes.
     pub lost: u64,
     /// What compaction has done.
     pub compaction: CompactionStats,
@@ -82,7 +82,7 @@ pub struct Vfs {
     pub(crate) table: Table,
     pub(crate) space: Arc<Space>,
     pub(crate) quotas: Quotas,
-    /// Commits on their way to the service.
+    /// Commits that are not yet durable at the metadata service.
     pub(crate) pending_commits: PendingCommits,
     pub(crate) compaction: Compaction,
     pub(crate) read_ahead: Arc<ReadAhead>,
@@ -92,21 +92,22 @@ pub struct Vfs {
     pub(crate) intents: Intents,
     /// Inodes without a name that are not open any more.
     pub(crate) orphans: Orphans,
-    /// Whether no write is accepted any more. Read-locked while one is, so that none is under way once it is set.
+    /// Whether the mount refuses all further writes. Each write holds the read lock while it is buffered, so
+    /// none is in progress once this is set.
     pub(crate) writes_ended: RwLock<bool>,
     pub(crate) names: NameLocks,
-    /// The free space for writes that a shared mount stores at once.
+    /// Disk reservations for the write-through writes of a shared mount.
     pub(crate) room: DiskRoom,
-    /// What a shared mount has written in pieces.
+    /// The file ranges to which a shared mount has made small writes, for compaction.
     pub(crate) pieces: Pieces,
     pub(crate) unreported: Unreported,
     serial: AtomicU32,
-    /// There was an engine before this one: what it had open may still be.
+    /// A previous engine served this mount, so files that it opened may still be open.
     pub(crate) resumed: bool,
-    /// Inodes without a name that an earlier engine kept.
+    /// Nameless inodes that a previous engine kept for the kernel.
     found_nameless: Mutex<Vec<Ino>>,
-    /// Directories that went to another parent since they were opened last: what the kernel remembers of their names has
-    /// the old one as `..`.
+    /// Directories that have moved to another parent since they were last opened. The kernel's cached listing
+    /// of each still has the old parent as `..`.
     reparented: Mutex<HashSet<Ino>>,
 }
 
@@ -115,7 +116,7 @@ impl Vfs {
     pub(crate) fn new(parts: Parts) -> Vfs {
         let Parts { session, arena, extents, clock, reservations, memory } = parts;
         arena.share(&memory.writes);
-        // Those of earlier engines are still in use.
+        // The handles of previous engines are still in use, so start above their serial numbers.
         let serial = (arena.engines_before() as u32) << SERIAL_BITS | 1;
         let volume = Arc::new(Volume::new(session, extents, clock));
         let freed = Arc::clone(&volume.freed);
@@ -148,7 +149,7 @@ impl Vfs {
         }
     }
 
-    /// Gives memory back that is kept for what may come, if nothing comes, or others need it more. To be called once a second.
+    /// Frees cached and spare memory that is idle, or that other mounts need more. Call it once a second.
     pub async fn trim(&self) {
         self.read_ahead.trim();
         if let Some(leases) = self.leases() {
@@ -163,15 +164,18 @@ impl Vfs {
         }
     }
 
-    /// Serves one operation; [`Op`] says which [`Outcome`] answers it.
+    /// Serves one operation. [`Op`] documents the [`Outcome`] of each.
     ///
-    /// What an operation did shows to every later one. It is durable when an `Fsync` or `FsyncDir` returns that came
-    /// later, whatever it is of, or a write through a handle that was opened `sync`: what changes names and attributes
-    /// becomes durable in its order, and never with a gap; written data of other files may come later. An error means
-    /// that nothing changed, but for `EIO` after the session ended: then it is unknown. A future that was polled is to be polled to its end: dropped early, it may have done its
-    /// work or not, and references and pins that it counted stay counted.
+    /// An operation's effect is visible to every later operation. A change of names or attributes is durable
+    /// once a later `Fsync` or `FsyncDir` of any inode returns, or a later write through a `sync` handle.
+    /// Such changes become durable in order, without gaps. Data written to other files may become durable
+    /// later.
     ///
-    /// A request that is resent and was run is not run again, and has the same outcome.
+    /// An error means that nothing changed, except for `EIO` after the session has ended, when the outcome is
+    /// unknown. Once polled, the future must be polled to completion. If it is dropped early, its work may or
+    /// may not be done, and the references and pins that it counted are leaked.
+    ///
+    /// A resent request that has already run does not run again, and returns the same outcome.
     pub async fn handle(&self, op: Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let _running = op.is_non_idempotent().then(|| self.changes.start(ctx.unique));
         if ctx.resent
@@ -199,7 +203,7 @@ impl Vfs {
                 Err(failed) => Err(failed.errno),
             },
             Op::FsyncDir { ino, handle, .. } => self.fsync_dir(ino, handle).await,
-            // The rarer ones on the heap: the future is as large as its largest branch.
+            // The rarer operations are boxed, because a future is as large as its largest branch.
             Op::SetAttr { ino, set, kill_priv, by_path: _ }
                 if set.uid.or(set.gid).is_some() && self.volume.allowances.apply() =>
             {
@@ -221,7 +225,7 @@ impl Vfs {
                 Box::pin(self.rename(ctx, (parent, name), (new_parent, new_name), flags)).await
             }
             Op::Link { ino, parent, name } => Box::pin(self.link(ctx, ino, parent, name)).await,
-            // The kernel has the locks of the only mount itself, and asks for none.
+            // On an exclusive mount the kernel manages file locks itself, and sends no lock requests.
             Op::GetLock { .. } | Op::SetLock { .. } | Op::Unlock { .. } => Err(Errno::ENOLCK),
             Op::StatFs { ino } => self.statfs(ino).await,
             Op::SetXattr { ino, name, value, mode, in_group } => {
@@ -254,19 +258,19 @@ impl Vfs {
         self.write(ctx, *ino, *handle, *offset, data, *flags).await
     }
 
-    /// From now on every write is refused with `EIO`: what [`Vfs::flush_everything`] stores after this is all that was
-    /// ever accepted. For the end of a mount that is still in use.
+    /// Makes all further writes fail with `EIO`, so that a following [`Vfs::flush_everything`] stores every
+    /// write that was ever accepted. Used to shut down a mount that is still in use.
     pub fn end_writes(&self) {
         *self.writes_ended.write() = true;
     }
 
-    /// Rewrites scattered data in the background until `stop` resolves. Dropping the future leaves at most an extent
-    /// that nothing names, which is given up with the session.
+    /// Compacts fragmented data in the background until `stop` resolves. Dropping the future may leave an
+    /// unreferenced extent, which is freed when the session ends.
     pub async fn run_compactor(&self, stop: impl Future<Output = ()>) {
         self.compaction.run(stop).await;
     }
 
-    /// What the mount has done and holds.
+    /// The mount's counters and gauges.
     pub fn stats(&self) -> VfsStats {
         let (intents, intent_bytes) = self.intents.stats();
         VfsStats {
@@ -299,15 +303,16 @@ impl Vfs {
         self.serial.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// As [`Volume::call`], of the command that is the effect of a request: it shows that the request was run. `EINTR`
-    /// if its caller was killed.
+    /// As [`Volume::call`], for the command that carries out a request. Its journal entry is the evidence
+    /// that the request has run. Fails with `EINTR` if the caller was interrupted first.
     pub(crate) async fn call_for(&self, ctx: Ctx, command: Command) -> Result<Reply, Errno> {
         let mut begins = |_: Option<&Reply>| self.changes.begin(ctx.unique);
         let reply = self.volume.session.call_if(ctx.unique, command, &mut begins).await;
         succeeded(reply.map_err(|error| self.volume.session_failed(&error))?.ok_or(Errno::EINTR)?)
     }
 
-    /// As [`Vfs::call_for`], if `precondition` says so of what the command comes to; `None` if not, and then nothing was done.
+    /// As [`Vfs::call_for`], but only if the command can be predicted and `precondition` accepts the
+    /// predicted reply. Otherwise returns `None` and changes nothing.
     pub(crate) async fn call_if(
         &self,
         ctx: Ctx,
@@ -331,7 +336,7 @@ impl Vfs {
         reply.map_err(|error| self.volume.session_failed(&error))?.map(succeeded).transpose()
     }
 
-    /// Whether the session is over: nothing can be read or stored any more.
+    /// Whether the session has ended, so that nothing can be read or stored any more.
     pub fn is_over(&self) -> bool {
         self.volume.broken().is_some()
     }

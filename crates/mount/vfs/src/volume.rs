@@ -1,4 +1,4 @@
-//! A mount's access to its volume: rows through the session, extents on the disks, the time.
+//! A mount's access to its volume: metadata through the session, extents on the disks, and the clock.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,7 @@ use crate::allowances::Allowances;
 use crate::errno;
 use crate::follow::read_extent;
 
-/// The way to the rows and extents of one volume.
+/// Access to the metadata and the extents of one volume.
 pub(crate) struct Volume {
     pub(crate) session: Arc<WriteBackClient>,
     pub(crate) extents: Arc<Extents>,
@@ -23,13 +23,13 @@ pub(crate) struct Volume {
     pub(crate) duplicates: crate::dedupe::Duplicates,
     pub(crate) policies: crate::path_policy::PolicyCache,
     pub(crate) allowances: Allowances,
-    /// Why nothing can be changed any more, once that is so.
+    /// Set when the session has ended, with the errno that all further changes get.
     broken: OnceLock<Errno>,
-    /// `broken` has been set.
+    /// Signals that `broken` has been set.
     pub(crate) ended: Notify,
-    /// The flusher has something to do.
+    /// Wakes the flusher.
     pub(crate) work: Notify,
-    /// Something in the arena was freed, a flush failed, or the session is over.
+    /// Wakes writers that wait for the arena: space was freed, a flush has ended, or the session has ended.
     pub(crate) freed: Arc<Notify>,
 }
 
@@ -58,23 +58,24 @@ impl Volume {
         self.clock.now()
     }
 
-    /// Why nothing can be changed any more.
+    /// The errno for all further changes, if the session has ended.
     pub(crate) fn broken(&self) -> Option<Errno> {
         self.broken.get().copied()
     }
 
-    /// `EIO` once nothing can be changed any more.
+    /// Fails with `EIO` if the session has ended.
     pub(crate) fn check_not_broken(&self) -> Result<(), Errno> {
         self.broken().map_or(Ok(()), Err)
     }
 
-    /// Sends a command that no request waits for, or not for it alone. `Reply::Failed` is an error here.
+    /// Runs a command that is not the evidence of any request, such as background work. `Reply::Failed` is
+    /// returned as an error.
     pub(crate) async fn call(&self, command: Command) -> Result<Reply, Errno> {
         let reply = self.session.call(command).await.map_err(|error| self.session_failed(&error))?;
         succeeded(reply)
     }
 
-    /// Asks the rows. `Answer::Failed` is an error here.
+    /// Runs a metadata query. `Answer::Failed` is returned as an error.
     pub(crate) async fn ask(&self, query: Query) -> Result<Answer, Errno> {
         self.answered(self.session.read(query).await)
     }
@@ -97,13 +98,15 @@ impl Volume {
         read_extent(&self.extents, &self.session, row, range).await
     }
 
-    /// Waits for a service that refuses changes. For reads that met `ENOSPC`: the service lacks a change that it has
-    /// to know before it tells where a file's bytes are, and a reader does not expect that error.
+    /// Waits until a read-only service has accepted the journaled commands. Reads use this after `ENOSPC`:
+    /// the service needs those commands before it can return a file's map, and readers do not expect that
+    /// error.
     pub(crate) async fn until_takes_changes(&self) {
         self.session.passed(self.session.mark()).await;
     }
 
-    /// Takes notice of a session that is over.
+    /// The errno for a failed metadata call. If the error ends the session, records that and wakes all
+    /// waiting tasks.
     pub(crate) fn session_failed(&self, error: &SessionError) -> Errno {
         let errno = errno::of_session(error);
         if !errno::session_goes_on(error) && self.broken.set(errno).is_ok() {

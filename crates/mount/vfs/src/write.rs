@@ -1,4 +1,19 @@
-//! Writes: accepted into the arena, from where they are written back. While it is full they wait (backpressure).
+//! Writes. They are buffered in the arena, from where the flusher writes them back.
+//!
+//! A write is split into *pieces* that each fit in one arena record. Buffering a piece needs three things:
+//!
+//! - The file's *write grant*, a number from the service under which the writes are later committed. It is
+//!   requested on the first write.
+//! - A space reservation, so that the later flush does not run out of space or quota.
+//! - Room in the arena. While the arena is full the write waits (backpressure), and it fails only if flushes
+//!   keep failing.
+//!
+//! The record and its reservation are added together under the inode's state lock, so a flush never releases
+//! the reservation of a record that it does not store. The waits for space and for the arena hold no inode
+//! lock.
+//!
+//! Only the last piece carries the request ID. After a failover, a resent write therefore counts as done only
+//! if all of it was buffered; otherwise it is written again.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,20 +32,21 @@ use crate::op::{Ctx, Handle, Outcome, WriteFlags};
 use crate::space::Charge;
 use crate::vfs::Vfs;
 
-/// A write that found the arena full, and whose wait saw nothing but failed flushes, gives up after this.
+/// A write that waits for a full arena fails after this time if all recent flushes have failed.
 const STUCK: Duration = Duration::from_secs(5);
 
-/// A part of a write as it goes into one record.
+/// The part of a write that goes into one arena record.
 pub(crate) struct Piece<'a> {
     pub(crate) offset: u64,
     pub(crate) data: &'a [u8],
-    /// 0 for all but the last piece: a repeated request is taken as accepted only if all of it was.
+    /// The request ID on the last piece, and 0 on the others: a resent request counts as done only if all its
+    /// pieces were buffered.
     pub(crate) unique: u64,
-    /// The number of the request, and whether this is its first piece.
+    /// The request ID, on every piece.
     pub(crate) request: u64,
     pub(crate) is_first: bool,
     pub(crate) kill_priv: bool,
-    /// What the file counts for.
+    /// The file's quota directory.
     pub(crate) label: Ino,
     pub(crate) owners: Owners,
     /// On a shared mount: the [term](meta_client::Leases::write_term) of the write lease under which it was prepared.
@@ -43,9 +59,9 @@ impl Piece<'_> {
     }
 }
 
-/// Why a piece was not accepted now.
+/// Why a piece could not be buffered at the moment.
 enum Refused {
-    /// It must be known for sure that there is space for it.
+    /// The cached figures do not show enough space, so the slow path must check.
     Space,
     /// The arena is full.
     Arena,
@@ -93,7 +109,7 @@ impl Vfs {
             };
             match self.write_piece(&node, &piece).await {
                 Ok(()) => written += part.len(),
-                // As write(2) does: what was written counts, and the next call gets the error.
+                // Return a short count, as write(2) does. The next call gets the error.
                 Err(_) if written > 0 => break,
                 Err(error) => return Err(error),
             }
@@ -101,10 +117,11 @@ impl Vfs {
         self.written(ctx, Some(&node), handle.is_sync() || flags.sync, written as u64).await
     }
 
-    /// The outcome of a write of so many bytes, which are durable on return if it is `sync`.
+    /// The outcome of a write of `bytes` bytes. If `sync` is set, first makes them durable.
     ///
-    /// `node`: whose records they are. `None` for a command's effect: nothing is flushed for it, because its entry in the
-    /// journal stays until the request is answered, and a flush may wait for room behind it.
+    /// `node` is the inode whose buffered writes hold the data. It is `None` if a command made the change.
+    /// Nothing is flushed then, because the command's journal entry stays until the request is answered, and
+    /// a flush might wait for the journal space behind it.
     pub(crate) async fn written(
         &self,
         ctx: Ctx,
@@ -113,7 +130,7 @@ impl Vfs {
         bytes: u64,
     ) -> Result<Outcome, Errno> {
         if sync && bytes > 0 {
-            // A killed caller cannot rely on it.
+            // A killed caller cannot rely on durability, so it need not wait for the sync.
             let outcome = Outcome::Written(bytes as u32);
             self.changes.set_early_reply(ctx.unique, EarlyReply { outcome, changes: None });
             if let Some(node) = node {
@@ -124,7 +141,8 @@ impl Vfs {
         Ok(Outcome::Written(bytes as u32))
     }
 
-    /// On a shared mount, `EAGAIN` if the piece cannot be buffered now.
+    /// Buffers one piece, waiting for space if necessary. On a shared mount, fails with `EAGAIN` if the piece
+    /// must be written through.
     pub(crate) async fn write_piece(&self, node: &Node, piece: &Piece<'_>) -> Result<(), Errno> {
         let mut charged = None;
         let result = self.write_charged(node, piece, &mut charged).await;
@@ -134,7 +152,8 @@ impl Vfs {
         result
     }
 
-    /// `charged`: what was charged for the piece and is not the node's yet.
+    /// The retry loop of [`Vfs::write_piece`]. `charged` holds the piece's reservation until it is handed to
+    /// the inode.
     async fn write_charged(
         &self,
         node: &Node,
@@ -143,7 +162,7 @@ impl Vfs {
     ) -> Result<(), Errno> {
         let mut waiting_since = None;
         loop {
-            // Made before the arena is looked at, or what is freed in between would not be heard of.
+            // Register before trying the arena, or space that is freed in between would be missed.
             let freed = self.volume.freed.notified();
             let refused = {
                 let _size_stays = node.size.read().await;
@@ -185,7 +204,7 @@ impl Vfs {
         }
     }
 
-    /// Accepts a piece, without waiting.
+    /// Tries to buffer a piece, without waiting.
     fn accept(
         &self,
         node: &Node,
@@ -252,12 +271,12 @@ impl Vfs {
         Ok(())
     }
 
-    /// The grant under which the mount writes a file; asked for at the first write.
+    /// The write grant under which the mount commits a file's writes. It is requested on the first write.
     async fn grant(&self, node: &Node) -> Result<Grant, Errno> {
         if let Some(grant) = node.state().grant {
             return Ok(grant);
         }
-        // Two that ask at once would each void the other's.
+        // Two concurrent requests for a grant would invalidate each other.
         let _one = node.flush.lock().await;
         let (grant, term) = {
             let state = node.state();
@@ -266,7 +285,8 @@ impl Vfs {
         if let Some(grant) = grant {
             return Ok(grant);
         }
-        // Records of a grant are committed under it; those that are left of a node that was forgotten are ours too.
+        // Buffered writes must be committed under their grant, so reuse the grant of any that an evicted node
+        // has left.
         let grant = match self.arena.summary(node.ino) {
             Some(dirty) => dirty.grant,
             None if self.has_unused_grant(node) => Grant(0),
@@ -316,7 +336,7 @@ impl Vfs {
         };
         let grows = mode != FallocateMode::PunchHole;
         let mut charge = Charge::of_reserve(&range);
-        // Nothing waits to be stored, so the range may be as large as all free space, not only this client's share.
+        // No data is buffered, so the range may be as large as all free space, not only this client's share.
         charge.disk = self.volume.extents.share_of(charge.disk);
         let charged = match grows {
             true => self.charge_for_command(&node, &range, charge).await?,
@@ -340,7 +360,7 @@ impl Vfs {
     ) -> Result<(), Errno> {
         let _alone = node.size.write().await;
         let no_flush = node.flush.lock().await;
-        // To set space aside changes no byte, whenever what was written gets there.
+        // Preallocation changes no data, so its order relative to buffered writes does not matter.
         let keeps_bytes = matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize);
         if !keeps_bytes && self.arena.has_any(node.ino, range.clone()) {
             self.flush_all_of(node, &no_flush).await?;
@@ -361,8 +381,9 @@ impl Vfs {
             other => {
                 let grows = matches!(mode, FallocateMode::Allocate | FallocateMode::Zero);
                 if self.changes.revoke_early_reply(ctx.unique) && grows && range.end > before.size {
-                    // The kernel believes that the file is longer: the next append goes there. The refused command leaves
-                    // nothing to show, and its entry would keep the journal's room from this one.
+                    // The command failed after an early reply, so the kernel believes that the file is longer
+                    // and will append there. Extend the file to match. First free the failed command's
+                    // journal entry, which is useless and could block the new command.
                     self.volume.session.answered(ctx.unique);
                     let set = SetAttr { size: Some(range.end), ..SetAttr::default() };
                     let (ino, cred) = (node.ino, ctx.cred);
@@ -374,18 +395,19 @@ impl Vfs {
     }
 }
 
-/// Whether set-id bits and capabilities go where the kernel leaves that to us and does not tell the caller's rights
-/// (HANDLE_KILLPRIV_V2): with fallocate(2) and copy_file_range(2).
+/// Whether fallocate(2) or copy_file_range(2) must clear set-id bits and capabilities. With
+/// HANDLE_KILLPRIV_V2 the kernel leaves that to the filesystem, but does not pass the caller's privileges
+/// with these requests.
 pub(crate) fn kills_priv(ctx: Ctx, attr: &Attr) -> bool {
     match without_set_id(attr.mode) == attr.mode {
-        // Capabilities go with every write. For root's calls the kernel has seen to that.
+        // Every write removes capabilities. For root's calls, the kernel has already done that.
         true => ctx.cred.uid != 0,
         false => !ctx.keeps_set_id(),
     }
 }
 
-/// The run of blocks that was charged last, longer by the blocks of a write, and the bytes to charge for those that
-/// are new. A write elsewhere starts a new run.
+/// Extends the last charged run of blocks by the blocks of a write. Returns the new run, and the bytes to
+/// charge for the blocks that it adds. A write that does not touch the run starts a new one.
 pub(crate) fn extend_run(run: (u64, u64), blocks: (u64, u64)) -> ((u64, u64), u64) {
     let touches = run.0 < run.1 && blocks.0 <= run.1 && blocks.1 >= run.0;
     if !touches {

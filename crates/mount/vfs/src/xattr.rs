@@ -12,10 +12,11 @@ use crate::vfs::Vfs;
 /// Access control lists, which the kernel enforces; see acl(5).
 const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 
-/// Only the privileged see these, says xattr(7).
+/// The prefix of attributes that only privileged callers may see; see xattr(7).
 const TRUSTED: &[u8] = b"trusted.";
 
-/// What can be stored. Other `system.` attributes mean something to the kernel, and not to us.
+/// Checks that an attribute name is supported. Other `system.` attributes have a meaning to the kernel that
+/// this filesystem does not implement.
 fn check_name(name: &[u8]) -> Result<(), Errno> {
     if LISTS.contains(&name) {
         return Ok(());
@@ -44,7 +45,8 @@ impl Vfs {
         if value.len() > XATTR_VALUE_MAX {
             return Err(Errno::E2BIG);
         }
-        // The state machine checks whether the caller is root or has the file's group as its first one.
+        // The state machine only checks whether the caller is root or has the file's group as its primary
+        // group, so choose credentials that give the known result.
         let cred = match in_group {
             Some(true) => CHECKED,
             Some(false) => Cred { uid: UNNAMED, gid: UNNAMED },
@@ -63,12 +65,13 @@ impl Vfs {
         let node = self.node(ino);
         let _alone = node.size.write().await;
         if node.state().kill_priv.is_some() {
-            // A write that is to clear capabilities must not clear those that are set now.
+            // Flush first: the commit of an earlier write that clears capabilities must not clear those that
+            // are set now.
             let no_flush = node.flush.lock().await;
             self.flush_all_of(&node, &no_flush).await?;
         }
         node.state().leased.has_no_capability = false;
-        // It moves the ctime.
+        // Changing an extended attribute changes the ctime.
         let changing = node.change();
         let reply = self.call_for_inode(ctx, command).await?;
         drop(changing);

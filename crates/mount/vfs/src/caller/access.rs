@@ -13,7 +13,8 @@ const CAP_DAC_OVERRIDE: u32 = 1;
 impl Ctx {
     /// Whether the kernel would certainly grant the caller the `wanted` bits (4 to read, 2 to write) of a file with this access ACL.
     ///
-    /// It is false if the caller's process is not visible, or may see other IDs than the stored ones.
+    /// Returns `false` if the caller's process is not visible, or may see IDs that differ from the stored
+    /// ones.
     pub fn surely_has_access(self, attr: &Attr, acl: Option<&[u8]>, wanted: u16) -> bool {
         let read = |name: &str| {
             fs::read(format!("/proc/{}/{name}", self.pid))
@@ -29,9 +30,10 @@ impl Ctx {
     }
 }
 
-/// The verdict for the process with this proc_pid_status(5). `allows` gives it for a member of some groups without privileges.
+/// Whether the process with this proc_pid_status(5) has access. `allows` decides that for an unprivileged
+/// user, given a test for group membership.
 ///
-/// `None` if the request was made with other credentials than the process's own, as overlayfs and io_uring can do.
+/// `None` if the request's credentials are not the process's own, as can happen with overlayfs and io_uring.
 fn is_granted(cred: Cred, status: &str, allows: impl Fn(&dyn Fn(u32) -> bool) -> bool) -> Option<bool> {
     let ids = |name| -> Option<Vec<u32>> {
         field_of(status, name)?.split_ascii_whitespace().map(|id| id.parse().ok()).collect()

@@ -1,4 +1,4 @@
-//! What the threads that send requests are doing, as /proc shows it.
+//! Inspects the threads that send requests, through /proc.
 
 use std::time::Duration;
 use std::{fs, io};
@@ -17,13 +17,14 @@ const REMOVALS: &[libc::c_long] = &[
 /// The scheduling state of a thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ThreadState {
-    /// It is running, or waiting for a processor.
+    /// The thread is running, or waiting for a CPU.
     pub is_runnable: bool,
-    /// The processor time that it has used; zero if that is not known.
+    /// The CPU time that the thread has used; zero if that is not known.
     pub cpu: Duration,
 }
 
-/// A thread's system call. The first three lock a directory, and Linux repeats them once after `ESTALE`.
+/// The kind of system call that a thread is in. The first three kinds lock a directory, and Linux retries
+/// them once after `ESTALE`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Call {
     /// rename(2).
@@ -55,7 +56,8 @@ impl Threads for ProcThreads {
         if !is_visible(tid) {
             return None;
         }
-        // Not proc_pid_stat(5), which waits while the thread is in execve(2), where it may wait for this mount.
+        // Avoid proc_pid_stat(5): reading it blocks while the thread is in execve(2), which may itself be
+        // waiting for this mount.
         let read = |name| {
             fs::read(format!("/proc/{tid}/{name}")).map(|text| String::from_utf8_lossy(&text).into_owned())
         };
@@ -94,7 +96,7 @@ fn parse_call(line: &str) -> Option<Call> {
         libc::SYS_linkat => Call::Link,
         libc::SYS_bind => Call::Other,
         libc::SYS_openat if creates(3) => Call::OnePath,
-        // Its flags are in the caller's memory.
+        // The flags of openat2(2) are in the caller's memory, so assume `O_CREAT`.
         libc::SYS_openat2 => Call::OnePath,
         #[cfg(target_arch = "x86_64")]
         libc::SYS_link => Call::Link,

@@ -1,4 +1,4 @@
-//! One window: read, sealed into new extents, and committed by comparing its rows.
+//! Compacts one window: reads it, seals it into new extents, and commits those if its map rows are unchanged.
 
 use std::sync::atomic::Ordering;
 
@@ -10,21 +10,23 @@ use super::Compaction;
 use crate::errno;
 use crate::pack;
 
-/// Map rows that one rewrite replaces at most.
+/// The most map rows that one rewrite replaces.
 const ROWS: u32 = 8192;
 
-/// A rewrite that finds only runs shorter than this gives back too little.
+/// The smallest extent that a rewrite creates when free space is fragmented. With shorter runs of free space
+/// it would gain too little.
 const PIECE_MIN: usize = 128 << 10;
 
 impl Compaction {
-    /// Writes what lies in a window into new extents; `false` if it was changed meanwhile, or cannot be read or written.
+    /// Rewrites a window into new extents. Returns `false` if the window changed meanwhile, or cannot be read
+    /// or written.
     pub(super) async fn rewrite(&self, window: &FragmentedWindow) -> Result<bool, Errno> {
         let ino = window.ino;
         let query =
             Query::Map { volume: self.volume.id(), ino, start: window.start, end: window.end, max: ROWS };
         let segments = match self.volume.ask(query).await {
             Ok(Answer::Map { segments, .. }) => segments,
-            Ok(_) | Err(Errno::ESTALE) => return Ok(self.lose()),
+            Ok(_) | Err(Errno::ESTALE) => return Ok(self.count_conflict()),
             Err(errno) => return Err(errno),
         };
         let rows: Vec<_> = segments
@@ -34,10 +36,10 @@ impl Compaction {
             .collect();
         let bytes: u64 = rows.iter().map(|(_, len, ..)| u64::from(*len)).sum();
         if rows.is_empty() || bytes > 2 * types::EXTENT_MAX {
-            return Ok(self.lose());
+            return Ok(self.count_conflict());
         }
-        // What was accepted has its room reserved: compaction takes none of it, and blocks no writer when it waits
-        // for its own.
+        // Use only space that is not reserved for buffered writes, and skip the window instead of waiting for
+        // space.
         let takes = bytes.next_multiple_of(types::BLOCK) + (bytes / PIECE_MIN as u64 + 2) * types::BLOCK;
         let Some(_lent) = self.space.lend(takes, || self.volume.extents.space()) else {
             self.failed.fetch_add(1, Ordering::Relaxed);
@@ -51,8 +53,8 @@ impl Compaction {
                 match read {
                     Ok(read) => plain.extend_from_slice(&read),
                     Err(error) => {
-                        // Overwritten since the map was read, or damaged: then the next read of the file returns the
-                        // error.
+                        // The range was overwritten since the map was read, or it is damaged. The next read
+                        // of the file reports any damage.
                         tracing::debug!(ino = ino.0, %error, "cannot compact a window");
                         self.failed.fetch_add(1, Ordering::Relaxed);
                         return Ok(false);
@@ -91,23 +93,24 @@ impl Compaction {
             Ok(Reply::Attr(_)) => {
                 extents.iter().for_each(|extent| self.volume.extents.committed(extent.id));
                 self.count_rewritten(bytes);
-                // What it gives back comes with reclaim.
+                // The old extents' space becomes free when they are reclaimed.
                 self.space.shrank();
                 Ok(true)
             }
             Ok(Reply::Failed(Errno::EAGAIN | Errno::ESTALE)) => {
                 self.discard(&extents).await;
-                Ok(self.lose())
+                Ok(self.count_conflict())
             }
             Ok(refused @ Reply::Failed(_)) => {
                 self.discard(&extents).await;
                 Err(errno::of_wrong_reply(&refused))
             }
-            // From here on it is unknown whether rows name them: they stay in flight, and nothing is deleted.
+            // It is unknown whether map rows now refer to the new extents. So they stay marked as in flight,
+            // and are not deleted.
             Ok(unknown) => Err(errno::of_wrong_reply(&unknown)),
             Err(error) => {
                 if errno::session_goes_on(&error) {
-                    // Refused, for now.
+                    // The read-only service refused the command, so nothing refers to the new extents.
                     self.discard(&extents).await;
                 }
                 Err(self.volume.session_failed(&error))
@@ -121,15 +124,16 @@ impl Compaction {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Takes back extents of a rewrite that did not come about: a busy file must not fill the disk with them.
+    /// Deletes the extents of a failed rewrite at once, so that a busy file cannot fill the disk with them.
     async fn discard(&self, extents: &[ExtentRow]) {
         for extent in extents {
             self.volume.extents.discard(extent).await;
         }
     }
 
-    /// A window was changed before it could be committed.
-    fn lose(&self) -> bool {
+    /// Counts a window that changed before its rewrite could be committed. Returns `false` for the caller to
+    /// pass on.
+    fn count_conflict(&self) -> bool {
         self.lost.fetch_add(1, Ordering::Relaxed);
         false
     }

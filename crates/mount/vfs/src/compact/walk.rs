@@ -1,7 +1,7 @@
-//! Which windows are looked at, in which order, and how long compaction rests in between.
+//! Schedules compaction: which windows are examined, in which order, and how long it pauses in between.
 //!
-//! A walk over everything reads all map rows of the volume, which takes long where there are many files. What was
-//! written in pieces since is known, and looked at long before the next such walk.
+//! A full walk reads all map rows of the volume, which is slow if there are many files. So the mount also
+//! remembers the windows that recently had small writes, and examines those long before the next full walk.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -12,51 +12,51 @@ use types::{BLOCK, EXTENT_MAX, Errno, Ino};
 
 use super::{Compaction, NEEDLESS_ROWS, Need};
 
-/// Map rows that one step of a walk over everything looks at.
+/// The map rows that one step of a full walk examines.
 const LOOK: u32 = 4096;
 
-/// Map rows that one step looks at for a window that was written in pieces: twice as many as it has pages.
+/// The map rows that one step examines for a recently written window: twice as many as a window has pages.
 const LOOK_WRITTEN: u32 = 512;
 
-/// From one window to the next while there is much room: about 20 MiB in a second.
+/// The pause between two windows while space is plentiful. It limits compaction to about 20 MiB per second.
 const UNHURRIED: Duration = Duration::from_millis(50);
 
-/// How long a window waits at most for a moment in which nothing is flushed.
+/// How many times a rewrite is postponed because files are being flushed.
 const BUSY_WAITS: u32 = 20;
 
-/// How many times as long as a walk worked is the rest after it.
+/// The pause after a walk is this many times the walk's working time.
 const REST_FACTOR: u32 = 10;
 
-/// The shortest and the longest rest.
+/// The shortest and the longest pause after a walk.
 const REST: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 
-/// The same between two walks over everything while there is much room: what is written is looked at anyhow, and an
-/// idle mount shall cause no I/O.
+/// The shortest and the longest pause between two full walks while space is plentiful. Recent writes are
+/// examined anyway, and an idle mount should cause no I/O.
 const REST_UNHURRIED: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(600)];
 
-/// Windows that are remembered as written in pieces; others are found by the next walk over everything.
+/// The most recently written windows that are remembered. The next full walk finds the others.
 const WRITTEN_MAX: usize = 1024;
 
-/// A file of so many bytes has not the rows that make one worth compacting; what it left in other extents is found when
-/// everything is looked at.
+/// A file of at most this size has too few rows to be worth compacting for them. The next full walk finds any
+/// space that it wastes.
 const FEW_ROWS_SIZE: u64 = NEEDLESS_ROWS as u64 * BLOCK;
 
-/// A window of 1 MiB of a file, by its first byte.
+/// A 1 MiB window of a file, identified by inode and start offset.
 type Window = (Ino, u64);
 
-/// The compactor between two steps.
+/// The compactor's state between two steps.
 #[derive(Default)]
 pub(super) struct Compactor {
     walk: Option<Walk>,
-    /// No walk over what was written begins before.
+    /// No walk over recently written windows begins before this time.
     rests_until: Duration,
-    /// No walk at all begins before.
+    /// No walk begins before this time, unless a writer waits for space.
     paused_until: Duration,
-    /// The last walk over everything.
+    /// The last full walk.
     last: Option<Last>,
 }
 
-/// A walk that has ended.
+/// The result of a completed walk.
 struct Last {
     ended: Duration,
     worked: Duration,
@@ -64,7 +64,7 @@ struct Last {
 }
 
 impl Last {
-    /// When the next one may begin.
+    /// When the next full walk may begin.
     fn rests_until(&self, need: Need) -> Duration {
         match need {
             Need::Little => self.ended + rest(self.worked, REST_UNHURRIED),
@@ -78,7 +78,7 @@ fn rest(worked: Duration, [least, most]: [Duration; 2]) -> Duration {
     (worked * REST_FACTOR).clamp(least, most)
 }
 
-/// What a walk has yet to look at.
+/// The windows that a walk has yet to examine.
 enum Route {
     /// All map rows from here on.
     All(Option<Window>),
@@ -86,15 +86,15 @@ enum Route {
     Written(BTreeSet<Window>),
 }
 
-/// Where a walk is.
+/// A walk in progress.
 struct Walk {
     route: Route,
     found: VecDeque<FragmentedWindow>,
-    /// How long it has looked and rewritten; waiting for others is no work.
+    /// The time spent scanning and rewriting, without pauses.
     worked: Duration,
-    /// The least need of any of its steps.
+    /// The lowest urgency at any of the walk's steps.
     need: Need,
-    /// Flushes there had been when it began, and at the last step.
+    /// The flush count when the walk began, and (`seen`) when it last postponed a rewrite.
     flushes: u64,
     seen: u64,
     rewritten: u64,
@@ -102,7 +102,8 @@ struct Walk {
 }
 
 impl Compactor {
-    /// The service did not answer, or refuses changes: nothing for the longest pause, which is answered.
+    /// Abandons the walk because the service did not answer or is read-only. Returns the pause to take, which
+    /// is the longest one.
     pub(super) fn rest_long(&mut self, now: Duration) -> Duration {
         let [_, longest] = REST;
         self.walk = None;
@@ -112,8 +113,8 @@ impl Compactor {
 }
 
 impl Compaction {
-    /// A file of now `size` bytes was written in pieces, shorter than a window, that start at these places, and the
-    /// service has the rows: their windows may be worth compacting.
+    /// Records that writes shorter than a window were committed at the offsets `starts` of a file, which is
+    /// now `size` bytes long. Their windows may be worth compacting.
     pub(crate) fn written_in_pieces(&self, ino: Ino, size: u64, starts: &[u64]) {
         if size <= FEW_ROWS_SIZE || starts.is_empty() {
             return;
@@ -132,7 +133,8 @@ impl Compaction {
         }
     }
 
-    /// Begins a walk, looks for windows, or rewrites one. Answers how long to pause.
+    /// Does one step: begins a walk, scans for windows, or rewrites a window. Returns how long to pause
+    /// afterwards.
     pub(super) async fn step(&self, compactor: &mut Compactor) -> Result<Duration, Errno> {
         let need = self.need();
         let Some(walk) = &mut compactor.walk else { return Ok(self.begin_walk(compactor, need)) };
@@ -146,7 +148,8 @@ impl Compaction {
             }
             walk.busy = 0;
             walk.found.pop_front();
-            // Since it was found there may have become less room, and others are worth more.
+            // Space may have become scarcer since the window was found, which changes the windows that
+            // qualify.
             if !need.wants(&window) {
                 return Ok(Duration::ZERO);
             }
@@ -168,7 +171,8 @@ impl Compaction {
         Ok(pause)
     }
 
-    /// A walk over everything if it is time, over what was written if there is such, or a pause.
+    /// Begins a full walk if one is due, or else a walk over recently written windows if there are any.
+    /// Returns how long to pause.
     fn begin_walk(&self, compactor: &mut Compactor, need: Need) -> Duration {
         let now = self.volume.clock.elapsed();
         let mut written = self.written();
@@ -178,7 +182,7 @@ impl Compaction {
             () if self.is_waited_for() => Route::All(Some((Ino(0), 0))),
             () if now < compactor.paused_until => return compactor.paused_until - now,
             () if now >= all_from => Route::All(Some((Ino(0), 0))),
-            // Room may become short meanwhile.
+            // Wake up earlier, because space may run short meanwhile.
             () if written.is_empty() => return (all_from - now).min(longest),
             () if now < compactor.rests_until => return (compactor.rests_until - now).min(all_from - now),
             () => Route::Written(std::mem::take(&mut *written)),
@@ -213,7 +217,7 @@ impl Compaction {
 }
 
 impl Walk {
-    /// Where it looks next, and at how many rows.
+    /// Where the next scan starts, and how many rows it examines.
     fn next(&self) -> Option<(Window, u32)> {
         match &self.route {
             Route::All(next) => next.map(|from| (from, LOOK)),
@@ -221,13 +225,15 @@ impl Walk {
         }
     }
 
-    /// Everything before `next` was looked at, or all there is.
+    /// Advances the walk after a scan that stopped at `next`, or reached the end of the volume if that is
+    /// `None`.
     fn looked(&mut self, next: Option<Window>) {
         match (&mut self.route, next) {
             (Route::All(at), next) => *at = next,
             (Route::Written(windows), Some(next)) => {
-                // A window with more rows than were looked at is not looked at to its end: what is left of it is found
-                // when everything is. That of the next row was not looked at, wherever in it the row is.
+                // Drop the first window even if the scan did not reach its end; the next full walk covers the
+                // rest. Keep the window that contains `next`, because it was not examined, wherever in it
+                // that row lies.
                 windows.pop_first();
                 *windows = windows.split_off(&(next.0, next.1 / EXTENT_MAX * EXTENT_MAX));
             }

@@ -1,4 +1,5 @@
-//! The background flushes of a mount. A file starts whenever another ends, so a slow one holds up no other.
+//! The background flushes of a mount. A waiting file starts as soon as any flush ends, so a slow file delays
+//! no other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -11,14 +12,15 @@ use types::{Errno, Ino};
 use super::files_at_once;
 use crate::vfs::Vfs;
 
-/// Files that are being flushed, or wait for their turn. They make progress only while a method of this is awaited.
+/// The files that are being flushed, or wait for their turn. The flushes make progress only while a method of
+/// this type is awaited.
 pub(super) struct Running<'a> {
     vfs: &'a Vfs,
     flushes: FuturesUnordered<BoxFuture<'a, (Ino, Result<(), Errno>)>>,
     waiting: VecDeque<Ino>,
-    /// All of these files, each with whether it is to be flushed once more.
+    /// All running and waiting files, each with whether it needs another flush afterwards.
     files: BTreeMap<Ino, bool>,
-    /// Since none was running: whether a flush succeeded, and the last error.
+    /// Whether any flush has succeeded, and the last error, since the set of files was last empty.
     has_succeeded: bool,
     error: Option<Errno>,
 }
@@ -33,7 +35,8 @@ impl<'a> Running<'a> {
         self.files.contains_key(&ino)
     }
 
-    /// Flushes a file. `is_closed`: a flush that is running may miss its last writes, and another must follow.
+    /// Queues a flush of a file. If the file `is_closed` and already queued, another flush follows, because a
+    /// running flush may miss its last writes.
     pub(super) fn add(&mut self, ino: Ino, is_closed: bool) {
         match self.files.get_mut(&ino) {
             Some(again) => *again |= is_closed,
@@ -69,7 +72,8 @@ impl<'a> Running<'a> {
         self.vfs.volume.freed.notify_waiters();
     }
 
-    /// Awaits other work, which may need the locks of the running flushes.
+    /// Awaits other work while continuing to poll the running flushes, because that work may need their
+    /// locks.
     pub(super) async fn beside(&mut self, work: impl Future<Output = ()>) {
         let mut work = pin!(work);
         loop {
@@ -95,5 +99,10 @@ impl<'a> Running<'a> {
             let vfs = self.vfs;
             self.flushes.push(Box::pin(async move { (ino, vfs.flush_one(ino).await) }));
         }
+        debug_assert_eq!(
+            self.files.len(),
+            self.flushes.len() + self.waiting.len(),
+            "each file is either running or waiting"
+        );
     }
 }

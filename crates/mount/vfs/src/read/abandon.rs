@@ -1,4 +1,4 @@
-//! Ends reads whose callers are gone.
+//! Cancels reads whose callers have been killed.
 //!
 //! A read can wait for a dead disk or bucket without limit, so the reads of killed programs would pile up during an outage. A read
 //! cannot be dropped at an arbitrary point, because it may be flushing. It therefore gives up only while it waits for file data.
@@ -29,7 +29,7 @@ impl Abandonment {
         self.waker.wake();
     }
 
-    /// Runs an operation that `abandonment` can end. With `None`, nothing can.
+    /// Runs an operation whose reads `abandonment` can cancel. With `None`, they cannot be canceled.
     pub fn scope<F: Future>(
         abandonment: Option<Arc<Abandonment>>,
         operation: F,

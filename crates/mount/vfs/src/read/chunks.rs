@@ -1,4 +1,4 @@
-//! The bytes of a read, in the buffers in which they arrived.
+//! The result of a read, kept in the buffers in which the data arrived.
 
 use device::Bytes;
 
@@ -36,7 +36,7 @@ impl Chunks {
         })
     }
 
-    /// The buffers that were allocated as zeros, whose pages this process may never have written.
+    /// The buffers that were allocated zero-filled. This process may never have touched their pages.
     pub fn allocated_mut(&mut self) -> impl Iterator<Item = &mut [u8]> {
         self.chunks.iter_mut().filter_map(|chunk| match chunk {
             Chunk::Shared(_) => None,
@@ -62,7 +62,7 @@ impl Chunks {
         }
     }
 
-    /// Appends a hole up to a length of `len`. It reads as `prefix` and then as zeros.
+    /// Extends the data to `len` bytes in total. The added bytes start with `prefix`, and the rest are zeros.
     pub(crate) fn pad(&mut self, len: usize, prefix: &[u8]) {
         if len > self.len {
             let mut hole = vec![0; len - self.len];

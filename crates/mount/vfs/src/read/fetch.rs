@@ -1,7 +1,9 @@
-//! Gets the bytes of a read's parts: from read-ahead if it has them, and otherwise from the disks or the bucket.
+//! Fetches the extent ranges (*parts*) of a read: from read-ahead if it has them, and otherwise from the
+//! disks or the bucket.
 //!
-//! A part can wait for a dead disk or bucket without limit, and thousands of reads can wait at once. Their other parts count against
-//! no budget, so they are dropped before such a wait and read again after it.
+//! A part can wait for a dead disk or bucket without limit, and thousands of reads can wait at once. The
+//! parts that those reads have already fetched count against no memory budget, so they are dropped before
+//! such a wait and read again after it.
 
 use std::sync::Arc;
 
@@ -40,7 +42,7 @@ pub(super) async fn fetch(
         }
         misses.extend(part.clip(&(at..u64::MAX)));
     }
-    // The misses come first, because read-ahead continues meanwhile.
+    // Read the misses first, because the read-ahead for the hits continues meanwhile.
     let mut failed = Vec::new();
     match &misses[..] {
         [] => {}
@@ -65,7 +67,7 @@ pub(super) async fn fetch(
     Ok(placed)
 }
 
-/// Reads the parts that need no waiting, and returns the others.
+/// Reads the parts that are available without a retry, and returns the parts that failed.
 async fn read_available(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed>) -> Vec<Part> {
     let merged = merge(parts);
     let results = volume.extents.read_ranges(&merged.reads, Access::Random).await;
@@ -79,7 +81,7 @@ async fn read_available(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed
     failed
 }
 
-/// Adds the `failed` pieces of `parts` to `placed`, which has the others.
+/// Retries the `failed` pieces of `parts`, and adds them to `placed`, which holds the other pieces.
 async fn retry(
     volume: &Volume,
     parts: &[Part],
@@ -97,7 +99,8 @@ async fn retry(
     read_each(volume, &failed, placed).await
 }
 
-/// Reads each part alone, and waits if need be. Its extent may have moved, or a bad block may lie in a gap between two parts.
+/// Reads each part separately, waiting if necessary. A merged read may have failed because the extent has
+/// moved, or because of a bad block in the gap between two parts.
 async fn read_each(volume: &Volume, parts: &[Part], placed: &mut Vec<Placed>) -> Result<(), ReadExtentError> {
     for parts in parts.chunks(RETRIES_AT_ONCE) {
         let reads = join_all(parts.iter().map(|part| volume.read(&part.extent, part.within.clone()))).await;

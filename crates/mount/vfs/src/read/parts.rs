@@ -1,4 +1,4 @@
-//! The ranges of extents that a range of a file needs, and how they are merged into fewer reads. Pure.
+//! The extent ranges that a read of a file needs, and how they are merged into fewer disk reads. Does no I/O.
 
 use std::ops::Range;
 
@@ -30,7 +30,7 @@ impl Part {
         Part { at: segment.start, extent, within: offset..offset + segment.len as u32 }.clip(range)
     }
 
-    /// The end in the file.
+    /// The file offset just past this part.
     pub(crate) fn end(&self) -> u64 {
         self.at + self.within.len() as u64
     }
@@ -47,7 +47,7 @@ impl Part {
         (self.end(), self.extent.id, self.within.end) == (next.at, next.extent.id, next.within.start)
     }
 
-    /// The place of this part in the result of a read of `range`, which contains it.
+    /// The position of this part in the result of reading the extent range `range`, which contains it.
     pub(crate) fn place_in(&self, range: &Range<u32>) -> Range<usize> {
         (self.within.start - range.start) as usize..(self.within.end - range.start) as usize
     }
@@ -55,8 +55,9 @@ impl Part {
 
 /// Merges parts of the same extent that overlap or lie close together, wherever they are in the file.
 ///
-/// Random writes leave two kinds of neighbors. The pages of one flush are adjacent in their extent, although they are far apart
-/// in the file. An older extent shows between them, with gaps where it was overwritten.
+/// Random writes leave two kinds of neighbors. The pages of one flush are adjacent in their extent, although
+/// they are far apart in the file. Between them the file still uses an older extent, with gaps where that was
+/// overwritten.
 pub(crate) fn merge(parts: &[Part]) -> Merged {
     let mut order: Vec<usize> = (0..parts.len()).collect();
     order.sort_unstable_by_key(|index| (parts[*index].extent.id, parts[*index].within.start));
@@ -123,7 +124,7 @@ mod tests {
         Part { at: 0, extent, within }
     }
 
-    /// The reads for 4 KiB at each of these offsets, all in KiB.
+    /// The merged reads for parts of 4 KiB at these offsets. Offsets and results are in KiB.
     fn reads(offsets: &[u32], change: impl Fn(&mut ExtentRow)) -> Vec<(u32, u32)> {
         let mut parts: Vec<Part> = offsets.iter().map(|at| part(1, at * KIB..(at + 4) * KIB)).collect();
         parts.iter_mut().for_each(|part| change(&mut part.extent));

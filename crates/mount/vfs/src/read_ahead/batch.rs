@@ -18,10 +18,10 @@ use crate::volume::Volume;
 /// A call to the disks fetches at most this many bytes. Readers wait for whole calls, and calls run in parallel.
 const CALL_BYTES: u64 = EXTENT_MAX;
 
-/// The parts that a range of a file had when its map was read, and where their bytes arrive.
+/// The extent ranges that a file range had when its map was read, and the fetches that deliver their bytes.
 pub(crate) struct Batch {
     pub(super) range: Range<u64>,
-    /// In the order of the file.
+    /// Sorted by file offset.
     entries: Vec<Entry>,
 }
 
@@ -33,7 +33,7 @@ struct Entry {
     source: Source,
 }
 
-/// One range of a call.
+/// Identifies one of the ranges that a [`Call`] fetches.
 #[derive(Clone)]
 pub(crate) struct Source {
     call: Arc<Call>,
@@ -64,7 +64,8 @@ pub(super) struct PendingCall {
 }
 
 impl Batch {
-    /// Plans the calls that fetch `parts`. It reuses what `earlier` batches fetch, and leaves out what exceeds the budget.
+    /// Plans the calls that fetch `parts`. Reuses data that the `earlier` batches fetch, and leaves out parts
+    /// that exceed the memory budget.
     pub(super) fn plan(
         range: Range<u64>,
         parts: Vec<Part>,
@@ -105,7 +106,8 @@ impl Batch {
         (Batch { range, entries }, calls)
     }
 
-    /// The piece of `part` from the offset `from` on that this batch has. There is none if the map has changed there.
+    /// The piece of `part`, from the file offset `from` on, that this batch contains. `None` if the file's
+    /// map has changed there.
     pub(crate) fn find(&self, part: &Part, from: u64) -> Option<(Part, &Source)> {
         let entry = self.overlapping(&(from..part.end())).next()?;
         let found = part.clip(&(entry.at.max(from)..entry.end()))?;
@@ -114,7 +116,7 @@ impl Batch {
         is_same.then_some((found, &entry.source))
     }
 
-    /// Whether some bytes of `range` are still on their way.
+    /// Whether some bytes of `range` are still being fetched.
     pub(super) fn is_pending(&self, range: &Range<u64>) -> bool {
         self.overlapping(range).any(|entry| entry.source.call.fetched.get().is_none())
     }
@@ -125,7 +127,7 @@ impl Batch {
     }
 }
 
-/// The longest range of each extent that these batches have or expect.
+/// For each extent, the longest range that these batches have fetched or are fetching.
 fn longest_sources(batches: &[Arc<Batch>]) -> FxHashMap<ExtentId, &Source> {
     let mut longest = FxHashMap::default();
     let entries = batches.iter().flat_map(|batch| &batch.entries);
@@ -142,7 +144,7 @@ fn longest_sources(batches: &[Arc<Batch>]) -> FxHashMap<ExtentId, &Source> {
 /// which then needs one GET.
 fn group_into_calls(reads: &[(ExtentRow, Range<u32>)], read_of_part: &[usize]) -> Vec<Vec<usize>> {
     let (mut calls, mut is_grouped) = (Vec::<Vec<usize>>::new(), vec![false; reads.len()]);
-    // For each span, and for the disks: the last call and its bytes.
+    // The last call and its size, for each span in the bucket and (under `None`) for the disks.
     let mut last = FxHashMap::default();
     for &read in read_of_part {
         if std::mem::replace(&mut is_grouped[read], true) {
@@ -175,7 +177,7 @@ impl Source {
             if let Some(fetched) = self.call.fetched.get() {
                 break fetched;
             }
-            // Created before the second look, so that it cannot miss the end of the call.
+            // Register before checking again, so that the end of the call cannot be missed.
             let ended = self.call.ended.notified();
             if self.call.fetched.get().is_none() {
                 ended.await;
@@ -217,7 +219,8 @@ impl Drop for PendingCall {
     fn drop(&mut self) {
         let Some(mut memory) = self.memory.take() else { return };
         let results = std::mem::take(&mut self.results);
-        // Readers may keep a failed call for as long as a disk or the bucket is away.
+        // Release the memory of failed ranges now: readers may keep this call for as long as a disk or the
+        // bucket is unavailable.
         memory.resize(results.iter().flatten().map(|bytes| footprint(bytes.len())).sum());
         memory.account.pool.fetched.fetch_add(total(&results), Ordering::Relaxed);
         self.call.fetched.get_or_init(|| Fetched { results, memory });
@@ -238,7 +241,8 @@ fn total(results: &[Option<Bytes>]) -> u64 {
     results.iter().flatten().map(|bytes| bytes.len() as u64).sum()
 }
 
-/// The memory that a range of this length takes. It arrives in whole blocks, and its slice keeps them.
+/// The memory that a range of this length takes. Data arrives in whole blocks, and a slice keeps all of them
+/// allocated.
 fn footprint(len: usize) -> u64 {
     (len as u64).next_multiple_of(BLOCK)
 }

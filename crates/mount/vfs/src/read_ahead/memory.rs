@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use budget::{Budget, Share};
 use parking_lot::{Mutex, MutexGuard};
 
-/// The smallest share of a stream, in bytes. If there are too many streams for that, the first ones get it.
+/// The smallest memory share of a stream, in bytes. If the budget cannot give that to all streams, the first
+/// ones get it.
 const SHARE_MIN: u64 = 512 << 10;
 
 /// What read-ahead has done since the mount started, and the memory that it holds.
@@ -14,9 +15,9 @@ const SHARE_MIN: u64 = 512 << 10;
 pub struct ReadAheadStats {
     /// Bytes that were fetched before a read asked for them.
     pub fetched_bytes: u64,
-    /// Those that were discarded without being read.
+    /// Fetched bytes that were discarded without being read.
     pub unused_bytes: u64,
-    /// Bytes that are in memory or on their way.
+    /// Bytes that are in memory or being fetched.
     pub held_bytes: u64,
 }
 
@@ -29,7 +30,7 @@ pub(super) struct Pool {
 
 struct State {
     share: Share,
-    /// The streams that hold memory.
+    /// The number of streams that hold memory.
     holders: u64,
 }
 
@@ -56,7 +57,7 @@ impl Pool {
         Arc::new(Account { pool: Arc::clone(self), held: AtomicU64::new(0) })
     }
 
-    /// Whether the mount holds more than half of what it may.
+    /// Whether the mount uses more than half of its read-ahead budget.
     pub(super) fn is_short(&self) -> bool {
         let state = self.state();
         state.share.held() > state.share.room() / 2
@@ -80,14 +81,14 @@ impl Account {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// The bytes that this stream may hold: as many as every other stream of the mount.
+    /// The bytes that this stream may hold: an equal share among the mount's streams.
     pub(super) fn share(&self) -> u64 {
         let state = self.pool.state();
         let streams = state.holders + u64::from(self.held() == 0);
         (state.share.room() / streams).max(SHARE_MIN)
     }
 
-    /// `None` if the budget has no room.
+    /// Reserves memory for this stream. `None` if the budget has no room.
     pub(super) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
         let mut reservation = Reservation { account: Arc::clone(self), bytes: 0 };
         reservation.resize(bytes).then_some(reservation)
@@ -95,7 +96,7 @@ impl Account {
 }
 
 impl Reservation {
-    /// Returns whether the budget has room. Shrinking always succeeds.
+    /// Changes the reserved size. Returns `false` if the budget has no room; shrinking always succeeds.
     pub(super) fn resize(&mut self, bytes: u64) -> bool {
         if bytes == self.bytes {
             return true;
@@ -113,7 +114,8 @@ impl Reservation {
         true
     }
 
-    /// Moves `bytes` to a new reservation, and takes any that are missing from the budget.
+    /// Moves `bytes` to a new reservation. If this reservation is smaller, the difference is taken from the
+    /// budget.
     pub(super) fn split(&mut self, bytes: u64) -> Option<Reservation> {
         self.resize(self.bytes.max(bytes)).then(|| {
             self.bytes -= bytes;

@@ -1,7 +1,8 @@
 //! Finds the sequential readers of one file, by the offsets of its reads.
 //!
-//! A read that continues no stream is remembered as a run, and adjacent runs are joined. A run that is long enough becomes a
-//! stream. A read that has overtaken others is therefore a run for a moment, which its stream absorbs when the others arrive.
+//! A read that continues no stream is remembered as a *run*, and adjacent runs are joined. A run that is long
+//! enough becomes a stream. Reads can arrive out of order: an early one is a separate run for a moment, which
+//! its stream absorbs when the reads before it arrive.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,24 +27,24 @@ const ABANDONED_READS: u64 = 8 * STREAMS_MAX as u64;
 /// After this many seconds without a read, a stream is forgotten.
 pub(crate) const IDLE: u32 = 10;
 
-/// When memory is short, it loses its batches after this many.
+/// When memory is short, a stream drops its batches after this many idle seconds.
 const IDLE_WHEN_SHORT: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct Readers {
     streams: Vec<Stream>,
-    /// The most recent one is last.
+    /// Sequences of reads that are too short to be streams. The most recent is last.
     runs: Vec<Run>,
     /// The number of reads so far.
     reads: u64,
-    /// Seconds since the last one.
+    /// Seconds since the file's last read.
     pub(super) idle: u32,
 }
 
 struct Run {
     range: Range<u64>,
     reads: u32,
-    /// The number of its first read.
+    /// The value of [`Readers::reads`] at the run's first read.
     first_read: u64,
 }
 
@@ -60,6 +61,10 @@ impl Readers {
     /// Takes note of a read. Returns the batches that overlap it, in the order of the file, and the next batch to fetch.
     pub(super) fn note(&mut self, read: &Read, pool: &Arc<Pool>) -> (Vec<Arc<Batch>>, Option<Order>) {
         (self.reads, self.idle) = (self.reads + 1, 0);
+        debug_assert!(
+            self.streams.len() <= STREAMS_MAX && self.runs.len() <= RUNS_MAX,
+            "a file's streams and runs are bounded"
+        );
         let range = &read.range;
         let continued = self.latest(|stream| continues(stream.run.end, range));
         // A small gap before the read does not count as waste.
@@ -95,7 +100,7 @@ impl Readers {
         matching.max_by_key(|(_, stream)| stream.last_read).map(|(index, _)| index)
     }
 
-    /// Removes the runs that start at `end`. Returns where they end, and their number of reads.
+    /// Removes the chain of runs that starts at `end`. Returns where the chain ends, and its number of reads.
     fn absorb(&mut self, mut end: u64) -> (u64, u32) {
         let mut reads = 0;
         while let Some(index) = self.runs.iter().position(|run| run.range.start == end) {
@@ -105,7 +110,7 @@ impl Readers {
         (end, reads)
     }
 
-    /// Adds a read to the runs. Returns the index of the stream that its run has become.
+    /// Adds a read to the runs. If its run thereby becomes a stream, returns that stream's index.
     fn extend_run(&mut self, read: &Read, pool: &Arc<Pool>) -> Option<usize> {
         let is_continued =
             |run: &Run| run.range.start <= read.range.start && continues(run.range.end, &read.range);
@@ -113,7 +118,7 @@ impl Readers {
             Some(index) => self.runs.remove(index),
             None => Run { range: read.range.clone(), reads: 0, first_read: self.reads },
         };
-        // A first read absorbs nothing, or a reader that goes backwards would look sequential.
+        // A run's first read absorbs no later runs, or a reader that goes backwards would look sequential.
         let (end, later) = if run.reads > 0 { self.absorb(read.range.end) } else { (read.range.end, 0) };
         (run.range.end, run.reads) = (end, run.reads.saturating_add(later).saturating_add(1));
         let len = run.range.end - run.range.start;
@@ -136,7 +141,8 @@ impl Readers {
             self.streams[index].jump(run.range.clone());
             return Some(index);
         }
-        // A reader that left its last run in the middle of the file, as the reader of a column does, will probably do so again.
+        // A reader that stopped its last run in the middle of the file, as readers of columnar formats do,
+        // will probably stop after the same length again.
         let previous = self.latest(is_same_reader).map(|index| &self.streams[index]);
         let left = previous.filter(|stream| stream.last_read < run.first_read && stream.run.end < read.size);
         let expected_len = left.map(Stream::run_len);
@@ -155,7 +161,8 @@ impl Readers {
 
     /// Moves the window of a stream that `read` has continued.
     fn serve(&mut self, index: usize, read: &Read) -> Option<Order> {
-        // Readers that divide a file among themselves stop where the next one has started.
+        // Readers that divide a file among themselves each stop where the next reader started, so fetch no
+        // further.
         let position = self.streams[index].run.end;
         let others = self.streams.iter().filter(|other| other.idle <= 1 && !other.run.is_empty());
         let starts = others.map(|other| other.run.start).filter(|start| *start >= position);
@@ -186,8 +193,8 @@ impl Readers {
         self.streams.iter_mut().find(|stream| Arc::ptr_eq(&stream.account, account))
     }
 
-    /// The batches that may have data that a stream needs for `range`: its last one, because deduplicated files repeat extents,
-    /// and those of other streams for the same range.
+    /// The batches whose data a stream may reuse for `range`: its own last batch, because deduplicated files
+    /// repeat extents, and all batches that overlap the range.
     pub(super) fn reusable(&self, account: &Arc<Account>, range: &Range<u64>) -> Vec<Arc<Batch>> {
         let own = self.streams.iter().filter(|stream| Arc::ptr_eq(&stream.account, account));
         let all = self.streams.iter().flat_map(|stream| &stream.batches);
@@ -196,7 +203,7 @@ impl Readers {
         batches.map(|(batch, _)| Arc::clone(batch)).collect()
     }
 
-    /// Drops what was fetched for an open file that is closed. Returns whether anything is left to remember.
+    /// Drops the batches of a handle that is being closed. Returns whether the file still has streams.
     pub(super) fn close(&mut self, handle: Handle) -> bool {
         self.streams.retain_mut(|stream| {
             if stream.handle != Some(handle) {
@@ -211,7 +218,8 @@ impl Readers {
         !self.streams.is_empty()
     }
 
-    /// Lets a second pass. Returns whether anything is left to remember.
+    /// Ages the streams by one second, and drops idle ones. Returns whether the file's state is still worth
+    /// keeping.
     pub(super) fn tick(&mut self, is_memory_short: bool) -> bool {
         self.streams.retain_mut(|stream| {
             // A reader that waits for a slow disk or the bucket is not idle.

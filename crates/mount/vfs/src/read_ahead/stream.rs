@@ -16,45 +16,47 @@ use crate::op::Handle;
 pub(super) const WINDOW_MIN: u64 = 128 << 10;
 const WINDOW_MAX: u64 = 256 << 20;
 
-/// A window grows to this even if its reader never waits, because its batches then consist of whole extents.
+/// A window grows to this size even if its reader never waits, because its batches then consist of whole
+/// extents.
 const WINDOW_OF_EXTENTS: u64 = 2 * EXTENT_MAX;
 
-/// A window grows beyond this only up to a quarter of the bytes that were read.
+/// A window grows beyond this size only up to a quarter of the bytes that were read.
 const WINDOW_LARGE: u64 = 16 << 20;
 
-/// The most bytes of a file that one batch covers, apart from the rest of a span in the bucket.
+/// The most bytes of a file that one batch covers, unless it is extended to complete a span in the bucket.
 pub(super) const BATCH_MAX: u64 = 8 << 20;
 
-/// A batch waits for overtaken reads until the stream is this many bytes, or eight reads, past it.
+/// A partly read batch is kept for out-of-order reads until the stream is this many bytes, or eight reads,
+/// past its end.
 const LATE: u64 = 1 << 20;
 
 pub(super) struct Stream {
-    /// The open file that read last. `None` once it is closed.
+    /// The handle of the stream's last read. `None` once that handle is closed.
     pub(super) handle: Option<Handle>,
     /// The bytes that were read in sequence.
     pub(super) run: Range<u64>,
     /// The end of the last batch.
     pub(super) ahead: u64,
     window: u64,
-    /// The bytes that were read, reduced by waste. It limits the window.
+    /// The upper limit for the window: the bytes that the stream has read, reduced when read-ahead is wasted.
     credit: u64,
     /// Where the reader is expected to stop, judging by its previous run. Nothing is fetched beyond it.
     expected_end: Option<u64>,
-    /// Whether it has skipped much of a batch.
+    /// Whether the reader has ever skipped much of a batch.
     has_skipped: bool,
     /// Whether the map of the next batch is being read.
     is_planning: bool,
-    /// The number of the file's read that last continued it.
+    /// The number, among the file's reads, of the last read that continued this stream.
     pub(super) last_read: u64,
-    /// Seconds since then.
+    /// Seconds since the stream's last read.
     pub(super) idle: u32,
-    /// In the order of the file, each with the number of its bytes that were read.
+    /// The stream's batches in file order, each with how many of its bytes were read.
     pub(super) batches: Vec<(Arc<Batch>, u64)>,
-    /// It also identifies the stream.
+    /// The stream's memory account, whose address also identifies the stream.
     pub(super) account: Arc<Account>,
 }
 
-/// The order to fetch one batch.
+/// A request to fetch one batch.
 pub(super) struct Order {
     pub(super) range: Range<u64>,
     /// The batch may be extended up to this offset, to complete a span in the bucket.
@@ -87,7 +89,7 @@ impl Stream {
         self.credit += end - self.run.end;
         self.run.end = end;
         if let Some(expected) = self.expected_end.take_if(|expected| end > *expected) {
-            // The prediction was wrong, so this is as good as a new stream.
+            // The reader went past its expected end, so restart with the smallest window, like a new stream.
             (self.credit, self.window) = (end - expected, WINDOW_MIN);
         } else if waits || self.window < WINDOW_OF_EXTENTS {
             let most = self.credit.min(WINDOW_LARGE).max(self.credit / 4).clamp(WINDOW_MIN, WINDOW_MAX);
@@ -97,7 +99,8 @@ impl Stream {
 
     /// Continues with a run that began further ahead, within the window.
     pub(super) fn jump(&mut self, run: Range<u64>) {
-        // Until a batch has been wasted, the reads in between may only be late.
+        // Predict an early stop only after a batch has been wasted. Until then, the skipped reads may only be
+        // arriving late.
         self.expected_end = self.has_skipped.then(|| run.start + self.run_len());
         self.run = run;
     }
@@ -118,11 +121,12 @@ impl Stream {
         }
     }
 
-    /// Drops all batches, because the reader has paused or closed the file. If it continues, it is expected to do so again after
-    /// the same number of bytes.
+    /// Drops all batches, because the reader has paused or closed the file. If it continues, it is expected
+    /// to pause again after the same number of bytes.
     pub(super) fn pause(&mut self) {
         if self.has_stopped_early() {
-            // A new account disowns the batch that is being planned.
+            // With a new account, a batch that is still being planned no longer finds this stream, and is
+            // dropped.
             let (end, account) = (self.run.end, self.account.pool.account());
             let fresh = Stream::new(end..end, Some(self.run_len()), account);
             *self = Stream { handle: self.handle, last_read: self.last_read, idle: self.idle, ..fresh };
@@ -130,20 +134,22 @@ impl Stream {
         self.batches.clear();
     }
 
-    /// Whether a reader that stops now wastes read-ahead, or would if that had not been expected.
+    /// Whether read-ahead is wasted if the reader stops now, or would have been had the stop not been
+    /// predicted.
     pub(super) fn has_stopped_early(&self) -> bool {
         self.ahead > self.run.end || self.is_planning || self.expected_end.is_some()
     }
 
-    /// The length of its run, or of the previous one if it has not read since a pause.
+    /// The length of the current run, or of the previous run if the stream has not read since a pause.
     pub(super) fn run_len(&self) -> u64 {
         self.expected_end.filter(|_| self.run.is_empty()).unwrap_or(self.run.end) - self.run.start
     }
 
-    /// Orders the next batch, up to the offset `stop`, if the window and the memory have room for one.
+    /// Requests the next batch, up to the offset `stop`, if the window and the memory budget have room for
+    /// it.
     pub(super) fn order(&mut self, stop: u64) -> Option<Order> {
         let (from, stop) = (self.ahead.max(self.run.end), stop.min(self.expected_end.unwrap_or(u64::MAX)));
-        // The first look spares most reads the pool's lock.
+        // Check the window first, so that most reads need not take the pool's lock.
         if self.is_planning || self.batch_end(from, self.window, u64::MAX, stop) <= from {
             return None;
         }
@@ -161,14 +167,15 @@ impl Stream {
         Some(Order { range: from..end, reach, memory })
     }
 
-    /// Batches end at a multiple of a power of two. They are therefore large, and they split as few extents as possible.
+    /// Where the next batch ends. That is a multiple of a power of two, so that batches are large and split
+    /// as few extents as possible.
     fn batch_end(&self, from: u64, window: u64, room: u64, stop: u64) -> u64 {
         let step = 1_u64 << (window / 4).max(EXTENT_MAX.min(window / 2)).min(BATCH_MAX).ilog2();
         let end = (self.run.end + window).min(from + room.min(BATCH_MAX));
         if end >= stop { stop } else { end / step * step }
     }
 
-    /// Takes the batch that was ordered.
+    /// Adds the batch that [`Stream::order`] requested.
     pub(super) fn receive(&mut self, batch: Arc<Batch>) {
         (self.is_planning, self.ahead) = (false, batch.range.end);
         if !batch.range.is_empty() {

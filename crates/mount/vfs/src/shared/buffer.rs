@@ -1,8 +1,9 @@
 //! Buffered writes on a shared mount.
 //!
-//! A write is buffered only under a write lease, outside directory quotas, and within the mount's credit of space. The service
-//! never refuses the commit of a buffered write, so the credit bounds how far a mount can take the volume beyond its size.
-//! The same holds for the quotas of users and groups.
+//! A write is buffered only under a write lease, outside directory quotas, and within the mount's *credit*: a
+//! fraction of the volume's free space. The service never refuses the commit of a buffered write, so the
+//! credit bounds how far a mount can take the volume beyond its size. The same holds for the quotas of users
+//! and groups.
 
 use namespace::{Answer, INTENT_MAX, LOGGED_WRITE_OVERHEAD, Query, WHOLE_VOLUME};
 use types::{Dseq, EXTENT_MAX, Errno, FILE_SIZE_MAX, Grant, Ino};
@@ -14,7 +15,7 @@ use crate::space::Charge;
 use crate::vfs::Vfs;
 use crate::write::Piece;
 
-/// The most credit. It lasts for up to a second.
+/// The largest credit in bytes. A credit lasts for up to a second.
 const CREDIT_MAX: u64 = 128 << 20;
 
 /// The credit is at most this fraction of the free space.
@@ -23,13 +24,15 @@ const CREDIT_DIVISOR: u64 = 8;
 /// With less free space than this, writes are not buffered, and the service checks each one.
 const FREE_MIN: u64 = 32 << 20;
 
-/// How many bytes a mount may add with buffered writes before it asks again, if a volume or an owner has `free` left.
+/// How many bytes a mount may add with buffered writes before it asks again, if a volume or an owner has
+/// `free` bytes left.
 pub(crate) fn credit_for(free: u64) -> u64 {
     if free < FREE_MIN { 0 } else { CREDIT_MAX.min(free / CREDIT_DIVISOR) }
 }
 
 impl Vfs {
-    /// May be a short write: of data that is longer than an extent, or than the free space of any placement group.
+    /// Serves a write on a shared mount. The write may be short if it is longer than an extent, or than the
+    /// free space of any placement group.
     pub(crate) async fn write_shared(
         &self,
         ctx: Ctx,
@@ -55,7 +58,9 @@ impl Vfs {
         let fits_log = || data.len() as u64 + LOGGED_WRITE_OVERHEAD <= INTENT_MAX && self.logs_intents();
         if (!is_sync || fits_log()) && self.leases().is_some_and(|leases| leases.writes_back()) {
             let mut buffered = self.buffer(ctx, node, at, data, flags.kill_priv).await;
-            // Written through, it would add a commit to the flush for a reader. The return of a lease waits for write-backs, though.
+            // If the lease is being returned to a reader, wait and buffer again: writing through would add a
+            // commit to the flush that the reader waits for. Page write-back must not wait, because returning
+            // the lease waits for it.
             if buffered == Err(Errno::EAGAIN)
                 && !flags.write_back
                 && let Some(leases) = self.leases()
@@ -69,7 +74,7 @@ impl Vfs {
                 Ok(()) => {
                     drop(one_append);
                     return match self.written(ctx, Some(node), is_sync, data.len() as u64).await {
-                        // The caller repeats a write that found no space, and this one is in the file already.
+                        // The caller would retry after a space error, and this append is already in the file.
                         Err(Errno::ENOSPC | Errno::EDQUOT) if flags.append => Err(Errno::EIO),
                         outcome => outcome,
                     };
@@ -109,8 +114,9 @@ impl Vfs {
         .await
     }
 
-    /// Whether a removed file is kept for this session. After a fence, the kernel may have one open that was removed before the
-    /// session began. Other mounts can delete it without a recall, so its buffered writes could never be flushed.
+    /// Whether the service keeps an unlinked file for this session. After a fence, the kernel may have a file
+    /// open that was unlinked before this session began. Other mounts can delete that file without a recall,
+    /// so its buffered writes could never be flushed.
     async fn is_pinned(&self, node: &Node) -> Result<bool, Errno> {
         if self.arena.engines_before() == 0 || node.state().leased.is_pinned {
             return Ok(true);
@@ -143,9 +149,9 @@ impl Vfs {
         Ok(term)
     }
 
-    /// Whether a write that was prepared in `term` can still be accepted.
+    /// Whether a write that was prepared under the write lease `term` can still be buffered.
     pub(crate) fn may_buffer(&self, ino: Ino, state: &NodeState, term: Option<u64>) -> bool {
-        // A flush rewrites whole blocks, and would undo a write that went past it.
+        // A flush rewrites whole blocks, so it could undo a concurrent write-through to the same block.
         self.leases().is_none_or(|leases| state.leased.writing_through == 0 && leases.write_term(ino) == term)
     }
 
@@ -155,7 +161,8 @@ impl Vfs {
             && self.current_attr(node).is_some_and(|attr| (attr.grant, attr.applied) == (Grant(0), Dseq(0)))
     }
 
-    /// Charges a write for which the credit did not suffice. `EAGAIN` if a new one does not either.
+    /// Renews the credit for a write that exceeded it, and charges the write. `EAGAIN` if the new credit is
+    /// too small as well.
     pub(crate) async fn renew_credit(&self, charge: Charge) -> Result<Charge, Errno> {
         self.space.refresh(&self.volume).await?;
         if self.volume.allowances.apply() && charge.owners.all().is_empty() {
@@ -175,7 +182,8 @@ impl Vfs {
 
     /// Commits the buffered writes of files whose leases are being returned, or of all files for [`WHOLE_VOLUME`].
     pub async fn flush_for_recall(&self, inos: &[Ino]) -> Result<(), Errno> {
-        // A write that saw the lease before its return began is in the arena after this.
+        // Taking this lock waits for writes that saw the lease before its return began, so they are all in
+        // the arena afterwards.
         drop(self.writes_ended.write());
         match inos.contains(&WHOLE_VOLUME) {
             true => {

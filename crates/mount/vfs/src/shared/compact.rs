@@ -1,8 +1,9 @@
-//! Compaction on a shared mount. Each small write that is written through has an extent of its own at first.
+//! Compaction on a shared mount. It is needed because each small write-through creates an extent of its own.
 //!
-//! Once a second a mount checks the windows of 1 MiB that it has written in pieces, and rewrites those that have more or emptier
-//! extents than they need. While a window is still being written, it must be much worse for that. A mount that writes also walks
-//! slowly over the whole volume, to find what it or other mounts have missed.
+//! Once a second a mount checks the windows (1 MiB file ranges) to which it has made small writes, and
+//! rewrites those that have more or emptier extents than they need. The thresholds are higher while a window
+//! is still being written. A mount that writes also walks slowly over the whole volume, to find windows that
+//! it or other mounts have missed.
 
 mod rewrite;
 
@@ -21,19 +22,19 @@ const WINDOWS_MAX: usize = 1_024;
 /// The most windows that one call rewrites, so that the mount's other maintenance gets its turn.
 const REWRITES_MAX: usize = 16;
 
-/// The map rows that one query weighs.
+/// The map rows that one query examines.
 const LOOK: u32 = 1_024;
 
 /// A window with this many more map rows than one extent needs is compacted, whatever space that saves.
 const NEEDLESS_ROWS: u32 = 32;
 
-/// The same for a window that is still being written.
+/// As [`NEEDLESS_ROWS`], for a window that is still being written.
 const NEEDLESS_ROWS_BUSY: u32 = 256;
 
-/// The calls of [`Vfs::compact_shared`] before each walk.
+/// How many calls of [`Vfs::compact_shared`] pass between two walks.
 const WALK_REST: u32 = 60;
 
-/// A window of a file, by its first byte.
+/// A window of a file, identified by inode and start offset.
 type Window = (Ino, u64);
 
 /// The windows that may be worth compacting.
@@ -42,16 +43,16 @@ pub(crate) struct Pieces(Mutex<Noted>);
 
 #[derive(Default)]
 struct Noted {
-    /// Written in pieces during this round, and during the previous one.
+    /// The windows with small writes during this round, and during the previous round.
     written: BTreeSet<Window>,
     written_before: BTreeSet<Window>,
-    /// To be checked in the next round, even if nobody writes to them.
+    /// Windows to check in the next round, even if nobody writes to them.
     again: BTreeSet<Window>,
-    /// The rest of this round, each window with whether it is still being written.
+    /// The remaining windows of this round, each with whether it is still being written.
     due: VecDeque<(Window, bool)>,
-    /// Where the walk goes on, if there is one.
+    /// Where the walk over the volume continues, if one is in progress.
     walk: Option<(Ino, u64)>,
-    /// Calls since the last walk, and whether this mount has written since it began.
+    /// The calls since the last walk, and whether this mount has written since that walk began.
     rested: u32,
     has_written: bool,
 }
@@ -72,7 +73,7 @@ impl Pieces {
 }
 
 impl Noted {
-    /// Begins the next round, unless this one has windows left.
+    /// Begins the next round, unless the current round has windows left.
     fn begin_round(&mut self) {
         if !self.due.is_empty() {
             return;
@@ -83,7 +84,7 @@ impl Noted {
         self.written_before = written;
     }
 
-    /// Where the walk looks now, if it is time for that and there is room for what it finds.
+    /// Where the walk continues now. `None` if no walk is due, or too many windows already wait.
     fn walk_from(&mut self) -> Option<(Ino, u64)> {
         if self.walk.is_none() {
             self.rested = self.rested.saturating_add(1);
@@ -122,7 +123,8 @@ impl Vfs {
                 rewrites += 1;
                 self.rewrite_window(window.0, window.1).await?;
             }
-            // Writes may have come during the rewrite, or may be the last ones.
+            // Check a busy window again: writes may have arrived during the rewrite, or its writer may have
+            // stopped.
             if is_busy {
                 self.pieces.noted().again.insert(window);
             }
@@ -140,7 +142,8 @@ impl Vfs {
         Ok(())
     }
 
-    /// Weighs some windows from this place on. Also returns where the next ones begin.
+    /// Measures the fragmentation of some windows, starting at this position. Also returns where the next
+    /// scan starts.
     async fn scattered(
         &self,
         (ino, start): (Ino, u64),

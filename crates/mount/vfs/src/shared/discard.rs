@@ -16,7 +16,7 @@ pub struct Backlog {
 }
 
 impl Vfs {
-    /// What waits to be flushed, and how far flushes have come.
+    /// The range of buffered writes, and the progress of flushes so far.
     pub fn backlog(&self) -> Backlog {
         let dirty = self.arena.dirty(usize::MAX);
         let (first, last) = (dirty.iter().map(|one| one.first).min(), dirty.iter().map(|one| one.last).max());
@@ -31,13 +31,15 @@ impl Vfs {
     /// Drops the buffered writes of a file whose lease is being returned, and raises its late error. A flush that is stuck will
     /// not commit them.
     ///
-    /// Returns `false`, and changes nothing, if there are none, if some are synced, or if a commit or an intent is on its way.
+    /// Returns `false` and changes nothing if the file has no buffered writes, if some of them are synced, or
+    /// if a commit or an intent is in flight.
     pub fn discard_writes(&self, ino: Ino) -> bool {
         let node = self.node(ino);
         let Ok(_no_intent) = node.logging.try_lock() else { return false };
         let Some(dirty) = self.arena.summary(ino).filter(|_| !self.intents.has(ino)) else { return false };
         {
-            // A commit counts itself before it reads `discarded` under this lock, so one of the two sees the other.
+            // A commit registers as submitted before it reads `discarded` under this lock, so either this
+            // sees the commit or the commit sees the discard.
             let mut state = node.state();
             if self.pending_commits.is_any_submitted()
                 || self.arena.raise_late_error(ino, Errno::EIO).is_err()

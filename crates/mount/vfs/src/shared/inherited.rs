@@ -1,21 +1,23 @@
-//! The replies that a mount has inherited from its fenced sessions, as they are stored in its arena.
+//! Stores in the arena the replies that a mount has inherited from its fenced sessions.
 //!
-//! Their requests must not be run again even if the engine dies, or the next session is fenced, before they are answered. The kernel
-//! never reuses a request's number, so the replies of answered requests do no harm, and only the newest are kept.
+//! The requests with those replies must not run again, even if the engine dies or the next session is fenced
+//! before they are answered. The kernel never reuses a request ID, so the replies of answered requests do no
+//! harm, and only the newest replies are kept.
 
 use arena::{Arena, INHERITED_MAX, MemoryFailed};
 use namespace::Reply;
 use types::Errno;
 
-/// The most replies of commands. They take up to 300 bytes each, and leave the rest of the space to accepted writes.
+/// The most command replies that are stored. Each takes up to 300 bytes, and the remaining space is for the
+/// IDs of accepted writes.
 const REPLIES_MAX: usize = 2_048;
 
 /// The reply to a write that a fenced session had accepted, and may have stored.
 const UNCERTAIN: Reply = Reply::Failed(Errno::EIO);
 
-/// Stores `replies`, and that the `accepted` writes fail.
+/// Stores `replies`, and an `EIO` reply for each of the `accepted` write requests.
 pub(super) fn store(arena: &Arena, replies: &[(u64, Reply)], accepted: &[u64]) -> Result<(), MemoryFailed> {
-    // Any other failure changed nothing, and must not hide a later attempt of its request.
+    // Any failure other than `UNCERTAIN` changed nothing, and must not hide a later attempt of its request.
     let is_final = |reply: &Reply| !matches!(reply, Reply::Failed(_) | Reply::Copied { bytes: 0, .. });
     let mut applied: Vec<(u64, &Reply)> =
         replies.iter().filter(|(_, reply)| is_final(reply)).map(|(unique, reply)| (*unique, reply)).collect();
@@ -38,7 +40,7 @@ pub(super) fn store(arena: &Arena, replies: &[(u64, Reply)], accepted: &[u64]) -
     arena.set_inherited_replies(&bytes)
 }
 
-/// The stored replies. Of two for one request, the later one counts.
+/// The stored replies. If a request has two, the later reply counts.
 pub(crate) fn inherited_replies(arena: &Arena) -> Result<Vec<(u64, Reply)>, MemoryFailed> {
     let bytes = arena.inherited_replies()?;
     let mut rest = &bytes[..];

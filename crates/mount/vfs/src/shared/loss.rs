@@ -1,7 +1,18 @@
-//! What a shared mount has lost with its session, and what its next session takes over.
+//! Recovery of a shared mount after its session was fenced: which changes were lost, and what the next
+//! session takes over.
 //!
-//! Nothing of the old arena is ever sent again: another mount may have changed those files since. Its journal and records only
-//! show which files must report an error, and which requests in flight have had their effect.
+//! Nothing in the old arena is ever sent again, because another mount may have changed those files since. Its
+//! journal and buffered writes are only examined, together with the *fence record* in which the service saved
+//! the session's last replies and its locks:
+//!
+//! - A file or directory with an acknowledged change that was not applied gets a late error, which its next
+//!   sync reports.
+//! - A request in flight whose command was applied keeps its reply, so that it does not run twice.
+//! - A write request in flight that was already buffered fails, because it may or may not have been stored.
+//! - A file whose locks were lost is marked, unless the next session gets those locks back.
+//!
+//! The service may have applied the last journal batch although its reply never arrived. The sequence number
+//! in the fence record shows whether it did.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,20 +30,22 @@ use crate::vfs::Vfs;
 /// Marks the late error of a file whose locks were lost, until their owners have released them. Callers get `EIO`.
 pub(crate) const LOCKS_LOST: Errno = Errno::ENOLCK;
 
-/// See the module.
+/// The changes, replies and locks that a fenced session has left.
 pub struct Loss {
     arena: Arena,
     /// The files and directories that have lost changes.
     files: BTreeSet<Ino>,
-    /// Those of them whose late errors are not raised yet.
+    /// The subset of `files` whose late errors are not raised yet.
     unraised: BTreeSet<Ino>,
-    /// An earlier engine died while it resumed the mount, so `files` may lack some whose dirty pages it has dropped.
+    /// A previous engine died while it resumed the mount, so `files` may lack files whose dirty pages that
+    /// engine dropped.
     is_incomplete: bool,
-    /// What the next session still has to report, also of earlier ones.
+    /// The losses that the next session still has to report, including those of earlier sessions.
     unreported: Unreported,
-    /// Requests whose commands were applied.
+    /// The replies to requests whose commands were applied.
     replies: Vec<(u64, Reply)>,
-    /// The requests whose writes were accepted, in ascending order. Whether those were stored is not known.
+    /// The IDs of the requests whose writes were buffered, in ascending order. It is not known whether those
+    /// writes were stored.
     pub accepted: Vec<u64>,
     /// The locks that the session held, and that the next one does not have.
     pub locks: Vec<LostLock>,
@@ -41,22 +54,23 @@ pub struct Loss {
 /// Why the old arena cannot be examined.
 #[derive(Debug, thiserror::Error)]
 pub enum LossError {
-    /// Its descriptor cannot be duplicated.
+    /// The arena's descriptor cannot be duplicated.
     #[error("cannot duplicate the descriptor of the arena")]
     Descriptor(#[from] io::Error),
-    /// It is damaged.
+    /// The arena is damaged.
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    /// It cannot be read or written.
+    /// The arena cannot be read or written.
     #[error(transparent)]
     Memory(#[from] MemoryFailed),
-    /// Its journal has an entry that this release cannot read.
+    /// The arena's journal has an entry that this release cannot decode.
     #[error("cannot decode the command journal")]
     Journal(#[from] namespace::DecodeError),
 }
 
 impl Loss {
-    /// The loss of a mount whose session is over. None of its operations or tasks may be running.
+    /// Determines what a mount has lost with its session. None of the mount's operations or tasks may be
+    /// running.
     ///
     /// # Errors
     /// If its arena cannot be examined.
@@ -65,7 +79,8 @@ impl Loss {
         Loss::find(vfs.arena.as_fd(), record, Some(&vfs.unreported))
     }
 
-    /// The loss of an engine that has died. It is not known which of its buffered writes were synced, so all count as lost.
+    /// Determines the loss from the arena of a dead engine. It is not known which of its buffered writes were
+    /// synced, so all count as lost.
     ///
     /// # Errors
     /// If its arena cannot be examined.
@@ -73,7 +88,8 @@ impl Loss {
         Loss::find(arena, record, None)
     }
 
-    /// `with_lost_data`: the files that have lost data, if they are known and their errors are raised.
+    /// Examines an arena. `with_lost_data` lists the files that have lost data, if they are known and their
+    /// errors are already raised.
     fn find(
         arena: BorrowedFd<'_>,
         record: FenceRecord,
@@ -82,10 +98,11 @@ impl Loss {
         let (arena, arena::Recovery { journal, .. }) = Arena::recover(arena.try_clone_to_owned()?)?;
         let FenceRecord { journal_seq, mut replies, locks, .. } = record;
         let is_incomplete = arena.abandon()?;
-        // Such an attempt changed nothing, and must not hide a later one of the same request in another slot.
+        // A failed or empty attempt changed nothing, and must not hide a later attempt of the same request in
+        // another slot.
         replies.retain(|(_, reply)| !matches!(reply, Reply::Failed(_) | Reply::Copied { bytes: 0, .. }));
         replies.splice(..0, inherited::inherited_replies(&arena)?);
-        // The reply to the last batch may be all that was lost.
+        // The service may have applied the last batch, and only its reply was lost.
         let applied =
             journal.busy.filter(|_| journal_seq >= journal.seq).map_or(journal.acked, |(_, last)| last);
         let (mut files, mut accepted) = (BTreeSet::new(), Vec::new());
@@ -135,8 +152,8 @@ impl Loss {
         self.replies.clone()
     }
 
-    /// Creates the arena of the next session. It has the late errors and the replies, and continues the numbers of handles.
-    /// All locks are marked as lost there, until [`Loss::restore_locks`].
+    /// Creates the arena of the next session. It inherits the late errors and the replies, and continues the
+    /// numbering of handles. All locks are marked as lost there, until [`Loss::restore_locks`].
     ///
     /// # Errors
     /// If there is no memory for it.
@@ -156,8 +173,8 @@ impl Loss {
         Ok(next)
     }
 
-    /// Removes the locks that the next session has got back, and the marks of the files that have lost no others. `vfs` is over
-    /// the [`Loss::next_arena`], and has served no call yet.
+    /// Removes from `locks` those that the next session has regained, and unmarks the files that have lost no
+    /// other lock. `vfs` must use the [`Loss::next_arena`], and must not have served any call yet.
     pub fn restore_locks(&mut self, vfs: &Vfs, is_restored: impl Fn(&LostLock) -> bool) {
         let marked = self.locked_files();
         self.locks.retain(|lock| !is_restored(lock));
@@ -174,7 +191,7 @@ impl Loss {
     }
 }
 
-/// The inodes on which a caller was told that a lost command had succeeded.
+/// The inodes that a lost command was to change, if its caller had been told that it succeeded.
 fn changed_by(Journaled { expected, command, .. }: &Journaled, with_commits: bool) -> Vec<Ino> {
     match (expected, command) {
         (Expected::Reply, _) | (_, Command::GrantWrite { .. } | Command::Touch { .. }) => Vec::new(),
@@ -184,7 +201,7 @@ fn changed_by(Journaled { expected, command, .. }: &Journaled, with_commits: boo
     }
 }
 
-/// The result of an applied command. If only the service knew it, the request fails.
+/// The stored reply to an applied command. If only the service knew the reply, the request fails with `EIO`.
 fn reply_to(arena: &Arena, entry: &FoundEntry) -> Result<Reply, LossError> {
     match arena.journal().find_unique(entry.unique)?.and_then(|ran| ran.reply) {
         Some(reply) => Ok(namespace::decode_reply(&reply)?),
@@ -204,7 +221,8 @@ impl LockLoss {
 }
 
 impl Vfs {
-    /// Takes over the errors of the previous session that no call has returned yet. The arena must be its [`Loss::next_arena`].
+    /// Takes over the previous session's errors that no call has reported yet. This mount must use the
+    /// [`Loss::next_arena`].
     pub fn inherit_loss(&self, loss: &Loss) {
         if !planted_bugs::is(Bug::LostWriteUnreported) {
             self.unreported.inherit(&loss.unreported);
@@ -216,12 +234,14 @@ impl Vfs {
         self.arena.files_with_late_error(LOCKS_LOST)
     }
 
-    /// Marks the present moment for a file whose locks were just lost.
+    /// Records the current moment for a file whose locks were just lost, to tell later which handles were
+    /// open then.
     pub fn lock_loss(&self, ino: Ino) -> LockLoss {
         LockLoss(self.arena.late_error(ino).count)
     }
 
-    /// All lost locks on a file are released. Handles that were open still report the loss once.
+    /// Records that all lost locks on a file have been released. Handles that were open still report the loss
+    /// once.
     pub fn release_lost_locks(&self, ino: Ino) {
         if let Err(error) = self.arena.replace_late_error(ino, Errno::EIO) {
             tracing::warn!(ino = ino.0, %error, "cannot record that lost locks were released");

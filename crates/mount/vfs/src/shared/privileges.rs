@@ -1,7 +1,8 @@
 //! Removes file capabilities when a file's data changes.
 //!
-//! Linux removes them whoever the writer is, but lets a privileged writer keep set-ID bits. The kernel leaves both to the server for
-//! direct I/O, and does not notice capabilities that another mount has set. The `kill_priv` flag of a command removes both at once.
+//! Linux removes capabilities whoever the writer is, but lets a privileged writer keep set-ID bits. The
+//! kernel leaves both to the server for direct I/O, and does not notice capabilities that another mount has
+//! set. The `kill_priv` flag of a command removes both at once.
 
 use namespace::{Attr, Command, Query, SetAttr};
 use types::{Errno, Ino};
@@ -29,7 +30,7 @@ impl Vfs {
         self.remove_capability(ino).await.map(|()| false)
     }
 
-    /// The flag for fallocate(2) and copy_file_range(2), on any mount.
+    /// The `kill_priv` flag for fallocate(2) and copy_file_range(2), on any kind of mount.
     pub(crate) async fn command_kills_priv(&self, ctx: Ctx, attr: &Attr) -> Result<bool, Errno> {
         match self.is_shared() {
             true => self.kill_priv_flag(attr.ino, attr.mode, kills_priv(ctx, attr)).await,
@@ -37,7 +38,7 @@ impl Vfs {
         }
     }
 
-    /// Whether a change of attributes needs the flag although the kernel has not asked for it.
+    /// Whether a change of attributes needs the `kill_priv` flag although the kernel has not asked for it.
     pub(crate) async fn truncate_kills_priv(&self, node: &Node, set: &SetAttr) -> Result<bool, Errno> {
         if !self.is_shared() || set.size.is_none() {
             return Ok(false);
@@ -47,7 +48,8 @@ impl Vfs {
         self.kill_priv_flag(node.ino, mode, false).await
     }
 
-    /// The flag for a buffered write. It is set only where it is needed, because it makes the next chmod(2) wait for a flush.
+    /// The `kill_priv` flag for a buffered write. It is set only if needed, because it makes the next
+    /// chmod(2) wait for a flush.
     pub(super) async fn buffered_write_kills_priv(
         &self,
         node: &Node,
@@ -70,7 +72,7 @@ impl Vfs {
 
     async fn remove_capability(&self, ino: Ino) -> Result<(), Errno> {
         let node = self.node(ino);
-        // It moves the ctime.
+        // Removing the attribute changes the ctime.
         let _changing = node.change();
         match self.volume.call(Command::RemoveXattr { ino, name: CAPABILITY.to_vec(), cred: CHECKED }).await {
             Ok(_) | Err(Errno::ENODATA) => Ok(()),

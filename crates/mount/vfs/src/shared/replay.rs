@@ -1,7 +1,9 @@
 //! Replay of the intents that another shared mount has left behind.
 //!
-//! Their files stay blocked meanwhile, for this mount's applications too. So the replay takes no lease and uses neither the arena
-//! nor the cache: it stores the writes as an extent and sends a [`namespace::Replay`], which the service refuses if another mount was first.
+//! The service blocks access to the affected files until the replay is done, for this mount's applications
+//! too. So the replay takes no lease and uses neither the arena nor the cache. It stores the writes as an
+//! extent and sends a [`namespace::Replay`], which the service refuses if another mount has replayed them
+//! first.
 
 use futures_util::{StreamExt, stream};
 use namespace::{Answer, Attr, Command, LeaseAction, LeaseRequest, LeaseResponse, Query, ReplayPlan};
@@ -14,7 +16,7 @@ use crate::vfs::Vfs;
 /// How many files are replayed at once.
 const FILES_AT_ONCE: usize = 32;
 
-// The extent of a plan is never stored in parts.
+// A replay's data is too small for `seal_what_fits` to split, so it is always stored as one extent.
 const _: () = assert!(ReplayPlan::DATA_MAX < 2 * PART_MIN);
 
 impl Vfs {
@@ -35,7 +37,7 @@ impl Vfs {
         self.arena.allow_extended_intents().map_err(|failed| errno::of_memory(&failed))?;
         let inos: Vec<Ino> = files.into_iter().map(|(ino, _)| ino).collect();
         let replays = stream::iter(inos).map(|ino| self.replay_blocked(ino)).buffer_unordered(FILES_AT_ONCE);
-        // `ESTALE`: another mount was first, or the file is deleted.
+        // `ESTALE` is no failure: another mount has replayed the file first, or the file is deleted.
         let results: Vec<Result<(), Errno>> = replays.collect().await;
         results.into_iter().filter(|result| *result != Err(Errno::ESTALE)).collect()
     }
@@ -79,7 +81,8 @@ impl Vfs {
         let reply = self.volume.call(Command::Replay(plan.into_replay(extent))).await;
         match reply {
             Ok(_) => self.volume.extents.committed(extent.id),
-            // Whether it took effect is unknown: the sweep frees the fragments if no row names them.
+            // It is unknown whether the command took effect. The garbage sweep frees the fragments if no row
+            // refers to them.
             Err(_) if self.is_over() => {}
             Err(_) => self.volume.extents.discard(&extent).await,
         }

@@ -1,20 +1,22 @@
-//! Losses that no call has returned yet. As on Linux, the next sync returns them even if its file was opened afterwards.
+//! Data losses that no call has reported yet. As on Linux, the next sync reports such a loss even if its file
+//! was opened afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
 use types::{Errno, Ino};
 
-/// Beyond this many files, the one with the lowest number is forgotten. Handles that were open still report its loss.
+/// Beyond this many files, the file with the lowest inode number is forgotten. Handles that were open still
+/// report its loss.
 const FILES_MAX: usize = 1 << 16;
 
-/// See the module.
+/// The files with unreported losses.
 #[derive(Default)]
 pub(crate) struct Unreported(Mutex<State>);
 
 #[derive(Clone, Default)]
 struct State {
-    /// Each with whether its loss is this session's.
+    /// The affected files, each with whether its loss occurred in this session.
     files: BTreeMap<Ino, bool>,
     /// Something was lost since the last sync of the whole mount.
     is_any_lost: bool,

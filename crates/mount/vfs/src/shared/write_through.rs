@@ -1,4 +1,5 @@
-//! Write-through: the data is stored, and the service then adds it to the file as that is by then.
+//! Write-through on a shared mount: the data is stored first, and the service then adds it to the file in
+//! whatever state the file has by then.
 
 use extents::SealError;
 
@@ -12,13 +13,14 @@ use crate::op::{Ctx, WriteFlags};
 use crate::space::RECLAIM_WAIT;
 use crate::vfs::Vfs;
 
-/// The retries of a write because other mounts have changed the file from inline to extents, or back.
+/// How many times a write is retried because other mounts have changed the file from inline data to extents,
+/// or back.
 const TRIES: u32 = 1_000;
 
-/// How often a write has the disks grow.
+/// How many times one write asks growable disks to grow.
 const GROWTHS_MAX: u32 = 25;
 
-/// The smallest part of a write that is stored by itself (a short write).
+/// The smallest size to which a write is shortened when space is scarce.
 pub(super) const PART_MIN: usize = 64 << 10;
 
 /// Keeps writes to a file from being buffered, until it is dropped.
@@ -28,13 +30,13 @@ impl Drop for WritingThrough<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.leased.writing_through -= 1;
-        // The write may have put the first bytes into the row.
+        // The write may have made the file's first bytes inline.
         state.is_in_extents = false;
     }
 }
 
 impl Vfs {
-    /// Writes at an offset, or appends. Returns the number of bytes, which are durable.
+    /// Writes at an offset, or appends. Returns the number of bytes written, which are durable.
     pub(super) async fn write_through(
         &self,
         ctx: Ctx,
@@ -85,7 +87,8 @@ impl Vfs {
                 Err(Errno::EAGAIN) if tries < TRIES => {
                     tries += 1;
                     self.volume.session.answered(ctx.unique);
-                    // With the head in the command, only one of the two ways can be refused twice unless the file changes in between.
+                    // From now on the command includes the first bytes. The next attempt can then be refused
+                    // only if it guesses wrong about inline data, or the file changes again.
                     (is_inline, has_head) = (!is_inline && has_head && len as u64 <= inline_max, true);
                 }
                 written => break written,
@@ -94,7 +97,8 @@ impl Vfs {
         if let Some(extent) = &extent {
             match &written {
                 Ok(_) if !is_inline => self.volume.extents.committed(extent.id),
-                // Whether the commit took effect is unknown: the sweep frees the fragments if no row names them.
+                // It is unknown whether the commit took effect. The garbage sweep frees the fragments if no
+                // row refers to them.
                 Err(_) if self.is_over() => {}
                 _ => self.volume.extents.discard(extent).await,
             }
@@ -131,7 +135,7 @@ impl Vfs {
         let extents = &self.volume.extents;
         let (mut growths, mut has_refreshed, mut waits) = (0, false, 0);
         loop {
-            // The tags of an encrypted extent take up to a block.
+            // The authentication tags of an encrypted extent take up to a block.
             let len = data.len() as u64 + u64::from(self.is_encrypted()) * BLOCK;
             let error = match self.room.take(len, || extents.space()) {
                 None if growths < GROWTHS_MAX

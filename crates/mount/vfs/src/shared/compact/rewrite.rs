@@ -1,7 +1,8 @@
-//! Rewrites the bytes of a window as one extent, while other mounts go on writing to it.
+//! Rewrites a window of a file as one extent, while other mounts continue to write to it.
 //!
-//! A rewrite commits only if the map rows that it replaces are unchanged, and a busy window changes before its bytes are read and
-//! stored. So after a conflict the new extent is committed for just those bytes that have not been overwritten.
+//! A rewrite commits only if the map rows that it replaces are unchanged, but a busy window changes faster
+//! than its data can be read and stored. So the new extent is committed for just those bytes that have not
+//! been overwritten meanwhile.
 
 use futures_util::future::join_all;
 use namespace::{Answer, Command, ExtentRow, MapSegment, Query, Reply, Segment};
@@ -43,7 +44,7 @@ impl Vfs {
         self.join_pieces(ino, &pieces).await
     }
 
-    /// The map rows that begin in `start..end` and name an extent; none if the file is gone.
+    /// The map rows that begin in `start..end` and refer to an extent. Empty if the file is deleted.
     async fn rows_with_data(
         &self,
         ino: Ino,
@@ -67,7 +68,7 @@ impl Vfs {
         Ok(segments.into_iter().filter_map(with_data).collect())
     }
 
-    /// Copies ascending pieces into one extent, and commits that.
+    /// Copies sorted pieces into one new extent, and commits it.
     async fn join_pieces(&self, ino: Ino, pieces: &[Piece]) -> Result<(), Errno> {
         if pieces.len() < 2 && pieces.iter().all(|piece| piece.row.len == piece.source.plain_len) {
             return Ok(());
@@ -78,7 +79,8 @@ impl Vfs {
                 .iter()
                 .map(|Piece { row, source, .. }| self.volume.read(source, row.offset..row.offset + row.len));
             for read in join_all(reads).await {
-                // The piece was overwritten, and its writer has noted the window; or it is damaged, which read(2) reports.
+                // Either the piece was overwritten, and its writer will compact the window, or it is damaged,
+                // which read(2) reports.
                 let Ok(read) = read else { return Ok(()) };
                 plain.extend_from_slice(&read);
             }
@@ -103,7 +105,8 @@ impl Vfs {
                 self.volume.extents.committed(extent.id);
                 self.compaction.count_rewritten(plain.len() as u64);
             }
-            // Whether the commit took effect is unknown: the sweep frees the fragments if no row names them.
+            // It is unknown whether the commit took effect. The garbage sweep frees the fragments if no row
+            // refers to them.
             Err(_) if self.is_over() => {}
             _ => self.volume.extents.discard(&extent).await,
         }
@@ -150,8 +153,8 @@ impl Vfs {
     }
 }
 
-/// Where the bytes of a current map row are in the new extent, if the row is what is left of one of the pieces. Extents never
-/// change, so the same bytes of the same extent are the same data.
+/// The offset in the new extent of a current map row's bytes, if the row is a remainder of one of the pieces.
+/// Extents never change, so the same range of the same extent is the same data.
 fn new_offset(pieces: &[Piece], row: &Segment) -> Option<u32> {
     let piece = pieces[..pieces.partition_point(|piece| piece.row.start <= row.start)].last()?;
     let skipped =
