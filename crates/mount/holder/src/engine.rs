@@ -13,6 +13,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid,
 };
+use types::Backoff;
 
 use crate::{oom, socket};
 
@@ -151,9 +152,12 @@ impl fmt::Display for End {
 }
 
 /// The exponential backoff between engine restarts.
-#[derive(Default)]
-pub(crate) struct Pause {
-    failures: u32,
+pub(crate) struct Pause(Backoff);
+
+impl Default for Pause {
+    fn default() -> Pause {
+        Pause(Backoff::new(PAUSE_FIRST, PAUSE_MAX))
+    }
 }
 
 impl Pause {
@@ -162,14 +166,12 @@ impl Pause {
     /// recur.
     pub(crate) fn next(&mut self, served: bool, gave_up: bool, lived: Duration) -> Duration {
         if served && (!gave_up || lived > PAUSE_MAX) {
-            self.failures = 0;
+            self.0.reset();
         }
         if served && !gave_up {
             return Duration::ZERO;
         }
-        let pause = PAUSE_FIRST.saturating_mul(1 << self.failures.min(10)).min(PAUSE_MAX);
-        self.failures = self.failures.saturating_add(1);
-        pause
+        self.0.next_pause()
     }
 }
 
