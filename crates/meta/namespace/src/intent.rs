@@ -1,7 +1,21 @@
-//! The intent log: small synced writes, kept in rows until a commit includes them.
+//! The intent log: small synced writes, stored in rows until a commit includes them.
 //!
-//! An intent changes neither the inode nor its map, and no query sees it. The mount that logged it still has the writes in
-//! its arena. If that mount is lost, another one replays the rows before the file is used; see docs/design/intent-log.md.
+//! Making a small write durable in the normal way takes two rounds: storing an extent, and then committing it. An
+//! intent puts the data into the metadata log instead, so that an fsync needs only one. docs/design/intent-log.md
+//! explains the design.
+//!
+//! An intent changes neither the inode nor its map, and no query of the file sees it. The mount that logged it still
+//! has the writes in its arena, and commits them later as usual. If that mount is lost, another one replays the rows
+//! before the file is used.
+//!
+//! Each intent is a `Z` row, keyed by inode and the sequence number (dseq) of its last write. These invariants hold:
+//!
+//! - A file has a marker row (`R`) exactly while it has intents. Most commands need to read only the marker.
+//! - An intent has its file's current write grant. No new grant is issued while the file has intents.
+//! - An intent's last write is not committed. A commit or truncate deletes the intents that it covers, and an intent
+//!   that arrives after its commit is acknowledged but not stored.
+//!
+//! Intents may overlap, and may begin with writes that are committed, so readers skip writes by sequence number.
 
 pub(crate) mod abandoned;
 pub(crate) mod plan;
@@ -25,13 +39,14 @@ pub const INTENT_MAX: u64 = 72 << 10;
 /// What a logged write costs beyond its data. This covers its header both in a row and in an arena.
 pub const LOGGED_WRITE_OVERHEAD: u64 = 96;
 
-/// Intents in one answer, which then fits a message.
+/// The most intents in one answer, chosen so that it fits a message.
 const INTENTS_PER_PAGE: u32 = 48;
 
-/// Inodes in one answer.
+/// The most inodes in one answer.
 const FILES_PER_PAGE: u32 = 4_096;
 
-/// Takes the place of the number of writes in an encrypted intent, so that earlier releases cannot take it for plaintext.
+/// The encoding has this in place of the number of writes if the intent is encrypted, so that earlier releases cannot
+/// mistake it for plaintext.
 const ENCRYPTED: [u8; 4] = [0xff; 4];
 
 /// The body of an `R` row, which marks a file with intents: the session that logged them, if it is a shared one.
@@ -46,14 +61,14 @@ pub struct Intent {
     pub grant: Grant,
     /// At least one write, in the order of their dseqs.
     pub writes: Vec<LoggedWrite>,
-    /// On an encrypted volume, where the data of the writes is ciphertext.
+    /// Present on an encrypted volume, where the data of the writes is ciphertext.
     pub cipher: Option<IntentCipher>,
 }
 
 /// What decrypts and authenticates an [`Intent`], together with the volume's key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IntentCipher {
-    /// Random for each intent. Its key is derived from this.
+    /// A random value for each intent, from which the intent's key is derived.
     pub salt: [u8; 16],
     /// The tag of AES-GCM.
     pub tag: [u8; 16],
@@ -62,15 +77,15 @@ pub struct IntentCipher {
 /// One write of an [`Intent`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LoggedWrite {
-    /// Its position among the writes of its grant.
+    /// Its sequence number among the writes of its grant.
     pub dseq: Dseq,
     /// The first byte in the file.
     pub offset: u64,
     /// When it was accepted.
     pub time: Nanos,
-    /// The writer may not keep set-ID bits and capabilities.
+    /// Whether the write clears the file's set-ID bits and capabilities, because the writer is unprivileged.
     pub kill_priv: bool,
-    /// At least one byte.
+    /// The data, at least one byte.
     pub data: Vec<u8>,
 }
 
@@ -170,8 +185,9 @@ pub(crate) fn has_intents(tx: &Tx<'_, '_>, ino: Ino) -> Result<bool, RowsError> 
     Ok(!tx.is_prediction && tx.over.get(&marker(tx.id, ino))?.is_some())
 }
 
-/// Whether a shared session's command uses the content of a file with abandoned intents, whose replay could undo it. The lease server
-/// lets such a command pass when the replay is overdue, so that it fails in its slot.
+/// Whether a shared session's command uses the content of a file with abandoned intents, whose replay could undo the
+/// command. The lease server lets such a command through when the replay is overdue, so that its failure is recorded in
+/// its slot.
 pub(crate) fn uses_blocked_file(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -189,7 +205,8 @@ pub(crate) fn uses_blocked_file(
     Ok(false)
 }
 
-/// Deletes a file's intents up to `through`. It has none up to `applied`, and starting there spares the scan their tombstones.
+/// Deletes a file's intents that end at or before `through`, and its marker if none remain. None end at or before
+/// `applied`, so the scan starts there and avoids the tombstones of earlier ones.
 pub(crate) fn retire(tx: &mut Tx<'_, '_>, ino: Ino, applied: Dseq, through: Dseq) -> Result<(), RowsError> {
     if !has_intents(tx, ino)? {
         return Ok(());
@@ -210,7 +227,7 @@ pub(crate) fn retire(tx: &mut Tx<'_, '_>, ino: Ino, applied: Dseq, through: Dseq
     Ok(())
 }
 
-/// The last write of a file's intents that end before `before`, or else `applied`.
+/// The sequence number of the file's last intent that ends before `before`, or `applied` if there is none.
 pub(crate) fn last_before(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -239,7 +256,7 @@ pub(crate) fn volume_has_intents(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
     Ok(tx.first::<Marker>(&prefix, &keys::after(&prefix))?.is_some())
 }
 
-/// Deletes the intents of files without a name. Only a closed session had them open, so nothing can read them again.
+/// Deletes the intents of unlinked files. Only a closed session had those files open, so nothing can read them again.
 pub(crate) fn drop_those_of_orphans(tx: &mut Tx<'_, '_>) -> Result<(), RowsError> {
     for ino in files_with_intents(&*tx.over, tx.id)? {
         if let Some(inode) = tx.get::<Inode>(&keys::inode(tx.id, ino))?.filter(|inode| inode.nlink == 0) {
@@ -259,7 +276,8 @@ pub(crate) fn files_with_intents(rows: &dyn Rows, volume: VolumeId) -> Result<Ve
     Ok(files)
 }
 
-/// Gives `inode` the size, times and position that the commit of its intents will. Returns whether it has any.
+/// Updates the size, the times and the sequence number of `inode` as the commit of its intents will. Returns whether it
+/// has intents.
 pub(crate) fn foresee_commit(
     rows: &dyn Rows,
     volume: VolumeId,

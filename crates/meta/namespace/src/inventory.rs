@@ -26,7 +26,7 @@ pub struct Inventory<'a> {
     rows: Layered<'a>,
     /// The volume. In the trash, it has the name under which it was deleted.
     pub volume: VolumeInfo,
-    /// Its stay in the trash.
+    /// When it was deleted and how long it remains, if it is in the trash.
     pub trashed: Option<Trashed>,
     /// The snapshot that it was cloned from.
     pub source: Option<SnapshotId>,
@@ -80,7 +80,7 @@ impl<'a> Inventory<'a> {
         })
     }
 
-    /// Calls `each` with the directory, the bytes and the inode of every name.
+    /// Calls `each` with the directory, the name and the inode of every directory entry.
     pub fn names<E: From<RowsError>>(
         &self,
         mut each: impl FnMut(Ino, &[u8], Ino) -> Result<(), E>,

@@ -1,9 +1,21 @@
-//! The journal: a mount runs commands over its cached rows, answers, and sends what it did. A shared mount does so only for
-//! inodes on which it has write leases.
+//! The journal, with which a mount answers metadata operations without waiting for the service.
 //!
-//! The mount calls [`predict`] and tells with each command what came of it ([`Expected`]). The service applies them
-//! in the mount's order at the mount's times, so that it comes to the same rows. A difference is a bug on one of the
-//! two sides: the service stops at it and says so, because everything behind it was answered on a false ground.
+//! A round trip through Raft for each create or unlink would be slow. A mount therefore runs the same state machine
+//! locally, over its cached rows ([`predict`]), answers the application, and sends the commands later in batches. An
+//! exclusive mount can do so for its whole volume. A shared mount does so only for inodes on which it has write leases.
+//!
+//! The service must arrive at the same result as the mount:
+//!
+//! - It applies the commands in the mount's order, and with the mount's timestamps.
+//! - It enforces no space limits on a command that was already answered. The mount has checked them.
+//! - A new inode of a shared mount gets the number that the mount chose from its reserved range.
+//!
+//! Each command carries the result that the mount reported ([`Expected`]). A different result is a bug on one of the
+//! two sides. The service then rolls that command back, applies nothing after it, and reports the difference, because
+//! the later commands were answered on a false premise.
+//!
+//! A batch can also contain commands that the mount has not answered yet. They run in their turn with all limits, and a
+//! refusal is an ordinary reply.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -23,31 +35,30 @@ use crate::snapshots::catalog;
 use crate::tx::{Fail, Tx};
 use crate::wire::{DecodeError, Reader, Wire, wire_enum};
 
-/// Commands that one journal batch may hold.
+/// The most commands in one journal batch.
 pub const JOURNAL_COMMANDS_MAX: usize = 512;
 
-/// A command that a mount has run, or wants to be run in its turn.
+/// A command in a mount's journal. The mount has either run it locally, or waits for the service to run it in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Journaled {
     /// The mount's time, which stamps everything that the command changes; see [`next_time`](crate::next_time).
     pub time: Nanos,
     /// What the mount answered its caller.
     pub expected: Expected,
-    /// A command of a mount, not a journal itself.
+    /// The command, which must not be a journal itself.
     pub command: Command,
 }
 
-/// What a mount has answered for a command.
+/// The result that a mount has reported to its caller for a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expected {
-    /// Nothing yet: the caller waits for the reply, which may be a refusal.
+    /// Not answered yet. The caller waits for the service's reply, which may be a refusal.
     Reply,
-    /// It succeeded. It was answered and cannot be refused any more, so limits of space do not apply: the mount
-    /// looked at them.
+    /// Success. The command can no longer be refused, so space limits do not apply; the mount has checked them.
     Success,
-    /// It succeeded, and this is the new inode's number.
+    /// Success, and the new inode has this number.
     Ino(Ino),
-    /// It succeeded, and this is the new grant.
+    /// Success, and this is the new write grant.
     Grant(Grant),
 }
 
@@ -59,7 +70,7 @@ wire_enum!(Expected {
 });
 
 impl Expected {
-    /// What to expect of `command`, which was answered with `reply`.
+    /// The expectation for a `command` that succeeded locally with `reply`.
     pub fn of(command: &Command, reply: &Reply) -> Expected {
         match (command, reply) {
             (Command::Create { .. } | Command::CreateNameless { .. }, Reply::Attr(attr)) => {
@@ -71,7 +82,7 @@ impl Expected {
     }
 }
 
-/// The reply to one command of a journal, which is not a journal's.
+/// The reply to one command within a journal. It is never a `Reply::Journaled` itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeafReply(pub Box<Reply>);
 
@@ -97,7 +108,7 @@ impl Wire for Journaled {
 
     fn read(from: &mut Reader<'_>) -> Result<Journaled, DecodeError> {
         let (time, expected) = (Wire::read(from)?, Wire::read(from)?);
-        // Before it is read: journals in journals would end in the stack's end.
+        // Check the tag before decoding, because deeply nested journals would overflow the stack.
         if let Some(tag) = from.peek().filter(|tag| encoding::STANDS_ALONE.contains(tag)) {
             return Err(DecodeError::Tag { what: "a journaled command", tag });
         }
@@ -105,7 +116,7 @@ impl Wire for Journaled {
     }
 }
 
-/// Applies a batch in order. It stops at the first command that does not come to what the mount answered.
+/// Applies a journal batch in order. Stops at the first command whose result differs from what the mount reported.
 pub(crate) fn run(over: &mut Overlay<'_>, slot: SlotRef, commands: &[Journaled]) -> Result<Reply, RowsError> {
     let mut replies = Vec::new();
     let session: Option<Session> = row::get(over, &keys::session(slot.volume, slot.session))?;
@@ -144,10 +155,10 @@ pub(crate) fn run(over: &mut Overlay<'_>, slot: SlotRef, commands: &[Journaled])
     Ok(Reply::Journaled { replies, differs: None })
 }
 
-/// What a command of the session would change, and its reply; nothing if it is refused.
+/// Runs a command locally, and returns its row changes and its reply. A refused command has no changes.
 ///
 /// # Errors
-/// Rows that cannot be read. `rows` may also fail because it does not have what it was asked for.
+/// A row cannot be read. `rows` may also fail because it has not cached a row that the command needs.
 pub fn predict(
     rows: &dyn Rows,
     slot: SlotRef,
@@ -181,8 +192,9 @@ pub fn predict_shared(
     Ok((batch, reply))
 }
 
-/// Whether an inode was removed before the session began, and only other sessions keep it. A mount that has resumed after a fence
-/// may still have it open. It is deleted when they release it, which recalls no lease.
+/// Whether an inode was unlinked before this session began, and only other sessions pin it. A mount that has resumed
+/// after a fence may still have it open. The inode is deleted when those sessions unpin it, without a lease recall, so
+/// a prediction is unsafe.
 fn is_kept_for_others(rows: &dyn Rows, slot: SlotRef, ino: Ino) -> Result<bool, RowsError> {
     // If the row is not cached, the prediction did not depend on it.
     let inode = row::get::<Inode>(rows, &keys::inode(slot.volume, ino)).ok().flatten();
@@ -201,7 +213,7 @@ fn predict_with(
     prepare: impl FnOnce(&mut Tx<'_, '_>),
 ) -> Result<(Batch, Reply), RowsError> {
     let mut over = Overlay::once(rows);
-    // A mount caches only the present rows, and leaves their versions to the service.
+    // Pass no lineage: a mount caches only current rows, and leaves their versioning to the service.
     let outcome = with_lineage(&mut over, time, slot.volume, None, |tx| {
         tx.is_prediction = true;
         prepare(tx);
@@ -215,22 +227,24 @@ fn predict_with(
     }
 }
 
-/// What a row belongs to: a mount that keeps rows has to know which of them only its own commands change.
+/// The object that a row belongs to. A mount that caches rows uses this to know which of them only its own commands can
+/// change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowOwner {
-    /// An inode: the row itself, names in it, its names, inline bytes, attributes, target, writer and pins.
+    /// An inode: its inode row, directory entries, back-pointers, inline bytes, extended attributes, symlink target,
+    /// writer and pins.
     Inode(Ino),
-    /// The map of an inode, which reclaim changes too.
+    /// The map rows of an inode, which reclaim also changes.
     Map(Ino),
     /// An extent, which reclaim changes too.
     Extent(ExtentId),
-    /// What is left to reclaim.
+    /// The reclaim queue.
     Reclaim,
     /// The volume, its sessions, or the cluster.
     Shared,
 }
 
-/// What the row under a key belongs to.
+/// Classifies a row by its key.
 pub fn home(key: &[u8]) -> RowOwner {
     let Some((_, kind, mut rest)) = KeyReader::open(key) else { return RowOwner::Shared };
     match kind {
@@ -249,14 +263,14 @@ pub fn home(key: &[u8]) -> RowOwner {
     }
 }
 
-/// For a key of an inode's rows: the range of that inode's rows of the same kind.
+/// The key range of all rows that have the same kind and inode as `key`.
 pub fn siblings(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let prefix = key[..key.len().min(PREFIX + 8)].to_vec();
     let after = keys::after(&prefix);
     (prefix, after)
 }
 
-/// Whether `to` is no further than the end of [`siblings`] of `from`.
+/// Whether the range `from..to` stays within the [`siblings`] of `from`.
 pub fn ends_among_siblings(from: &[u8], to: &[u8]) -> bool {
     let prefix = &from[..from.len().min(PREFIX + 8)];
     to.starts_with(prefix) || to <= prefix || to == keys::after(prefix)
@@ -282,22 +296,22 @@ pub fn entries_of(volume: VolumeId, dir: Ino) -> (Vec<u8>, Vec<u8>) {
     siblings(&keys::of_inode(volume, kind::DENTRY, dir))
 }
 
-/// Whether the inode of this row has no map rows at all. A row that cannot be read says no.
+/// Whether this inode row shows that the inode has no map rows. `false` if the row cannot be decoded.
 pub fn has_no_map(value: &[u8]) -> bool {
     row::body::<Inode>(value).is_ok_and(|row| !row.may_have_map())
 }
 
-/// The time up to which rows were changed.
+/// The time of the last applied log entry.
 pub(crate) fn applied_time(rows: &dyn Rows) -> Result<Nanos, RowsError> {
     Ok(row::get::<Clock>(rows, &keys::clock())?.map_or(Nanos(i64::MIN), |clock| clock.last))
 }
 
-/// The slot of a session, for [`predict`]: its sequence does not matter there.
+/// A placeholder slot of a session for [`predict`], which ignores the epoch, the slot number and the sequence number.
 pub fn any_slot(volume: VolumeId, session: SessionId) -> SlotRef {
     SlotRef { volume, session, epoch: types::Epoch(0), slot: 0, seq: 0 }
 }
 
-/// Whether a refusal can be owed to space that others gave back meanwhile.
+/// Whether a reply is `ENOSPC` or `EDQUOT`, which may no longer apply if space was freed meanwhile.
 pub fn is_space_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Failed(Errno::ENOSPC | Errno::EDQUOT))
 }

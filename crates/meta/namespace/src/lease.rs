@@ -17,8 +17,8 @@ use crate::wire::{wire_enum, wire_struct};
 /// The key of a lease on every inode of a volume. No inode has this number.
 pub const WHOLE_VOLUME: Ino = Ino(0);
 
-/// A recall of this number, which no inode has, asks the mount to replay abandoned intents. A mount of release 0.2 takes it for a
-/// lease that it does not have.
+/// A recall of this number, which no inode has, asks the mount to replay abandoned intents. A mount of release 0.2
+/// treats it as the recall of a lease that it does not hold.
 pub const REPLAY_WANTED: Ino = Ino(u64::MAX);
 
 /// The most inodes in one message.
@@ -27,20 +27,20 @@ pub const LEASES_PER_MESSAGE: usize = 4_096;
 /// The most inode numbers in one reservation.
 const RESERVED_MAX: u64 = 1_024;
 
-/// One reservation takes at most this fraction of the inodes that the volume has left.
+/// One reservation takes at most the volume's remaining inodes divided by this.
 const RESERVED_DIVISOR: u64 = 64;
 
 /// What a lease on an inode allows. Each level includes those below it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Lease {
-    /// Nothing.
+    /// No lease.
     #[default]
     None,
-    /// Caching the names under which the inode was found.
+    /// The session may cache the names under which it found the inode.
     Name,
-    /// Caching its attributes, entries and pages.
+    /// The session may cache the inode's attributes, directory entries and pages.
     Read,
-    /// Changing it locally. No other session has a lease on it.
+    /// The session may change the inode locally. No other session has a lease on it.
     Write,
 }
 
@@ -80,7 +80,7 @@ pub enum LeaseAction {
     },
     /// Begins a generation, in which the session holds nothing: `Done` or `Reset`.
     Join {
-        /// From the `Reset` that this answers.
+        /// The leadership ID from the `Reset` that caused this request.
         leader: u64,
     },
     /// Asks for leases: `Granted`.
@@ -101,19 +101,20 @@ pub enum LeaseAction {
         /// The session has a read lease on the inode, so no other session can be writing it.
         is_leased: bool,
     },
-    /// An exclusive mount asks whether a snapshot needs its buffered writes: `Flush`, or `Done` if none does.
+    /// An exclusive mount asks whether it must flush its buffered writes for a snapshot: `Flush`, or `Done` if not.
     AwaitFlush {
-        /// The number of the last `Flush` that it has carried out, or 0.
+        /// The number of the last `Flush` that the mount has carried out, or 0.
         flushed: u64,
         /// Whether the response may wait for a snapshot.
         waits: bool,
     },
-    /// Only within the service's process, without a session: has all mounts of the volume flush. `Flushed`.
+    /// Makes all mounts of the volume flush: `Flushed`. It is sent only within the service's process, without a
+    /// session.
     FlushMounts,
     /// Recalls the leases of other sessions that would delay an operation, and changes nothing: `Done` or `Busy`. Release 0.2
     /// refuses this request.
     MakeWay {
-        /// What the operation does. A directory comes before its entries.
+        /// The inodes that the operation reads or changes. A directory comes before its entries.
         uses: Vec<InodeUse>,
         /// Whether the response waits until those leases are returned.
         waits: bool,
@@ -235,8 +236,8 @@ pub(crate) fn record(tx: &mut Tx<'_, '_>, session: SessionId, highest: Lease) ->
     Ok(Reply::Done)
 }
 
-/// Sets inode numbers aside for files that a shared mount creates locally. Near the volume's limit it gets none, so that the
-/// service checks each new inode.
+/// Reserves inode numbers for files that a shared mount creates locally. Near the volume's inode limit it reserves
+/// none, so that the service checks each new inode.
 pub(crate) fn reserve_inodes(tx: &mut Tx<'_, '_>) -> Outcome<Reply> {
     let count = (footprint::inodes_left(&tx.volume) / RESERVED_DIVISOR).min(RESERVED_MAX);
     let first = tx.volume.next_ino;

@@ -24,7 +24,7 @@ const RANGES_MAX: usize = 64;
 /// The most scopes of one volume that are read. A session whose scope is left out counts as having none.
 const LISTED_MAX: u32 = 8_192;
 
-/// A set of inodes, as ranges of numbers. Each has its first and last number; they ascend and do not overlap.
+/// A set of inodes, stored as inclusive ranges of numbers that ascend and do not overlap.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct InoRanges(Vec<(Ino, Ino)>);
 
@@ -56,6 +56,7 @@ impl InoRanges {
         starts.truncate(RANGES_MAX - 1);
         starts.extend([0, ranges.len()]);
         starts.sort_unstable();
+        debug_assert_eq!(starts.len(), RANGES_MAX + 1, "the result has the most ranges that can be stored");
         InoRanges(starts.windows(2).map(|pair| (ranges[pair[0]].0, ranges[pair[1] - 1].1)).collect())
     }
 
@@ -107,14 +108,14 @@ pub struct LeaseScope {
     pub read: InoRanges,
     /// The inodes on which it may have a write lease.
     pub write: InoRanges,
-    /// Set while others wait for the session: its leases end at most this many milliseconds after the row was written. No leader
-    /// renews them before it has cleared this.
+    /// Set while other sessions wait for this one: its leases expire at most this many milliseconds after the row was
+    /// written. A leader must clear this field before it renews them.
     pub term_left_ms: Option<u32>,
 }
 wire_struct!(LeaseScope { read, write, term_left_ms });
 
 impl LeaseScope {
-    /// What a session without a recorded scope may hold.
+    /// The scope that is assumed for a session without a recorded one: any lease on any inode.
     pub fn unbounded() -> LeaseScope {
         LeaseScope { read: InoRanges::all(), write: InoRanges::all(), term_left_ms: None }
     }

@@ -1,4 +1,4 @@
-//! Space that reclaim will give back: of removed files, of extents that nothing names any more, and of the trash.
+//! Counts the space that will be freed: deleted files that wait for reclaim, dead extents, and the trash.
 
 use alloc::vec::Vec;
 use types::{ExtentId, Ino, VolumeId};
@@ -12,10 +12,11 @@ use crate::row::inode::Inode;
 use crate::rows::{Rows, RowsError};
 use crate::snapshots::trash;
 
-/// So many files and extents are counted at most, each. Reclaim keeps up unless more are removed at once.
+/// The most deleted files, and the most dead extents, that are counted. Reclaim keeps their numbers below this unless
+/// very many are deleted at once.
 const COUNTED_MAX: usize = 4096;
 
-/// Tells in `info` what is to come back.
+/// Fills in `leaving` and `dead` of `info`, and subtracts the inodes that wait for reclaim from its inode count.
 pub(crate) fn count(rows: &dyn Rows, volume: VolumeId, info: VolumeInfo) -> Result<VolumeInfo, RowsError> {
     let (mut leaving, mut dead) = (0, trash::bytes(rows)?);
     let removed = items(rows, volume, class::INODE, |key| Some(Ino(keys::last_u64(key))))?;
@@ -34,7 +35,7 @@ pub(crate) fn count(rows: &dyn Rows, volume: VolumeId, info: VolumeInfo) -> Resu
     Ok(VolumeInfo { leaving: leaving.min(info.used), dead, inodes, ..info })
 }
 
-/// What the keys of a class of reclaim rows name.
+/// The IDs in the keys of one class of reclaim rows, as `named` extracts them; at most `COUNTED_MAX`.
 fn items<T>(
     rows: &dyn Rows,
     volume: VolumeId,

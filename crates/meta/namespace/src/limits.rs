@@ -1,6 +1,7 @@
-//! Limits that the state machine enforces. Clients take them from here: data that they accept can then always be stored.
+//! Limits that the state machine enforces. Clients use the same constants, so that data that they accept can always be
+//! stored.
 
-/// The most bytes of a file that are stored beside its inode row, and not in extents. They stand for the file's first block.
+/// The most bytes of a file that are stored inline, in a row instead of an extent. They replace the file's first block.
 pub const INLINE_MAX: u64 = 4096;
 
 /// The longest name in a directory, in bytes (`NAME_MAX`).
@@ -15,10 +16,10 @@ pub const XATTR_NAME_MAX: usize = 255;
 /// The longest value of an extended attribute, in bytes (`XATTR_SIZE_MAX`).
 pub const XATTR_VALUE_MAX: usize = 65_536;
 
-/// Names and values of all extended attributes of one inode, in bytes.
+/// The limit on the total bytes of the names and values of one inode's extended attributes.
 pub const XATTRS_MAX: u64 = 1 << 20;
 
-/// Inodes that one command may unpin.
+/// The most inodes that one command may unpin.
 pub const UNPINNED_MAX: usize = 1_000;
 
 const _: () = assert!(INLINE_MAX <= types::BLOCK, "inline bytes are accounted as one block");

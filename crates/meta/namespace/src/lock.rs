@@ -1,14 +1,14 @@
-//! Advisory file locks: what is asked for, and what is told of them.
+//! The types of advisory file locks, for requests and for listings.
 
 use types::{Ino, SessionId};
 
-/// The two kinds of locks. As on Linux, one does not exclude the other.
+/// The two kinds of locks. As on Linux, locks of different kinds never conflict.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum LockKind {
-    /// fcntl(2): ranges of bytes, of a process or, with `F_OFD_SETLK`, of an open file description.
+    /// An fcntl(2) lock on a byte range. It belongs to a process or, with `F_OFD_SETLK`, to an open file description.
     Record = 1,
-    /// flock(2): the whole file, of an open file description.
+    /// A flock(2) lock on the whole file. It belongs to an open file description.
     Flock = 2,
 }
 
@@ -17,23 +17,23 @@ pub enum LockKind {
 pub struct LockOwner {
     /// The kind of its locks.
     pub kind: LockKind,
-    /// The kernel's number for it, which no other owner on the mount has at the time.
+    /// The kernel's ID for the owner, which is unique among the mount's current owners.
     pub id: u64,
 }
 
-/// A range of a file and how it is locked.
+/// A byte range of a file, with its lock mode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LockRange {
-    /// First byte.
+    /// The offset of the first byte.
     pub start: u64,
-    /// Last byte, which is in it.
+    /// The offset of the last byte, inclusive.
     pub last: u64,
-    /// `F_WRLCK`, `LOCK_EX`: no other owner has any lock there; otherwise others may have shared ones.
+    /// Whether it is an exclusive lock (`F_WRLCK`, `LOCK_EX`) instead of a shared one.
     pub exclusive: bool,
 }
 
 impl LockRange {
-    /// The last offset of a file, to which a range without an end reaches.
+    /// The highest file offset, at which an open-ended range ends.
     pub const LAST: u64 = i64::MAX as u64;
 
     /// The whole file.
@@ -45,40 +45,40 @@ impl LockRange {
         self.start == 0 && self.last >= LockRange::LAST
     }
 
-    /// Whether two owners cannot have both.
+    /// Whether the two ranges conflict: they overlap, and at least one is exclusive.
     pub fn excludes(&self, other: &LockRange) -> bool {
         self.start <= other.last && other.start <= self.last && (self.exclusive || other.exclusive)
     }
 }
 
-/// A lock that is asked for.
+/// A lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Lock {
-    /// Whose it becomes.
+    /// The owner that will hold the lock.
     pub owner: LockOwner,
-    /// The open file through which it is asked for: what is left of an open file description's locks goes with it.
+    /// The file handle of the request. Closing it releases the remaining locks of its open file description.
     pub handle: u64,
-    /// The process that asks, 0 if it is not known.
+    /// The requesting process, or 0 if unknown.
     pub pid: u32,
-    /// What.
+    /// The range and the lock mode.
     pub range: LockRange,
 }
 
-/// A lock that an owner has, or waits for.
+/// A held lock or a queued request, as queries report it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockInfo {
-    /// Which file.
+    /// The file.
     pub ino: Ino,
-    /// Which kind.
+    /// The kind of lock.
     pub kind: LockKind,
-    /// The owner's mount.
+    /// The owner's session.
     pub session: SessionId,
-    /// The node of that mount.
+    /// The node of that session.
     pub node: u64,
-    /// The process that asked for it, as that node numbers it; 0 if it is not known.
+    /// The PID of the requesting process on that node, or 0 if unknown.
     pub pid: u32,
-    /// What.
+    /// The range and the lock mode.
     pub range: LockRange,
-    /// Another owner's lock excludes it until now.
+    /// Whether this is a queued request that still waits for a conflicting lock.
     pub waits: bool,
 }

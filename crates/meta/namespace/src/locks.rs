@@ -1,7 +1,21 @@
-//! Advisory file locks of all mounts of a volume: their owners, and the queue of requests that wait for one.
+//! Advisory file locks across all mounts of a volume, and the queue of waiting requests.
 //!
-//! A request that has to wait is queued here, and gets its lock by the command that frees it. So the queue, and what each request
-//! waits for, are the same after a restart. Locks and requests of a session that is over do not count, and go with it.
+//! Locks and waiting requests are rows, so both survive a restart and a change of leader. Each has two rows. One is
+//! keyed by file, to find conflicts. The other is keyed by session, to clean up when the session ends.
+//!
+//! A blocking request takes three steps:
+//!
+//! 1. `Lock` finds a conflict, queues the request, and replies `Blocked`. For record locks, it first checks for a
+//!    deadlock.
+//! 2. The command that releases the conflicting lock also grants the queued request, and stores a "granted" row for it.
+//! 3. The mount sees that row and sends the request again, which deletes the row and replies `Done`.
+//!
+//! Queued requests are examined in the order of their arrival, but the queue is not strictly fair. A request is granted
+//! as soon as no held lock conflicts with it, even if an earlier request still waits. A grant can also turn its owner's
+//! exclusive lock into a shared one, so the queue is then scanned again from the start.
+//!
+//! The locks and requests of a closed session stop counting immediately. Reclaim deletes their rows later, and then
+//! grants the requests that were waiting for them.
 
 pub(crate) mod answer;
 pub(crate) mod courtesy;
@@ -22,16 +36,16 @@ use crate::row::{self, Empty};
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 
-/// Ranges that all owners together may have locked of a file, of one kind. SQLite takes three for each of its connections.
+/// The most locked ranges of one kind on a file, over all owners. SQLite takes three for each connection.
 pub(crate) const RANGES_MAX: usize = 8_192;
 
-/// Requests that may wait for locks of one kind on a file.
+/// The most queued requests for locks of one kind on a file.
 pub(crate) const QUEUE_MAX: usize = 8_192;
 
-/// An owner of locks, of any mount of the volume.
+/// Identifies a lock owner across all mounts of the volume: its session, and the kernel's ID for it.
 type Party = (SessionId, u64);
 
-/// An owner, and what it has locked of a file.
+/// An owner, and the ranges that it has locked on a file.
 pub(crate) struct Holder {
     pub(crate) party: Party,
     pub(crate) held: Held,
@@ -44,7 +58,7 @@ pub(crate) struct FileLocks {
     pub(crate) holders: Vec<Holder>,
 }
 
-/// Whether a session is open. What one that is over had locked is not locked any more.
+/// Whether a session is open. The locks of a closed session no longer count.
 fn is_open(rows: &dyn Rows, volume: VolumeId, session: SessionId) -> Result<bool, RowsError> {
     Ok(rows.get(&row_keys::session(volume, session))?.is_some())
 }
@@ -74,7 +88,7 @@ impl FileLocks {
         Ok(FileLocks { ino, kind, holders })
     }
 
-    /// The other owners whose locks exclude a range.
+    /// The other owners that hold a lock that conflicts with `range`.
     pub(crate) fn blockers(&self, party: Party, range: LockRange) -> impl Iterator<Item = &Holder> {
         let excludes = move |holder: &&Holder| holder.held.ranges.iter().any(|own| own.excludes(&range));
         self.holders.iter().filter(move |holder| holder.party != party).filter(excludes)
@@ -92,12 +106,12 @@ impl FileLocks {
         self.holders.iter().map(|holder| holder.held.ranges.len()).sum()
     }
 
-    /// Another lock takes at most two ranges more.
+    /// Whether the file can take another lock, which adds at most two ranges.
     fn has_room(&self) -> bool {
         self.ranges() + 2 <= RANGES_MAX
     }
 
-    /// Gives a lock that nothing excludes to its owner. Whether the owner had any on the file before.
+    /// Grants a lock, which must not conflict with any other. Returns whether the owner already had locks on the file.
     fn grant(&mut self, tx: &mut Tx<'_, '_>, session: SessionId, lock: &Lock) -> Outcome<bool> {
         courtesy::revoke(tx, self.ino, lock)?;
         let party = (session, lock.owner.id);
@@ -119,7 +133,7 @@ impl FileLocks {
         Ok(had_some)
     }
 
-    /// Takes a range away from an owner. Whether any of it was locked.
+    /// Unlocks a range for an owner. Returns whether any part of it was locked.
     fn release(&mut self, tx: &mut Tx<'_, '_>, party: Party, start: u64, last: u64) -> bool {
         let Some(at) = self.place_of(party) else { return false };
         let held = &mut self.holders[at].held;
@@ -138,7 +152,7 @@ impl FileLocks {
         true
     }
 
-    /// Requests that wait get what is free now, in the order of their arrival.
+    /// Grants the queued requests that no longer conflict, in the order of their arrival.
     fn wake(&mut self, tx: &mut Tx<'_, '_>) -> Outcome<()> {
         let queue = keys::of_file(tx.id, class::QUEUE, self.ino, self.kind);
         let end = row_keys::after(&queue);
@@ -149,21 +163,22 @@ impl FileLocks {
             let had_some = self.grant(tx, session, &lock)?;
             tx.over.delete(keys::waits(tx.id, session, lock.owner.id, request));
             tx.put(keys::granted(tx.id, session, request), &Empty);
-            // What it had may have been exclusive, and kept those before it waiting.
+            // The grant may have downgraded an exclusive lock that blocked earlier requests, so rescan from the start.
             from = if had_some { queue.clone() } else { row_keys::after(&key) };
             tx.over.delete(key);
         }
         Ok(())
     }
 
-    /// The first request, from a place of the queue on, whose lock nothing excludes.
+    /// The first queued request at or after the key `from` that conflicts with no held lock.
     fn next_free(
         &self,
         tx: &Tx<'_, '_>,
         from: &[u8],
         end: &[u8],
     ) -> Result<Option<(Vec<u8>, Waiting)>, RowsError> {
-        // Most often one owner has it all, and many wait: then only requests of the same owner are looked at.
+        // Fast path for the common case that one owner has locked the whole file exclusively while many wait. Only that
+        // owner's requests can be granted.
         let has_all = |holder: &&Holder| holder.held.ranges.iter().any(|own| own.exclusive && own.is_whole());
         if let Some(Holder { party, .. }) = self.holders.iter().find(has_all) {
             let of_owner = keys::waits_of(tx.id, party.0, party.1);
@@ -192,7 +207,8 @@ impl FileLocks {
     }
 }
 
-/// Locks a range, or queues the request if it `waits` and the range is not free: see [`Command::Lock`](crate::Command::Lock).
+/// Locks a range, or queues the request if it conflicts and `waits` is set. See
+/// [`Command::Lock`](crate::Command::Lock).
 pub(crate) fn lock(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -221,7 +237,8 @@ pub(crate) fn lock(
         && let Some(at) = file.place_of(party)
         && file.holders[at].held.ranges != [range]
     {
-        // The old one goes first, as flock(2) says: else two owners of shared ones would wait for each other's for ever.
+        // Release the old lock first, as flock(2) specifies. Otherwise two owners that both upgrade a shared lock would
+        // deadlock.
         may_free = file.release(tx, party, 0, u64::MAX);
     }
     let place_key = keys::waits(tx.id, session, id, request);
@@ -238,7 +255,7 @@ pub(crate) fn lock(
             if may_free {
                 file.wake(tx)?;
             }
-            // Not an error, which would put the request back into the queue.
+            // Return a reply instead of `Err`, whose rollback would put the request back into the queue.
             return Ok(Reply::Failed(Errno::ENOLCK));
         }
         may_free |= file.grant(tx, session, lock)?;
@@ -257,7 +274,7 @@ pub(crate) fn lock(
     Ok(if is_free { Reply::Done } else { Reply::Blocked })
 }
 
-/// The place behind all requests that wait; `ENOLCK` if there are too many.
+/// The number for a new request at the end of the queue. `ENOLCK` if the queue is full.
 fn next_number(tx: &Tx<'_, '_>, ino: Ino, kind: LockKind) -> Outcome<u64> {
     let queue = keys::of_file(tx.id, class::QUEUE, ino, kind);
     let end = row_keys::after(&queue);
@@ -269,13 +286,14 @@ fn next_number(tx: &Tx<'_, '_>, ino: Ino, kind: LockKind) -> Outcome<u64> {
     let (mut count, most) = (0, QUEUE_MAX as u64);
     tx.over.scan(&queue, &end, false, &mut |key, _| {
         count += 1;
-        // Numbers only grow: there are no more behind this one than they say.
+        // Stop early if the queue cannot be full: numbers ascend, so at most `last` minus this number of requests
+        // follow.
         count < most && count + (last - row_keys::last_u64(key)) >= most
     })?;
     if count >= most { Err(Errno::ENOLCK.into()) } else { Ok(last + 1) }
 }
 
-/// Unlocks a range of a file, as far as the owner has it locked.
+/// Unlocks whatever the owner has locked in a range, and grants the requests that were waiting for it.
 pub(crate) fn unlock(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -294,30 +312,31 @@ pub(crate) fn unlock(
     Ok(Reply::Done)
 }
 
-/// Ends locks, and requests that wait for some, of a session that is over: at most `max` of them. How many there were.
+/// Removes up to `max` locks and queued requests of a closed session. Returns how many it removed.
 pub(crate) fn end_session(tx: &mut Tx<'_, '_>, session: SessionId, max: usize) -> Outcome<usize> {
     let mut used = 0;
     for class in OF_SESSION {
-        used += end_some(tx, &keys::of_session(tx.id, class, session), max - used)?;
+        used += remove_under(tx, &keys::of_session(tx.id, class, session), max - used)?;
     }
     Ok(used)
 }
 
-/// Ends requests that wait: the process that has sent them is gone, and those that still matter come again.
+/// Cancels a session's queued requests after a failover. The process that sent them is gone, and its successor resends
+/// those that still matter.
 pub(crate) fn end_waits(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<()> {
     for class in [class::WAITS, class::GRANTED] {
-        end_some(tx, &keys::of_session(tx.id, class, session), usize::MAX)?;
+        remove_under(tx, &keys::of_session(tx.id, class, session), usize::MAX)?;
     }
     Ok(())
 }
 
-/// Ends what a session has locked of an inode that its kernel does not know any more.
+/// Releases a session's locks on an inode that its kernel has forgotten.
 pub(crate) fn forget(tx: &mut Tx<'_, '_>, session: SessionId, ino: Ino) -> Outcome<()> {
-    end_some(tx, &keys::owned_of_file(tx.id, session, ino), usize::MAX).map(|_| ())
+    remove_under(tx, &keys::owned_of_file(tx.id, session, ino), usize::MAX).map(|_| ())
 }
 
-/// Ends what the first `max` rows of a session under this prefix stand for. How many there were.
-fn end_some(tx: &mut Tx<'_, '_>, prefix: &[u8], max: usize) -> Outcome<usize> {
+/// Removes the locks or requests behind the first `max` per-session rows with this prefix. Returns how many it removed.
+fn remove_under(tx: &mut Tx<'_, '_>, prefix: &[u8], max: usize) -> Outcome<usize> {
     let mut rows = Vec::new();
     if max > 0 {
         tx.over.scan(prefix, &row_keys::after(prefix), false, &mut |key, value| {

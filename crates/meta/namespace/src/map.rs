@@ -1,4 +1,21 @@
-//! A file's map: rows are cut, put and counted, and extents follow.
+//! A file's extent map: splitting and adding map rows, and updating the reference counts of their extents.
+//!
+//! A map row points one range of a file at a part of an extent, or marks the range as preallocated. The rows of a file
+//! never overlap, and a range without a row is a hole. Extents are immutable, so an overwrite first clears the range,
+//! which deletes or trims the rows in it, and then adds a new row.
+//!
+//! All such changes go through a [`MapEdit`], which keeps these invariants:
+//!
+//! - An extent's `refs` and `live` are the number and the total length of the map rows that refer to it. Backup holds
+//!   add to `refs`, and `snapshots::versions` corrects both for old versions afterwards.
+//! - An inode's `allocated` is the sum of the 4 KiB blocks that each of its rows touches. A block that two rows share
+//!   counts twice.
+//! - An extent whose last reference is dropped goes on the list of dead extents, and never comes back.
+//!
+//! Splitting a row drops one reference and adds up to two. The edit therefore collects the net change for each extent
+//! and applies it at the end, so that an extent does not die halfway through a command.
+//!
+//! Rows that a truncate has left to reclaim still exist and still count. Readers must skip them with [`Tail::has`].
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -14,7 +31,7 @@ use crate::row::reclaim::{Cut, Tail};
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 
-/// Map rows of the inode that touch `from..to`, in order, at most `max`.
+/// Up to `max` map rows of the inode that overlap `from..to`, in order, each with its file offset.
 pub(crate) fn touching(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -45,7 +62,7 @@ pub(crate) fn touching(
     Ok(found)
 }
 
-/// Which map rows of the inode are cut off by a truncate.
+/// Reads the inode's tail row, which says which map rows were truncated away. It is empty if there are none.
 pub(crate) fn tail(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -59,14 +76,14 @@ pub(crate) fn tail(
     Ok(row::get(rows, &key)?.unwrap_or_default())
 }
 
-/// Changes to one file's map in one command. Rows change at once, extents and usage in [`MapEdit::finish`], so that
-/// an extent which loses one row and gains another in the same command never dies between.
+/// One command's changes to one file's map. Map rows change immediately. Reference counts and usage change in
+/// [`MapEdit::finish`], so that an extent that loses one row and gains another does not die in between.
 pub(crate) struct MapEdit {
     ino: Ino,
     generation: u32,
     tail: Tail,
-    /// There is no map row, so that none need be looked for.
-    bare: bool,
+    /// The file is known to have no map rows, so scans for them can be skipped.
+    has_no_rows: bool,
     extents: BTreeMap<ExtentId, (i64, i64)>,
     added: u64,
     removed: u64,
@@ -78,8 +95,8 @@ impl MapEdit {
             return Err(RowsError(format!("inode {ino} has a map but no row")).into());
         };
         let tail = tail(tx.over, tx.id, ino, &inode)?;
-        let (generation, bare) = (inode.map_gen, !inode.may_have_map());
-        Ok(MapEdit { ino, generation, tail, bare, extents: BTreeMap::new(), added: 0, removed: 0 })
+        let (generation, has_no_rows) = (inode.map_gen, !inode.may_have_map());
+        Ok(MapEdit { ino, generation, tail, has_no_rows, extents: BTreeMap::new(), added: 0, removed: 0 })
     }
 
     fn count(&mut self, start: u64, row: &Map, gained: bool) {
@@ -99,35 +116,36 @@ impl MapEdit {
 
     fn store(&mut self, tx: &mut Tx<'_, '_>, start: u64, row: Map) {
         self.count(start, &row, true);
-        self.bare = false;
+        self.has_no_rows = false;
         let key = keys::map(tx.id, self.ino, start);
         tx.put(key, &row);
     }
 
-    /// A new row where nothing is.
+    /// Adds a map row. The range must be a hole.
     pub(crate) fn put(&mut self, tx: &mut Tx<'_, '_>, start: u64, len: u64, data: MapData) {
         self.store(tx, start, Map { len, generation: self.generation, data });
     }
 
-    /// A row goes whole.
+    /// Deletes a whole map row.
     pub(crate) fn remove(&mut self, tx: &mut Tx<'_, '_>, start: u64, row: &Map) {
         self.count(start, row, false);
         tx.over.delete(keys::map(tx.id, self.ino, start));
     }
 
-    /// Space that an inline row takes or gives back.
+    /// Accounts for the block of an inline row, given whether the file had one before and has one now.
     pub(crate) fn count_inline(&mut self, had: bool, has: bool) {
         self.removed += u64::from(had) * types::BLOCK;
         self.added += u64::from(has) * types::BLOCK;
     }
 
-    /// Whether the row is cut off by a truncate.
+    /// Whether the map row was truncated away, and only waits for reclaim.
     pub(crate) fn is_cut(&self, start: u64, row: &Map) -> bool {
         self.tail.has(start, row)
     }
 
-    /// Makes `from..to` a hole. `rows` are all that touch it; those that reach over an end keep the rest.
+    /// Makes `from..to` a hole. `rows` must be all map rows that overlap it. Their parts outside the range are kept.
     pub(crate) fn clear_rows(&mut self, tx: &mut Tx<'_, '_>, rows: &[(u64, Map)], from: u64, to: u64) {
+        debug_assert!(rows.is_empty() || from < to, "no map row overlaps an empty range");
         for (start, row) in rows {
             let (start, end) = (*start, start + row.len);
             self.remove(tx, start, row);
@@ -142,7 +160,7 @@ impl MapEdit {
 
     /// Makes `from..to` a hole.
     pub(crate) fn clear(&mut self, tx: &mut Tx<'_, '_>, from: u64, to: u64) -> Outcome<()> {
-        if self.bare {
+        if self.has_no_rows {
             return Ok(());
         }
         let rows = touching(tx.over, tx.id, self.ino, from, to, usize::MAX)?;
@@ -150,8 +168,8 @@ impl MapEdit {
         Ok(())
     }
 
-    /// Leaves all rows that start at or behind `from` to reclaim; `false` if that cannot be noted. None may reach
-    /// over `from`.
+    /// Marks all map rows that start at or after `from` as truncated, and leaves their deletion to reclaim. No row may
+    /// straddle `from`. Returns `false` if the tail row is full or the generations are used up.
     pub(crate) fn cut(&mut self, tx: &mut Tx<'_, '_>, from: u64) -> Outcome<bool> {
         let Some(generation) = self.generation.checked_add(1) else { return Ok(false) };
         if !self.tail.push(Cut { from, generation }) {
@@ -166,14 +184,14 @@ impl MapEdit {
         Ok(true)
     }
 
-    /// Counts what changed: extents' rows and bytes, the inode's space, what it counts for. Growth over a limit is
-    /// `ENOSPC` or `EDQUOT`, and more rows that name one extent than it can count are `ENOSPC`.
+    /// Updates the reference counts of the extents, the inode's allocated bytes, and its quotas. Growth beyond a limit
+    /// is `ENOSPC` or `EDQUOT`. An overflow of an extent's reference count is `ENOSPC`.
     pub(crate) fn finish(self, tx: &mut Tx<'_, '_>) -> Outcome<()> {
         self.count_all(tx, false)
     }
 
-    /// As [`MapEdit::finish`] for data whose space was set aside when it was accepted: a limit that was lowered
-    /// since then must not lose it.
+    /// As [`MapEdit::finish`], but without limits. It is for data that was already accepted, which must not be lost
+    /// because a limit was lowered since.
     pub(crate) fn finish_promised(self, tx: &mut Tx<'_, '_>) -> Outcome<()> {
         self.count_all(tx, true)
     }

@@ -1,4 +1,4 @@
-//! Rows in memory: for tests, here and in the crates above.
+//! An in-memory row store, for the tests of this crate and of the crates that use it.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -6,12 +6,12 @@ use core::ops::Bound;
 
 use crate::rows::{Batch, Rows, RowsError, Write};
 
-/// An ordered map that is [`Rows`].
+/// An ordered map that implements [`Rows`].
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct MemoryRows(pub BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl MemoryRows {
-    /// Makes the changes of a batch.
+    /// Applies the changes of a batch.
     pub fn commit(&mut self, batch: &Batch) {
         for (key, write) in batch {
             match write {

@@ -1,4 +1,4 @@
-//! Changed rows merged with stored ones.
+//! A read-only view that merges uncommitted changes with stored rows.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -9,9 +9,9 @@ use crate::rows::{Rows, RowsError, Write};
 
 /// Rows as they will be once the changes are stored.
 pub struct Merged<'a> {
-    /// What is stored.
+    /// The stored rows.
     pub stored: &'a dyn Rows,
-    /// What is not yet.
+    /// The uncommitted changes, which take precedence.
     pub changes: &'a BTreeMap<Vec<u8>, Write>,
 }
 

@@ -1,4 +1,20 @@
-//! Directory entries: how they are found, made and placed.
+//! Directory entries: lookup, creation and hard links.
+//!
+//! A directory entry is keyed by its directory and its readdir *cookie*, and not by its name. Readdir must be able to
+//! resume at a numeric position, however the directory has changed since. With this key, one row serves both lookups
+//! and listings.
+//!
+//! The cookie is a keyed hash of the name, shifted left by 8 bits. Names with the same hash share those 256 cookies,
+//! and a new name takes the lowest free one. An entry keeps its cookie as long as it exists. A lookup reads the first
+//! cookie, and scans all 256 if the name is not there. The hash key is secret, so users cannot choose names that
+//! collide.
+//!
+//! Every linked inode also points back at its entries, so that its path can be found:
+//!
+//! - A directory, or a file with one link, stores its parent and cookie in the inode.
+//! - A file with several links stores 0 there, and has one back-pointer row (`P`) for each link.
+//!
+//! [`add_pointer`] and [`drop_pointer`] convert between the two forms when the link count passes between 1 and 2.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,12 +37,12 @@ use crate::row::volume::Volume;
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 
-/// The most names of a file, and one more than the most subdirectories of a directory: XFS has the same bound.
+/// The highest link count of an inode, which also limits a directory's subdirectories. XFS has the same limit.
 const NLINK_MAX: u32 = i32::MAX as u32;
 
 const S_ISGID: u32 = 0o2000;
 
-/// Refuses what cannot be a name.
+/// Checks that `name` is a valid file name.
 pub(crate) fn check(name: &[u8]) -> Result<(), Errno> {
     if name.len() > NAME_MAX {
         return Err(Errno::ENAMETOOLONG);
@@ -37,16 +53,17 @@ pub(crate) fn check(name: &[u8]) -> Result<(), Errno> {
     Ok(())
 }
 
-/// The 256 cookies of names with this hash: the first of them.
+/// The first of the 256 cookies that belong to this name's hash.
 pub(crate) fn first_cookie(volume: &Volume, name: &[u8]) -> u64 {
     let mut hasher = SipHasher24::new_with_key(&volume.hash_key);
     hasher.write(name);
     let bits = u32::from(volume.hash_bits).clamp(1, 55);
-    // 0 would give the cookies of the start, `.` and `..`. The sum stays below 2^63, so a cookie is a positive off_t.
+    // Avoid the hash 0, whose cookies are reserved for the start, `.` and `..`. Cookies stay below 2^63, so they are a
+    // positive off_t.
     (hasher.finish() >> (64 - bits)).max(1) << 8
 }
 
-/// Looks a name up: where it is, and what it stands for.
+/// Looks up a name in a directory. Returns its cookie and its entry.
 pub(crate) fn find(
     rows: &dyn Rows,
     id: VolumeId,
@@ -54,7 +71,8 @@ pub(crate) fn find(
     dir: Ino,
     name: &[u8],
 ) -> Result<Option<(u64, Dentry)>, RowsError> {
-    // Nearly always it is at the first cookie of its hash, or not there. A row read singly costs a fraction of a range.
+    // An existing name is nearly always at the first cookie of its hash. Try that first, since a point read is much
+    // cheaper than a scan.
     let first = first_cookie(volume, name);
     let dentry: Option<Dentry> = row::get(rows, &keys::dentry(id, dir, first))?;
     if let Some(dentry) = dentry.filter(|dentry| dentry.name == name) {
@@ -63,24 +81,24 @@ pub(crate) fn find(
     Ok(search(rows, id, volume, dir, name)?.found)
 }
 
-/// What the names with the hash of a name say of it.
+/// The result of scanning the 256 cookies of a name's hash.
 pub(crate) struct Search {
-    /// The first cookie of its hash.
+    /// The first cookie of the name's hash.
     pub(crate) first: u64,
-    /// Where it is, and what it stands for.
+    /// The name's cookie and entry, if it exists.
     pub(crate) found: Option<(u64, Dentry)>,
-    /// If it is not there: the lowest cookie of its hash that no name has.
+    /// The lowest free cookie of the hash. It is meaningful only if the name was not found.
     free: Option<u64>,
 }
 
 impl Search {
-    /// Where the name, which is not there, will be. 256 equal hashes are `ENOSPC`.
+    /// The cookie to use for the new name. `ENOSPC` if 256 names already have the same hash.
     pub(crate) fn vacant(&self) -> Result<u64, Errno> {
         self.free.ok_or(Errno::ENOSPC)
     }
 }
 
-/// As [`find`], for a command that makes the name if it is not there.
+/// As [`find`], but also finds a free cookie, for a command that creates the name if it is missing.
 pub(crate) fn search(
     rows: &dyn Rows,
     id: VolumeId,
@@ -106,12 +124,12 @@ pub(crate) fn search(
     Ok(Search { first, found, free: (free < first + 256).then_some(free) })
 }
 
-/// A name that must be there.
+/// Looks up a name that must exist; `ENOENT` otherwise.
 pub(crate) fn existing(tx: &Tx<'_, '_>, dir: Ino, name: &[u8]) -> Outcome<(u64, Dentry)> {
     Ok(find(tx.over, tx.id, &tx.volume, dir, name)?.ok_or(Errno::ENOENT)?)
 }
 
-/// Where a name that is not there yet will be.
+/// Finds the cookie for a new name. `EEXIST` if the name exists.
 fn vacant(tx: &Tx<'_, '_>, dir: Ino, name: &[u8]) -> Outcome<u64> {
     let search = search(tx.over, tx.id, &tx.volume, dir, name)?;
     if search.found.is_some() {
@@ -120,20 +138,20 @@ fn vacant(tx: &Tx<'_, '_>, dir: Ino, name: &[u8]) -> Outcome<u64> {
     Ok(search.vacant()?)
 }
 
-/// Writes the name; times and counts are the caller's.
+/// Adds a directory entry, and returns its cookie. The caller updates timestamps and link counts.
 pub(crate) fn place(tx: &mut Tx<'_, '_>, dir: Ino, name: &[u8], ino: Ino, kind: FileKind) -> Outcome<u64> {
     let cookie = vacant(tx, dir, name)?;
     place_at(tx, dir, cookie, name, ino, kind);
     Ok(cookie)
 }
 
-/// Writes the name at a cookie that it has, or that is free.
+/// Stores a directory entry at a cookie that is free, or that already belongs to this name.
 pub(crate) fn place_at(tx: &mut Tx<'_, '_>, dir: Ino, cookie: u64, name: &[u8], ino: Ino, kind: FileKind) {
     let key = keys::dentry(tx.id, dir, cookie);
     tx.put(key, &Dentry { ino, kind, name: name.to_vec() });
 }
 
-/// One more subdirectory; `EMLINK` if there are too many.
+/// Increments a link count, for a new hard link or subdirectory. `EMLINK` at the limit.
 pub(crate) fn raise_nlink(inode: &mut Inode) -> Result<(), Errno> {
     if inode.nlink >= NLINK_MAX {
         return Err(Errno::EMLINK);
@@ -142,17 +160,17 @@ pub(crate) fn raise_nlink(inode: &mut Inode) -> Result<(), Errno> {
     Ok(())
 }
 
-/// One name or subdirectory less. Rows that were counted wrong are for `check` to find, not to stop at.
+/// Decrements a link count. It saturates, because a wrong count is for fsck to report and must not stop the replica.
 pub(crate) fn lower_nlink(inode: &mut Inode) {
     inode.nlink = inode.nlink.saturating_sub(1);
 }
 
-/// The permissions that a new inode shall have.
+/// The requested permissions of a new inode.
 #[derive(Clone, Copy)]
 pub(crate) struct NewMode {
-    /// What the caller asked for.
+    /// The mode that the caller passed.
     pub(crate) asked: u32,
-    /// What the caller never gives, unless the directory's default access control list decides that.
+    /// The caller's umask, which is ignored if the directory has a default ACL.
     pub(crate) umask: u32,
 }
 
@@ -169,7 +187,7 @@ pub(crate) fn create(
     tx.dir(parent)?;
     let cookie = vacant(tx, parent, name)?;
     let (file_kind, rdev) = kind_and_device(kind);
-    let (inode, lists) = born_in(tx, parent, file_kind, mode, cred)?;
+    let (inode, lists) = new_inode_in(tx, parent, file_kind, mode, cred)?;
     let mut inode = Inode { rdev, parent, cookie, ..inode };
     let now = tx.now;
     let dir = tx.edit(parent)?;
@@ -206,7 +224,7 @@ pub(crate) fn kind_and_device(kind: &NewKind) -> (FileKind, u32) {
     }
 }
 
-/// Refuses what cannot be the target of a symbolic link.
+/// Checks that `path` is a valid symlink target.
 pub(crate) fn check_target(path: &[u8]) -> Outcome<()> {
     if path.is_empty() || path.contains(&0) {
         return Err(Errno::EINVAL.into());
@@ -217,8 +235,9 @@ pub(crate) fn check_target(path: &[u8]) -> Outcome<()> {
     Ok(())
 }
 
-/// A new inode with what it has of its directory: access control lists, label, and with set-group-id the group.
-fn born_in(
+/// Builds a new inode with what it inherits from its directory: ACLs, the project label, and the group if the directory
+/// is set-group-ID.
+fn new_inode_in(
     tx: &mut Tx<'_, '_>,
     parent: Ino,
     kind: FileKind,
@@ -250,10 +269,10 @@ pub(crate) fn create_nameless(
     cred: Cred,
     session: SessionId,
 ) -> Outcome<Reply> {
-    let (inode, lists) = born_in(tx, parent, FileKind::File, mode, cred)?;
+    let (inode, lists) = new_inode_in(tx, parent, FileKind::File, mode, cred)?;
     let ino = tx.add_inode(inode)?;
     lists.store(tx, ino)?;
-    // No other session can have it open.
+    // Pin it only for this session, since no other can have it open.
     tx.keep_for(ino, Vec::from([session]))?;
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
 }
@@ -277,13 +296,13 @@ pub(crate) fn link(tx: &mut Tx<'_, '_>, ino: Ino, parent: Ino, name: &[u8]) -> O
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
 }
 
-/// The inode, whose `nlink` counts it already, is also at this name.
+/// Records the back-pointer for a new link. The inode's `nlink` must include that link already.
 pub(crate) fn add_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64) -> Outcome<()> {
     let inode = tx.edit(ino)?;
     if inode.nlink == 1 {
         inode.parent = dir;
         inode.cookie = cookie;
-        // It had none, and was kept for the session that has it open.
+        // The inode was unlinked and pinned until now. It no longer needs the pin.
         tx.over.delete(keys::of_inode(tx.id, keys::kind::PINNED, ino));
         return Ok(());
     }
@@ -300,7 +319,8 @@ pub(crate) fn add_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64) 
     Ok(())
 }
 
-/// The inode, not a directory, whose `nlink` of at least 1 does not count it any more, left this name.
+/// Removes the back-pointer of a removed link. The inode must not be a directory, and its `nlink` must be decremented
+/// already and still be at least 1.
 pub(crate) fn drop_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64) -> Outcome<()> {
     tx.over.delete(keys::parent(tx.id, ino, dir, cookie));
     tx.attributes_removed += footprint::LINK;
@@ -309,10 +329,10 @@ pub(crate) fn drop_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64)
     }
     let prefix = keys::of_inode(tx.id, keys::kind::PARENT, ino);
     let last = tx.first::<Empty>(&prefix, &keys::after(&prefix))?;
-    let (key, _) = last.ok_or_else(|| broken(ino))?;
-    let mut parts = KeyReader::open(&key).ok_or_else(|| broken(ino))?.2;
+    let (key, _) = last.ok_or_else(|| missing_back_pointer(ino))?;
+    let mut parts = KeyReader::open(&key).ok_or_else(|| missing_back_pointer(ino))?.2;
     let (Some(_), Some(dir), Some(cookie)) = (parts.u64(), parts.u64(), parts.u64()) else {
-        return Err(broken(ino).into());
+        return Err(missing_back_pointer(ino).into());
     };
     tx.over.delete(key);
     let inode = tx.edit(ino)?;
@@ -321,11 +341,11 @@ pub(crate) fn drop_pointer(tx: &mut Tx<'_, '_>, ino: Ino, dir: Ino, cookie: u64)
     projects::names_changed(tx, ino)
 }
 
-fn broken(ino: Ino) -> RowsError {
+fn missing_back_pointer(ino: Ino) -> RowsError {
     RowsError(format!("inode {ino} has a name without a back-pointer row"))
 }
 
-/// The inode moved from one name to another.
+/// Updates the inode's back-pointer after a rename. `from` and `to` are each a directory and a cookie.
 pub(crate) fn move_pointer(tx: &mut Tx<'_, '_>, ino: Ino, from: (Ino, u64), to: (Ino, u64)) -> Outcome<()> {
     let inode = tx.edit(ino)?;
     if inode.is_dir() || inode.nlink == 1 {

@@ -1,4 +1,4 @@
-//! Open sessions by their rows, which have more than [`Query::Sessions`] answers.
+//! Reads open sessions from their raw rows, which have more fields than the answer to [`Query::Sessions`].
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -17,13 +17,13 @@ const LISTED_MAX: u32 = 8_192;
 /// An open session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenSession {
-    /// Which one.
+    /// Its ID, epoch and node.
     pub info: SessionInfo,
-    /// Other mounts may have the volume too.
+    /// Whether other sessions may use the volume too.
     pub is_shared: bool,
     /// The highest lease that it may hold.
     pub leases: Lease,
-    /// What it is for.
+    /// Whether it belongs to a mount or a gateway.
     pub kind: crate::SessionKind,
 }
 
@@ -43,10 +43,10 @@ pub fn row_of_session_id(volume: VolumeId, session: SessionId) -> Query {
     Query::RowsAt { keys: vec![keys::session(volume, session)] }
 }
 
-/// The sessions of a volume, of the rows that [`sessions_of`] asks for.
+/// Decodes the answer to [`sessions_of`].
 ///
 /// # Errors
-/// Rows that are not those of sessions, or of another release.
+/// A row is not a session row, or has a format that this release cannot read.
 pub fn open_sessions(volume: VolumeId, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<OpenSession>, RowsError> {
     let one = |(key, value): &(Vec<u8>, Vec<u8>)| {
         let session: Session = row::parse(key, value)?;

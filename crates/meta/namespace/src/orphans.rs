@@ -1,4 +1,4 @@
-//! The space of removed files that sessions still keep, for statfs(2) on shared mounts.
+//! The space of unlinked files that sessions still pin, for statfs(2) on shared mounts.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ pub fn rows_of_orphans(volume: VolumeId, inos: &[Ino]) -> Query {
     Query::RowsAt { keys: inos.iter().flat_map(of).collect() }
 }
 
-/// The bytes of those inodes in the answer to [`rows_of_orphans`] that a session still keeps.
+/// The allocated bytes of the inodes in the answer to [`rows_of_orphans`] that are still pinned.
 ///
 /// # Errors
 /// A row cannot be decoded.

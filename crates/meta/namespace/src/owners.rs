@@ -88,7 +88,8 @@ pub(crate) fn tally(sums: &mut BTreeMap<Owner, Use>, inode: &Inode) {
     }
 }
 
-/// Changes what an inode counts for its owners. With `refuse`, growth beyond a limit is `EDQUOT`.
+/// Adds and subtracts an inode's usage in the accounts of its user and group. With `refuse`, growth beyond a limit is
+/// `EDQUOT`.
 pub(crate) fn count(
     tx: &mut Tx<'_, '_>,
     ino: Ino,
@@ -145,7 +146,8 @@ fn store(tx: &mut Tx<'_, '_>, owner: Owner, mut account: Account) {
     account.bytes.update_grace(tx.now);
     account.inodes.update_grace(tx.now);
     let key = rows::key(tx.id, owner);
-    // A mount does not cache the absence of this row, and would fetch it again for the next command.
+    // Delete an empty account, but not in a prediction: a mount does not cache that this row is absent, and would fetch
+    // it again.
     if account == Account::default() && !tx.is_prediction {
         tx.over.delete(key);
     } else {
@@ -183,7 +185,7 @@ fn set(tx: &mut Tx<'_, '_>, owner: Owner, limits: &OwnerLimits) -> Outcome<()> {
     Ok(())
 }
 
-/// A usage with new limits. Another soft limit restarts the grace period.
+/// Applies new limits to a usage. Changing the soft limit restarts the grace period.
 fn limited(usage: Usage, soft: Option<u64>, hard: Option<u64>) -> Result<Usage, Errno> {
     let (soft, hard) = (soft.unwrap_or(usage.soft), hard.unwrap_or(usage.hard));
     if soft != UNLIMITED && soft > hard {

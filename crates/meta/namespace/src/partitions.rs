@@ -38,17 +38,17 @@ const STEP: u32 = PARTITIONS_MAX as u32;
 pub struct Partitions {
     /// The partition that these rows belong to.
     pub own: u8,
-    /// The number of partitions that can have volumes. Only partition 0 knows it; the others store 1.
+    /// The number of partitions that can have volumes. Only partition 0 tracks it; the others store 1.
     pub count: u8,
-    /// The number that was requested. The partitions from `count` on are being set up.
+    /// The requested number of partitions. Those from `count` on are still being set up.
     pub wanted: u8,
-    /// Volumes with a lower ID are in partition 0. From this ID on, the remainder of a division by 16 is the partition.
+    /// Volumes with a lower ID are in partition 0. From this ID on, a volume's partition is its ID modulo 16.
     pub first: VolumeId,
 }
 wire_struct!(Partitions { own, count, wanted, first });
 
 impl Partitions {
-    /// Those of a cluster without the row.
+    /// The value for a cluster that has no such row, and so has a single partition.
     pub const ONE: Partitions = Partitions { own: 0, count: 1, wanted: 1, first: VolumeId(u32::MAX) };
 
     /// The partition to ask about a volume. Partition 0 answers for IDs that no partition has given out.
@@ -76,21 +76,21 @@ impl Partitions {
     }
 }
 
-/// A step of the growth to more partitions. All are idempotent.
+/// A step in adding partitions to a cluster. All steps are idempotent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PartitionChange {
     /// In partition 0: requests this many partitions, unless as many or more were requested before.
     Request(u8),
-    /// In a new partition: sets its number. `EEXIST` if it has volumes under another one.
+    /// In a new partition: sets its partition number. `EEXIST` if it already has volumes under another number.
     Begin {
         /// Its number.
         own: u8,
         /// [`Partitions::first`] of partition 0.
         first: VolumeId,
     },
-    /// In partition 0: this many partitions have begun, and can have volumes.
+    /// In partition 0: records that this many partitions are initialized, and can take volumes.
     Use(u8),
-    /// In partition 0: lowers the requested number to this one. `EBUSY` if more are in use.
+    /// In partition 0: lowers the requested number of partitions. `EBUSY` if more than that are in use.
     Withdraw(u8),
 }
 wire_enum!(PartitionChange {
@@ -104,7 +104,7 @@ pub(crate) fn key() -> Vec<u8> {
     keys::prefix(keys::CLUSTER, kind::PARTITIONS)
 }
 
-/// The partitions as these rows know them.
+/// Reads how volumes are divided among partitions, as recorded in these rows.
 ///
 /// # Errors
 /// The row cannot be read.
@@ -132,7 +132,7 @@ pub fn lookup_nodes(first: u64, max: u32) -> Lookup<Vec<(u64, u64)>> {
 
 /// Looks up what [`Query::Time`] answers, in the partition of a volume.
 pub fn lookup_time(volume: VolumeId) -> Lookup<Nanos> {
-    // The key of the volume's row directs the query.
+    // The key of the volume row is included only to route the query to the volume's partition.
     (Query::RowsAt { keys: vec![keys::clock(), keys::volume(volume)] }, |rows| {
         match rows.iter().find(|(key, _)| *key == keys::clock()) {
             Some((key, value)) => Ok(row::parse::<Clock>(key, value)?.last),

@@ -1,7 +1,7 @@
-//! `Q`: the storage policies of a volume's directories and files, in one row without versions.
+//! The storage policies of a volume's directories and files, kept in one unversioned row (`Q`).
 //!
-//! A policy applies to everything below its inode, so no other inode changes when it is set. Extents carry the redundancy that
-//! their file asks for as a label, because they have no back-pointers.
+//! A policy applies to everything below its inode, so setting one changes no other inode. Extents do not point back to
+//! their files, so each extent carries a *label* with the redundancy that its file requires.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -22,14 +22,14 @@ pub const PATH_POLICIES_MAX: usize = 4_096;
 /// The policies of a volume's directories and files.
 pub type PathPolicies = BTreeMap<Ino, PathPolicy>;
 
-/// A new label for an extent.
+/// A change of an extent's label, which says what redundancy the extent should have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Relabel {
     /// The extent.
     pub extent: ExtentId,
     /// Its label, as [`Redundancy::to_bits`] gives it.
     pub label: u16,
-    /// If set, the label changes only if exactly so many map rows name the extent.
+    /// If set, the label changes only if the extent has exactly this many references.
     pub references: Option<u32>,
 }
 
@@ -72,7 +72,8 @@ pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, policies: &[(Ino, Pa
     Ok(())
 }
 
-/// Raises the generation of a volume's path policies, if it has any. The leader then reviews its files.
+/// Raises the generation of a volume's path policies, if it has any. That makes the leader check all its files against
+/// them again.
 pub(crate) fn renew(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
     let policies: Option<Vec<(Ino, PathPolicy)>> = row::get(over, &key(volume))?;
     policies.map_or(Ok(()), |policies| set(over, volume, &policies))
@@ -85,7 +86,8 @@ pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()
         let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
         if extent.refs > 0 && change.references.is_none_or(|references| references == extent.refs) {
             let codec = extent.codec.labeled(Redundancy::from_bits(change.label));
-            // A fingerprint includes the label, so new data that asks for the old one would share this extent.
+            // A fingerprint includes the label. If it stayed in the index, new data that needs the old redundancy would
+            // share this extent.
             if forgets_fingerprints && codec != extent.codec {
                 crate::fingerprints::forget(over, change.extent)?;
             }
@@ -98,7 +100,8 @@ pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()
 /// Gives a clone the path policies that its source has now.
 pub(crate) fn inherit(over: &mut Overlay<'_>, source: VolumeId, clone: VolumeId) -> Outcome<()> {
     let Some(policies) = row::get::<Vec<(Ino, PathPolicy)>>(over, &key(source))? else { return Ok(()) };
-    // The clone numbers its own new inodes from here on.
+    // Drop the policies of inodes created after the snapshot, because the clone reuses their numbers for its own
+    // inodes.
     let next = row::get::<Volume>(over, &keys::volume(clone))?.ok_or(Errno::ENOENT)?.next_ino;
     let policies: Vec<_> = policies.into_iter().filter(|(ino, _)| *ino < next).collect();
     if policies.is_empty() { Ok(()) } else { set(over, clone, &policies) }

@@ -30,7 +30,7 @@ pub enum PlacementChange {
         /// The new level.
         level: u32,
     },
-    /// Writes or deletes a record, whose content only the driver interprets.
+    /// Writes or deletes a key-value record, whose content only the placement driver interprets.
     PutRecord {
         /// At most [`RECORD_KEY_MAX`] bytes.
         key: Vec<u8>,
@@ -56,14 +56,16 @@ pub enum PlacementChange {
         /// `ESTALE` unless this is its epoch.
         epoch: Epoch,
     },
-    /// The successor has all fragments of the group, and takes over its slot as In. The group stays closed.
+    /// Completes a slot move: the successor has all fragments of the group, and takes over the slot as In. The group
+    /// stays closed.
     CompleteMove {
         /// The group.
         group: GroupId,
         /// The epoch with which the group was fenced before the copy; `ESTALE` if it has changed.
         epoch: Epoch,
     },
-    /// A Filling slot or the successor has all that is left of the group, and becomes its only In slot.
+    /// Completes a salvage: a Filling slot or the successor has all surviving fragments, and becomes In. With whole
+    /// copies, the other In slots become Absent.
     Salvage {
         /// The group.
         group: GroupId,
@@ -72,12 +74,14 @@ pub enum PlacementChange {
         /// The disk of that slot.
         disk: [u8; 16],
     },
-    /// Deletes the row of a disk without a slot. If the disk returns, it joins as a new one. `EBUSY` if it has a slot.
+    /// Deletes the row of a disk that has no slot. If the disk returns, it joins as a new one. `EBUSY` if it has a
+    /// slot.
     ForgetDisk {
         /// The disk.
         disk: [u8; 16],
     },
-    /// Opens a layout number and closes all lower ones for good. Does nothing unless it is higher than the open one.
+    /// Sets the layout number that relocations must use, which fences all lower numbers for good. Ignored unless it is
+    /// higher than the current one.
     OpenLayout {
         /// The new number.
         layout: LayoutId,
@@ -91,7 +95,7 @@ pub enum PlacementChange {
         group: GroupId,
         /// The group's epoch when the copies were written; `ESTALE` if it has changed.
         epoch: Epoch,
-        /// The rows as they were read.
+        /// The extent rows as they were read before the copy.
         extents: Vec<ExtentRow>,
     },
     /// Sets the number of copies of a volume's new extents.
@@ -115,7 +119,7 @@ pub enum PlacementChange {
         /// The code.
         code: Redundancy,
     },
-    /// Sets how a volume's new extents are reduced.
+    /// Sets the compression and deduplication of a volume's new extents.
     SetReduction {
         /// The volume.
         volume: VolumeId,
@@ -131,12 +135,12 @@ pub enum PlacementChange {
         /// At most [`PATH_POLICIES_MAX`](crate::PATH_POLICIES_MAX).
         policies: Vec<(Ino, types::PathPolicy)>,
     },
-    /// Changes the labels of live extents.
+    /// Changes the redundancy labels of live extents.
     Relabel {
         /// The changes.
         extents: Vec<crate::Relabel>,
     },
-    /// Records what happens in the bucket.
+    /// Records a change of the bucket's objects.
     Bucket(crate::BucketChange),
     /// Adds metadata partitions.
     Partitions(crate::PartitionChange),
@@ -170,7 +174,7 @@ pub enum PlacementQuery {
     State,
     /// [`PlacementAnswer::Layout`].
     Layout,
-    /// [`PlacementAnswer::Records`]: all of them.
+    /// [`PlacementAnswer::Records`]: all records of the placement driver.
     Records,
     /// [`PlacementAnswer::Extents`]: the next live extents of a volume.
     Extents {
@@ -181,7 +185,7 @@ pub enum PlacementQuery {
         /// The number of rows to read.
         look: u32,
     },
-    /// [`PlacementAnswer::Parts`]: the next parts of files that lie in extents.
+    /// [`PlacementAnswer::Parts`]: the next page of a volume's file ranges that are stored in extents.
     Parts {
         /// The volume.
         volume: VolumeId,
@@ -190,27 +194,29 @@ pub enum PlacementQuery {
         /// The number of rows to read.
         look: u32,
     },
-    /// [`PlacementAnswer::ChangedVolumes`], from all partitions. The rows alone know no mark; see [`ChangeLog`](crate::ChangeLog).
+    /// [`PlacementAnswer::ChangedVolumes`], from all partitions. It needs a [`ChangeLog`](crate::ChangeLog); over the
+    /// rows alone, every mark is unknown.
     ChangedVolumes {
         /// The marks of earlier answers.
         since: Vec<ChangeMark>,
     },
-    /// [`PlacementAnswer::Uses`]: the next parts that the files of a volume and of its snapshots read from extents.
+    /// [`PlacementAnswer::Uses`]: the next page of file ranges that read from extents, in a volume and in its
+    /// snapshots.
     Uses {
         /// The volume.
         volume: VolumeId,
-        /// The first row.
+        /// The map row at which to start.
         from: MapPosition,
         /// The number of rows to read.
         look: u32,
     },
-    /// [`PlacementAnswer::Path`].
+    /// [`PlacementAnswer::Path`]: the path of a file in the volume or in one of its snapshots.
     Path {
         /// The volume.
         volume: VolumeId,
         /// The file.
         ino: Ino,
-        /// The number of a snapshot, or `None` for the present.
+        /// The number of a snapshot, or `None` for the volume's current state.
         snapshot: Option<u64>,
     },
     /// [`PlacementAnswer::Backups`]: the protected backups for which any of these extents is held. It needs feature level 2.
@@ -235,23 +241,23 @@ pub enum PlacementAnswer {
     Extents {
         /// Their rows.
         rows: Vec<ExtentRow>,
-        /// The cursor, unless this is the end.
+        /// Where the next page starts, or `None` if this is the last page.
         next: Option<ExtentId>,
     },
     /// Parts of live files, in order.
     Parts {
         /// The parts.
         parts: Vec<FilePart>,
-        /// The cursor, unless this is the end.
+        /// Where the next page starts, or `None` if this is the last page.
         next: Option<(Ino, u64)>,
     },
     /// An item for each partition that has answered.
     ChangedVolumes(Vec<VolumeChanges>),
-    /// Uses of extents, in the order of their files. Those of one answer are all of present rows, or all of old versions.
+    /// Uses of extents, in inode order. One answer covers either current map rows or old versions, never both.
     Uses {
         /// The uses.
         uses: Vec<ExtentUse>,
-        /// The cursor, unless this is the end.
+        /// Where the next page starts, or `None` if this is the last page.
         next: Option<MapPosition>,
     },
     /// One of a file's paths. It is empty if the file is open but unlinked, and `None` if the file is gone.
@@ -275,7 +281,7 @@ pub struct PlacementState {
     pub disks: Vec<DiskRow>,
 }
 
-/// A part of a file that lies in an extent.
+/// A file range that is stored in an extent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FilePart {
     /// The file.

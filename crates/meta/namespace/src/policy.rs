@@ -1,4 +1,4 @@
-//! What mounts keep in the metadata for their volume's storage policy.
+//! The state that mounts store in the metadata for their volume's storage policy.
 
 use alloc::vec::Vec;
 use types::{ExtentId, SessionId, VolumeId};
@@ -13,11 +13,11 @@ use crate::{Fingerprint, fingerprints, keys, level, path_policies, row, volume_k
 /// A change by a mount: `Done`, or `Fenced` if its session is closed. From feature level 1 on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PolicyChange {
-    /// Replaces the wrapped key of an encrypted volume. `EAGAIN` if another mount was first.
+    /// Replaces the wrapped key of an encrypted volume. `EAGAIN` if another mount has changed it first.
     SetKey {
-        /// What it was; empty for the first key.
+        /// The expected current key; empty when the first key is set.
         old: Vec<u8>,
-        /// What it is to be.
+        /// The new wrapped key.
         new: Vec<u8>,
     },
     /// Offers extents for deduplication, at most [`FINGERPRINTS_MAX`](crate::FINGERPRINTS_MAX).
@@ -25,7 +25,8 @@ pub enum PolicyChange {
     /// Changes nothing. The leader refuses it with `EOPNOTSUPP` while a process of release 0.1 could not read a new volume option.
     /// A mount sends it before a command that adds one, because the leader cannot keep a command with a slot out of the log.
     CheckOptions,
-    /// Has the leader give all files the redundancy of their paths, because a replication has moved some. From feature level 2 on.
+    /// Makes the leader give all files the redundancy that their path policies require, after replication has moved
+    /// some. From feature level 2 on.
     ReviewPaths,
 }
 

@@ -1,12 +1,29 @@
-//! Quotas (projects): what lies below a directory is counted, and limited.
+//! Directory quotas (projects): counting and limiting the usage of a directory tree.
 //!
-//! Each inode has a label: the nearest directory with a quota that it lies in (itself included), or none. It counts
-//! for that quota and for all around it. The label is that of its directory when it is made, and no name moves from
-//! under one label to under another (`EXDEV`), so no count needs a walk: it changes with the inode's own rows.
+//! Each inode has a project *label*: the nearest enclosing directory with a quota, which may be the inode itself, or
+//! none. The inode counts toward that quota and toward all that enclose it. A new inode gets the label of its
+//! directory, and a rename or link from one project into another fails with `EXDEV`, as on XFS. Usage can therefore be
+//! updated together with the inode, without walking the tree.
 //!
-//! Only a quota that is set on, or taken from, a directory that has names already needs one: the walk gives each
-//! inode below its new label, in steps. One walk at a time in a volume; until its end old and new label are both
-//! right in the tree, and what is renamed between them gets the label of where it goes.
+//! # The quota walk
+//!
+//! Setting or removing a quota on a directory that has entries does need a walk, to relabel the inodes below it. The
+//! walk runs in bounded steps, and keeps its queue of unvisited directories in rows. A volume has one walk at a time.
+//! Each relabeled inode moves its usage from the old project to the new one, so the counts always match the labels. A
+//! nested quota is moved as a whole, by changing its `outer`.
+//!
+//! The volume stays writable during a walk, so the tree has both the old and the new label. An inode that is renamed
+//! into the finished part gets the new label immediately, and a directory is queued. A file with one link that is
+//! renamed the other way gets the old label back. Other moves between the two labels fail with `EXDEV`.
+//!
+//! # Hard links
+//!
+//! A file with links both inside and outside a new quota keeps its outer label, and so does a file with more than
+//! `LINKS_MAX` links. Such a file is a *stray*. The projects that contain it have `has_strays` set, so that later walks
+//! descend into them instead of moving them only as a whole.
+//!
+//! Walks find only linked inodes. An unlinked inode keeps its label, so a removed quota's row remains until its last
+//! inode is gone.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -22,13 +39,14 @@ use crate::row::project::{NONE, Project, UNLIMITED, Unvisited, Use};
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Outcome, Tx};
 
-/// Names that one command may look at.
+/// The most directory entries that one command may process.
 const STEPS_MAX: usize = 1_000;
 
-/// Names of one file that are looked at: one with more counts outside of a quota that is set later.
+/// The most hard links of one file that a walk examines. A file with more does not count toward a quota that is set
+/// later.
 const LINKS_MAX: usize = 1_000;
 
-/// The project of a label and all around it, the innermost first.
+/// The project with this label and all projects that enclose it, innermost first.
 pub(crate) fn chain(
     rows: &dyn Rows,
     volume: types::VolumeId,
@@ -47,13 +65,13 @@ pub(crate) fn chain(
     Ok(chain)
 }
 
-/// Whether what has a label counts for `outer` too.
+/// Whether the project `label` is `outer` or is nested in it. Everything lies in `NONE`.
 fn lies_in(tx: &Tx<'_, '_>, label: Ino, outer: Ino) -> Result<bool, RowsError> {
     Ok(outer == NONE || chain(tx.over, tx.id, label)?.iter().any(|(at, _)| *at == outer))
 }
 
-/// An inode with this label takes `added` more and gives back `removed`, in its project and all around it. `EDQUOT` if
-/// one of them grows beyond its limit and `refuse` is set.
+/// Adds and subtracts usage in the project `label` and in all that enclose it. With `refuse`, growth beyond any of
+/// their limits is `EDQUOT`.
 pub(crate) fn count(tx: &mut Tx<'_, '_>, label: Ino, added: Use, removed: Use, refuse: bool) -> Outcome<()> {
     for (at, mut project) in chain(tx.over, tx.id, label)? {
         project.add(added);
@@ -68,7 +86,7 @@ pub(crate) fn count(tx: &mut Tx<'_, '_>, label: Ino, added: Use, removed: Use, r
     Ok(())
 }
 
-/// A removed quota whose last inode went goes with it.
+/// Stores a project row, or deletes it if the quota was removed and its last inode is gone.
 fn store(tx: &mut Tx<'_, '_>, at: Ino, project: &Project) {
     let key = keys::of_inode(tx.id, kind::PROJECT, at);
     if project.state == QuotaState::Removed && project.inodes == 0 {
@@ -82,7 +100,7 @@ fn load(tx: &Tx<'_, '_>, at: Ino) -> Result<Option<Project>, RowsError> {
     tx.get(&keys::of_inode(tx.id, kind::PROJECT, at))
 }
 
-/// What counted for `from` counts for `to` from now on; what is around both sees no change.
+/// Moves usage from the project `from` to the project `to`. Projects that enclose both do not change.
 fn transfer(tx: &mut Tx<'_, '_>, from: Ino, to: Ino, used: Use) -> Outcome<()> {
     let (old, new) = (chain(tx.over, tx.id, from)?, chain(tx.over, tx.id, to)?);
     let among = |all: &[(Ino, Project)], at: Ino| all.iter().any(|(other, _)| *other == at);
@@ -97,7 +115,7 @@ fn transfer(tx: &mut Tx<'_, '_>, from: Ino, to: Ino, used: Use) -> Outcome<()> {
     Ok(())
 }
 
-/// The inode gets another label.
+/// Gives an inode another project label, and moves its usage there.
 fn relabel(tx: &mut Tx<'_, '_>, ino: Ino, to: Ino) -> Outcome<()> {
     let inode = tx.edit(ino)?;
     let (from, used) = (inode.project, Use { bytes: inode.allocated, inodes: 1 });
@@ -105,7 +123,7 @@ fn relabel(tx: &mut Tx<'_, '_>, ino: Ino, to: Ino) -> Outcome<()> {
     transfer(tx, from, to, used)
 }
 
-/// A project lies in another one from now on.
+/// Nests the project `at` in the project `to`, and moves its usage there.
 fn set_outer(tx: &mut Tx<'_, '_>, at: Ino, to: Ino) -> Outcome<()> {
     let Some(mut project) = load(tx, at)? else { return Ok(()) };
     let from = core::mem::replace(&mut project.outer, to);
@@ -113,8 +131,8 @@ fn set_outer(tx: &mut Tx<'_, '_>, at: Ino, to: Ino) -> Outcome<()> {
     transfer(tx, from, to, project.used())
 }
 
-/// Sets limits of the directory, `None` leaves one as it is; of the root: the volume's own. A directory without a quota
-/// gets one, and the walk begins. `EBUSY` if another walk is under way, `EINVAL` without any limit.
+/// Sets a directory's limits, or the volume's if `dir` is the root. `None` keeps a limit. A new quota starts a walk.
+/// `EBUSY` if another walk is running, and `EINVAL` if no limit is given.
 pub(crate) fn set(tx: &mut Tx<'_, '_>, dir: Ino, bytes: Option<u64>, inodes: Option<u64>) -> Outcome<Reply> {
     if bytes.is_none() && inodes.is_none() {
         return Err(Errno::EINVAL.into());
@@ -125,7 +143,7 @@ pub(crate) fn set(tx: &mut Tx<'_, '_>, dir: Ino, bytes: Option<u64>, inodes: Opt
         tx.volume.quota_inodes = inodes.unwrap_or(tx.volume.quota_inodes);
         return Ok(Reply::Left(0));
     }
-    // The merge must be able to move any file anywhere.
+    // Two-way volumes have no directory quotas, because their merge must be able to move any file anywhere.
     if !tx.is_prediction && !tx.answered && crate::two_way::is_two_way(tx.over, tx.id)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
@@ -139,7 +157,7 @@ pub(crate) fn set(tx: &mut Tx<'_, '_>, dir: Ino, bytes: Option<u64>, inodes: Opt
             return Ok(Reply::Left(unvisited(tx)?));
         }
         _ if tx.volume.counting != NONE => return Err(Errno::EBUSY.into()),
-        // Nameless inodes of a quota that was removed still count for it.
+        // Reuse the row of a removed quota, which unlinked inodes still count toward.
         Some(project) => {
             set_outer(tx, dir, around)?;
             Project { outer: around, limit_bytes, limit_inodes, state: QuotaState::Counting, ..project }
@@ -158,8 +176,8 @@ pub(crate) fn set(tx: &mut Tx<'_, '_>, dir: Ino, bytes: Option<u64>, inodes: Opt
     begin(tx, dir, dir)
 }
 
-/// Takes the quota of a directory away; of the root: the volume's own limits. `ENODATA` if there is none, `EBUSY` if a
-/// walk is under way.
+/// Removes a directory's quota, or the volume's if `dir` is the root. `ENODATA` if there is none, and `EBUSY` if
+/// another walk is running.
 pub(crate) fn remove(tx: &mut Tx<'_, '_>, dir: Ino) -> Outcome<Reply> {
     tx.dir(dir)?;
     if dir == Ino::ROOT {
@@ -181,7 +199,7 @@ pub(crate) fn remove(tx: &mut Tx<'_, '_>, dir: Ino) -> Outcome<Reply> {
     begin(tx, dir, project.outer)
 }
 
-/// A walk begins at the directory, which gets the new label, and goes as far as one command may.
+/// Starts a walk: gives the directory the label `to`, and processes as much of its tree as one command may.
 fn begin(tx: &mut Tx<'_, '_>, dir: Ino, to: Ino) -> Outcome<Reply> {
     tx.volume.counting = dir;
     relabel(tx, dir, to)?;
@@ -198,7 +216,7 @@ fn to_be_visited(tx: &mut Tx<'_, '_>, dir: Ino) {
     tx.put(key, &Unvisited { cursor: 0 });
 }
 
-/// How many directories the walk has still to look into, at least.
+/// The number of directories in the walk's queue, capped at `STEPS_MAX`.
 fn unvisited(tx: &Tx<'_, '_>) -> Result<u32, RowsError> {
     let rows = keys::reclaim_class(tx.id, class::UNVISITED);
     let mut count = 0;
@@ -209,7 +227,7 @@ fn unvisited(tx: &Tx<'_, '_>) -> Result<u32, RowsError> {
     Ok(count)
 }
 
-/// The labels of the walk that is under way: what has the first gets the second.
+/// The running quota walk, which relabels inodes from the project `from` to the project `to`.
 #[derive(Clone, Copy)]
 struct Walk {
     from: Ino,
@@ -225,12 +243,12 @@ fn walk(tx: &Tx<'_, '_>) -> Result<Option<Walk>, RowsError> {
     Ok(load(tx, dir)?.and_then(|project| match project.state {
         QuotaState::Counting => Some(Walk { from: project.outer, to: dir, is_removal: false }),
         QuotaState::Removing => Some(Walk { from: dir, to: project.outer, is_removal: true }),
-        // The directory itself was removed: nothing is below it.
+        // The quota's directory was removed during the walk, so there is nothing left to relabel.
         QuotaState::Set | QuotaState::Removed => None,
     }))
 }
 
-/// Looks at no more than `steps` names; answers how many directories are left, at least.
+/// Advances the walk by at most `steps` directory entries. Returns a lower bound on the number of directories left.
 pub(crate) fn step(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<u32> {
     let mut left = (steps as usize).min(STEPS_MAX);
     let rows = keys::reclaim_class(tx.id, class::UNVISITED);
@@ -257,8 +275,8 @@ pub(crate) fn step(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<u32> {
     Ok(unvisited)
 }
 
-/// Names of the directory behind the cursor get their labels: how many were looked at, those of files with several counted
-/// in full, and the cursor if there are more.
+/// Relabels up to `max` entries of a directory after the cookie `cursor`. Returns the work done, in which a file counts
+/// once for each link, and the next cursor if the budget ran out.
 fn visit(
     tx: &mut Tx<'_, '_>,
     walk: Walk,
@@ -274,7 +292,7 @@ fn visit(
         names.len() < max
     })?;
     if names.is_empty() {
-        // The directory may be gone.
+        // Return before reading the directory's inode, which may have been removed since it was queued.
         return Ok((0, None));
     }
     let label = tx.inode(dir)?.project;
@@ -290,7 +308,8 @@ fn visit(
     Ok((looked, None))
 }
 
-/// Gives what is named in a directory the new label of the walk, if it has the old one. `within` is the directory's.
+/// Gives an inode the walk's new label if it has the old one, and queues it if it is a directory to visit. `within` is
+/// the label of its parent directory.
 fn adopt(tx: &mut Tx<'_, '_>, walk: Walk, ino: Ino, within: Ino) -> Outcome<()> {
     let inode = tx.inode(ino)?;
     let (label, is_dir, nlink) = (inode.project, inode.is_dir(), inode.nlink);
@@ -303,7 +322,7 @@ fn adopt(tx: &mut Tx<'_, '_>, walk: Walk, ino: Ino, within: Ino) -> Outcome<()> 
             _ => Ok(()),
         };
     }
-    // A file that has a name outside counts there: so a name can never be where its file does not count.
+    // A file with a link outside the new quota keeps its label. So a file's label always encloses all of its links.
     let stays =
         label != walk.from || nlink > 1 && !is_dir && !walk.is_removal && !named_only_in(tx, ino, walk.to)?;
     if !stays {
@@ -312,12 +331,13 @@ fn adopt(tx: &mut Tx<'_, '_>, walk: Walk, ino: Ino, within: Ino) -> Outcome<()> 
     if is_dir { Ok(()) } else { note_stray(tx, ino, within) }
 }
 
-/// Whether there may be files below directories of a label that count outside of it.
+/// Whether the project's directories may contain files that count toward an enclosing project instead.
 fn has_strays(tx: &Tx<'_, '_>, label: Ino) -> Result<bool, RowsError> {
     Ok(load(tx, label)?.is_some_and(|project| project.has_strays))
 }
 
-/// A file has a name in a directory of the label `within`: if it counts outside, walks have to look for it there.
+/// For a file with a link in the project `within`: if it counts toward an enclosing project, sets `has_strays` on the
+/// projects in between, so that walks search them.
 fn note_stray(tx: &mut Tx<'_, '_>, ino: Ino, within: Ino) -> Outcome<()> {
     let label = tx.inode(ino)?.project;
     if label == within {
@@ -331,7 +351,7 @@ fn note_stray(tx: &mut Tx<'_, '_>, ino: Ino, within: Ino) -> Outcome<()> {
     Ok(())
 }
 
-/// Whether all names of a file are in directories that count for this label.
+/// Whether all links of a file are inside the project `label`. `false` if it has more than `LINKS_MAX`.
 fn named_only_in(tx: &mut Tx<'_, '_>, ino: Ino, label: Ino) -> Outcome<bool> {
     let inode = tx.inode(ino)?;
     let mut dirs = Vec::new();
@@ -357,7 +377,8 @@ fn named_only_in(tx: &mut Tx<'_, '_>, ino: Ino, label: Ino) -> Outcome<bool> {
     Ok(true)
 }
 
-/// A file has other names than before: while a quota is being counted it may have lost the last one outside.
+/// Rechecks a file after its links have changed. While a new quota is counted, the file joins it once it has no link
+/// outside.
 pub(crate) fn names_changed(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     let Some(walk) = walk(tx)?.filter(|walk| !walk.is_removal) else { return Ok(()) };
     let inode = tx.inode(ino)?;
@@ -367,7 +388,7 @@ pub(crate) fn names_changed(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     Ok(())
 }
 
-/// The walk is at its end.
+/// Ends the walk, and marks its quota as set or removed.
 fn finish(tx: &mut Tx<'_, '_>) -> Outcome<()> {
     let dir = core::mem::replace(&mut tx.volume.counting, NONE);
     if let Some(project) = load(tx, dir)? {
@@ -381,7 +402,7 @@ fn finish(tx: &mut Tx<'_, '_>) -> Outcome<()> {
     Ok(())
 }
 
-/// A directory is removed, and its quota with it.
+/// Removes the quota of a directory that is being removed, if it has one.
 pub(crate) fn drop_dir(tx: &mut Tx<'_, '_>, dir: Ino) -> Outcome<()> {
     if tx.inode(dir)?.project == dir
         && let Some(project) = load(tx, dir)?
@@ -392,8 +413,8 @@ pub(crate) fn drop_dir(tx: &mut Tx<'_, '_>, dir: Ino) -> Outcome<()> {
     Ok(())
 }
 
-/// A name of the inode goes from a directory of one label to one of another: `EXDEV`, unless a walk is giving both
-/// the same one.
+/// Checks a rename of an inode from a directory with the label `from` to one with the label `to`, and relabels it if a
+/// walk requires that. `EXDEV` if it would move to another quota.
 pub(crate) fn rename(tx: &mut Tx<'_, '_>, ino: Ino, from: Ino, to: Ino) -> Outcome<()> {
     let inode = tx.inode(ino)?;
     let (label, is_dir, nlink) = (inode.project, inode.kind == FileKind::Directory, inode.nlink);
@@ -402,10 +423,11 @@ pub(crate) fn rename(tx: &mut Tx<'_, '_>, ino: Ino, from: Ino, to: Ino) -> Outco
         false => label,
     };
     let Some(walk) = walk(tx)? else {
-        // A file with a name outside counts there, wherever inside it is called what.
+        // A stray file, which counts toward an outer project, may still be renamed within the inner one.
         return if counts_in == to || from == to { Ok(()) } else { Err(Errno::EXDEV.into()) };
     };
-    // Below another quota: the walk may have been where the name goes, and not where it comes from.
+    // Inside a nested quota, the walk may have visited the destination but not yet the source, and would miss the
+    // inode.
     let is_below = ![walk.from, walk.to].contains(&to) && lies_in(tx, to, walk.to)?;
     if is_below && is_dir && has_strays(tx, to)? {
         to_be_visited(tx, ino);
@@ -423,7 +445,7 @@ pub(crate) fn rename(tx: &mut Tx<'_, '_>, ino: Ino, from: Ino, to: Ino) -> Outco
     }
 }
 
-/// A file gets a name in a directory of this label: `EXDEV` if it counts elsewhere.
+/// Checks a new hard link in a directory with the label `to`. `EXDEV` if the file counts toward another quota.
 pub(crate) fn link(tx: &mut Tx<'_, '_>, ino: Ino, to: Ino) -> Outcome<()> {
     let inode = tx.inode(ino)?;
     let (label, nlink) = (inode.project, inode.nlink as usize);
@@ -431,7 +453,7 @@ pub(crate) fn link(tx: &mut Tx<'_, '_>, ino: Ino, to: Ino) -> Outcome<()> {
         return Ok(());
     }
     if nlink == 0 {
-        // Walks find only what has a name: it may still count for a quota that was removed.
+        // Walks do not reach unlinked files, so this one may still have the label of a removed quota.
         let around = chain(tx.over, tx.id, label)?;
         let lasting = around.iter().find(|(_, project)| project.state != QuotaState::Removed);
         return match lasting.map_or(NONE, |(at, _)| *at) == to {
@@ -443,11 +465,12 @@ pub(crate) fn link(tx: &mut Tx<'_, '_>, ino: Ino, to: Ino) -> Outcome<()> {
         return note_stray(tx, ino, to);
     }
     match walk(tx)? {
-        // It waits for the walk, which has been at the directory.
+        // The walk has relabeled the directory but not yet the file, so relabel the file now.
         Some(walk) if label == walk.from && to == walk.to && named_only_in(tx, ino, to)? => {
             relabel(tx, ino, to)
         }
-        // The directory does, and has the old label only where the walk goes.
+        // The walk has relabeled the file but not yet the directory. Only directories that it will still reach have the
+        // old label.
         Some(walk) if label == walk.to && to == walk.from && walk.is_removal => Ok(()),
         _ => Err(Errno::EXDEV.into()),
     }

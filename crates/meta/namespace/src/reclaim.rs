@@ -1,4 +1,23 @@
-//! Garbage collection, in bounded steps: deleted files, cut-off tails, closed sessions; and dead extents.
+//! Garbage collection of deleted files, truncated map rows, closed sessions and dead extents.
+//!
+//! Deleting a large file or closing a session can affect any number of rows, but every command must take bounded time.
+//! Such a command therefore only queues a reclaim row (`G`). The leader then sends `Reclaim` commands, each of which
+//! processes at most `STEPS_MAX` rows. All progress is in the rows, so the work continues after a restart or a change
+//! of leader.
+//!
+//! The queue is processed in key order, by class:
+//!
+//! 1. Inodes that are neither linked nor pinned. Their map rows and extended attributes are deleted first, and the
+//!    inode row last.
+//! 2. Tails: the map rows that a truncate has cut off.
+//! 3. Closed sessions: their command slots, writer rows and pins. Dropping the last pin queues the inode in class 1.
+//!
+//! The locks of closed sessions are released before all of that, because other mounts may be waiting for them.
+//!
+//! Deleting a map row drops a reference to its extent. An extent without references is put on the list of dead extents,
+//! but keeps its row, which says where its fragments are. `DropExtents` deletes the row only after the fragments have
+//! been deleted from the disks. No command may add a reference to a dead extent, so deleting its fragments cannot race
+//! with a new use.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -28,17 +47,19 @@ use crate::tx::{Outcome, Tx};
 use crate::wire::Wire;
 use crate::xattrs;
 
-/// Rows that one command may look at.
+/// The most rows that one `Reclaim` command may process.
 pub(crate) const STEPS_MAX: usize = 1_000;
 
-/// Looks at no more than `steps` rows, of the first items in key order.
+/// Processes at most `steps` rows, for the first items of the reclaim queue. Replies with a lower bound on the items
+/// left.
 pub(crate) fn reclaim(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<Reply> {
     let mut left = (steps as usize).min(STEPS_MAX);
-    // First: others may wait for locks of a session that is over.
+    // Release the locks of closed sessions first, because other mounts may be waiting for them.
     for (_, id) in items(tx, class::SESSION, left)? {
         left -= locks::end_session(tx, SessionId(id), left)?;
     }
-    // All at once: where many were taken before, the way to the first leads past what is left of them in the store.
+    // List the items in one scan. Each new scan would have to skip the store's tombstones of all items that are already
+    // done.
     for (class, id) in items(tx, class::INODE, left)? {
         let key = keys::reclaim(tx.id, class, id);
         while left > 0 && tx.over.get(&key)?.is_some() {
@@ -82,7 +103,7 @@ pub fn needs_reclaim(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsErro
     Ok(has_items)
 }
 
-/// The first items from a class on, dead extents apart.
+/// The class and the ID of up to `max` queued items, from `class` on. Dead extents are not included.
 fn items(tx: &Tx<'_, '_>, class: u8, max: usize) -> Result<Vec<(u8, u64)>, RowsError> {
     let from = keys::reclaim_class(tx.id, class);
     let to = keys::reclaim_class(tx.id, class::DEAD_EXTENT);
@@ -95,13 +116,14 @@ fn items(tx: &Tx<'_, '_>, class: u8, max: usize) -> Result<Vec<(u8, u64)>, RowsE
     Ok(items)
 }
 
-/// The first rows of a range.
+/// Reads and decodes up to `max` rows from the start of a range. `max` must be at least 1.
 pub(crate) fn some<T: Wire>(
     tx: &Tx<'_, '_>,
     from: &[u8],
     to: &[u8],
     max: usize,
 ) -> Result<Vec<(Vec<u8>, T)>, RowsError> {
+    debug_assert!(max > 0, "the scan returns a row before it checks the limit");
     let mut rows = Vec::new();
     row::scan(tx.over, from, to, false, &mut |key, row| {
         rows.push((key.to_vec(), row));
@@ -110,20 +132,22 @@ pub(crate) fn some<T: Wire>(
     Ok(rows)
 }
 
-/// Rows of a nameless inode that is not open; the inode itself last. How many were looked at.
+/// Deletes up to `max` rows of an inode that is neither linked nor pinned, and the inode row last. Returns the number
+/// of rows processed.
 fn inode_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
     let item = keys::reclaim(tx.id, class::INODE, ino.0);
     let Some(inode) = tx.stored_inode(ino)?.cloned() else {
         tx.over.delete(item);
         return Ok(1);
     };
-    // The row tells what else there is. To look for rows that are not there, or to delete them, is most of the work
-    // where many small files go.
+    // Use the inode's fields to skip the kinds of rows that it does not have. When many small files are deleted,
+    // looking for absent rows or deleting them would be most of the work.
     let mut used = 0;
     let mut edit = MapEdit::begin(tx, ino)?;
     if inode.may_have_map() {
         let maps = keys::of_inode(tx.id, kind::MAP, ino);
-        // An inode without a name has no cookie, so a clone keeps its position among the map rows there.
+        // In a clone, each deleted row leaves a tombstone that a new scan would have to skip. So the position is saved
+        // in `cookie`, which an unlinked inode does not use.
         let mut next = if tx.is_clone { inode.cookie } else { 0 };
         for (key, row) in some::<Map>(tx, &keys::map(tx.id, ino, next), &keys::after(&maps), max)? {
             next = keys::last_u64(&key);
@@ -170,7 +194,7 @@ fn inode_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
     Ok(used + 1)
 }
 
-/// Map rows that truncates cut off.
+/// Examines up to `max` map rows of a file, and deletes those that were truncated away. Returns the work done, in rows.
 fn tail_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
     let item = keys::reclaim(tx.id, class::TAIL, ino.0);
     let tail: Option<Tail> = tx.get(&item)?;
@@ -200,7 +224,8 @@ fn tail_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
     Ok(rows.len() + 1)
 }
 
-/// Rows of a closed session: its slots, its write grants, what it had open.
+/// Examines up to `max` rows for a closed session, and deletes its command slots, writer rows and pins. Returns the
+/// work done, in rows.
 fn session_rows(tx: &mut Tx<'_, '_>, session: SessionId, max: usize) -> Outcome<usize> {
     let item = keys::reclaim(tx.id, class::SESSION, session.0);
     let Some(mut dead) = tx.get::<DeadSession>(&item)? else { return Ok(1) };
@@ -246,7 +271,7 @@ fn session_rows(tx: &mut Tx<'_, '_>, session: SessionId, max: usize) -> Outcome<
     Ok(used + 1)
 }
 
-/// Rows of a kind from the cursor on, which moves behind them.
+/// Reads up to `max` rows of a kind from the cursor on, and advances the cursor past them.
 fn from_cursor<T: Wire>(
     tx: &Tx<'_, '_>,
     kind: u8,
@@ -261,7 +286,7 @@ fn from_cursor<T: Wire>(
     Ok(rows)
 }
 
-/// The fragments of these are deleted. What is not dead stays, even if it is named here.
+/// Deletes the rows of dead extents whose fragments have been deleted. An extent that still has references is skipped.
 pub(crate) fn drop_extents(over: &mut Overlay<'_>, ids: &[ExtentId]) -> Outcome<Reply> {
     let mut dropped = Vec::new();
     for id in ids {

@@ -1,4 +1,4 @@
-//! Names go: unlink(2) and rmdir(2).
+//! Removal of directory entries: unlink(2) and rmdir(2).
 
 use types::{Errno, Ino, SessionId};
 
@@ -13,7 +13,7 @@ use crate::tx::{Outcome, Tx};
 
 const S_ISVTX: u32 = 0o1000;
 
-/// In a sticky directory only root, its owner and the owner of what is named may take a name away.
+/// Enforces the sticky bit: only root, the directory's owner and the inode's owner may remove an entry.
 pub(crate) fn check_sticky(dir: &Inode, inode: &Inode, cred: Cred) -> Result<(), Errno> {
     let free = dir.mode & S_ISVTX == 0 || cred.uid == 0 || cred.uid == dir.uid || cred.uid == inode.uid;
     if free { Ok(()) } else { Err(Errno::EPERM) }
@@ -41,7 +41,8 @@ pub(crate) fn unlink(
     Ok(Reply::Removed(drop_name(tx, dentry.ino, parent, cookie, pinned_by)?))
 }
 
-/// A name of a file that is no more in its directory.
+/// Updates a file after one of its directory entries was deleted. If that was the last link, the file is pinned or
+/// queued for reclaim.
 pub(crate) fn drop_name(
     tx: &mut Tx<'_, '_>,
     ino: Ino,
@@ -86,7 +87,7 @@ pub(crate) fn rmdir(
     Ok(Reply::Removed(drop_dir(tx, dentry.ino, pinned_by)?))
 }
 
-/// `ENOTEMPTY` if the directory has a name in it.
+/// `ENOTEMPTY` if the directory has any entry.
 pub(crate) fn check_empty(tx: &Tx<'_, '_>, dir: Ino) -> Outcome<()> {
     let names = keys::of_inode(tx.id, keys::kind::DENTRY, dir);
     match tx.first::<Dentry>(&names, &keys::after(&names))? {
@@ -95,7 +96,7 @@ pub(crate) fn check_empty(tx: &Tx<'_, '_>, dir: Ino) -> Outcome<()> {
     }
 }
 
-/// An empty directory that is no more in its parent.
+/// Updates an empty directory after its entry in its parent was deleted. It is pinned or queued for reclaim.
 pub(crate) fn drop_dir(tx: &mut Tx<'_, '_>, ino: Ino, pinned_by: Option<SessionId>) -> Outcome<Attr> {
     let now = tx.now;
     projects::drop_dir(tx, ino)?;

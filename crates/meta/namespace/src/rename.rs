@@ -21,10 +21,10 @@ pub(crate) struct Names<'a> {
     pub(crate) new_name: &'a [u8],
 }
 
-/// A name that is there.
+/// The cookie and the content of an existing directory entry.
 type Found = (u64, Dentry);
 
-/// Changes names; `pinned_by` has what is replaced open.
+/// Renames a directory entry. `pinned_by` is the session that has the replaced inode open, if any.
 pub(crate) fn rename(
     tx: &mut Tx<'_, '_>,
     names: Names<'_>,
@@ -44,7 +44,7 @@ pub(crate) fn rename(
             return Err(Errno::EEXIST.into());
         }
         if dentry.ino == old.1.ino {
-            // rename(2): both names are the same file, nothing is done.
+            // As rename(2) specifies, nothing happens if both names refer to the same file.
             return Ok(Reply::Renamed { moved: moved.attr(old.1.ino), other: None });
         }
     }
@@ -68,7 +68,7 @@ pub(crate) fn rename(
     exchange(tx, names, old, new)
 }
 
-/// `EINVAL` if `dir` is `moving` or lies below it: a directory cannot go into itself.
+/// `EINVAL` if `dir` is `moving` or lies below it, because a directory cannot be moved into itself.
 pub(crate) fn refuse_inside(tx: &mut Tx<'_, '_>, moving: Ino, dir: Ino) -> Outcome<()> {
     let mut at = dir;
     while at != Ino::ROOT {
@@ -145,7 +145,7 @@ fn replace(
             names::place_at(tx, names.new_parent, *cookie, names.new_name, ino, kind);
             (*cookie, Some(drop_replaced(tx, names.new_parent, *cookie, there.ino, pinned_by)?))
         }
-        // The cookie that the old name has left may be the lowest that is free.
+        // Both names have the same hash, so search again: the old name's cookie may now be the lowest free one.
         None if names.new_parent == names.parent && new.first == old_cookie & !0xFF => {
             (names::place(tx, names.new_parent, names.new_name, ino, kind)?, None)
         }
@@ -165,7 +165,7 @@ fn replace(
     Ok(Reply::Renamed { moved: tx.inode(ino)?.attr(ino), other })
 }
 
-/// What stood at the new name loses it.
+/// Drops the link of the inode that the rename has replaced.
 fn drop_replaced(
     tx: &mut Tx<'_, '_>,
     dir: Ino,
@@ -181,7 +181,7 @@ fn drop_replaced(
     }
 }
 
-/// The old name becomes a whiteout, as union filesystems want it: a character device 0:0 without permissions.
+/// Replaces the old name by a whiteout for union filesystems: a character device 0:0 without permissions.
 fn put_whiteout(tx: &mut Tx<'_, '_>, names: Names<'_>, cookie: u64, cred: Cred) -> Outcome<()> {
     let inode = Inode {
         uid: cred.uid,

@@ -1,7 +1,8 @@
-//! After a restore from a backup: nothing that was given out since the backup is given out again.
+//! Advances all counters after a restore from a backup, so that no ID or epoch is used twice.
 //!
-//! What happened between the backup and the restore is forgotten here, but not everywhere: fragments of that time lie on
-//! the disks, and their stores know epochs of that time. So every number goes on above any that can have been used.
+//! The restored metadata knows nothing of the time between the backup and the restore, but the disks do. They hold
+//! fragments from that time, and remember its group epochs. Every counter therefore continues above any value that may
+//! have been used.
 
 use alloc::vec::Vec;
 use types::{Epoch, Errno, Grant, Ino, Nanos, SessionId, VolumeId};
@@ -18,19 +19,22 @@ use crate::rows::{Rows, RowsError};
 use crate::sessions;
 use crate::tx::Outcome;
 
-/// Sessions and their epochs that are passed over: those that left no trace on a disk. One is a mount.
+/// How many session IDs and session epochs are skipped, to cover sessions that left no trace on a disk. Each mount uses
+/// one.
 pub(crate) const SESSIONS: u64 = 1 << 20;
 
-/// Inode numbers and grants that are passed over: the disks do not tell of them. At a million a second it is 12 days.
+/// How many inode numbers and write grants are skipped, since the disks do not record them. It covers 12 days at a
+/// million per second.
 pub(crate) const NUMBERS: u64 = 1 << 40;
 
-/// Epochs of groups that are passed over: a disk that is away may have seen more than those here.
+/// How many group epochs are skipped, because a disk that is away may have seen higher epochs than the others.
 pub(crate) const EPOCHS: u32 = 1 << 12;
 
-/// Volumes that are passed over.
+/// How many volume IDs are skipped.
 pub(crate) const VOLUMES: u32 = 1 << 8;
 
-/// What the disks showed, with a margin, becomes the past. `ENOSPC`, and nothing changes, if a number would run out.
+/// Advances all counters beyond the values that the disks showed, plus a margin, and closes all sessions. `ENOSPC`,
+/// without any change, if a counter would overflow.
 pub(crate) fn restored(
     over: &mut Overlay<'_>,
     now: Nanos,
@@ -54,8 +58,8 @@ pub(crate) fn restored(
     let mut floor = epoch.max(row(over)?.map_or(Epoch(0), |before| before.first_epoch));
     let groups = crate::groups::all(over)?;
     floor = groups.iter().map(|(_, group)| group.epoch).fold(floor, Epoch::max);
-    // A recovery takes its epoch from the clock. If the margin came on top of that of a recent restore, the epochs would be
-    // ahead of the clock, and the next restore would get a lower generation.
+    // A recovery derives its epoch from the clock. If its margin were added to the margin of a recent restore, the
+    // epochs would run ahead of the clock, and the next restore would get a lower generation.
     let is_by_clock = crate::epoch_by_clock(now) == Some(epoch) && floor.0 - epoch.0 < EPOCHS;
     if is_by_clock && crate::feature_level(over)? >= 2 {
         floor = epoch;
@@ -68,8 +72,8 @@ pub(crate) fn restored(
     Ok(Reply::Done)
 }
 
-/// Raises a volume's numbers and ends its sessions: their clients saw rows that are gone. Answers the first session
-/// from now on.
+/// Advances a volume's counters and closes its sessions, whose clients have seen rows that no longer exist. Returns the
+/// next session ID.
 fn volume(over: &mut Overlay<'_>, id: VolumeId, last: Option<SessionId>) -> Outcome<SessionId> {
     let key = keys::volume(id);
     let mut volume: Volume = row::get(over, &key)?.ok_or(Errno::ENOENT)?;
@@ -99,14 +103,14 @@ fn volume(over: &mut Overlay<'_>, id: VolumeId, last: Option<SessionId>) -> Outc
     Ok(SessionId(session))
 }
 
-/// What the last restore left, if there was one.
+/// Reads the restore row, which exists if the metadata was ever restored.
 pub(crate) fn row(rows: &dyn Rows) -> Result<Option<Restored>, RowsError> {
     row::get(rows, &keys::restored())
 }
 
 impl Restored {
-    /// Whether fragments of this session are still kept although no row names them: another backup may. Reads the time
-    /// of the last entry.
+    /// Whether the fragments of a session must be kept even without a row, because another backup may refer to them.
+    /// That holds for sessions from before the restore, until the log's time reaches `keep_until`.
     pub(crate) fn keeps(
         &self,
         rows: &dyn Rows,

@@ -1,4 +1,4 @@
-//! The same bytes in other extents: what compaction commits.
+//! Commits a compaction, which moves unchanged file data to other extents.
 
 use alloc::vec::Vec;
 use types::{Errno, FILE_SIZE_MAX, Ino, SessionId};
@@ -12,14 +12,15 @@ use crate::query::{ExtentRow, FileKind};
 use crate::row::data::{Map, MapData};
 use crate::tx::{Outcome, Tx};
 
-/// Map rows that one command may replace.
+/// The most map rows that one command may replace.
 const ROWS_MAX: usize = 8_192;
 
-/// Replaces the map rows `from` by `to` if all of them are still there as they were read; `EAGAIN` if one is not.
+/// Replaces the map rows `from` by `to`, as a compare-and-swap: `EAGAIN` if any row in `from` has changed since it was
+/// read.
 ///
-/// A row that was cut, replaced, punched out or cut off by a truncate since is another row, or none, so nothing that
-/// was written meanwhile can be lost. Rows are compared, not the inode's change count: a write beside them, in the
-/// same file, does not spoil the work. It is `EAGAIN` too if a backup needs the old extents and they cannot be held.
+/// A row that was split, overwritten, punched out or truncated no longer matches, so no concurrent write can be lost.
+/// The rows are compared instead of the inode's change counter, so that a write elsewhere in the file does not waste
+/// the work. The reply is also `EAGAIN` if a backup needs the old extents and they cannot be held.
 pub(crate) fn rewrite(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -52,12 +53,12 @@ pub(crate) fn rewrite(
         let data = MapData::Extent { id: segment.extent, offset: segment.offset };
         edit.put(tx, segment.start, u64::from(segment.len), data);
     }
-    // Its bytes were accepted long ago, so no limit refuses a row that touches one unit more.
+    // The data was accepted long ago, so no limit may refuse it, even if the new rows are charged one more block.
     edit.finish_promised(tx)?;
     Ok(Reply::Attr(tx.inode(ino)?.attr(ino)))
 }
 
-/// The bytes that ascending segments cover, as ranges that do not touch.
+/// The file ranges that ascending segments cover, with adjacent ones merged.
 fn runs(segments: &[Segment]) -> Vec<(u64, u64)> {
     let mut runs: Vec<(u64, u64)> = Vec::new();
     for segment in segments {

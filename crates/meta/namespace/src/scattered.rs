@@ -1,4 +1,17 @@
-//! Where files lie in more and emptier extents than they need: what compaction works on.
+//! Finds candidates for compaction: file ranges that are spread over too many extents, or over mostly dead ones.
+//!
+//! The query scans map rows in key order, and groups them into *windows*: the rows that start in one aligned 1 MiB of a
+//! file. A window is what compaction would rewrite into one extent. It is rated by three figures:
+//!
+//! - The map rows that a rewrite would save, by joining adjacent ones.
+//! - The wasted space: the window's share of the dead bytes and the headers of its extents.
+//! - The space that a rewrite would free immediately, from extents that only this window uses.
+//!
+//! A rewrite can also cost space. Data that a snapshot or a clone's source shares would be stored twice, and data that
+//! is only in the bucket would return to the disks. Those bytes are subtracted from the waste, and if they exceed it,
+//! no saved rows are reported either. Replication's own snapshots are ignored here, because they are soon deleted.
+//!
+//! The figures are only advice. `rewrite` checks again that the rows are unchanged when the compaction commits.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -17,14 +30,15 @@ use crate::rows::{Rows, RowsError};
 use crate::snapshots::catalog;
 use crate::tx::{Outcome, live_inode};
 
-/// Map rows that one question may look at, whatever it asks for.
+/// The most map rows that one query examines, whatever it requests.
 const LOOK_MAX: usize = 16_384;
 
-/// Replication sends again what compaction rewrites, so a replicated volume tolerates this many times as many rows.
+/// Replication sends compacted data again, so a replicated volume tolerates this many times more map rows before
+/// compaction.
 const REPLICATED_ROWS: u32 = 8;
 
-/// Looks at some map rows from `from` on, whole windows of 1 MiB of a file. Each stands alone, so the walk may be cut
-/// anywhere; a window with more rows than are looked at is told in parts.
+/// Rates the 1 MiB windows in up to `look` map rows from `from` on. Windows are independent, so a scan can stop after
+/// any of them. A window with more than `look` rows is reported in parts.
 pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), look: usize) -> Outcome<Answer> {
     if row::get::<Volume>(rows, &keys::volume(volume))?.is_some_and(|volume| volume.is_read_only()) {
         return Ok(Answer::Scattered { windows: Vec::new(), next: None });
@@ -36,7 +50,8 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
         found.chunk_by(|one, next| one.0 == next.0 && one.1 / EXTENT_MAX == next.1 / EXTENT_MAX).collect();
     let mut next = None;
     if found.len() == look {
-        // The last one may go on behind what was read. If it is alone this is all that can be told of it now.
+        // The last window may have more rows than were read, so leave it to the next page. If it is the only one,
+        // report the part that was read.
         next = match windows.as_slice() {
             [_, .., last] => last.first().map(|(ino, start, _)| (*ino, *start)),
             _ => found.last().map(|(ino, start, _)| (*ino, start.saturating_add(1))),
@@ -47,7 +62,7 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     }
     let (mut answers, backups) = (Vec::new(), backups::rows::totals(rows)?);
     for window in windows {
-        answers.extend(weigh(rows, volume, lineage.as_ref(), &backups, window)?);
+        answers.extend(rate_window(rows, volume, lineage.as_ref(), &backups, window)?);
     }
     if stored::is_replicated(rows, volume)? {
         answers.iter_mut().for_each(|window| window.needless_rows /= REPLICATED_ROWS);
@@ -55,7 +70,7 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     Ok(Answer::Scattered { windows: answers, next })
 }
 
-/// The lineage without the snapshots of replication. One of those always exists, but each is soon deleted.
+/// The volume's lineage, ignoring the snapshots of replication. One of those always exists, but each is soon deleted.
 fn lasting_lineage(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Lineage>, RowsError> {
     let Some(mut lineage) = catalog::lineage(rows, volume)? else { return Ok(None) };
     let held =
@@ -82,8 +97,8 @@ fn some_rows(
     Ok(found)
 }
 
-/// What a window has; `None` if there is nothing of an extent in it, or if a rewrite would be refused for the sake of a backup.
-fn weigh(
+/// Rates one window. `None` if it has no data in extents, or if the limit on backup holds would refuse its rewrite.
+fn rate_window(
     rows: &dyn Rows,
     volume: VolumeId,
     lineage: Option<&Lineage>,
@@ -93,7 +108,8 @@ fn weigh(
     let Some((ino, ..)) = window.first() else { return Ok(None) };
     let Some(inode) = live_inode(rows, volume, *ino)? else { return Ok(None) };
     let tail = map::tail(rows, volume, *ino, &inode)?;
-    // The bytes in each extent, and whether a snapshot or the source of a clone has one of the rows too.
+    // For each extent: the window's bytes in it, and whether a snapshot or the clone's source shares one of those map
+    // rows.
     let mut extents: BTreeMap<ExtentId, (u64, bool)> = BTreeMap::new();
     let (mut count, mut runs, mut bytes) = (0, 0, 0);
     let (mut start, mut end) = (u64::MAX, u64::MAX);
@@ -116,8 +132,8 @@ fn weigh(
     if count == 0 {
         return Ok(None);
     }
-    // Of what an extent takes beside its live bytes, a header among it, the window has its share. What it would take
-    // in one extent is not waste.
+    // The window's waste is its proportional share of each extent's dead bytes and header block. The one header that it
+    // would need after compaction is subtracted below.
     let (mut waste, mut frees, mut duplicated): (u64, u64, u64) = (0, 0, 0);
     for (id, (mine, is_shared)) in extents {
         let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
@@ -125,8 +141,8 @@ fn weigh(
         if is_in_backup && backups.refuses(rows, id)? {
             return Ok(None);
         }
-        // The rest of a row that was split is new, but its extent is counted in the old version too.
-        // Rewriting data that is only in the bucket would bring it back to the disks.
+        // The remainder of a split row looks new, but its old version counts toward the extent too, so `live` above the
+        // extent's length reveals sharing. Rewriting data that is only in the bucket would bring it back to the disks.
         if is_shared
             || extent.row(id).is_offloaded()
             || lineage.is_some() && extent.live > u64::from(extent.plain_len)
@@ -134,8 +150,8 @@ fn weigh(
             duplicated += mine;
             continue;
         }
-        let beside = u64::from(extent.plain_len).saturating_sub(extent.live) + BLOCK;
-        waste += beside * mine / extent.live.max(1);
+        let overhead = u64::from(extent.plain_len).saturating_sub(extent.live) + BLOCK;
+        waste += overhead * mine / extent.live.max(1);
         if mine >= extent.live && !is_in_backup {
             frees += u64::from(extent.plain_len).next_multiple_of(BLOCK) + BLOCK;
         }

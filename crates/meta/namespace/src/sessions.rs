@@ -1,4 +1,4 @@
-//! Sessions of mounts: opened and closed, what they write and what they hold open.
+//! The sessions of mounts: opening and closing them, their write grants, and their pins on unlinked inodes.
 
 use alloc::vec::Vec;
 use types::{Dseq, Epoch, Errno, Grant, Ino, SessionId, VolumeId};
@@ -20,7 +20,7 @@ use crate::rows::{Rows, RowsError};
 use crate::snapshots::rollback;
 use crate::tx::{Fail, Outcome, Tx};
 
-/// Opens an exclusive session, each time anew.
+/// Opens an exclusive session. It is not idempotent: a retry fails with `EBUSY`, or opens another session.
 pub(crate) fn open(tx: &mut Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Reply> {
     crate::two_way::refuse(tx.over, tx.id)?;
     match holder(tx, node, incarnation)? {
@@ -32,8 +32,9 @@ pub(crate) fn open(tx: &mut Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<
     }
 }
 
-/// Opens an exclusive session, once. Numbers are given out once and in order, so a copy that comes late, when its session
-/// is closed, names one that has passed. `adopts`: the mount will replay the volume's intents.
+/// Opens an exclusive session idempotently. Session IDs are allocated once and in order, so a duplicate that arrives
+/// after its session was closed names a used ID and fails. `adopts` says that the mount will replay the volume's
+/// intents.
 pub(crate) fn open_numbered(
     tx: &mut Tx<'_, '_>,
     node: u64,
@@ -59,14 +60,16 @@ pub(crate) fn open_numbered(
     begin(tx, node, incarnation, Some(nonce), false)
 }
 
-/// A mount that does not replay intents would show files without their last synced writes.
+/// `EUCLEAN` if the volume has intents. A mount that does not replay them would show files without their last synced
+/// writes.
 fn check_no_intents(tx: &Tx<'_, '_>) -> Outcome<()> {
     if intent::volume_has_intents(tx)? { Err(Errno::EUCLEAN.into()) } else { Ok(()) }
 }
 
-/// Whether a shared session may open beside the volume's intents, whose files the lease server then blocks.
+/// Checks that a shared session may open although the volume has intents, whose files the lease server then blocks.
 ///
-/// If the volume can be opened exclusively, that is left to do: such a session replays them all, also in release 0.2.
+/// If the volume can be opened exclusively, this fails with `EUCLEAN` so that the mount does that first. An exclusive
+/// session replays all intents, also in release 0.2.
 fn check_may_join(tx: &Tx<'_, '_>, joins: bool) -> Outcome<()> {
     if !intent::volume_has_intents(tx)? {
         return Ok(());
@@ -78,8 +81,8 @@ fn check_may_join(tx: &Tx<'_, '_>, joins: bool) -> Outcome<()> {
     if joins { Ok(()) } else { Err(Errno::EOPNOTSUPP.into()) }
 }
 
-/// Opens a shared session, once, as [`open_numbered`]. An exclusive one is always alone, so the first one tells. `joins`: the
-/// mount knows the intents of shared mounts.
+/// Opens a shared session idempotently, as [`open_numbered`] does. An exclusive session is always the only one, so
+/// checking the first session is enough. `joins` says that the mount can handle the intents of other shared mounts.
 pub(crate) fn open_shared(
     tx: &mut Tx<'_, '_>,
     node: u64,
@@ -103,7 +106,7 @@ pub(crate) fn open_shared(
     }
 }
 
-/// A shared session gets its next fencing number, once for each nonce. `joins` is as for [`open_shared`].
+/// Gives a shared session a new epoch, once for each nonce. `joins` is as for [`open_shared`].
 pub(crate) fn reopen(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -122,7 +125,7 @@ pub(crate) fn reopen(
     if row.epoch != epoch {
         return Err(Errno::EAGAIN.into());
     }
-    // An engine of release 0.2 would take those intents for its own.
+    // An engine of release 0.2 would mistake the intents of other sessions for its own.
     if !joins && crate::feature_level(tx.over)? >= 2 && intent::abandoned::others_have_intents(tx, session)? {
         return Err(Errno::EOPNOTSUPP.into());
     }
@@ -132,15 +135,16 @@ pub(crate) fn reopen(
     Ok(Reply::Session(row.info(tx.id, session)))
 }
 
-/// 2^32 fencing numbers are `ENOSPC`.
+/// Allocates the volume's next session epoch. `ENOSPC` once all 2^32 are used.
 fn next_epoch(tx: &mut Tx<'_, '_>) -> Outcome<Epoch> {
     let epoch = tx.volume.next_epoch;
     tx.volume.next_epoch = Epoch(epoch.0.checked_add(1).ok_or(Errno::ENOSPC)?);
     Ok(epoch)
 }
 
-/// The first session that has the volume. `ENOENT` if it is deleted, `EBUSY` during a rollback, `ESTALE` if this start of the node is not its
-/// newest, and `EROFS` if another site is the volume's primary.
+/// Checks that a node may open the volume, and returns the volume's first open session, if any. `ENOENT` if it is
+/// deleted, `EBUSY` during a rollback, `ESTALE` unless this is the node's latest incarnation, and `EROFS` if another
+/// site is the primary.
 fn holder(tx: &Tx<'_, '_>, node: u64, incarnation: u64) -> Outcome<Option<(SessionId, Session)>> {
     if tx.volume.is_deleted() {
         return Err(Errno::ENOENT.into());
@@ -168,7 +172,7 @@ pub(crate) fn begin(
     is_shared: bool,
 ) -> Outcome<Reply> {
     let id = tx.volume.next_session;
-    // 2^48 mounts.
+    // Session IDs have 48 bits.
     if id.0 + 1 >= 1 << 48 {
         return Err(Errno::ENOSPC.into());
     }
@@ -188,7 +192,7 @@ pub(crate) fn is_mounted(rows: &dyn Rows, volume: VolumeId) -> Result<bool, Rows
     Ok(!keys::numbers_under(rows, &keys::prefix(volume, keys::kind::SESSION), 1)?.is_empty())
 }
 
-/// The session is no more; its rows are left to reclaim.
+/// Deletes a session's row and its lease scope, and queues its other rows for reclaim.
 pub(crate) fn end(over: &mut Overlay<'_>, volume: VolumeId, session: SessionId) {
     over.delete(keys::session(volume, session));
     over.delete(crate::lease_scope::key(volume, session));
@@ -196,7 +200,7 @@ pub(crate) fn end(over: &mut Overlay<'_>, volume: VolumeId, session: SessionId) 
     over.put(keys::reclaim(volume, keys::class::SESSION, session.0), row::value(&rest));
 }
 
-/// A mount ends; ending it twice is no error.
+/// Closes a session. Closing it again is not an error.
 pub(crate) fn close(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     if session.0 < 1 << 48 && tx.get::<Session>(&keys::session(tx.id, session))?.is_some() {
         end(tx.over, tx.id, session);
@@ -204,7 +208,7 @@ pub(crate) fn close(tx: &mut Tx<'_, '_>, session: SessionId) -> Outcome<Reply> {
     Ok(Reply::Done)
 }
 
-/// The session's settled mark moves up.
+/// Raises the session's settled mark, below which it may commit no more extents.
 pub(crate) fn settle(tx: &mut Tx<'_, '_>, session: SessionId, settled: u64) -> Outcome<Reply> {
     let key = keys::session(tx.id, session);
     let mut row: Session = tx.get(&key)?.ok_or(Fail::Fenced)?;
@@ -215,18 +219,19 @@ pub(crate) fn settle(tx: &mut Tx<'_, '_>, session: SessionId, settled: u64) -> O
     Ok(Reply::Done)
 }
 
-/// A new write grant, which fences the holder of an older one: it can commit no more.
+/// Issues a new write grant for a file. It fences the holder of any older grant, which can no longer commit.
 pub(crate) fn grant_write(tx: &mut Tx<'_, '_>, ino: Ino, session: SessionId) -> Outcome<Reply> {
     match tx.inode(ino)?.kind {
         FileKind::File => {}
         FileKind::Directory => return Err(Errno::EISDIR.into()),
         _ => return Err(Errno::EINVAL.into()),
     }
-    // Its intents could never be committed under another grant.
+    // The file's intents could never be committed under a new grant.
     if intent::has_intents(tx, ino)? {
         return Err(Errno::EBUSY.into());
     }
-    // A shared mount cannot predict the volume's counter. Grants only have to grow for each file.
+    // A shared mount cannot predict the volume's counter, so increment the file's grant instead. Grants only have to
+    // grow per file.
     let grant = if tx.is_under_lease { Grant(tx.inode(ino)?.grant.0 + 1) } else { tx.volume.next_grant };
     tx.volume.next_grant = tx.volume.next_grant.max(Grant(grant.0 + 1));
     let inode = tx.edit(ino)?;
@@ -237,7 +242,8 @@ pub(crate) fn grant_write(tx: &mut Tx<'_, '_>, ino: Ino, session: SessionId) -> 
     Ok(Reply::Granted(grant))
 }
 
-/// The session closed the nameless inode; doing so twice, or for one with names, is no error.
+/// Releases a session's pin on an unlinked inode, and queues the inode for reclaim if that was the last pin. It is not
+/// an error if the inode is not pinned.
 pub(crate) fn unpin(tx: &mut Tx<'_, '_>, ino: Ino, session: SessionId) -> Outcome<Reply> {
     let key = keys::of_inode(tx.id, keys::kind::PINNED, ino);
     let Some(mut pinned) = tx.get::<Pinned>(&key)? else { return Ok(Reply::Done) };
@@ -254,7 +260,7 @@ pub(crate) fn unpin(tx: &mut Tx<'_, '_>, ino: Ino, session: SessionId) -> Outcom
     Ok(Reply::Done)
 }
 
-/// As [`unpin`], of many.
+/// As [`unpin`], for several inodes.
 pub(crate) fn unpin_all(tx: &mut Tx<'_, '_>, inos: &[Ino], session: SessionId) -> Outcome<Reply> {
     if inos.len() > UNPINNED_MAX {
         return Err(Errno::EINVAL.into());
@@ -265,8 +271,8 @@ pub(crate) fn unpin_all(tx: &mut Tx<'_, '_>, inos: &[Ino], session: SessionId) -
     Ok(Reply::Done)
 }
 
-/// The sessions that keep an inode which loses its last name by a command of `session`: itself if it has the volume alone.
-/// Of a shared volume all, because each may have the inode open; those that do not give it up.
+/// The sessions that must pin an inode when `session` removes its last link. For an exclusive session, that is only
+/// itself. On a shared volume it is all sessions, because any may have the inode open; those that do not will unpin it.
 pub(crate) fn keepers(tx: &Tx<'_, '_>, session: SessionId) -> Outcome<Vec<SessionId>> {
     let own: Option<Session> = tx.get(&keys::session(tx.id, session))?;
     if own.is_none_or(|own| !own.is_shared) {

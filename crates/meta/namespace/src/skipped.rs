@@ -23,9 +23,9 @@ const LIFETIME: i128 = 60 * 365 * 86_400 * SECOND;
 
 /// A kind of counter.
 struct Counter {
-    /// More than a cluster uses per second, on average between two restores.
+    /// A rate that is higher than any cluster's average use of this counter between two restores.
     per_second: i128,
-    /// What `Command::Restored` adds to it.
+    /// The margin that `Command::Restored` adds to the counter.
     margin: u64,
 }
 
@@ -34,7 +34,7 @@ const INODE: Counter = Counter { per_second: 1 << 20, margin: NUMBERS };
 const VOLUME: Counter = Counter { per_second: 2, margin: VOLUMES as u64 };
 const GROUP_EPOCH: Counter = Counter { per_second: 2, margin: EPOCHS as u64 };
 
-/// The time of a restore, in nanoseconds.
+/// The time of a restore, in nanoseconds since the origin and since the backup.
 #[derive(Clone, Copy)]
 struct Elapsed {
     since_origin: i128,
@@ -47,15 +47,17 @@ impl Counter {
         let numbers = |nanos: i128| u64::try_from(nanos * self.per_second / SECOND).unwrap_or(0);
         let by_clock = numbers(elapsed.since_origin);
         if value < by_clock {
-            // The margin must not come on top: the restore after this one might then get a lower value.
+            // Subtract the margin that will be added. Otherwise the counter would be ahead of the clock, and the next
+            // restore might get a lower value.
             by_clock.saturating_sub(self.margin)
         } else {
-            // The clock of an earlier restore was ahead of this one.
+            // The counter is ahead of this clock, because an earlier restore had a faster clock. Advance it by the time
+            // since the backup.
             value.saturating_add(numbers(elapsed.since_backup))
         }
     }
 
-    /// A value that does not fit makes `Command::Restored` fail.
+    /// As `before_margin`, for a 32-bit counter. It saturates, which makes `Command::Restored` fail.
     fn before_margin_u32(&self, value: u32, elapsed: Elapsed) -> u32 {
         u32::try_from(self.before_margin(value.into(), elapsed)).unwrap_or(u32::MAX)
     }
@@ -86,7 +88,7 @@ pub fn skip_used_numbers(rows: &dyn Rows, now: Nanos) -> Result<Option<Batch>, R
     let elapsed = Elapsed { since_origin, since_backup: i128::from(now.0) - i128::from(backup.0) };
     let mut over = Overlay::new(rows);
 
-    // Grants and the epochs of sessions count only together with a session, so they may repeat.
+    // Write grants and session epochs may repeat, because they are valid only together with a session ID.
     for id in cluster::volumes(&over)? {
         let key = keys::volume(id);
         let Some(mut volume) = row::get::<Volume>(&over, &key)? else { continue };

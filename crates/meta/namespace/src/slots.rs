@@ -1,4 +1,18 @@
-//! Command slots: a command applies once, however often it is sent (RFC 8881 section 2.10.6).
+//! Command slots, which apply a command exactly once however often it is sent (RFC 8881, section 2.10.6).
+//!
+//! A mount that gets no reply cannot know whether its command was applied, so it sends the command again, perhaps to a
+//! new leader. Each session has 256 slots, with one command in flight in each. A slot's row stores the sequence number,
+//! the digest and the reply of its last command, and is written atomically with that command's changes.
+//!
+//! The sequence number decides what happens to a command:
+//!
+//! - One above the slot's: the command is new, and runs. Its reply is stored even if it is a refusal.
+//! - Equal to the slot's: it is a retry, and gets the stored reply. With another digest, it is `SlotMisuse`.
+//! - Lower: it is a late duplicate, and gets `ReplyGone`.
+//! - Anything higher: the client has skipped a number, which is `SlotMisuse`.
+//!
+//! Before that, the session must be open and have the command's epoch. Otherwise the reply is `Fenced`, and nothing is
+//! stored.
 
 use alloc::vec::Vec;
 use types::{Errno, Nanos};
@@ -15,7 +29,7 @@ use crate::row::session::{Session, Slot};
 use crate::rows::RowsError;
 use crate::wire::Last;
 
-/// Runs the command, or answers what it was answered before.
+/// Runs a command, or returns its stored reply if it is a retry.
 pub(crate) fn once(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Result<Reply, RowsError> {
     let Some(slot) = envelope.slot else { return run(over, now, envelope) };
     if slot.session.0 >= 1 << 48 {
@@ -34,10 +48,11 @@ pub(crate) fn once(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> R
             return Ok(if last.digest == digest { last.reply } else { Reply::SlotMisuse });
         }
         _ if slot.seq < last_seq => return Ok(Reply::ReplyGone),
-        // Also the first of a slot, if it is not 1.
+        // A sequence number was skipped. This includes a slot's first command if its number is not 1.
         _ if slot.seq - last_seq != 1 => return Ok(Reply::SlotMisuse),
         _ => {}
     }
+    debug_assert_eq!(last_seq.checked_add(1), Some(slot.seq), "only a slot's next command runs");
     let is_blocked = session.is_shared && intent::uses_blocked_file(over, slot.volume, &envelope.command)?;
     let reply = if is_blocked { Reply::Failed(Errno::EIO) } else { run(over, now, envelope)? };
     let request = match &envelope.command {
@@ -50,16 +65,16 @@ pub(crate) fn once(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> R
     Ok(reply)
 }
 
-/// What a command slot was used for last.
+/// The last command of a command slot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotUse {
-    /// Which slot.
+    /// The slot's index.
     pub slot: u8,
-    /// The sequence that it has reached.
+    /// The command's sequence number.
     pub seq: u64,
-    /// The kernel's number of the request that asked for the command, if it was sent with one.
+    /// The ID of the kernel request that caused the command, if the command carried one.
     pub request: Option<u64>,
-    /// What the command was answered.
+    /// The command's reply.
     pub reply: Reply,
 }
 
@@ -70,10 +85,10 @@ pub fn slots_of(session: &SessionInfo) -> Query {
     Query::Rows { from, to, max: 1 << u8::BITS }
 }
 
-/// What the slots of a session were used for last, of the rows that [`slots_of`] asks for.
+/// Decodes the answer to [`slots_of`].
 ///
 /// # Errors
-/// Rows that are not those of slots, or of another release.
+/// A row is not a slot row, or has a format that this release cannot read.
 pub fn used_slots(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<SlotUse>, RowsError> {
     let used = |(key, value): &(Vec<u8>, Vec<u8>)| {
         let Slot { seq, reply, request, .. } = row::parse(key, value)?;

@@ -1,13 +1,19 @@
 //! Snapshots, clones, rollback and the trash. docs/design/snapshots.md explains the design.
 //!
-//! Versioning lies below the commands. They read through [`layered::Layered`], and [`versions::Versions`] stores what they change.
+//! File data is never overwritten, so a snapshot only has to preserve rows. Taking one just allocates the volume's next
+//! snapshot number. Each row has a *birth number*, which is the number that the next snapshot had when the row was written.
+//! When a row that a snapshot contains is changed, its old version moves to the *history* with a *death number*, chosen in
+//! the same way. Snapshot `s` contains, or *sees*, the versions with `born <= s < died`. The current rows, also called
+//! *the present*, stay under their usual keys.
+//!
+//! Commands know nothing of versions. They read through [`layered::Layered`], and [`versions::Versions`] stores their changes.
 //!
 //! | module | has |
 //! |---|---|
 //! | `change`, `trash` | the commands |
 //! | `encoding` | the commands, queries and answers as bytes |
-//! | `catalog` | a volume's lineage and its snapshots |
-//! | `keys`, `index` | the keys of old versions; the index of what changed when |
+//! | `catalog` | the rows that describe a volume's snapshots and its origin |
+//! | `keys`, `index` | the keys of old versions; the index of the rows that changed between snapshots |
 //! | `layered`, `merge` | reading a snapshot or a clone |
 //! | `versions` | changing a row that snapshots may see |
 //! | `background`, `prune`, `flatten`, `rollback` | the work that `Reclaim` does in steps |
@@ -46,13 +52,13 @@ pub const SNAPSHOTS_MAX: usize = 1024;
 /// The most volumes of one group snapshot.
 pub const GROUP_VOLUMES_MAX: usize = 256;
 
-/// A clone that reads through more volumes than this is flattened.
+/// A new clone that would inherit rows through more volumes than this is flattened automatically.
 pub const FLATTENED_ABOVE: usize = 4;
 
-/// No clone reads through more volumes than this.
+/// The most volumes through which a clone may inherit rows.
 pub const CLONE_DEPTH_MAX: usize = 8;
 
-/// A snapshot. A volume never uses a number twice.
+/// Identifies a snapshot. A volume never uses a snapshot number twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapshotId {
     /// Its volume.
@@ -61,18 +67,19 @@ pub struct SnapshotId {
     pub number: u64,
 }
 
-/// What the leader does for a volume by itself. The state machine only stores it.
+/// A volume's settings for scheduled snapshots and the trash. The leader acts on them; the state machine only stores
+/// them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Retention {
     /// Scheduled snapshots: the interval in seconds, and how many are kept.
     pub schedule: Vec<(u32, u32)>,
     /// No snapshot is taken while the existing ones hold more bytes than this.
     pub held_limit: Option<u64>,
-    /// For how many seconds it stays in the trash, if not for the default time.
+    /// How many seconds the volume stays in the trash after deletion, or `None` for the default.
     pub trash_seconds: Option<u64>,
 }
 
-/// A volume's stay in the trash.
+/// The state of a volume in the trash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trashed {
     /// When it was deleted.
@@ -108,15 +115,16 @@ pub enum SnapshotChange {
     },
     /// Begins to copy the rows that a clone inherits, after which it no longer needs its source.
     Flatten(VolumeId),
-    /// Takes a snapshot of the present, and begins to restore an earlier one. `EBUSY` while the volume is mounted, `EAGAIN` until
-    /// its last session is reclaimed, and `ENOSPC` if the content no longer fits.
+    /// Saves the current state as a snapshot, and begins to restore an earlier one. `EBUSY` while the volume is
+    /// mounted, `EAGAIN` until its last session is reclaimed, and `ENOSPC` if the content no longer fits.
     Rollback {
         /// The snapshot to restore.
         to: SnapshotId,
-        /// The name for the snapshot of the present. If it exists, the command has run before.
+        /// The name under which the current state is saved. If that snapshot exists, the command is a retry and does
+        /// nothing.
         saved_as: Vec<u8>,
     },
-    /// Replaces a volume's settings.
+    /// Replaces a volume's retention settings.
     SetRetention {
         /// The volume.
         volume: VolumeId,
@@ -127,7 +135,7 @@ pub enum SnapshotChange {
     Trash {
         /// The volume.
         volume: VolumeId,
-        /// How long it stays there.
+        /// How many seconds it stays in the trash.
         seconds: u64,
     },
     /// Records the remaining time of a volume in the trash.
@@ -146,7 +154,8 @@ pub enum SnapshotChange {
     },
     /// Deletes a volume for good if it is in the trash; `ENOENT` if it is not.
     Purge(VolumeId),
-    /// A change by one-way replication. It makes the other commands fail with `EPERM` where they would disturb it.
+    /// A change by one-way replication. While a volume is replicated, commands that would disturb that fail with
+    /// `EPERM`.
     Replication(Box<ReplicationChange>),
 }
 
@@ -167,15 +176,15 @@ impl SnapshotChange {
 /// A query about snapshots and clones, for the service's own process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotQuery {
-    /// Everything about one volume.
+    /// A volume's snapshots, origin and retention settings.
     Catalog(VolumeId),
     /// One page of the files that differ between a snapshot and a later state.
     Changes {
         /// The snapshot.
         from: SnapshotId,
-        /// A later snapshot of the same volume, or `None` for the present.
+        /// The number of a later snapshot of the same volume, or `None` for the current state.
         to: Option<u64>,
-        /// Empty, or the last page's `next`.
+        /// Empty for the first page, or else `next` of the previous page.
         cursor: Vec<u8>,
         /// How many changed inodes to look at.
         look: u32,
@@ -184,20 +193,21 @@ pub enum SnapshotQuery {
     Held {
         /// The volume.
         volume: VolumeId,
-        /// Empty, or the last page's `next`.
+        /// Empty for the first page, or else `next` of the previous page.
         cursor: Vec<u8>,
         /// How many versions to look at.
         look: u32,
     },
     /// The inodes of a volume that have a path policy, but no name any more. Release 0.2 cannot decode this query.
     DeletedPaths(VolumeId),
-    /// Whether any file has got or lost extents since a snapshot, which may be deleted. Release 0.2 cannot decode this query.
+    /// Whether any file's map has changed since a snapshot, which may itself be deleted. Release 0.2 cannot decode this
+    /// query.
     HasDataChanged(SnapshotId),
     /// A query of one-way replication.
     Replication(ReplicationQuery),
     /// A query of two-way replication.
     TwoWay(VolumeId, crate::two_way::TwoWayQuery),
-    /// A session of the node on a clone that may share extents of the volume.
+    /// Finds a session that the node has on any clone that may share the volume's extents.
     CloneSession {
         /// The volume.
         volume: VolumeId,
@@ -209,31 +219,31 @@ pub enum SnapshotQuery {
 /// The answer to a [`SnapshotQuery`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotAnswer {
-    /// To `Catalog`.
+    /// The answer to `Catalog`.
     Catalog(Catalog),
-    /// To `Changes`.
+    /// The answer to `Changes`.
     Changes {
         /// The changes, in no particular order.
         changes: Vec<FileChange>,
         /// The cursor of the next page, if there is one.
         next: Option<Vec<u8>>,
     },
-    /// To `Held`.
+    /// The answer to `Held`.
     Held {
         /// The references.
         references: Vec<OldReference>,
         /// The cursor of the next page, if there is one.
         next: Option<Vec<u8>>,
     },
-    /// To `DeletedPaths`.
+    /// The answer to `DeletedPaths`.
     DeletedPaths(Vec<DeletedPath>),
-    /// To `HasDataChanged`.
+    /// The answer to `HasDataChanged`.
     HasDataChanged(bool),
-    /// To `Replication`.
+    /// The answer to `Replication`.
     Replication(ReplicationAnswer),
-    /// To `TwoWay`.
+    /// The answer to `TwoWay`.
     TwoWay(crate::two_way::TwoWayAnswer),
-    /// To `CloneSession`.
+    /// The answer to `CloneSession`.
     CloneSession(Option<SessionInfo>),
 }
 
@@ -244,7 +254,7 @@ pub struct Catalog {
     pub snapshots: Vec<SnapshotInfo>,
     /// The snapshot that it was cloned from.
     pub source: Option<SnapshotId>,
-    /// How many volumes it reads through; 0 unless it is a clone that is not flattened.
+    /// Through how many volumes it inherits rows; 0 unless it is a clone that is not flattened.
     pub depth: u32,
     /// The volumes whose extents it may share.
     pub ancestors: Vec<VolumeId>,
@@ -254,9 +264,9 @@ pub struct Catalog {
     pub is_rolling_back: bool,
     /// The rows of deleted snapshots are being removed.
     pub is_pruning: bool,
-    /// Its settings.
+    /// Its retention settings.
     pub retention: Retention,
-    /// Its stay in the trash.
+    /// When it was deleted and how long it remains, if it is in the trash.
     pub trashed: Option<Trashed>,
 }
 
@@ -279,7 +289,7 @@ pub struct SnapshotInfo {
     pub size: u64,
     /// The bytes of its files.
     pub used: u64,
-    /// Its inodes.
+    /// The number of its inodes.
     pub inodes: u64,
 }
 
@@ -314,12 +324,12 @@ pub struct FileChange {
 pub struct OldReference {
     /// The extent.
     pub extent: ExtentId,
-    /// All references to it.
+    /// The extent's total reference count.
     pub refs: u32,
-    /// Its size.
+    /// The extent's stored size.
     pub bytes: u32,
-    /// The first snapshot number that sees the version.
+    /// The first snapshot number that contains this version of the row.
     pub born: u64,
-    /// The first number that does not see it any more.
+    /// The first snapshot number that no longer contains it.
     pub died: u64,
 }

@@ -18,11 +18,11 @@ pub struct TargetName<'a> {
     pub parent: Ino,
     /// The name.
     pub name: &'a [u8],
-    /// If an inode has this name, it loses the name and is changed too.
+    /// Whether the command unlinks an inode that has this name, and so changes that inode too.
     pub is_unlinked: bool,
 }
 
-/// What a command concerns, as far as that is known before it runs.
+/// The inodes and names that a command affects, as far as they are known before it runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Targets<'a> {
     /// The inodes that it changes; [`WHOLE_VOLUME`] if it can change any.
@@ -66,11 +66,11 @@ impl Command {
             | Command::Rewrite { ino, .. } => (vec![*ino], None, vec![]),
             Command::Commit(commit) => (vec![commit.ino], None, vec![]),
             Command::CopyRange { from, to, .. } => (vec![*to], Some(*from), vec![]),
-            // They change the quota that each inode below a directory counts for.
+            // These commands can change the project label of any inode below a directory.
             Command::SetQuota { .. } | Command::RemoveQuota { .. } | Command::CountQuota { .. } => {
                 (vec![WHOLE_VOLUME], None, vec![])
             }
-            // Other mounts flush, and read the limits again.
+            // Recall all leases, so that other mounts flush and then read the new limits.
             Command::OwnerQuota(..) => (vec![WHOLE_VOLUME], None, vec![]),
             _ => return Targets::default(),
         };
@@ -79,7 +79,7 @@ impl Command {
 }
 
 impl Reply {
-    /// The inodes that have lost a name by the command.
+    /// The inodes that the command unlinked or renamed.
     pub fn unlinked(&self) -> Vec<Ino> {
         match self {
             Reply::Removed(attr) => vec![attr.ino],

@@ -1,7 +1,7 @@
-//! The time that changes are stamped with.
+//! The timestamps of changes.
 //!
-//! It never runs backward by a little, so that small differences between clocks do not reorder changes. It does follow a clock
-//! that is far behind it, because a single reading from the future would otherwise hold all later times there.
+//! Time never runs backward by a small amount, so that clock skew does not reorder changes. It does follow a clock that
+//! is far behind, because a single reading from the future would otherwise pin all later timestamps there.
 //!
 //! Only file times and the grace period after a restore depend on it. Sessions, locks, fencing and reclaim do not.
 
@@ -13,7 +13,7 @@ use crate::row;
 use crate::row::cluster::Clock;
 use crate::rows::{Rows, RowsError};
 
-/// The largest backward step of a clock that is hidden, in nanoseconds.
+/// The largest backward step of a clock, in nanoseconds, that timestamps do not follow.
 const HIDDEN_STEP_MAX: i64 = 60 * 1_000_000_000;
 
 /// Whether `time` is so far after `clock` that one of them must come from a clock that was set wrongly.

@@ -1,4 +1,4 @@
-//! truncate(2): a file's size changes.
+//! truncate(2).
 
 use types::{Errno, FILE_SIZE_MAX, Ino};
 
@@ -8,10 +8,11 @@ use crate::query::FileKind;
 use crate::row::inode;
 use crate::tx::{Outcome, Tx};
 
-/// Map rows that one truncate deletes itself; a longer tail is left to reclaim.
+/// The most map rows that a truncate deletes immediately. If there are more, it leaves them to reclaim.
 const ROWS_AT_ONCE: usize = 256;
 
-/// Sets the size: what lies behind it is gone at once, what the file grows by reads as zeros.
+/// Sets a file's size. Data beyond the new size disappears immediately, and a range that the file grows by reads as
+/// zeros.
 pub(crate) fn truncate(tx: &mut Tx<'_, '_>, ino: Ino, size: u64) -> Outcome<()> {
     let now = tx.now;
     let inode = tx.edit(ino)?;
@@ -27,7 +28,7 @@ pub(crate) fn truncate(tx: &mut Tx<'_, '_>, ino: Ino, size: u64) -> Outcome<()> 
     inode.size = size;
     inode.touch_mtime(now);
     if !shrinks {
-        // Space set aside behind the old end comes into view, as zeros.
+        // Growing needs no change of the map: holes and preallocated space beyond the old end both read as zeros.
         return Ok(());
     }
     let is_inline = inode.has(inode::INLINE);

@@ -25,16 +25,18 @@ use crate::rows::{Rows, RowsError};
 use crate::snapshots::{self, SnapshotId, SnapshotInfo, SnapshotQuery};
 use crate::tx::{Outcome, Tx};
 
-/// The ledger's key that makes a volume a two-way volume.
+/// The ledger key whose presence marks a volume as a two-way volume.
 pub const STATE_KEY: [u8; 1] = [0];
 
-/// Followed by a big-endian inode number, the ledger's key of the time at which that inode lost its last name.
+/// The first byte of a tombstone's ledger key, which a big-endian inode number follows. The value is the time at which
+/// that inode lost its last link.
 pub const TOMBSTONES: u8 = 1;
 
-/// The session that pins staged files. It is never open, so they outlive the replicator.
+/// The pseudo-session that pins staged files, which are being received and have no name yet. It is never opened or
+/// closed, so they outlive the replicator.
 pub const STAGING: SessionId = SessionId(0);
 
-/// How the names of the merge's snapshots begin.
+/// The prefix of the names of the snapshots that two-way replication takes.
 pub const SNAPSHOT_PREFIX: &str = "two-way-";
 
 /// A directory entry.
@@ -49,13 +51,13 @@ pub struct Name {
 /// The owner, the permissions and the extended attributes of an inode.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Attributes {
-    /// 0o7777.
+    /// The permission, set-ID and sticky bits (0o7777).
     pub mode: u32,
     /// The owner.
     pub uid: u32,
     /// The group.
     pub gid: u32,
-    /// Names and values, by name.
+    /// The names and values of the extended attributes, sorted by name.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -64,9 +66,9 @@ pub struct Attributes {
 pub struct Node {
     /// Its number.
     pub ino: Ino,
-    /// What it is.
+    /// Its type, with the symlink target or device number.
     pub kind: NewKind,
-    /// Its names, of which only the root has none.
+    /// Its directory entries. Only the root has none.
     pub names: Vec<Name>,
     /// Its attributes.
     pub attributes: Attributes,
@@ -76,9 +78,9 @@ pub struct Node {
     pub mtime: Nanos,
     /// Its last change.
     pub ctime: Nanos,
-    /// For [`Step::ExpectUnchanged`].
+    /// Its change counter, for [`Step::ExpectUnchanged`].
     pub change: u64,
-    /// For [`Step::ExpectMetadata`].
+    /// A hash of its names and attributes, for [`Step::ExpectMetadata`].
     pub digest: u64,
 }
 
@@ -96,9 +98,9 @@ pub struct Piece {
 /// Where the bytes of a [`Piece`] are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Source {
-    /// Nowhere.
+    /// The range is a hole.
     Hole,
-    /// Nowhere, but space is set aside.
+    /// The range is preallocated, and reads as zeros.
     Unwritten,
     /// In the inline row.
     Inline(Vec<u8>),
@@ -106,30 +108,30 @@ pub enum Source {
     Extent(ExtentRow, u32),
 }
 
-/// A step of a transaction. One that does not find what it expects fails with `EAGAIN`.
+/// A step of a transaction. If a step's precondition does not hold, the transaction fails with `EAGAIN`.
 ///
 /// No step changes the mtime of a directory by itself, and no limit or quota refuses one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Expects a value in the ledger.
+    /// Requires that a ledger key has this value, or is absent for `None`.
     Expect(Vec<u8>, Option<Vec<u8>>),
     /// Sets or deletes a value in the ledger.
     Put(Vec<u8>, Option<Vec<u8>>),
-    /// Expects that the inode has not changed at all.
+    /// Requires that the inode still has this change counter.
     ExpectUnchanged(Ino, u64),
-    /// Expects that the inode's names and attributes have not changed.
+    /// Requires that the inode's names and attributes still have this digest.
     ExpectMetadata(Ino, u64),
-    /// Creates an inode with a reserved number, for root only.
+    /// Creates an inode with a reserved number. Only root can access it until its attributes are set.
     Create(Ino, Name, NewKind),
-    /// Creates a file without a name, with a reserved number.
+    /// Creates a staged file with a reserved number. It has no name until a `Link` step.
     Stage(Ino),
-    /// Deletes a staged file, unless it has got a name.
+    /// Deletes a staged file, unless it has been linked meanwhile.
     Unstage(Ino),
     /// Gives a file, which may be staged, another name.
     Link(Ino, Name),
     /// Removes a name of the inode.
     Remove(Ino, Name),
-    /// Replaces a name of the inode by one that is free.
+    /// Renames the inode from the first name to the second, which must not exist.
     Move(Ino, Name, Name),
     /// Replaces all attributes.
     SetAttributes(Ino, Attributes),
@@ -137,8 +139,8 @@ pub enum Step {
     SetMtime(Ino, Nanos),
     /// Truncates or extends a file.
     SetSize(Ino, u64),
-    /// Replaces ascending ranges of a file. A range in the first block drops all inline bytes. Extents are those that the volume
-    /// can read, or new ones of the session.
+    /// Replaces ranges of a file, given in ascending order. A range in the first block drops all inline bytes. Each
+    /// extent must be alive in the volume or an ancestor, or be a new extent of the session.
     Fill(Ino, Vec<Piece>),
 }
 
@@ -147,29 +149,32 @@ pub enum Step {
 pub enum TwoWayChange {
     /// Runs all steps or none. `EBUSY` during an exclusive mount or a rollback.
     Transaction(Vec<Step>),
-    /// Takes a snapshot unless it exists: its name, which has the [`SNAPSHOT_PREFIX`], and whether the mounts have flushed.
+    /// Takes a snapshot unless it exists. The fields are its name, which starts with [`SNAPSHOT_PREFIX`], and whether
+    /// the mounts have flushed.
     Snapshot(Vec<u8>, bool),
-    /// Deletes such a snapshot by its number.
+    /// Deletes one of two-way replication's own snapshots, by its number.
     DeleteSnapshot(u64),
-    /// Sets this many inode numbers aside, whatever the volume's limit: [`Reply::Reserved`](crate::Reply::Reserved).
+    /// Reserves this many inode numbers, regardless of the volume's limit: [`Reply::Reserved`](crate::Reply::Reserved).
     ReserveInodes(u16),
 }
 
-/// A snapshot's number, or `None` for the present.
+/// A snapshot's number, or `None` for the volume's current state.
 pub type At = Option<u64>;
 
-/// A query about a two-way volume; `EPERM` for any other. A long answer has only its first items, and at least one.
+/// A query about a two-way volume; `EPERM` for any other. An answer that would be too long is cut short, but has at
+/// least one item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TwoWayQuery {
-    /// `Values`: those of these keys in the ledger.
+    /// `Values`: the ledger's values for these keys.
     Get(Vec<Vec<u8>>),
-    /// `Entries`: at most so many of the ledger, from this key on, with the same first byte.
+    /// `Entries`: up to this many ledger entries from this key on, as long as their keys have the same first byte.
     Scan(Vec<u8>, u16),
-    /// `Snapshots`: those of the merge.
+    /// `Snapshots`: the snapshots that two-way replication has taken.
     Snapshots,
-    /// `Nodes`: these inodes, if they have a name.
+    /// `Nodes`: these inodes, with `None` for those that are not linked.
     Nodes(At, Vec<Ino>),
-    /// `Pieces`: at most so many of a file, which may be staged, that end after this offset. Holes are left out.
+    /// `Pieces`: up to this many ranges of a file that end after this offset, without holes. The file may be a staged
+    /// one.
     Pieces(At, Ino, u64, u16),
     /// `Changed`: the inodes that differ between two snapshots.
     Changed {
@@ -177,7 +182,7 @@ pub enum TwoWayQuery {
         from: Option<u64>,
         /// The newer snapshot.
         to: u64,
-        /// Empty, or from the last answer.
+        /// Empty for the first page, or else a cursor from the previous answer.
         cursor: Vec<u8>,
         /// How many inodes to look at.
         look: u16,
@@ -230,7 +235,7 @@ fn is_own_snapshot(name: &[u8]) -> bool {
     name.starts_with(SNAPSHOT_PREFIX.as_bytes())
 }
 
-/// The numbers of the merge's snapshots.
+/// The numbers of the snapshots that two-way replication has taken of a volume.
 pub(crate) fn held_snapshots(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<u64>, RowsError> {
     let all =
         if is_two_way(rows, volume)? { snapshots::catalog::snapshots(rows, volume)? } else { Vec::new() };
@@ -241,12 +246,13 @@ pub(crate) fn held_snapshots(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<u6
         .collect())
 }
 
-/// `EMEDIUMTYPE` if only the merge may take or delete a snapshot with this name.
+/// `EMEDIUMTYPE` if this snapshot name is reserved, because two-way replication uses it on this volume.
 pub(crate) fn refuse_snapshot(rows: &dyn Rows, volume: VolumeId, name: &[u8]) -> Outcome<()> {
     if is_own_snapshot(name) { refuse(rows, volume) } else { Ok(()) }
 }
 
-/// Records when an inode of a two-way volume is deleted, unless its number is younger than every snapshot.
+/// Records in the ledger when an inode of a two-way volume is deleted. It skips an inode whose number was allocated
+/// after the newest snapshot.
 pub(crate) fn record_deletion(tx: &mut Tx<'_, '_>, ino: Ino) -> Result<(), RowsError> {
     if tx.newest_snapshot == 0 || !is_two_way(tx.over, tx.id)? {
         return Ok(());

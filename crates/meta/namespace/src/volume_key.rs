@@ -1,4 +1,4 @@
-//! `K`: the key of an encrypted volume, wrapped by a master key. The service cannot unwrap it.
+//! The key of an encrypted volume (row kind `K`), wrapped by a master key. The service cannot unwrap it.
 //!
 //! The row has no versions, so no snapshot keeps a key under a master key that was rotated out.
 
@@ -35,7 +35,7 @@ pub fn wrapped_key(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u8>, RowsError> {
     rows.first().map_or(Ok(Vec::new()), |(key, value)| row::parse(key, value))
 }
 
-/// Replaces the wrapped key `old` by `new`; `EAGAIN` if it is neither.
+/// Replaces the wrapped key `old` by `new`. `EAGAIN` if the stored key is neither of the two.
 pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, old: &[u8], new: &[u8]) -> Outcome<Reply> {
     let options = row::get::<Volume>(over, &keys::volume(volume))?.and_then(|volume| volume.options.0);
     if !options.is_some_and(|options| options.is_encrypted()) || !(1..=WRAPPED_MAX).contains(&new.len()) {
@@ -49,7 +49,7 @@ pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, old: &[u8], new: &[u
     Ok(Reply::Done)
 }
 
-/// Gives a clone the key of the extents that it shares.
+/// Copies the source's wrapped key to a clone, which needs it to read the extents that they share.
 pub(crate) fn inherit(over: &mut Overlay<'_>, source: VolumeId, clone: VolumeId) -> Result<(), RowsError> {
     if let Some(wrapped) = row::get::<Vec<u8>>(over, &key(source))? {
         over.put(key(clone), row::value(&wrapped));

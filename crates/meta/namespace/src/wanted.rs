@@ -5,7 +5,7 @@ use types::{Dseq, ExtentId, Grant, Ino, Nanos};
 
 use crate::query::ExtentRow;
 
-/// What a new name shall stand for.
+/// The type of a new inode, with the data that the type needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NewKind {
     /// A regular file.
@@ -27,11 +27,11 @@ pub enum NewKind {
 /// How a rename treats the new name, as renameat2(2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenameMode {
-    /// What is there is replaced.
+    /// An existing entry is replaced.
     Replace,
-    /// What is there is `EEXIST`.
+    /// An existing entry makes the rename fail with `EEXIST`.
     NoReplace,
-    /// Both names change places.
+    /// The two entries swap their inodes.
     Exchange,
     /// As `Replace`, and the old name becomes a whiteout: a character device 0:0.
     Whiteout,
@@ -42,9 +42,9 @@ pub enum RenameMode {
 /// A time that setattr sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetTime {
-    /// The time of the entry.
+    /// The time at which the command is applied.
     Now,
-    /// The given one.
+    /// This time.
     To(Nanos),
 }
 
@@ -53,52 +53,52 @@ pub enum SetTime {
 pub struct SetAttr {
     /// Permission bits with set-id and sticky, 0o7777.
     pub mode: Option<u32>,
-    /// Owner.
+    /// The owner's UID.
     pub uid: Option<u32>,
-    /// Group.
+    /// The group's GID.
     pub gid: Option<u32>,
     /// Size in bytes: truncates, or extends by a hole.
     pub size: Option<u64>,
-    /// Last access.
+    /// The new atime.
     pub atime: Option<SetTime>,
-    /// Last change of data.
+    /// The new mtime.
     pub mtime: Option<SetTime>,
 }
 
 /// How setxattr(2) treats an existing name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum XattrMode {
-    /// Sets it either way.
+    /// Creates or replaces the attribute.
     Set,
-    /// `XATTR_CREATE`: `EEXIST` if it is there.
+    /// `XATTR_CREATE`: fails with `EEXIST` if the attribute exists.
     Create,
-    /// `XATTR_REPLACE`: `ENODATA` if it is not.
+    /// `XATTR_REPLACE`: fails with `ENODATA` if the attribute does not exist.
     Replace,
 }
 
-/// What fallocate(2) shall do.
+/// The operation of fallocate(2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FallocateMode {
-    /// Space for the range; the size grows over it.
+    /// Preallocates the range, and extends the file if the range ends beyond it.
     Allocate,
-    /// Space for the range; the size stays (`FALLOC_FL_KEEP_SIZE`).
+    /// Preallocates the range without changing the size (`FALLOC_FL_KEEP_SIZE`).
     AllocateKeepSize,
-    /// A hole; the size stays (`FALLOC_FL_PUNCH_HOLE`).
+    /// Makes the range a hole without changing the size (`FALLOC_FL_PUNCH_HOLE`).
     PunchHole,
-    /// Unwritten space that reads as zeros; the size grows (`FALLOC_FL_ZERO_RANGE`).
+    /// Replaces the range by preallocated zeros, and extends the file if needed (`FALLOC_FL_ZERO_RANGE`).
     Zero,
-    /// Unwritten space that reads as zeros; the size stays.
+    /// Replaces the range by preallocated zeros without changing the size.
     ZeroKeepSize,
 }
 
-/// A range of a file that now is a part of an extent.
+/// Maps a file range to a part of an extent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Segment {
     /// First byte in the file.
     pub start: u64,
-    /// Bytes, 1 to 1 MiB.
+    /// The length, from 1 byte to 1 MiB.
     pub len: u32,
-    /// Which extent: one of the commit's new ones, or one that a row of this volume names.
+    /// The extent: one of the command's new extents, or a live extent of this volume.
     pub extent: ExtentId,
     /// First byte in the extent's plaintext.
     pub offset: u32,
@@ -107,36 +107,37 @@ pub struct Segment {
 /// The content that a commit gives a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Content {
-    /// The whole file is these bytes, at most 4,096 and as many as the commit's size; what its map had goes, but for
-    /// space set aside behind the first 4,096 bytes.
+    /// The whole content of the file: at most 4,096 bytes, and exactly the commit's size. It replaces all mapped data.
+    /// Only preallocated space beyond the first 4,096 bytes remains.
     Inline(Vec<u8>),
-    /// These ranges change, in ascending order without overlap. Inline bytes stay as the file's prefix as long as no
-    /// segment touches the first 4,096 bytes; the first that does must come with segments over all inline bytes, which
-    /// replace them (else `EINVAL`).
+    /// New data for some ranges, in ascending order without overlap. Inline bytes remain unless a segment touches the
+    /// first 4,096 bytes. In that case the segments must cover all inline bytes and replace them, or the commit fails
+    /// with `EINVAL`.
     Segments {
-        /// Extents that no row names yet.
+        /// The new extents, which have no rows yet.
         extents: Vec<ExtentRow>,
         /// The ranges.
         segments: Vec<Segment>,
     },
 }
 
-/// Written data becomes the file's.
+/// Adds data that a mount has written and stored to a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Commit {
     /// The file.
     pub ino: Ino,
     /// The write grant under which the data was accepted.
     pub grant: Grant,
-    /// Every record of the grant up to here is in: at or below what the inode row has is answered, not applied.
+    /// The sequence number of the last write that this commit includes. If the inode has reached it already, the commit
+    /// is acknowledged without effect.
     pub applied: Dseq,
     /// The data.
     pub content: Content,
-    /// The size after it; smaller than the file's size is `EINVAL` (truncate is setattr).
+    /// The file size after the commit. `EINVAL` if it is below the current size; truncation uses `SetAttr`.
     pub size: u64,
-    /// When the last of it was written; clamped to between the file's mtime and now. `None`: the times were set after
-    /// it was written, and stay.
+    /// The time of the last write, which is clamped between the file's mtime and now. `None` keeps the file's times,
+    /// because they were set after the write.
     pub mtime: Option<Nanos>,
-    /// Set-id bits and capabilities are cleared: the writer had no right to keep them.
+    /// Whether to clear the file's set-ID bits and capabilities, because the writer is unprivileged.
     pub kill_priv: bool,
 }

@@ -1,10 +1,11 @@
-//! Bytes of rows and commands: fixed little-endian fields in order, counted lists, one tag byte per variant.
+//! The binary encoding of rows and commands: little-endian fields in order, lists with a length prefix, and one tag
+//! byte per variant.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use types::{Dseq, Epoch, Errno, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos, SessionId, VolumeId};
 
-/// Why bytes are not what they should be.
+/// Why bytes could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// A field reaches past the end.
@@ -13,7 +14,7 @@ pub enum DecodeError {
     /// Something follows the last field.
     #[error("{0} unexpected bytes follow the last field")]
     Trailing(usize),
-    /// Written by a program that this one does not know.
+    /// The format version is unknown to this release.
     #[error("unknown version {0}")]
     Version(u8),
     /// A variant that does not exist.
@@ -24,7 +25,7 @@ pub enum DecodeError {
         /// The byte found.
         tag: u8,
     },
-    /// A list or a number is larger than any program writes.
+    /// A length or a number is outside its valid range.
     #[error("{0} is out of range")]
     Bound(&'static str),
     /// A volume option that this release does not know, or an invalid value of one.
@@ -32,7 +33,7 @@ pub enum DecodeError {
     VolumeOptions,
 }
 
-/// The rest of some bytes.
+/// A cursor over the bytes that are not decoded yet.
 pub struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -50,7 +51,7 @@ impl<'a> Reader<'a> {
         Ok(head)
     }
 
-    /// The next byte, which stays.
+    /// Returns the next byte without consuming it.
     pub(crate) fn peek(&self) -> Option<u8> {
         self.0.first().copied()
     }
@@ -66,7 +67,7 @@ impl<'a> Reader<'a> {
         Ok(array)
     }
 
-    /// The value, if nothing follows it.
+    /// Decodes one value, and fails if any bytes follow it.
     pub fn whole<T: Wire>(mut self) -> Result<T, DecodeError> {
         let value = T::read(&mut self)?;
         match self.0.len() {
@@ -75,7 +76,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// All that is left.
+    /// Consumes and returns all remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         core::mem::take(&mut self.0)
     }
@@ -85,7 +86,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A type with one byte form.
+/// A type with exactly one binary encoding for each value.
 pub trait Wire: Sized {
     /// Appends the value.
     fn write(&self, out: &mut Vec<u8>);
@@ -93,7 +94,7 @@ pub trait Wire: Sized {
     /// Consumes one value.
     fn read(from: &mut Reader<'_>) -> Result<Self, DecodeError>;
 
-    /// The items without their count.
+    /// Appends the items, without a length prefix.
     fn write_all(items: &[Self], out: &mut Vec<u8>) {
         for item in items {
             item.write(out);
@@ -102,7 +103,7 @@ pub trait Wire: Sized {
 
     /// The reverse of [`Wire::write_all`].
     fn read_all(count: usize, from: &mut Reader<'_>) -> Result<Vec<Self>, DecodeError> {
-        // Every item takes at least a byte, so a forged count cannot ask for more memory than it brought.
+        // Every item takes at least one byte, so reject a larger count before it can cause a large allocation.
         if count > from.left() {
             return Err(DecodeError::Short);
         }
@@ -245,7 +246,8 @@ impl<T: Wire> Wire for Box<T> {
     }
 }
 
-/// The last field of a row that earlier releases wrote without it: nothing is no byte, so their bytes stay as they are.
+/// An optional last field that was added to an existing row format. `None` encodes to no bytes, so rows without it keep
+/// the encoding of earlier releases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Last<T>(pub(crate) Option<T>);
 
@@ -272,7 +274,8 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
     }
 }
 
-/// The fields of a struct, in the order written here: that order is the format.
+/// Implements `Wire` for a struct. The fields are encoded in the order in which they are listed, so that order is part
+/// of the format.
 #[macro_export]
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),* $(,)? }) => {
@@ -290,7 +293,7 @@ macro_rules! wire_struct {
     };
 }
 
-/// A tag byte, then the variant's fields in the order written here.
+/// Implements `Wire` for an enum: a tag byte, then the variant's fields in the order in which they are listed.
 #[macro_export]
 macro_rules! wire_enum {
     ($name:ident { $($tag:literal => $variant:ident $(( $($item:ident),* ))? $({ $($field:ident),* $(,)? })?),* $(,)? }) => {

@@ -1,4 +1,5 @@
-//! write(2) on a volume that several mounts have: the bytes go to the file as it is when the command is applied.
+//! write(2) on a shared volume. The offset of an append, and whether the data goes inline, are decided when the command
+//! is applied.
 
 use types::{BLOCK, Errno, FILE_SIZE_MAX, Ino, SessionId};
 
@@ -12,18 +13,18 @@ use crate::row::data::MapData;
 use crate::row::inode;
 use crate::tx::{Outcome, Tx};
 
-/// Bytes as a command brings them.
+/// The data of a `Write` command.
 #[derive(Clone, Copy)]
 pub(crate) struct Data<'a> {
     pub(crate) len: u64,
-    /// The first of them.
+    /// The first bytes of the data, for the inline row.
     pub(crate) head: &'a [u8],
-    /// All of them.
+    /// An extent that contains all of the data.
     pub(crate) extent: Option<&'a ExtentRow>,
 }
 
 impl Data<'_> {
-    /// Whether it is what a writer can send.
+    /// Whether the lengths of the head and the extent are consistent with `len`.
     fn is_sound(&self) -> bool {
         let head = self.head.len() as u64;
         let is_whole = match self.extent {
@@ -34,7 +35,7 @@ impl Data<'_> {
     }
 }
 
-/// Writes at an offset, or where the file ends.
+/// Writes at the offset `at`, or appends if it is `None`.
 pub(crate) fn write(
     tx: &mut Tx<'_, '_>,
     session: SessionId,
@@ -54,7 +55,8 @@ pub(crate) fn write(
     }
     let (is_inline, at) = (inode.has(inode::INLINE), at.unwrap_or(inode.size));
     let end = at.checked_add(data.len).filter(|end| *end <= FILE_SIZE_MAX).ok_or(Errno::EFBIG)?;
-    // The row takes what lies in the first unit. Without a row an extent can lie there, and is one less.
+    // Bytes in the first block go into the inline row. If the file has none and the command has an extent, the extent
+    // covers them too, which saves a row.
     let to_row = match is_inline || data.extent.is_none() {
         true => INLINE_MAX.saturating_sub(at).min(data.len),
         false => 0,
@@ -64,9 +66,9 @@ pub(crate) fn write(
         return Err(Errno::EAGAIN.into());
     }
     let mut edit = MapEdit::begin(tx, ino)?;
-    let grows = !has_every_unit(tx, &edit, ino, at, end)?;
+    let grows = !is_fully_allocated(tx, &edit, ino, at, end)?;
     if to_row > 0 {
-        write_row(tx, &mut edit, ino, at, &data.head[..to_row as usize])?;
+        write_inline(tx, &mut edit, ino, at, &data.head[..to_row as usize])?;
     }
     if let Some(extent) = data.extent {
         let known = bring_in(tx, session, core::slice::from_ref(extent))?;
@@ -91,9 +93,9 @@ pub(crate) fn write(
     Ok(Reply::Written { attr: tx.inode(ino)?.attr(ino), bytes: data.len as u32 })
 }
 
-/// Whether a range lies in 4 KiB units that the file takes already: to write over them is refused by no limit, although a
-/// row more may count one of them twice.
-fn has_every_unit(tx: &mut Tx<'_, '_>, edit: &MapEdit, ino: Ino, from: u64, to: u64) -> Outcome<bool> {
+/// Whether all 4 KiB blocks of a range are already allocated to the file. No limit refuses such an overwrite, even
+/// though an additional map row may count a block twice.
+fn is_fully_allocated(tx: &mut Tx<'_, '_>, edit: &MapEdit, ino: Ino, from: u64, to: u64) -> Outcome<bool> {
     let inode = tx.inode(ino)?;
     let (is_inline, may_have_map) = (inode.has(inode::INLINE), inode.may_have_map());
     let mut next = from / BLOCK;
@@ -114,19 +116,20 @@ fn has_every_unit(tx: &mut Tx<'_, '_>, edit: &MapEdit, ino: Ino, from: u64, to: 
     Ok(next * BLOCK >= to)
 }
 
-/// Writes into the inline row, which is made if nothing else is in the first unit: else `EAGAIN`.
-fn write_row(tx: &mut Tx<'_, '_>, edit: &mut MapEdit, ino: Ino, at: u64, data: &[u8]) -> Outcome<()> {
+/// Writes into the inline row, creating it if needed. `EAGAIN` if a map row already occupies the first block.
+fn write_inline(tx: &mut Tx<'_, '_>, edit: &mut MapEdit, ino: Ino, at: u64, data: &[u8]) -> Outcome<()> {
     let inode = tx.inode(ino)?;
     if !inode.has(inode::INLINE) && inode.may_have_map() {
         let rows = touching(tx.over, tx.id, ino, 0, INLINE_MAX, usize::MAX)?;
         if rows.iter().any(|(start, row)| !edit.is_cut(*start, row)) {
             return Err(Errno::EAGAIN.into());
         }
-        // What a truncate has cut off there may wait for reclaim no longer.
+        // Truncated map rows in the first block must be deleted now, since no map row may overlap an inline row.
         edit.clear_rows(tx, &rows, 0, INLINE_MAX);
     }
     let mut bytes = inline(tx, ino)?;
     let (from, to) = (at as usize, at as usize + data.len());
+    debug_assert!(to as u64 <= INLINE_MAX, "inline bytes lie within the first block");
     bytes.resize(bytes.len().max(to), 0);
     bytes[from..to].copy_from_slice(data);
     set_inline(tx, edit, ino, &bytes)

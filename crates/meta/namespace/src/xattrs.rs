@@ -1,4 +1,4 @@
-//! Extended attributes: setxattr(2), removexattr(2). Access control lists are two of them.
+//! Extended attributes: setxattr(2) and removexattr(2). ACLs are stored as extended attributes too.
 
 use types::{Errno, Ino};
 
@@ -13,7 +13,7 @@ use crate::tx::{Outcome, Tx};
 /// File capabilities, see capabilities(7).
 const CAPABILITY: &[u8] = b"security.capability";
 
-/// Refuses what cannot be an attribute's name.
+/// Checks that `name` is a valid attribute name in a supported namespace.
 pub(crate) fn check(name: &[u8]) -> Result<(), Errno> {
     if acl::is_acl(name) {
         return Ok(());
@@ -80,7 +80,7 @@ pub(crate) fn remove(tx: &mut Tx<'_, '_>, ino: Ino, name: &[u8]) -> Outcome<Repl
     if take(tx, ino, name)? { Ok(Reply::Done) } else { Err(Errno::ENODATA.into()) }
 }
 
-/// The file's capabilities go, if it has any.
+/// Removes the file's capabilities, if it has any.
 pub(crate) fn drop_capability(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     if tx.inode(ino)?.xattr_bytes > 0 {
         take(tx, ino, CAPABILITY)?;
@@ -88,7 +88,7 @@ pub(crate) fn drop_capability(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     Ok(())
 }
 
-/// The attribute goes; whether it was there.
+/// Removes an extended attribute. Returns whether it existed.
 pub(crate) fn take(tx: &mut Tx<'_, '_>, ino: Ino, name: &[u8]) -> Outcome<bool> {
     let key = keys::xattr(tx.id, ino, name);
     let Some(old) = tx.get::<Xattr>(&key)? else { return Ok(false) };

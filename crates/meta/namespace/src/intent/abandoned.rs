@@ -17,11 +17,11 @@ use crate::{commit, journal, keys, row};
 /// The commit of a file's abandoned intents.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replay {
-    /// The file's `applied`, as the mount read it before the intents.
+    /// The sequence number of the file's last committed write, which the mount read before it read the intents.
     pub applied: Dseq,
-    /// Its change counter at that time.
+    /// The file's change counter at that time.
     pub change: u64,
-    /// The logged writes above `applied`, up to any one of them.
+    /// The commit of the logged writes after `applied`. It may stop after any of them.
     pub commit: Commit,
 }
 
@@ -35,9 +35,10 @@ pub(crate) fn replay(tx: &mut Tx<'_, '_>, session: SessionId, replay: &Replay) -
     if !is_current || !is_abandoned(&*tx.over, tx.id, commit.ino)? {
         return Err(Errno::ESTALE.into());
     }
-    // The mount has no lease, so its clock was not aligned with the file's times.
+    // The mount has no lease, so its clock may be behind the file's times. Use at least the service's time.
     tx.now = tx.now.max(journal::applied_time(tx.over)?);
-    // The writes were accepted under their logger's lease, perhaps with the initial grant. A replicator has no journal to say so.
+    // Commit as if under a lease: the logging mount held one, and may have used the initial grant. The flag is set here
+    // because a replicator sends no journal, which would set it.
     tx.is_under_lease = true;
     commit::commit(tx, session, commit)
 }
@@ -76,7 +77,8 @@ pub fn loggers(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<(Ino, Option<SessionId
         .collect()
 }
 
-/// Whether `logger` is none of the `open` sessions of a shared volume, which are in ascending order.
+/// Whether the session that logged a file's intents is gone. `open` lists the volume's open sessions in ascending
+/// order.
 pub fn has_left(logger: Option<SessionId>, open: &[OpenSession]) -> bool {
     logger.is_none_or(|logger| open.binary_search_by_key(&logger, |open| open.info.session).is_err())
 }

@@ -17,10 +17,10 @@ const BATCH_WRITES: usize = 512;
 
 /// The next step of a file's replay.
 pub struct ReplayPlan {
-    /// The ranges of the file that it writes, each with its position in `data`.
+    /// The file ranges that this step writes, each with its offset in `data`.
     ranges: Vec<(Range<u64>, usize)>,
     data: Vec<u8>,
-    /// Its commit has no content yet.
+    /// The command, whose commit gets its content once the extent is stored.
     replay: Replay,
 }
 
@@ -28,8 +28,8 @@ impl ReplayPlan {
     /// The most bytes of [`ReplayPlan::data`].
     pub const DATA_MAX: usize = (128 << 10) - 1;
 
-    /// Plans the first writes of `intents` that are not committed; `None` if there are none. The intents are in plaintext, and were
-    /// read after the file's attributes and `inline` bytes.
+    /// Plans a commit of the first uncommitted writes in `intents`; `None` if there are none. The intents must be
+    /// decrypted, and must have been read after the file's attributes and `inline` bytes.
     pub fn new(attr: &Attr, inline: &[u8], intents: &[Intent]) -> Option<ReplayPlan> {
         let (mut writes, mut through, mut bytes) = (Vec::<&LoggedWrite>::new(), attr.applied, 0);
         for write in intents.iter().filter(|one| one.grant == attr.grant).flat_map(|one| &one.writes) {
@@ -42,7 +42,7 @@ impl ReplayPlan {
             }
         }
         let last = writes.last()?;
-        // An extent in the first block replaces all inline bytes.
+        // An extent in the first block replaces the inline row, so it must include the inline bytes as the oldest data.
         let replaces_inline = !inline.is_empty() && writes.iter().any(|write| write.offset < INLINE_MAX);
         let oldest = replaces_inline.then_some((0, inline));
         let pieces: Vec<(u64, &[u8])> =
@@ -83,7 +83,8 @@ impl ReplayPlan {
     }
 }
 
-/// Lays pieces of a file over each other, the oldest first. Returns the ranges that they cover, each with its position in the data.
+/// Merges pieces of a file, given oldest first, so that later ones overwrite earlier ones. Returns the ranges that they
+/// cover, each with its offset in the returned data.
 fn merge(pieces: &[(u64, &[u8])]) -> (Vec<(Range<u64>, usize)>, Vec<u8>) {
     let mut covered: Vec<_> =
         pieces.iter().map(|(offset, bytes)| *offset..offset + bytes.len() as u64).collect();
@@ -95,6 +96,7 @@ fn merge(pieces: &[(u64, &[u8])]) -> (Vec<(Range<u64>, usize)>, Vec<u8>) {
             _ => ranges.push((range, 0)),
         }
     }
+    debug_assert!(ranges.is_sorted_by(|a, b| a.0.end < b.0.start), "merged ranges ascend and do not touch");
     for (range, at) in &mut ranges {
         *at = data.len();
         data.resize(*at + (range.end - range.start) as usize, 0);

@@ -1,4 +1,4 @@
-//! Queries about locks; and those of a mount for its own, in stored rows.
+//! Queries about locks, including those with which a mount reads its own locks as raw rows.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,10 +15,10 @@ use crate::row::session::Session;
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 
-/// Rows that a mount asks for at once.
+/// The most rows that a mount requests in one query.
 const ROWS: u32 = 8_192;
 
-/// The first lock that excludes a range of an owner.
+/// Answers `F_GETLK`: the conflicting lock of another owner with the lowest offset, if there is one.
 pub(crate) fn test(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -51,18 +51,18 @@ fn node_of(rows: &dyn Rows, volume: VolumeId, session: SessionId) -> Result<Opti
     Ok(row::get::<Session>(rows, &row_keys::session(volume, session))?.map(|session| session.node))
 }
 
-/// A list of locks that grows.
+/// Collects the answer to a listing of locks.
 struct List<'a> {
     rows: &'a dyn Rows,
     volume: VolumeId,
     locks: Vec<LockInfo>,
-    /// The nodes of sessions; `None` of those that are over, whose locks do not count.
+    /// A cache of each session's node. `None` marks a closed session, whose locks are omitted.
     nodes: BTreeMap<SessionId, Option<u64>>,
     lost: Option<RowsError>,
 }
 
 impl List<'_> {
-    /// Adds locks of one owner. `false` if rows cannot be read.
+    /// Adds the locks of one owner. Returns `false` if a row cannot be read.
     fn add(
         &mut self,
         ino: Ino,
@@ -89,7 +89,8 @@ impl List<'_> {
     }
 }
 
-/// Locks of files with larger numbers than `after`, and requests that wait for some, file by file until there are `max`.
+/// Lists the held locks and queued requests of the files above `after`. It adds whole files until the list has `max`
+/// items.
 pub(crate) fn list(rows: &dyn Rows, volume: VolumeId, mut after: Ino, max: usize) -> Outcome<Answer> {
     let mut list = List { rows, volume, locks: Vec::new(), nodes: BTreeMap::new(), lost: None };
     while list.locks.len() < max {
@@ -122,7 +123,7 @@ pub(crate) fn list(rows: &dyn Rows, volume: VolumeId, mut after: Ino, max: usize
     }
 }
 
-/// The next file on which there are locks.
+/// The first file above `after` on which a lock is held.
 fn next_file(rows: &dyn Rows, volume: VolumeId, after: Ino) -> Result<Option<Ino>, RowsError> {
     let from = keys::of_file(volume, class::HELD, Ino(after.0.saturating_add(1)), LockKind::Record);
     let end = row_keys::after(&keys::of_class(volume, class::HELD));
@@ -144,12 +145,12 @@ pub struct LockedFile {
     pub ino: Ino,
     /// The owner.
     pub owner: LockOwner,
-    /// The open file by which it asked last.
+    /// The file handle of the owner's last lock request.
     pub handle: u64,
 }
 
-/// Asks which owners on a session's mount have locks, and on which files, behind the last row of the answer before. [`locked_files`] reads the answer;
-/// an empty one is the end.
+/// The query for a page of a session's lock owners and their files, starting after the key `last`. [`locked_files`]
+/// decodes the answer, which is empty at the end.
 pub fn locked_by(session: &SessionInfo, last: Option<&[u8]>) -> Query {
     let prefix = keys::of_session(session.volume, class::OWNED, session.session);
     let to = row_keys::after(&prefix);
@@ -157,10 +158,10 @@ pub fn locked_by(session: &SessionInfo, last: Option<&[u8]>) -> Query {
     Query::Rows { from, to, max: ROWS }
 }
 
-/// Reads what [`locked_by`] asks for.
+/// Decodes the answer to [`locked_by`].
 ///
 /// # Errors
-/// Rows that are not those of locks, or of another release.
+/// A row is not a lock row, or has a format that this release cannot read.
 pub fn locked_files(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<LockedFile>, RowsError> {
     let read = |(key, value): &(Vec<u8>, Vec<u8>)| {
         let Owned { handle } = row::parse(key, value)?;
@@ -204,19 +205,19 @@ pub fn held_locks(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<HeldLock>, RowsErro
     Ok(locks)
 }
 
-/// Asks which requests of a session have waited for a lock, and have it now. [`granted_requests`] reads the answer.
+/// The query for a session's queued requests that have been granted. [`granted_requests`] decodes the answer.
 pub fn granted_to(session: &SessionInfo) -> Query {
     let from = keys::of_session(session.volume, class::GRANTED, session.session);
     let to = row_keys::after(&from);
     Query::Rows { from, to, max: ROWS }
 }
 
-/// Whether a query is that of [`granted_to`], of any session.
+/// Whether a query was made by [`granted_to`], for any session.
 pub fn is_granted_to(query: &Query) -> bool {
     matches!(query, Query::Rows { from, .. } if keys::is_of_class(from, class::GRANTED))
 }
 
-/// The kernel's numbers of the requests that [`granted_to`] asks for.
+/// The kernel's request IDs in the answer to [`granted_to`].
 pub fn granted_requests(rows: &[(Vec<u8>, Vec<u8>)]) -> Vec<u64> {
     let request = |key: &[u8]| match LockKey::of(key) {
         Some(LockKey::Granted { request, .. }) => Some(request),

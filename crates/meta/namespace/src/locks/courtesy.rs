@@ -1,7 +1,9 @@
-//! Courtesy locks: those of a fenced session, for as long as nobody else has had a conflicting lock (RFC 8881, section 8.4.3).
+//! Courtesy locks: the locks of a fenced session, remembered until another owner takes a conflicting lock (RFC 8881,
+//! section 8.4.3).
 //!
-//! They exclude nobody. Every grant of a conflicting lock deletes them instead, so a row that is still there proves that its owner
-//! may have its locks back. An exclusive mount keeps its locks in its own kernel, so opening one deletes all of them.
+//! They block nobody. Granting a conflicting lock deletes them instead, so a remaining row proves that its owner may
+//! safely get its locks back. An exclusive mount keeps its locks in its own kernel, so opening one deletes all courtesy
+//! locks.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
@@ -19,14 +21,14 @@ use crate::row::lock::{Held, Owned};
 use crate::rows::{Rows, RowsError};
 use crate::tx::{Fail, Outcome, Tx};
 
-/// Keeps the locks of a session that is being fenced.
+/// Stores the locks of a session that is being fenced as courtesy locks.
 pub(crate) fn keep(tx: &mut Tx<'_, '_>, fenced: SessionId, locks: &[LostLock]) {
     for LostLock { ino, owner, pid, ranges, .. } in locks.iter().filter(|lock| !lock.ranges.is_empty()) {
         tx.put(keys::courtesy(tx.id, *ino, fenced, *owner), &Held { pid: *pid, ranges: ranges.clone() });
     }
 }
 
-/// Deletes what is left of them.
+/// Deletes the remaining courtesy locks of a fenced session.
 pub(crate) fn forget(over: &mut Overlay<'_>, volume: VolumeId, fenced: SessionId, locks: &[LostLock]) {
     locks.iter().for_each(|lock| over.delete(keys::courtesy(volume, lock.ino, fenced, lock.owner)));
 }
@@ -42,7 +44,8 @@ pub(crate) fn revoke_all(over: &mut Overlay<'_>, volume: VolumeId) -> Result<(),
     Ok(())
 }
 
-/// A lock is granted. Each owner with a conflicting courtesy lock loses all of its locks on the file.
+/// Revokes the courtesy locks that conflict with a newly granted lock. An affected owner loses all its courtesy locks
+/// on the file.
 pub(super) fn revoke(tx: &mut Tx<'_, '_>, ino: Ino, lock: &Lock) -> Result<(), RowsError> {
     let (prefix, mut found) = (keys::of_file(tx.id, class::COURTESY, ino, lock.owner.kind), Vec::new());
     row::scan(&*tx.over, &prefix, &row_keys::after(&prefix), false, &mut |key, held: Held| {
@@ -55,7 +58,7 @@ pub(super) fn revoke(tx: &mut Tx<'_, '_>, ino: Ino, lock: &Lock) -> Result<(), R
     Ok(())
 }
 
-/// Gives `session` those of a fenced session's locks that were not revoked, and whose files still have a name.
+/// Gives `session` the locks of a fenced session that were not revoked, on files that are still linked.
 pub(crate) fn restore<'a>(
     tx: &mut Tx<'_, '_>,
     fenced: SessionId,
@@ -66,7 +69,7 @@ pub(crate) fn restore<'a>(
     for &LostLock { ino, owner, handle, .. } in locks {
         let Some(held) = tx.get::<Held>(&keys::courtesy(tx.id, ino, fenced, owner))? else { continue };
         match tx.inode(ino).map(|inode| inode.nlink) {
-            // The new session does not keep a removed file.
+            // Skip an unlinked file, because the new session does not pin it.
             Ok(0) | Err(Fail::Errno(Errno::ESTALE)) => continue,
             Ok(_) => {}
             Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! Owners of record locks that would wait for each other in a circle.
+//! Deadlock detection for record locks: a search for a cycle of owners that wait for each other.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -11,10 +11,12 @@ use crate::row::lock::{Place, Waiting};
 use crate::rows::RowsError;
 use crate::tx::Tx;
 
-/// Owners that are looked at. A longer circle is not found, and waits until one of them is interrupted.
+/// The most owners that one search visits. A longer cycle goes undetected, and lasts until one of its requests is
+/// interrupted.
 const OWNERS_MAX: usize = 1_000;
 
-/// Whether one of `blockers` waits, directly or by others, for `party`, which is to wait for them.
+/// Whether making `party` wait for `blockers` would deadlock, because one of them waits for `party` directly or
+/// indirectly.
 pub(super) fn would_be(tx: &Tx<'_, '_>, party: Party, blockers: Vec<Party>) -> Result<bool, RowsError> {
     let (mut left, mut seen) = (blockers, BTreeSet::new());
     while let Some(next) = left.pop() {

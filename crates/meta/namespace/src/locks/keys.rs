@@ -1,4 +1,5 @@
-//! Keys of lock rows: those of a file, and those of a session, by which its locks are found when it ends.
+//! The keys of lock rows. Some are ordered by file, and others by session, so that a closed session's locks can be
+//! found.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,37 +8,37 @@ use types::{Ino, SessionId, VolumeId};
 use crate::keys::{KeyReader, kind, with};
 use crate::lock::{LockKind, LockOwner};
 
-/// What a lock row is; the first byte of its key behind the kind.
+/// Classes of lock rows: the byte that follows the kind in their keys.
 pub(crate) mod class {
-    /// What an owner has locked.
+    /// By file: the ranges that an owner has locked.
     pub(crate) const HELD: u8 = 1;
-    /// A request that waits.
+    /// By file: a queued request.
     pub(crate) const QUEUE: u8 = 2;
     /// By session: an owner that has locks.
     pub(crate) const OWNED: u8 = 3;
-    /// By session: a request that waits.
+    /// By session: a queued request.
     pub(crate) const WAITS: u8 = 4;
-    /// By session: a request that has waited and got its lock, and was not told yet.
+    /// By session: a queued request that was granted, but whose mount has not collected the result yet.
     pub(crate) const GRANTED: u8 = 5;
-    /// What an owner had locked when its session was fenced.
+    /// By file: the ranges that an owner had locked when its session was fenced.
     pub(crate) const COURTESY: u8 = 6;
 }
 
-/// The classes of rows that a session has.
+/// The classes of lock rows that are keyed by session.
 pub(crate) const OF_SESSION: [u8; 3] = [class::OWNED, class::WAITS, class::GRANTED];
 
-/// All rows of a class.
+/// The prefix of all lock rows of a class.
 pub(crate) fn of_class(volume: VolumeId, class: u8) -> Vec<u8> {
     with(volume, kind::LOCK, &[&[class]])
 }
 
-/// Whether a key, or the beginning of one, is that of a row of a class.
+/// Whether a key or key prefix belongs to lock rows of this class.
 pub(crate) fn is_of_class(key: &[u8], class: u8) -> bool {
     let Some((_, kind::LOCK, mut rest)) = KeyReader::open(key) else { return false };
     rest.byte() == Some(class)
 }
 
-/// All rows of a class, HELD, QUEUE or COURTESY, of one file, for locks of one kind.
+/// The prefix of one file's rows for one kind of lock, in the class `HELD`, `QUEUE` or `COURTESY`.
 pub(crate) fn of_file(volume: VolumeId, class: u8, ino: Ino, of: LockKind) -> Vec<u8> {
     with(volume, kind::LOCK, &[&[class], &ino.0.to_be_bytes(), &[of as u8]])
 }
@@ -63,12 +64,12 @@ pub(crate) fn queued(volume: VolumeId, ino: Ino, of: LockKind, number: u64) -> V
     key
 }
 
-/// All rows of a class that a session has.
+/// The prefix of a session's rows of a class.
 pub(crate) fn of_session(volume: VolumeId, class: u8, session: SessionId) -> Vec<u8> {
     with(volume, kind::LOCK, &[&[class], &session.0.to_be_bytes()])
 }
 
-/// Those of its rows of the class OWNED that are of one file.
+/// The prefix of a session's `OWNED` rows for one file.
 pub(crate) fn owned_of_file(volume: VolumeId, session: SessionId, ino: Ino) -> Vec<u8> {
     with(volume, kind::LOCK, &[&[class::OWNED], &session.0.to_be_bytes(), &ino.0.to_be_bytes()])
 }
@@ -80,7 +81,7 @@ pub(crate) fn owned(volume: VolumeId, session: SessionId, ino: Ino, owner: LockO
     key
 }
 
-/// All requests of an owner that wait, for locks of whichever kind.
+/// The prefix of an owner's queued requests, for both kinds of locks.
 pub(crate) fn waits_of(volume: VolumeId, session: SessionId, id: u64) -> Vec<u8> {
     with(volume, kind::LOCK, &[&[class::WAITS], &session.0.to_be_bytes(), &id.to_be_bytes()])
 }
@@ -97,7 +98,7 @@ pub(crate) fn granted(volume: VolumeId, session: SessionId, request: u64) -> Vec
     key
 }
 
-/// A lock row's key, taken apart.
+/// The parsed key of a lock row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LockKey {
     Held { ino: Ino, session: SessionId, owner: LockOwner },
@@ -109,7 +110,7 @@ pub(crate) enum LockKey {
 }
 
 impl LockKey {
-    /// `None` if it is no key of a lock row.
+    /// Parses a key. `None` if it is not the key of a lock row.
     pub(crate) fn of(key: &[u8]) -> Option<LockKey> {
         let (_, kind::LOCK, mut rest) = KeyReader::open(key)? else { return None };
         let key = LockKey::read(&mut rest)?;

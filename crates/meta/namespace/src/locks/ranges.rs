@@ -1,10 +1,11 @@
-//! The ranges that one owner has locked of a file: ascending, none over another one; those that touch differ in how they are locked.
+//! The list of ranges that one owner has locked on a file. They ascend and never overlap. Adjacent ranges are merged
+//! unless one is shared and the other exclusive.
 
 use alloc::vec::Vec;
 
 use crate::lock::LockRange;
 
-/// Takes the bytes from `start` to `last` away. Whether any of them were locked.
+/// Unlocks the bytes from `start` to `last`, inclusive. Returns whether any of them were locked.
 pub fn clear(ranges: &mut Vec<LockRange>, start: u64, last: u64) -> bool {
     let mut left = Vec::with_capacity(ranges.len() + 1);
     let mut was_locked = false;
@@ -25,7 +26,7 @@ pub fn clear(ranges: &mut Vec<LockRange>, start: u64, last: u64) -> bool {
     was_locked
 }
 
-/// Locks a range as it says, whatever was locked there before. There are at most two more then.
+/// Locks a range, replacing whatever was locked there. The list grows by at most two ranges.
 pub fn set(ranges: &mut Vec<LockRange>, new: LockRange) {
     clear(ranges, new.start, new.last);
     let at = ranges.partition_point(|range| range.start < new.start);
@@ -39,7 +40,7 @@ pub fn set(ranges: &mut Vec<LockRange>, new: LockRange) {
     });
 }
 
-/// Whether they are as this file keeps them.
+/// Whether a list is not empty, and is sorted and merged as this module keeps it.
 pub(crate) fn are_sound(ranges: &[LockRange]) -> bool {
     let follow = |before: &LockRange, next: &LockRange| {
         before.last < next.start && (before.last + 1 < next.start || before.exclusive != next.exclusive)

@@ -79,7 +79,7 @@ pub fn rows_of_quota_owners(volume: VolumeId, max: u32) -> Query {
     Query::Rows { to: keys::after(&from), from, max }
 }
 
-/// Whether a row says which users and groups have quotas.
+/// Whether the row with this key can affect which users and groups have quotas.
 pub fn decides_owner_quotas(key: &[u8]) -> bool {
     matches!(KeyReader::open(key), Some((_, kind::VOLUME | kind::ACCOUNT, _)))
 }

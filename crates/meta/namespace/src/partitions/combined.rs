@@ -1,7 +1,7 @@
-//! The rows of all partitions as the namespace of a cluster with one partition.
+//! Presents the rows of all partitions as those of a cluster with a single partition.
 //!
-//! The rows of volumes do not overlap. The cluster's rows are those of partition 0, with the names and counters of the others
-//! folded in.
+//! Each volume's rows are in exactly one partition. The cluster-wide rows are those of partition 0, merged with the
+//! volume names and counters of the others.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -17,11 +17,11 @@ use crate::row::placement::OpenLayout;
 use crate::rows::{Batch, Rows, RowsError, Write};
 use crate::wire::Wire;
 
-/// The value of a key in the combined rows; `None` if they have no such row. `known` is the result for the lower partitions, and
-/// `value` is the row of `partition`.
+/// Merges the values that partitions have under one key. `known` is the result for the lower partitions, and `value` is
+/// the row of `partition`. Returns `None` if the combined rows omit the key.
 ///
 /// # Errors
-/// A value is not what this program writes.
+/// A value cannot be decoded.
 pub fn combine_row(
     key: &[u8],
     known: Option<Vec<u8>>,
@@ -48,7 +48,8 @@ pub fn combine_row(
             Some(row::value(&row::parse::<BucketCounters>(key, &known)?.at_least(row::parse(key, &value)?)))
         }
         (kind::FLOOR, Some(known)) => Some(higher(key, [known, value], core::cmp::Reverse::<u64>)?),
-        // Partitions are not read at the same instant, so a name that has just changed hands can be in two.
+        // Partitions are not read at the same instant, so two can have a name that was just reused. The higher volume
+        // ID wins.
         (kind::NAME, Some(known)) => Some(higher(key, [known, value], |row: VolumeName| row.volume)?),
         (kind::COUNTERS, Some(known)) => {
             let (known, other): (Counters, Counters) = (row::parse(key, &known)?, row::parse(key, &value)?);
@@ -67,12 +68,12 @@ pub fn forget_partitions() -> Batch {
     alloc::vec![(super::key(), Write::Delete)]
 }
 
-/// The rows of several partitions that do not change any more.
+/// A combined view of the rows of several partitions, which must not change while it exists.
 pub struct Combined<R> {
-    /// By number.
+    /// The rows of each partition, by partition number.
     parts: Vec<R>,
     division: super::Partitions,
-    /// What the other partitions change in the cluster's rows of partition 0.
+    /// The changes that merging the other partitions makes to the cluster-wide rows of partition 0.
     cluster: BTreeMap<Vec<u8>, Write>,
 }
 
@@ -82,7 +83,7 @@ pub(super) fn start_of(volume: VolumeId) -> Vec<u8> {
 }
 
 impl<R: Rows> Combined<R> {
-    /// Combines partition 0 with those that `open` returns for the numbers from 1 on.
+    /// Combines partition 0 with the other partitions, whose rows `open` returns by number.
     ///
     /// # Errors
     /// Those of `open`; rows that cannot be read, or that belong to another partition than their number says.
@@ -120,7 +121,7 @@ impl<R: Rows> Combined<R> {
         &self.parts[0]
     }
 
-    /// Runs `read` on the rows that have the keys of this volume.
+    /// Runs `read` on the rows of the partition that stores this volume.
     fn with<T>(&self, volume: VolumeId, read: impl FnOnce(&dyn Rows) -> T) -> T {
         match volume {
             keys::CLUSTER => read(&Merged { stored: self.main(), changes: &self.cluster }),
@@ -128,7 +129,7 @@ impl<R: Rows> Combined<R> {
         }
     }
 
-    /// The first volume that has a row in `from..to`, or the last one.
+    /// The first volume with a row in `from..to` in any partition, or the last if `backward`.
     fn next_volume(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Option<VolumeId>, RowsError> {
         let mut found = Vec::new();
         for part in &self.parts {

@@ -1,11 +1,12 @@
-//! The counters of the bucket in a cluster with several partitions.
+//! The bucket's counters in a cluster with several partitions.
 //!
-//! Partition 0 numbers all objects and cuts. The row of a blob is in the partition of its volume, because it changes with the rows
-//! of its extents. So the others need the counters too, and get them with [`BucketChange::Follow`](crate::BucketChange::Follow).
+//! Partition 0 numbers all objects and recovery points. A blob's row is in its volume's partition, because it changes
+//! together with the rows of its extents. The other partitions therefore need the counters too, and get them with
+//! [`BucketChange::Follow`](crate::BucketChange::Follow).
 //!
-//! The partitions of a backup are not from one instant, so partition 0 may have counted an object whose row the backup lacks. Each
-//! partition therefore has a *floor*: all of its objects with a lower number have had their row. A restored cluster examines the
-//! objects from the lowest floor on.
+//! A backup does not capture all partitions at one instant, so partition 0 may have counted an object whose row the
+//! backup lacks. Each partition therefore has a *floor*: it has already recorded all of its objects with a lower
+//! number. A restored cluster examines the objects from the lowest floor on.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -34,24 +35,25 @@ impl BucketCounters {
         }
     }
 
-    /// These counters, as far as the rows of a partition with this floor bear them out.
+    /// Lowers the next object number to a partition's floor, because the partition's rows may lack the objects from
+    /// there on.
     pub fn down_to(self, floor: ObjectId) -> BucketCounters {
         let known = floor.max(ObjectId::new(self.generation, 0));
         BucketCounters { next: known.min(ObjectId::new(self.generation, self.next)).number(), ..self }
     }
 
-    /// Their row.
+    /// The key and the value of the row that stores these counters.
     pub fn row(&self) -> (Vec<u8>, Vec<u8>) {
         (counters_key(), row::value(self))
     }
 }
 
-/// `z`: the floor.
+/// The key of the partition's floor row (`z`).
 pub(super) fn floor_key() -> Vec<u8> {
     keys::prefix(keys::CLUSTER, kind::FLOOR)
 }
 
-/// Looks up the floor of a partition. It has none until it has followed the counters.
+/// Looks up the floor of a partition. It has none before its first `Follow` command.
 pub fn lookup_floor() -> Lookup<Option<ObjectId>> {
     (Query::RowsAt { keys: vec![floor_key()] }, |rows| {
         rows.first().map(|(key, value)| row::parse::<u64>(key, value).map(ObjectId)).transpose()
@@ -65,14 +67,14 @@ pub fn lookup_objects(ids: &[ObjectId]) -> Lookup<Vec<(ObjectId, ObjectRow)>> {
     })
 }
 
-/// Looks up the value of a record.
+/// Looks up the value of one of the placement driver's records.
 pub fn lookup_record(key: &str) -> Lookup<Option<Vec<u8>>> {
     (Query::RowsAt { keys: vec![keys::record(key.as_bytes())] }, |rows| {
         rows.first().map(|(key, value)| Ok(row::parse::<Record>(key, value)?.value)).transpose()
     })
 }
 
-/// If a row is that of a dead object, makes it say that the recovery points up to `cut` may name the object.
+/// If the row belongs to a dead object, updates it so that the object is kept for the recovery points up to `cut`.
 ///
 /// # Errors
 /// The row is damaged.

@@ -1,8 +1,9 @@
-//! The rows of all partitions in one recovery point.
+//! Stores the rows of all partitions in one recovery point.
 //!
-//! A recovery point is a backup and the changes since, and each change must stand alone. Most keys exist in one partition only, and
-//! stay as they are. Those that several partitions can have, such as the clock or a volume's name, are kept apart: the row of a
-//! partition other than 0 gets a key of kind `y` with that partition's number. [`merge_partitions`] combines them in the end.
+//! A recovery point is a backup plus the row changes since, and each change must be applicable on its own. Most keys
+//! exist in only one partition, and are stored unchanged. Keys that several partitions can have, such as the clock or a
+//! volume's name, are kept apart: the row of a partition other than 0 gets a key of kind `y` with that partition's
+//! number. [`merge_partitions`] combines them on restore.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,22 +22,22 @@ use crate::row::cluster::VolumeName;
 use crate::row::volume::Volume;
 use crate::rows::{Batch, Rows, RowsError, Write};
 
-/// Rows that are read at a time.
+/// The number of rows to read at a time.
 const PAGE: usize = 4_096;
 
-/// Which partition has a key.
+/// The partition that stores a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyHome {
-    /// That of this volume.
+    /// The partition of this volume.
     Volume(VolumeId),
     /// Partition 0. The others may have a row of their own under the same key.
     Main,
-    /// Any one, but no second.
+    /// Any partition, but at most one.
     Any,
 }
 
 impl KeyHome {
-    /// Of a key. For the first key of a range, it is that of all keys of the same kind.
+    /// Classifies a key. For the first key of a range, the result applies to all keys of the same kind.
     pub fn of(key: &[u8]) -> KeyHome {
         match KeyReader::open(key) {
             Some((volume, ..)) if volume != keys::CLUSTER => KeyHome::Volume(volume),
@@ -46,7 +47,7 @@ impl KeyHome {
     }
 }
 
-/// Whether no two partitions have this key.
+/// Whether at most one partition can have this key.
 fn is_unique(key: &[u8]) -> bool {
     match KeyReader::open(key) {
         Some((keys::CLUSTER, kind::BACKUP, mut rest)) => {
@@ -57,7 +58,7 @@ fn is_unique(key: &[u8]) -> bool {
     }
 }
 
-/// The key that a partition's row has in a recovery point, if that is another one.
+/// The key under which a recovery point stores a partition's row, or `None` if it keeps its own key.
 pub fn key_in_point(partition: u8, key: &[u8]) -> Option<Vec<u8>> {
     (partition > 0 && !is_unique(key))
         .then(|| keys::with(keys::CLUSTER, kind::OF_PARTITION, &[&[partition], &key[keys::PREFIX - 1..]]))
@@ -108,8 +109,8 @@ pub fn merge_partitions(rows: &mut dyn RowsMut) -> Result<(), RowsError> {
     name_all_volumes(rows)
 }
 
-/// Partitions are not read at one instant, so a name that has just changed hands can be that of two volumes. Only one has kept it,
-/// and the other would be invisible. It gets the name `NAME-ID`.
+/// Renames each volume whose name row points to another volume to `NAME-ID`, since it would otherwise be invisible.
+/// This happens if a name was reused between the reads of two partitions.
 fn name_all_volumes(rows: &mut dyn RowsMut) -> Result<(), RowsError> {
     let mut from = start_of(VolumeId(1));
     loop {

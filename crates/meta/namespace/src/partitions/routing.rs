@@ -47,7 +47,7 @@ impl Envelope {
 }
 
 impl SnapshotChange {
-    /// The existing volumes that it is about. They must be in one partition.
+    /// The existing volumes that the command affects. They must be in one partition.
     pub fn volumes(&self) -> alloc::vec::Vec<VolumeId> {
         match self {
             SnapshotChange::Create { volumes, .. } => volumes.iter().map(|(volume, _)| *volume).collect(),

@@ -137,7 +137,7 @@ fn salvage(over: &mut Overlay<'_>, id: GroupId, epoch: Epoch, disk: &[u8; 16]) -
     }
     let at =
         group.place_of(disk).filter(|at| group.slots[*at].state != SlotState::Absent).ok_or(Errno::EINVAL)?;
-    // One slot of an erasure code does not replace the others.
+    // With an erasure code, one salvaged shard cannot replace the other In slots, so they stay In.
     let replaces = group.needed() == 1;
     for slot in group.slots.iter_mut().filter(|slot| replaces && slot.state == SlotState::In) {
         slot.state = SlotState::Absent;
@@ -170,7 +170,8 @@ fn relocate(
     epoch: Epoch,
     extents: &[ExtentRow],
 ) -> Outcome<()> {
-    // Only partition 0 has the groups. The leader sends the command there first.
+    // Only partition 0 has the group rows. The leader sends the command there first, so other partitions can skip this
+    // check.
     if partitions::partitions(over)?.own == 0 {
         at_epoch(over, group, epoch)?;
     }
@@ -180,7 +181,7 @@ fn relocate(
     for old in extents.iter().filter(|old| old.layout < layout) {
         let key = keys::extent(old.id);
         let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
-        // Reclaim may already have read the location of a dead extent.
+        // Skip a dead extent, because reclaim may already have read its old location.
         if extent.refs > 0 && extent.row(old.id) == *old {
             over.put(key, row::value(&Extent { group, layout, ..extent }));
         }

@@ -1,11 +1,18 @@
-//! Which files use which extents, in the present of a volume and in all of its snapshots at once.
+//! Lists which files use which extents, in a volume's current state and in all of its snapshots at once.
 //!
-//! Each stored map row is visited once: first the present rows, with those that a clone inherits, and then the old versions. A row is
-//! seen by the snapshots from its birth to its death, so one [`ExtentUse`] stands for a range of snapshots.
+//! Walking each snapshot separately would cost snapshots times files. Instead, each stored map row is visited once:
+//! first the current rows, including those that a clone inherits, and then the old versions. A row belongs to all
+//! snapshots from its birth number up to its death number, so one [`ExtentUse`] stands for a range of snapshots.
 //!
-//! Seeing a row is not enough to read it. The file may have lost its last name, a truncate may have cut the row off, or logged writes
-//! may cover it. All of that changes only where a version of the file's inode or of one of its intents is born or dies, so the file is
-//! looked at once between two such points. The cost therefore follows the stored rows, and not snapshots times files.
+//! A snapshot can contain a map row and still never read it:
+//!
+//! - The file may have lost its last link.
+//! - A truncate may have cut the row off, and left it to reclaim.
+//! - Writes in the intent log may cover the row.
+//!
+//! All of that changes only at snapshots where a version of the file's inode or of one of its intents is born or dies.
+//! The file is therefore read once for each interval between two such snapshots, and each row's range is intersected
+//! with those intervals. The cost follows the number of stored rows.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -34,13 +41,13 @@ use crate::{deletion, map, row};
 /// A position among the stored map rows of a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MapPosition {
-    /// Whether it is among the old versions, which follow the present rows.
+    /// Whether the position is among the old versions, which are listed after the current rows.
     pub is_old: bool,
     /// The file.
     pub ino: Ino,
     /// The offset in the file.
     pub start: u64,
-    /// The number with which an old version died.
+    /// For an old version, its death number: the first snapshot number that no longer contains it.
     pub died: u64,
 }
 wire_struct!(MapPosition { is_old, ino, start, died });
@@ -50,22 +57,22 @@ impl MapPosition {
     pub const START: MapPosition = MapPosition { is_old: false, ino: Ino(0), start: 0, died: 0 };
 }
 
-/// A part of a file that is read from an extent.
+/// A file range that is read from an extent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExtentUse {
     /// The file.
     pub ino: Ino,
-    /// The bytes of the part that no logged write covers.
+    /// The length of the range, without the bytes that logged writes cover.
     pub len: u64,
     /// The extent.
     pub extent: ExtentRow,
-    /// The numbers of the first and the last snapshot with this part, or `None` for the present.
+    /// The numbers of the first and the last snapshot that read this range, or `None` for the current state.
     pub snapshots: Option<(u64, u64)>,
 }
 wire_struct!(ExtentUse { ino, len, extent, snapshots });
 
 impl ExtentUse {
-    /// If this write makes a file of a clone read an extent of another volume: the clone and the extent.
+    /// If this row write makes a clone's file refer to an extent of another volume, returns the clone and the extent.
     pub fn inherited_by(key: &[u8], write: &Write) -> Option<(VolumeId, ExtentId)> {
         let (Some((clone, kind::MAP, _)), Write::Put(value)) = (KeyReader::open(key), write) else {
             return None;
@@ -84,7 +91,7 @@ struct Stored {
     map: Map,
 }
 
-/// What decides which map rows of a file are read.
+/// The state of a file that determines which of its map rows are actually read.
 struct File {
     tail: Tail,
     /// The ranges of its logged writes, sorted by their starts.
@@ -92,7 +99,8 @@ struct File {
 }
 
 impl File {
-    /// The bytes that are read from a row's extent.
+    /// How many bytes of a map row are read from its extent: none if it was truncated away, and else those that no
+    /// logged write covers.
     fn needed(&self, stored: &Stored) -> u64 {
         let (mut from, end) = (stored.at.start, stored.at.start + stored.map.len);
         if self.tail.has(from, &stored.map) {
@@ -107,7 +115,7 @@ impl File {
     }
 }
 
-/// The states of a volume that can be read.
+/// The readable states of a volume: its snapshots and, usually, its current state.
 struct States<'a> {
     rows: &'a dyn Rows,
     volume: VolumeId,
@@ -134,7 +142,7 @@ impl<'a> States<'a> {
         self.snapshots.partition_point(|other| *other < number)
     }
 
-    /// Up to `look` map rows from a position on, all present or all old, and the position after them.
+    /// Reads up to `look` map rows from a position on, either all current or all old. Also returns the next position.
     fn map_rows(
         &self,
         from: MapPosition,
@@ -175,7 +183,7 @@ impl<'a> States<'a> {
         Ok((stored, next))
     }
 
-    /// A file in a snapshot or in the present, if it can be read there.
+    /// The state of a file in the snapshot `number`, or now. `None` if the file cannot be read there.
     fn file(&self, ino: Ino, number: u64) -> Result<Option<File>, RowsError> {
         let (rows, volume) = (self.at(number)?, self.volume);
         let Some(inode) = readable_inode(&rows, volume, ino, number)? else { return Ok(None) };
@@ -192,7 +200,8 @@ impl<'a> States<'a> {
         Ok(Some(File { tail: map::tail(&rows, volume, ino, &inode)?, logged }))
     }
 
-    /// A file in all snapshots that can read it: ascending ranges of their indexes, in each of which it stays the same.
+    /// The states of a file across all snapshots that can read it. Each has the range of indexes into `snapshots` for
+    /// which it holds, in ascending order.
     fn history(&self, ino: Ino) -> Result<Vec<(Range<usize>, File)>, RowsError> {
         if self.snapshots.is_empty() {
             return Ok(Vec::new());
@@ -217,7 +226,7 @@ impl<'a> States<'a> {
         Ok(history)
     }
 
-    /// The ranges of snapshots that read a row, each with the bytes that they need of it.
+    /// The ranges of snapshot indexes that read a map row, each with the number of bytes that they read from it.
     fn readers(&self, stored: &Stored, history: &[(Range<usize>, File)]) -> Vec<(Range<usize>, u64)> {
         let died = if stored.at.is_old { stored.at.died } else { PRESENT };
         let (first, end) = (self.index(stored.born), self.index(died));
@@ -235,14 +244,16 @@ impl<'a> States<'a> {
     }
 }
 
-/// Whether the volume's present can be read. In the middle of a rollback or a transfer, its rows do not fit together.
+/// Whether the volume's current state can be read. During a rollback or an incoming replication transfer, its rows are
+/// inconsistent.
 fn has_present(rows: &dyn Rows, volume: VolumeId, lineage: &Lineage) -> Result<bool, RowsError> {
     Ok(deletion::has_files(rows, volume)?
         && lineage.rollback.is_none()
         && !stored::is_incomplete(rows, volume)?)
 }
 
-/// A file without a name can be read only in the present, by those who have it open.
+/// Reads an inode if its data is reachable. An unlinked file is reachable only in the current state, and only while it
+/// is open.
 fn readable_inode(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -257,7 +268,7 @@ fn readable_inode(
     }
 }
 
-/// Whether a session that still exists holds a nameless file. The pins of a closed session stay until they are reclaimed.
+/// Whether an open session pins an unlinked file. The pins of a closed session remain until reclaim, and do not count.
 fn is_open(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Result<bool, RowsError> {
     let pinned = row::get::<Pinned>(rows, &keys::of_inode(volume, kind::PINNED, ino))?;
     for session in pinned.into_iter().flat_map(|pinned| pinned.sessions) {

@@ -1,4 +1,5 @@
-//! What `Reclaim` does for a volume with a lineage.
+//! The background work that `Reclaim` does for a clone or a volume that has had snapshots: rollback, pruning,
+//! flattening and deletion.
 
 use alloc::vec::Vec;
 use types::{Nanos, VolumeId};
@@ -33,7 +34,8 @@ impl Progress {
     }
 }
 
-/// One step of each kind of work. Each looks at up to `steps` rows.
+/// Runs one step of each kind of pending work, each over at most `steps` rows. A running rollback excludes all other
+/// work.
 pub(crate) fn reclaim(
     over: &mut Overlay<'_>,
     now: Nanos,
@@ -57,7 +59,7 @@ pub(crate) fn reclaim(
         };
         return Ok(flatten::step(over, volume, lineage, max)?.reply(left + u32::from(has_pruned)));
     };
-    // New clones of its snapshots may be waiting for the flattening.
+    // Keep flattening a deleted volume while it has snapshots, because new clones of them may be waiting for that.
     let flattens = lineage.newest > 0 || lineage.origin().is_none();
     let mut progress = if flattens { flatten::step(over, volume, lineage, max)? } else { Progress::IDLE };
     if !progress.has_more {
@@ -66,7 +68,8 @@ pub(crate) fn reclaim(
     Ok(progress.reply(u32::from(has_pruned)))
 }
 
-/// The first phase of a deletion: the present rows go, one by one. It ends when the last snapshot has gone too.
+/// The first phase of a deletion: deletes up to `max` current rows, saving the versions that snapshots need. The phase
+/// ends when the last snapshot is gone too.
 fn delete_files(
     over: &mut Overlay<'_>,
     volume: VolumeId,
@@ -89,7 +92,8 @@ fn delete_files(
     if !progress.has_more && lineage.newest == 0 && !is_pruning {
         progress = Progress::MORE;
         match lineage.origin() {
-            // The tombstones go next, while the lineage still says that there are some.
+            // Release the source, and sweep the tombstones next. The lineage must record until then that there are
+            // some.
             Some(origin) => {
                 progress.released = catalog::release(over, origin)?;
                 catalog::put_lineage(
@@ -105,10 +109,10 @@ fn delete_files(
     Ok(progress)
 }
 
-/// Rows with their keys, and the key of the next one.
+/// A page of keys and values, and the key at which the next page starts.
 type Walked = (Vec<(Vec<u8>, Vec<u8>)>, Option<Vec<u8>>);
 
-/// Up to `max` of a volume's rows that have versions, from the key `cursor` on.
+/// Reads up to `max` of a volume's rows of versioned kinds, from the key `cursor` on.
 pub(super) fn walk(
     rows: &dyn Rows,
     volume: VolumeId,

@@ -1,4 +1,4 @@
-//! A volume's lineage and its snapshots: reading them, and the holds of clones.
+//! The catalog: a volume's lineage row and snapshot rows, and the count of clones that keeps a deleted snapshot alive.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ pub(crate) fn lineage(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Lineag
     row::get(rows, &keys::catalog(volume, entry::LINEAGE))
 }
 
-/// The lineage of a volume that another row says has one.
+/// Reads the lineage of a volume that must have one. A missing row is corruption.
 pub(crate) fn known_lineage(rows: &dyn Rows, volume: VolumeId) -> Result<Lineage, RowsError> {
     lineage(rows, volume)?.ok_or_else(|| RowsError(format!("volume {volume} has no lineage row")))
 }
@@ -40,13 +40,13 @@ pub(crate) fn numbers(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<u64>, Row
     crate::keys::numbers_under(rows, &keys::catalog(volume, entry::SNAPSHOT), usize::MAX)
 }
 
-/// `ENOENT` if the snapshot does not exist or was deleted.
+/// Reads a snapshot's row. `ENOENT` if the snapshot does not exist or was deleted.
 pub(crate) fn visible(rows: &dyn Rows, id: SnapshotId) -> Outcome<Snapshot> {
     let snapshot: Option<Snapshot> = row::get(rows, &keys::snapshot(id))?;
     Ok(snapshot.filter(|snapshot| !snapshot.is_deleted).ok_or(Errno::ENOENT)?)
 }
 
-/// The first snapshot whose versions are being removed.
+/// The number and the progress of the oldest deleted snapshot whose row versions are still being pruned.
 pub(crate) fn pruning(rows: &dyn Rows, volume: VolumeId) -> Result<Option<(u64, Pruning)>, RowsError> {
     let (prefix, mut first) = (keys::catalog(volume, entry::PRUNING), None);
     row::scan(rows, &prefix, &crate::keys::after(&prefix), false, &mut |key, pruning| {
@@ -56,7 +56,8 @@ pub(crate) fn pruning(rows: &dyn Rows, volume: VolumeId) -> Result<Option<(u64, 
     Ok(first)
 }
 
-/// Stores a snapshot's row, or removes it if it is deleted and no clone reads it. Returns whether it was removed.
+/// Stores a snapshot's row. If the snapshot is deleted and no clone reads it, removes the row instead and queues its
+/// pruning. Returns whether it was removed.
 pub(crate) fn store(over: &mut Overlay<'_>, id: SnapshotId, snapshot: &Snapshot) -> Result<bool, RowsError> {
     let is_held = snapshot.clones > 0 && !planted_bugs::is(planted_bugs::Bug::CloneHoldsNothing);
     if !snapshot.is_deleted || is_held {
@@ -72,7 +73,7 @@ pub(crate) fn store(over: &mut Overlay<'_>, id: SnapshotId, snapshot: &Snapshot)
     Ok(true)
 }
 
-/// A clone no longer reads a snapshot. Returns the snapshot's volume if that has rows to remove now.
+/// Decrements a snapshot's count of clones. Returns the snapshot's volume if that has rows to prune now.
 pub(crate) fn release(over: &mut Overlay<'_>, id: SnapshotId) -> Result<Option<VolumeId>, RowsError> {
     let lost =
         || RowsError(format!("snapshot {} of volume {} is gone, but has a clone", id.number, id.volume));

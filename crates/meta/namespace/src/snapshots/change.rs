@@ -105,7 +105,8 @@ pub(crate) fn take(
         attribute_bytes: row::get::<AttributeBytes>(over, &footprint::key(id))?.map_or(0, |row| row.bytes),
         volume,
     };
-    // A restore from a backup forgets later snapshots, whose numbers may still be known outside.
+    // Include the restore generation in the number. A restore forgets later snapshots, whose numbers may still be known
+    // outside.
     let number = lineage.next.max(u64::from(crate::generation(over)?.0) << 31);
 
     (lineage.next, lineage.newest) = (number + 1, number);
@@ -155,7 +156,8 @@ fn clone(
     };
     let mut ancestors = Vec::new();
     for ancestor in of_source.ancestors.into_iter().chain([source.volume]) {
-        // A volume stays until its last extent has gone.
+        // Omit ancestors whose volume row is gone. That row outlives the volume's last extent, so nothing of theirs is
+        // shared.
         ancestors.extend(over.get(&crate::keys::volume(ancestor))?.map(|_| ancestor));
     }
     let encryption = snapshot.volume.options.0.as_ref().map(|options| options.encryption).unwrap_or_default();
@@ -181,10 +183,10 @@ fn clone(
     Ok(id)
 }
 
-/// Writes the rows without versions for a volume that begins with the content of a snapshot.
+/// Writes the unversioned rows of a volume that starts from a snapshot's content, after a clone or a rollback.
 pub(super) fn start_from(over: &mut Overlay<'_>, volume: VolumeId, snapshot: &Snapshot) {
     over.put(footprint::key(volume), row::value(&AttributeBytes { bytes: snapshot.attribute_bytes }));
-    // Reclaim then frees the files that were open without a name.
+    // Queue the snapshot's sessions as closed, so that reclaim frees the files that were open but unlinked.
     for session in &snapshot.sessions {
         let closed = DeadSession { phase: SessionPhase::Pinned, cursor: 0 };
         over.put(crate::keys::reclaim(volume, class::SESSION, session.0), row::value(&closed));
@@ -195,7 +197,8 @@ fn flatten(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
     over.get(&crate::keys::volume(volume))?.ok_or(Errno::ENOENT)?;
     let lineage =
         catalog::lineage(over, volume)?.filter(|lineage| lineage.inheritance == Inheritance::Reading);
-    // The deletion has passed some rows already, so their copies would stay.
+    // Do not start to flatten a deleted volume. The deletion has passed some keys already, so rows copied there would
+    // remain.
     if let Some(lineage) = lineage
         && over.get(&crate::keys::deletion(volume))?.is_none()
     {

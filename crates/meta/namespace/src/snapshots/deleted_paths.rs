@@ -14,7 +14,7 @@ use crate::{deletion, keys, path_policies, row};
 
 pub(super) fn list(rows: &dyn Rows, volume: VolumeId) -> Outcome<Vec<DeletedPath>> {
     let mut deleted = Vec::new();
-    // Any inode may be about to return.
+    // Report nothing during a rollback, which may bring any deleted inode back.
     if rollback::is_running(rows, volume)? {
         return Ok(deleted);
     }
@@ -31,7 +31,7 @@ pub(super) fn list(rows: &dyn Rows, volume: VolumeId) -> Outcome<Vec<DeletedPath
     snapshots.retain(|(_, snapshot)| !snapshot.is_deleted);
     for DeletedPath { ino, snapshot: found } in &mut deleted {
         let (key, mut at) = (keys::inode(volume, *ino), 0);
-        // Only the first snapshot that could see each version of the inode is read.
+        // Read only the first snapshot that could contain each version of the inode, and skip the others.
         while let Some((number, snapshot)) = snapshots.get(at) {
             let then = Layered::at(rows, volume, &lineage, *number)?;
             if has_name(&then, volume, *ino)? {
@@ -41,7 +41,8 @@ pub(super) fn list(rows: &dyn Rows, volume: VolumeId) -> Outcome<Vec<DeletedPath
             let next = match first_version_after(rows, volume, local(&key), *number)? {
                 Some((value, _)) if row::born(&value) > *number => row::born(&value),
                 Some((_, died)) => died,
-                // A purged volume keeps its present rows until reclaim gets to them.
+                // No later old version exists, so try the current row. A purged volume keeps it until reclaim deletes
+                // it.
                 None => {
                     rows.get(&key)?.filter(|value| value != TOMBSTONE).map_or(0, |value| row::born(&value))
                 }

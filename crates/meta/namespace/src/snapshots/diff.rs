@@ -1,4 +1,4 @@
-//! The files that differ between two states of a volume. Only changed inodes are read.
+//! Lists the files that differ between two states of a volume. It reads only the inodes that the change index names.
 //!
 //! A logged write changes no inode. The files that have such writes are few, and are compared on the last page.
 
@@ -41,7 +41,8 @@ pub(super) fn page(
     let mut changes = Vec::new();
     for (local, number) in page.entries {
         let key = in_volume(volume, &local);
-        // An inode has an entry for each of its versions, and is reported at only one of them.
+        // The index has an entry for each version of an inode. Report the inode at only one of them, so that it is
+        // listed once.
         let reported_at = match before.get(&key)? {
             Some(_) => first_version_after(rows, volume, &local, from.number)?.map(|(_, died)| died),
             None => after.get(&key)?.as_deref().map(row::born),
@@ -59,7 +60,7 @@ pub(super) fn page(
     Ok(SnapshotAnswer::Changes { changes, next: page.next })
 }
 
-/// An inode that has a name, as it will be once its logged writes are committed, and whether it has any.
+/// Reads a linked inode as it will be once its logged writes are committed. Also returns whether it has logged writes.
 fn linked(rows: &dyn Rows, volume: VolumeId, ino: Ino) -> Outcome<(Option<Inode>, bool)> {
     let mut inode = row::get::<Inode>(rows, &keys::inode(volume, ino))?.filter(|inode| inode.nlink > 0);
     let is_logged = match &mut inode {
@@ -75,9 +76,9 @@ fn compare(volume: VolumeId, ino: Ino, before: &dyn Rows, after: &dyn Rows) -> O
         |inode: &Inode| (inode.mode, inode.uid, inode.gid, inode.size, inode.mtime, inode.xattr_bytes);
     let written = |inode: &Inode| (inode.grant, inode.applied);
     let is_same = |old: &Inode, new: &Inode| match was_logged || is_logged {
-        // Reads and compaction change the row, but not its ctime.
+        // Reads and compaction change the inode row too, but not its change counter or ctime.
         false => (old.change, old.ctime) == (new.change, new.ctime),
-        // The commit of logged writes raises `change`, although the file stays the same.
+        // Committing logged writes raises `change` without changing the file, so compare the other fields instead.
         true => {
             let names = |inode: &Inode| (inode.nlink, inode.parent, inode.cookie);
             (old.ctime, written(old), shown(old), names(old))
@@ -89,7 +90,7 @@ fn compare(volume: VolumeId, ino: Ino, before: &dyn Rows, after: &dyn Rows) -> O
         (Some(one), None) | (None, Some(one)) => (one.kind, false, false),
         (Some(old), Some(new)) if is_same(old, new) => return Ok(None),
         (Some(old), Some(new)) => {
-            // The row of a file with several names records none of them.
+            // The inode of a file with several hard links records no parent, so a rename cannot be detected for it.
             let is_renamed = old.parent != Ino(0)
                 && new.parent != Ino(0)
                 && (old.parent, old.cookie) != (new.parent, new.cookie);

@@ -1,4 +1,19 @@
-//! Flattening: a clone copies the rows that it inherits, never their data, and then lets go of its source.
+//! Flattening, which makes a clone independent of its source snapshot. It copies metadata only; extents stay shared.
+//!
+//! It has two phases, each of which runs in bounded steps with its cursor in the lineage row:
+//!
+//! 1. `Copying` walks the rows that the source shows, and stores each one under the clone's ID, unless the clone has a
+//!    row or a tombstone there. Each copied map row adds a reference to its extent. At the end, the clone releases the
+//!    source snapshot.
+//! 2. `Sweeping` deletes the clone's tombstones, which have nothing left to hide.
+//!
+//! The clone stays writable throughout, and reads give the same result before and after each step. A copied row has the
+//! birth number 0, like an inherited one, so the clone's own snapshots still contain it. A row that the clone has
+//! changed need not be copied for those snapshots, because `versions` saved the inherited version in the clone's
+//! history at that time.
+//!
+//! The phases must not overlap: a tombstone that is deleted while the clone still inherits would bring the deleted row
+//! back.
 
 use alloc::vec::Vec;
 use types::VolumeId;
@@ -13,7 +28,7 @@ use crate::row::snapshot::{Inheritance, Lineage};
 use crate::rows::Rows;
 use crate::tx::Outcome;
 
-/// Looks at up to `max` rows, if the volume is being flattened.
+/// Advances the flattening of a volume by up to `max` rows, if it is being flattened.
 pub(super) fn step(
     over: &mut Overlay<'_>,
     volume: VolumeId,
@@ -28,7 +43,8 @@ pub(super) fn step(
             let (rows, next) = walk(&inherited, volume, cursor, max)?;
             let mut versions = Versions::begin(over, volume, lineage)?;
             for (key, value) in rows {
-                // The row is born with 0, so all snapshots of the clone see it, as they did before.
+                // The copy has the birth number 0, so all snapshots of the clone contain it, as they did when it was
+                // inherited.
                 if versions.over.get(&key)?.is_none() {
                     versions.count(local(&key), Some(&value), 1)?;
                     versions.over.put(key, value);

@@ -1,4 +1,4 @@
-//! The space that snapshots hold: the extents to which only old versions refer.
+//! Measures the space that snapshots keep allocated: the extents that only old versions of map rows refer to.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -43,12 +43,12 @@ pub(super) fn page(
     Ok(SnapshotAnswer::Held { references, next })
 }
 
-/// What the snapshots of a volume hold, in bytes before replication.
+/// The space that a volume's snapshots keep allocated, in bytes before redundancy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HeldSpace {
-    /// What deleting all of them would free.
+    /// The space that deleting all snapshots would free.
     pub total: u64,
-    /// By number: what deleting only this one would free.
+    /// For each snapshot number, the space that deleting only that snapshot would free.
     pub exclusive: BTreeMap<u64, u64>,
 }
 
@@ -56,18 +56,19 @@ pub struct HeldSpace {
 pub struct HeldTally {
     /// The numbers of the volume's snapshots, ascending.
     numbers: Vec<u64>,
-    /// For each extent with further references: those seen so far, and the first birth and the last death among them.
+    /// The extents whose references have not all been seen yet: the number seen, and their lowest birth and highest
+    /// death number.
     open: BTreeMap<ExtentId, (u32, u64, u64)>,
     space: HeldSpace,
 }
 
 impl HeldTally {
-    /// For a volume whose snapshots have these numbers, in ascending order.
+    /// Starts a tally for a volume whose snapshots have these numbers, in ascending order.
     pub fn new(numbers: Vec<u64>) -> HeldTally {
         HeldTally { numbers, open: BTreeMap::new(), space: HeldSpace::default() }
     }
 
-    /// Counts a reference.
+    /// Counts a reference. An extent counts as held once all its references have turned out to be old versions.
     pub fn add(&mut self, reference: OldReference) {
         let (seen, born, died) = self.open.remove(&reference.extent).unwrap_or((0, u64::MAX, 0));
         let (seen, born, died) = (seen + 1, born.min(reference.born), died.max(reference.died));

@@ -1,6 +1,8 @@
-//! The index of changes, by kind and snapshot number.
+//! The change index, which lists the rows that changed between snapshots. It is ordered by row kind, then by snapshot
+//! number.
 //!
-//! It has an entry for each number with which a stored version of a row was born or died, unless no snapshot is older.
+//! It has an entry for the birth number and for the death number of each stored row version. Numbers at or below the
+//! oldest snapshot are omitted, because no diff starts before that.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -11,15 +13,15 @@ use crate::describe::key_text;
 use crate::keys::{self, kind};
 use crate::rows::{Rows, RowsError};
 
-/// Some entries of the index.
+/// A page of the change index.
 pub(crate) struct Page {
-    /// Local keys, each with its number.
+    /// The changed rows: each key without its volume prefix, and the snapshot number of the change.
     pub(crate) entries: Vec<(Vec<u8>, u64)>,
     /// The cursor of the next page, if there is one.
     pub(crate) next: Option<Vec<u8>>,
 }
 
-/// The changes of rows of these kinds after the snapshot `after`, up to and including the number `last`.
+/// Reads up to `max` changes to rows of these kinds, with numbers above `after` and up to `last` inclusive.
 pub(crate) fn page(
     rows: &dyn Rows,
     volume: VolumeId,

@@ -6,7 +6,7 @@ use types::VolumeId;
 use super::SnapshotId;
 use crate::keys::{self, PREFIX, class, kind};
 
-/// What a catalog row is about; the first byte of its key after the kind.
+/// Classes of catalog rows: the byte that follows the kind in their keys.
 pub(crate) mod entry {
     pub(crate) const LINEAGE: u8 = 1;
     pub(crate) const SNAPSHOT: u8 = 2;
@@ -16,7 +16,7 @@ pub(crate) mod entry {
     pub(crate) const REPLICATED: u8 = 6;
 }
 
-/// The kinds that have versions, in the order of their keys.
+/// The row kinds that snapshots preserve, in key order.
 pub(crate) const VERSIONED: [u8; 14] = [
     kind::DENTRY,
     kind::RECLAIM,
@@ -34,7 +34,7 @@ pub(crate) const VERSIONED: [u8; 14] = [
     kind::SUSPENDED_QUOTA,
 ];
 
-/// A key without its table and its volume, which is the same in a clone and in its source.
+/// The *local key*: a key without its table and volume ID. It is the same in a clone and in its source.
 pub(crate) fn local(key: &[u8]) -> &[u8] {
     key.get(PREFIX - 1..).unwrap_or_default()
 }
@@ -65,7 +65,7 @@ pub(crate) fn is_versioned_range(from: &[u8], to: &[u8]) -> bool {
     !to.is_empty() && to <= &[kind + 1][..] && !is_unversioned
 }
 
-/// The row of a class of the catalog, or the start of its rows.
+/// The key of a catalog row of this class. If the class has several rows, it is their common prefix.
 pub(crate) fn catalog(volume: VolumeId, entry: u8) -> Vec<u8> {
     keys::with(volume, kind::CATALOG, &[&[entry]])
 }
@@ -78,7 +78,8 @@ pub(crate) fn pruning(id: SnapshotId) -> Vec<u8> {
     keys::with(id.volume, kind::CATALOG, &[&[entry::PRUNING], &id.number.to_be_bytes()])
 }
 
-/// An old version of a row. No name contains a zero byte, so versions sort as their rows do.
+/// The key of an old row version in the history. A zero byte ends the local key. No name contains one, so versions sort
+/// like their rows.
 pub(crate) fn version(volume: VolumeId, local: &[u8], died: u64) -> Vec<u8> {
     keys::with(volume, kind::HISTORY, &[local, &[0], &died.to_be_bytes()])
 }
@@ -89,7 +90,7 @@ pub(crate) fn of_version(key: &[u8]) -> Option<(&[u8], u64)> {
     Some((rest.strip_suffix(&[0])?, u64::from_be_bytes(*died)))
 }
 
-/// The entry which says that a version of a row was born, or died, with this number.
+/// The key of the index entry that says that a version of a row was born or died with this snapshot number.
 pub(crate) fn indexed(volume: VolumeId, local: &[u8], number: u64) -> Vec<u8> {
     keys::with(volume, kind::INDEX, &[&local[..1], &number.to_be_bytes(), &local[1..]])
 }

@@ -1,6 +1,20 @@
-//! The rows of a clone or a snapshot, as if they were stored under the volume's ID.
+//! A view of a snapshot or a clone, which presents its rows as if they were all stored under the volume's ID.
 //!
-//! Each layer is one volume as of one snapshot. A layer that has no row and no tombstone under a key leaves it to the next one.
+//! A clone stores only the rows that it has changed, and inherits the rest from its source snapshot, whose volume may
+//! be a clone too. The view is therefore a stack of *layers*, nearest first. Each layer is one volume as of one
+//! snapshot number.
+//!
+//! Within a layer, a key is resolved as follows:
+//!
+//! 1. If the current row was born at or before the layer's snapshot, it is the result.
+//! 2. If there is a newer row or a tombstone, the result is the old version that was alive at the snapshot. If there is
+//!    none, the row did not exist then, and deeper layers are not consulted.
+//! 3. If there is neither a row nor a tombstone, the deeper layers are searched, and then this layer's history.
+//!
+//! Two rules of `versions` make this correct. A clone leaves a tombstone when it deletes an inherited row. And before
+//! it changes an inherited row that its own snapshots contain, it copies that row into its history.
+//!
+//! Only versioned kinds of rows are layered. Sessions, locks and extent rows, for example, are read as they are stored.
 
 use alloc::vec::Vec;
 use types::VolumeId;
@@ -12,7 +26,7 @@ use crate::row;
 use crate::row::snapshot::Lineage;
 use crate::rows::{Rows, RowsError};
 
-/// In place of a snapshot's number: the present.
+/// The snapshot number that stands for the volume's current state.
 pub(crate) const PRESENT: u64 = u64::MAX;
 
 /// The value with which a clone hides a row of its source.
@@ -26,7 +40,7 @@ pub(crate) struct Layer {
 }
 
 impl Layer {
-    /// Whether it sees the value that is stored in the present.
+    /// Whether this stored value is a row, and not a tombstone, that was born at or before the layer's snapshot.
     pub(crate) fn sees(self, value: &[u8]) -> bool {
         value != TOMBSTONE && row::born(value) <= self.at
     }
@@ -46,16 +60,17 @@ pub(crate) fn origins(rows: &dyn Rows, lineage: &Lineage) -> Result<Vec<Layer>, 
     Ok(layers)
 }
 
-/// See the module. Rows without versions, and those of other volumes, are the stored ones. Inherited rows are born with 0.
+/// The layered view of one volume. Unversioned rows and rows of other volumes are read as they are stored. Inherited
+/// rows have the birth number 0.
 pub(crate) struct Layered<'a> {
     rows: &'a dyn Rows,
     volume: VolumeId,
-    /// `None` if the stored rows are the right ones.
+    /// The layers, nearest first. `None` if the stored rows can be read directly.
     layers: Option<Vec<Layer>>,
 }
 
 impl<'a> Layered<'a> {
-    /// The present rows of any volume.
+    /// The view of a volume's current rows, whether or not it is a clone.
     pub(crate) fn present(rows: &'a dyn Rows, volume: VolumeId) -> Result<Layered<'a>, RowsError> {
         match catalog::lineage(rows, volume)? {
             Some(lineage) => Layered::at(rows, volume, &lineage, PRESENT),
@@ -82,7 +97,7 @@ impl<'a> Layered<'a> {
         Layered { rows, volume, layers: Some(layers) }
     }
 
-    /// The layers, if the key is one of the volume's.
+    /// The layers to search for a key, or `None` if it belongs to another volume or no layering is needed.
     fn layers_for(&self, key: &[u8]) -> Option<&[Layer]> {
         self.layers
             .as_deref()
@@ -90,7 +105,7 @@ impl<'a> Layered<'a> {
     }
 }
 
-/// The value that these layers show to `reader` under a local key.
+/// Looks up a local key through these layers, on behalf of the volume `reader`.
 pub(crate) fn find(
     rows: &dyn Rows,
     reader: VolumeId,
@@ -101,7 +116,8 @@ pub(crate) fn find(
     match rows.get(&in_volume(layer.volume, local))? {
         Some(value) if layer.sees(&value) => return Ok(Some(shown(reader, *layer, value))),
         Some(_) => {}
-        // Deleting an inherited row leaves a tombstone, so this layer has never changed one that is found there.
+        // Changing or deleting an inherited row leaves a row or a tombstone here. So if a deeper layer has the key,
+        // this layer has never changed it.
         None => {
             if let Some(value) = find(rows, reader, deeper, local)? {
                 return Ok(Some(value));
@@ -112,7 +128,7 @@ pub(crate) fn find(
     Ok(old.filter(|(value, _)| layer.sees(value)).map(|(value, _)| shown(reader, *layer, value)))
 }
 
-/// The first old version of a row that died after the snapshot `number`, and the number with which it died.
+/// The first old version of a row whose death number is above `number`, and that death number.
 pub(crate) fn first_version_after(
     rows: &dyn Rows,
     volume: VolumeId,
@@ -133,7 +149,8 @@ pub(crate) fn first_version_after(
     Ok(first)
 }
 
-/// A layer's value as `reader` sees it. The birth numbers of other volumes mean nothing there.
+/// Adapts a layer's value for the volume `reader`. An inherited row gets the birth number 0, because each volume
+/// numbers its snapshots separately.
 pub(super) fn shown(reader: VolumeId, layer: Layer, mut value: Vec<u8>) -> Vec<u8> {
     if layer.volume != reader {
         row::set_born(&mut value, 0);

@@ -1,4 +1,15 @@
-//! A scan through several layers: a merge of the present rows and the old versions of each.
+//! A range scan through the layers of a snapshot or clone, as a k-way merge.
+//!
+//! Each layer has up to two sorted inputs: its current rows and, unless it shows the current state, its history. The
+//! history cursor yields only the versions that were alive at the layer's snapshot, so at most one for each key. The
+//! cursor over current rows yields every key, but without a value for a tombstone or for a row that is too new.
+//!
+//! The merge takes the next key from all cursors at once, and the first cursor that has the key decides. Nearer layers
+//! come first, and within a layer the history comes first. A key without a value hides that key in all deeper layers.
+//! The result matches `layered::find` for each key.
+//!
+//! [`Rows::scan`] pushes rows to a callback, so several scans cannot be interleaved. Each cursor therefore reads a page
+//! at a time into a buffer. Pages start small and grow, because most scans want only one row.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -16,14 +27,15 @@ const PAGE_MAX: usize = 1024;
 /// A range of local keys.
 type Bounds<'a> = (&'a [u8], &'a [u8]);
 
-/// The present rows of a layer, or those of its old versions that it sees.
+/// One input of the merge: either a layer's current rows, or the old versions that were alive at its snapshot.
 struct Cursor {
     layer: Layer,
     is_history: bool,
-    /// The stored keys that are not read yet.
+    /// With `to`, the range of stored keys that has not been read yet.
     from: Vec<u8>,
     to: Vec<u8>,
-    /// Local keys, each with its value if the layer sees one.
+    /// The buffered rows by local key. The value is `None` for a tombstone, or a row that is newer than the layer's
+    /// snapshot.
     page: VecDeque<(Vec<u8>, Option<Vec<u8>>)>,
     page_size: usize,
 }
@@ -31,7 +43,8 @@ struct Cursor {
 impl Cursor {
     fn new(layer: Layer, is_history: bool, (from, to): Bounds<'_>) -> Cursor {
         let (from, to) = if is_history {
-            // A bound of the form "key, zero byte" includes that key, whose versions sort after the bound.
+            // An end bound of the form "key, zero byte" includes that key. Its old versions sort after the bound, so
+            // extend it.
             let margin: &[u8] = if to.ends_with(&[0]) { &[u8::MAX; 8] } else { &[] };
             (
                 keys::with(layer.volume, kind::HISTORY, &[from]),
@@ -89,7 +102,8 @@ pub(super) fn scan(
     backward: bool,
     each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), RowsError> {
-    // In the order of precedence: an old version that a layer sees comes before the newer row that it does not see.
+    // Order the cursors by precedence. A layer's history comes before its current rows, so that an old version wins
+    // over a row that is too new.
     let mut cursors = Vec::new();
     for layer in layers {
         cursors.extend((layer.at != PRESENT).then(|| Cursor::new(*layer, true, bounds)));

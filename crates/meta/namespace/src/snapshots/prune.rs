@@ -1,4 +1,42 @@
-//! Removes the old versions that only a deleted snapshot saw.
+//! Pruning: deletes the old row versions that no snapshot needs any more after a snapshot was deleted.
+//!
+//! # Why a deletion is safe
+//!
+//! A snapshot `s` contains the versions with `born <= s < died`. Let `number` be the deleted snapshot, `previous` the
+//! nearest remaining snapshot before it, and `last` the nearest after it, or else the current state.
+//!
+//! ```text
+//! previous        number          last
+//! ---|---------------|---------------|--->
+//!        born------------died                deleted: no remaining snapshot contains it
+//!  born------------------died                kept: `previous` contains it
+//!        born--------------------------died  not examined: `last` contains it
+//! ```
+//!
+//! The change index yields the versions with `number < died <= last`. One of them is deleted only if `previous < born`,
+//! or if there is no `previous`. Then nothing can read it:
+//!
+//! - `last` and all later snapshots do not contain it, because it had died by then. That includes snapshots that are
+//!   taken later.
+//! - `previous` and all earlier snapshots do not contain it, because it was born after them.
+//! - The current state never reads the history.
+//! - A clone reads only its source snapshot. A deleted snapshot keeps its catalog row while it has clones, so it counts
+//!   as remaining here, and is pruned only after its last clone has released it.
+//!
+//! Deleting an old map row drops one reference to its extent. The extent dies only if no other row in any volume refers
+//! to it.
+//!
+//! # The index
+//!
+//! A version's death and its successor's birth share one index entry, which must stay as long as either version is
+//! stored. If there is no `previous`, all entries up to `last` are deleted, because no diff or rollback can start
+//! before the oldest snapshot.
+//!
+//! # Concurrent deletions
+//!
+//! Pruning runs in bounded steps, with its cursor in a catalog row. Each step finds `previous` and `last` anew. If one
+//! of them is deleted meanwhile, earlier steps have only kept too much, and that snapshot's own pruning removes the
+//! rest.
 
 use planted_bugs::Bug;
 use types::VolumeId;
@@ -13,7 +51,8 @@ use crate::row::snapshot::{Lineage, Pruning};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 
-/// Looks at up to `max` of the changes between a deleted snapshot and the next one. Returns whether there was any work.
+/// Prunes for the oldest deleted snapshot, examining up to `max` index entries between it and the next remaining
+/// snapshot. Returns whether there was any work.
 pub(super) fn step(over: &mut Overlay<'_>, volume: VolumeId, lineage: &Lineage, max: usize) -> Outcome<bool> {
     let Some((number, Pruning { cursor })) = catalog::pruning(over, volume)? else { return Ok(false) };
     let live = catalog::numbers(over, volume)?;
@@ -22,6 +61,8 @@ pub(super) fn step(over: &mut Overlay<'_>, volume: VolumeId, lineage: &Lineage, 
     let page = index::page(over, volume, &VERSIONED, (number, last), &cursor, max)?;
     let mut versions = Versions::begin(over, volume, lineage)?;
     for (local, died) in page.entries {
+        debug_assert!(number < died && died <= last, "no later snapshot contains a version that is pruned");
+        // The entry may record only a birth. Then no old version has this key.
         let key = keys::version(volume, &local, died);
         let is_unseen = |old: &[u8]| {
             previous.is_none_or(|previous| previous < row::born(old))
@@ -33,6 +74,7 @@ pub(super) fn step(over: &mut Overlay<'_>, volume: VolumeId, lineage: &Lineage, 
             versions.count(&local, Some(old), -1)?;
             versions.forget_birth(&local, row::born(old))?;
         }
+        // The entry stays if an older snapshot remains, and either this version or its successor is still stored.
         if previous.is_none() || dropped.is_some() && !has_birth(versions.over, volume, &local, died)? {
             versions.over.delete(keys::indexed(volume, &local, died));
         }
@@ -46,7 +88,7 @@ pub(super) fn step(over: &mut Overlay<'_>, volume: VolumeId, lineage: &Lineage, 
     Ok(true)
 }
 
-/// Whether a stored version of a row was born with this number.
+/// Whether a stored version of a row, current or old, was born with this number, and so still needs its index entry.
 pub(crate) fn has_birth(
     rows: &dyn Rows,
     volume: VolumeId,

@@ -1,4 +1,18 @@
-//! Rollback: the rows that have changed since a snapshot get their old values again. No counter goes back.
+//! Rollback, which restores a volume to one of its snapshots in place.
+//!
+//! The command first saves the current state as a snapshot, so that nothing is lost. `Reclaim` then walks the change
+//! index between the two snapshots in bounded steps, and writes each changed row back with its value from the target
+//! snapshot. The cost follows the amount of change, and not the size of the volume.
+//!
+//! These writes are ordinary new versions, so all other snapshots stay intact. Their birth number is above the range
+//! that is being walked, so the walk does not meet its own index entries. The last step restores the volume's usage and
+//! quotas. No ID counter goes back, so inode numbers, sessions and write grants are never reused.
+//!
+//! The current rows are inconsistent until that last step. Mounts and new snapshots are refused meanwhile, and neither
+//! of the two snapshots can be deleted. A rollback starts only when no session is open or waits for reclaim, because
+//! their rows refer to current inodes. It deletes all fence records, so that no mount resumes with replaced files open.
+//!
+//! Replication uses [`discard_present`] to undo a partial transfer, which works the same way but saves no snapshot.
 
 use alloc::vec::Vec;
 use types::{Errno, Nanos, VolumeId};
@@ -32,7 +46,7 @@ pub(super) fn begin(over: &mut Overlay<'_>, now: Nanos, to: SnapshotId, saved_as
     if sessions::is_mounted(over, to.volume)? {
         return Err(Errno::EBUSY.into());
     }
-    // Their rows refer to the present inodes.
+    // Wait until closed sessions are reclaimed, because their rows refer to the current inodes.
     if !keys::numbers_under(over, &keys::reclaim_class(to.volume, class::SESSION), 1)?.is_empty() {
         return Err(Errno::EAGAIN.into());
     }
@@ -46,7 +60,8 @@ pub(super) fn begin(over: &mut Overlay<'_>, now: Nanos, to: SnapshotId, saved_as
     Ok(())
 }
 
-/// Begins a rollback that saves nothing, unless one is running. No row of a session may refer to an inode.
+/// Starts a rollback without saving the current state, unless one is running. The caller must ensure that no session's
+/// row refers to an inode.
 pub(crate) fn discard_present(over: &mut Overlay<'_>, to: SnapshotId) -> Outcome<()> {
     let mut lineage = catalog::known_lineage(over, to.volume)?;
     if lineage.rollback.is_none() {
@@ -105,7 +120,8 @@ pub(super) fn step(
     Ok(())
 }
 
-/// The last phase, if the snapshot was taken while the volume was a replication secondary.
+/// The last phase of a rollback to a snapshot that was taken on a replication secondary: it reactivates the suspended
+/// directory quotas.
 fn resume_quotas(
     over: &mut Overlay<'_>,
     now: Nanos,

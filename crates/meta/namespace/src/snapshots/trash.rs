@@ -1,4 +1,4 @@
-//! The trash: deleted volumes that can still be recovered. Such a volume has another name, and all of its rows.
+//! The trash: deleted volumes that can still be recovered. Such a volume is renamed, but keeps all of its rows.
 
 use types::{Errno, Nanos, VolumeId};
 
@@ -16,7 +16,8 @@ pub(crate) fn get(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Trashed>, 
     row::get(rows, &keys::catalog(volume, entry::TRASHED))
 }
 
-/// The bytes that the trash can give back. Only so many volumes are counted, because every mount asks each second.
+/// The bytes that emptying the trash would free. Only the first 32 volumes are counted, because every mount asks each
+/// second.
 ///
 /// # Errors
 /// A row cannot be read.
@@ -31,7 +32,7 @@ pub fn bytes(rows: &dyn Rows) -> Result<u64, RowsError> {
     Ok(sum)
 }
 
-/// A volume has no more space to give back.
+/// Removes a volume from the count of the space that the trash can free.
 pub(crate) fn forget_bytes(over: &mut Overlay<'_>, id: VolumeId) -> Result<(), RowsError> {
     if over.get(&crate::keys::reclaimable(id))?.is_some() {
         over.delete(crate::keys::reclaimable(id));

@@ -1,6 +1,22 @@
-//! Changes of rows that snapshots or clones share: old versions, tombstones, the index, and the references to extents.
+//! Copy-on-write for rows that snapshots or clones share.
 //!
-//! An extent counts every stored map row that refers to it, in the present or the history of any volume.
+//! A command runs over the current rows as if there were no snapshots. [`Versions`] then stores each of its changes:
+//!
+//! - If a snapshot contains the old value, that value moves to the history. Otherwise it is simply overwritten, so a
+//!   row gets at most one old version between two snapshots.
+//! - The new value gets the next snapshot number as its birth number. A write that changes nothing is skipped.
+//! - If a clone deletes a row that its source has, a tombstone hides that row.
+//! - The change index gets an entry for the new birth or death, and loses the entry of an overwritten version.
+//!
+//! # Reference counts
+//!
+//! An extent counts every stored map row that refers to it, current or old, in any volume. A row that a clone only
+//! inherits is not stored in the clone, and does not count again.
+//!
+//! The command has already adjusted the counts as if each replaced row had vanished. [`Versions::store`] first undoes
+//! that, and then counts what is really stored. So the command may have marked an extent as dead that an old version
+//! still needs. [`Versions::finish`] takes such an extent off the dead list again, within the same command and before
+//! anything else can see it.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -18,13 +34,13 @@ use crate::row::snapshot::Lineage;
 use crate::rows::{Batch, Rows, RowsError, Write};
 use crate::tx::Outcome;
 
-/// Changes of one volume's rows. [`Versions::finish`] must follow.
+/// A set of versioned changes to one volume's rows. The caller must end it with [`Versions::finish`].
 pub(crate) struct Versions<'o, 'r> {
     pub(crate) over: &'o mut Overlay<'r>,
     volume: VolumeId,
     lineage: &'o Lineage,
     origins: Vec<Layer>,
-    /// The change of each extent's references and of their bytes.
+    /// For each extent, the net change of its reference count and of its live bytes.
     extents: BTreeMap<ExtentId, (i64, i64)>,
 }
 
@@ -59,7 +75,7 @@ impl<'o, 'r> Versions<'o, 'r> {
         self.finish()
     }
 
-    /// Replaces or deletes a present row, and returns the value that it had.
+    /// Replaces or deletes a current row, saving the old version if a snapshot contains it. Returns the old value.
     pub(crate) fn set(&mut self, local: &[u8], new: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, RowsError> {
         let (volume, now, key) = (self.volume, self.lineage.next, in_volume(self.volume, local));
         let own = self.over.get(&key)?;
@@ -75,7 +91,8 @@ impl<'o, 'r> Versions<'o, 'r> {
         let born = old.as_deref().map(row::born);
         let is_kept = born.is_some_and(|born| self.lineage.is_seen(born));
         match &old {
-            // An inherited row is copied too, so that flattening can leave out what the clone has changed.
+            // Save an inherited row in the history too, so that flattening can skip the rows that the clone has
+            // changed.
             Some(old) if is_kept => {
                 self.over.put(keys::version(volume, local, now), old.clone());
                 let is_counted = !is_stored && !planted_bugs::is(Bug::InheritedVersionUncounted);
@@ -102,7 +119,8 @@ impl<'o, 'r> Versions<'o, 'r> {
         Ok(old)
     }
 
-    /// Removes the index entry for the birth of a version that is dropped, unless its predecessor needs it.
+    /// Removes the index entry for the birth of a dropped version, unless the entry also records the death of a stored
+    /// older version.
     pub(crate) fn forget_birth(&mut self, local: &[u8], born: u64) -> Result<(), RowsError> {
         let is_indexed = self.lineage.oldest > 0 && born > self.lineage.oldest;
         if is_indexed && self.over.get(&keys::version(self.volume, local, born))?.is_none() {
@@ -111,7 +129,8 @@ impl<'o, 'r> Versions<'o, 'r> {
         Ok(())
     }
 
-    /// Notes that a row is stored `times` more often.
+    /// If the row is a map row that refers to an extent, adds `times` references to that extent. `times` may be
+    /// negative.
     pub(crate) fn count(&mut self, local: &[u8], value: Option<&[u8]>, times: i64) -> Result<(), RowsError> {
         if let (Some(&kind::MAP), Some(value)) = (local.first(), value)
             && let Map { len, data: MapData::Extent { id, .. }, .. } =
@@ -123,7 +142,8 @@ impl<'o, 'r> Versions<'o, 'r> {
         Ok(())
     }
 
-    /// Updates the extents. `ENOSPC` if one gets more references than it can count.
+    /// Applies the collected changes to the extent rows and the list of dead extents. `ENOSPC` if a reference count
+    /// overflows.
     pub(crate) fn finish(self) -> Outcome<()> {
         for (id, (refs, live)) in self.extents.into_iter().filter(|(_, change)| *change != (0, 0)) {
             let wrong = || {
@@ -138,7 +158,7 @@ impl<'o, 'r> Versions<'o, 'r> {
             self.over.put(key, row::value(&extent));
             match (was_dead, extent.refs) {
                 (false, 0) => self.over.put(crate::keys::dead_extent(id), row::value(&row::Empty)),
-                // Only the command that is being stored took it for dead.
+                // The command that is being stored marked the extent dead, but a stored version still refers to it.
                 (true, 1..) => self.over.delete(crate::keys::dead_extent(id)),
                 _ => {}
             }

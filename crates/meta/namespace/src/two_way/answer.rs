@@ -24,11 +24,11 @@ use crate::snapshots::{self, SnapshotId, catalog};
 use crate::tx::{Outcome, live_inode};
 use crate::wire::Wire;
 
-/// An answer ends with the item that makes it this long.
+/// An answer ends with the item that brings it to this many bytes.
 const ANSWER_BYTES: usize = 1 << 20;
 
-/// The names of a file in a snapshot are cut off here, so that the answer fits a message. That is still more than a site can send,
-/// so the sender skips such a file, and no merge sees an incomplete list.
+/// The list of a file's names in a snapshot is cut off at this many bytes, so that the answer fits a message. That is
+/// still more than a site can send, so the sender skips such a file, and no merge sees an incomplete list.
 const NAMES_BYTES: usize = 2 << 20;
 
 /// The most map rows in an answer.
@@ -187,7 +187,7 @@ fn pieces(rows: &dyn Rows, volume: VolumeId, ino: Ino, start: u64, max: usize) -
 }
 
 fn changed(pair: &Pair<'_>, cursor: &[u8], look: usize) -> Outcome<TwoWayAnswer> {
-    // Reads and compaction change an inode's row, but not its counter.
+    // Compare change counters instead of rows, because reads and compaction change an inode's row too.
     let counter = |inode: Option<Inode>| inode.filter(|inode| inode.nlink > 0).map(|inode| inode.change);
     let (rows, next) = pair.changed(kind::INODE, cursor, look)?;
     let mut inos = Vec::new();

@@ -80,7 +80,7 @@ fn transact(tx: &mut Tx<'_, '_>, session: Option<SessionId>, steps: &[Step]) -> 
     Ok(Reply::Done)
 }
 
-/// Refuses a volume that a shared mount could not change now. Returns one of its sessions.
+/// Refuses a volume that a shared mount could not change right now. Returns one of its open sessions, if any.
 fn check_shared(tx: &Tx<'_, '_>) -> Outcome<Option<SessionId>> {
     if crate::replication::stored::is_replicated(tx.over, tx.id)? {
         return Err(Errno::EEXIST.into());
@@ -100,7 +100,8 @@ fn check_shared(tx: &Tx<'_, '_>) -> Outcome<Option<SessionId>> {
     Ok(first.map(|(key, _)| SessionId(keys::last_u64(&key))))
 }
 
-/// `keeper` stands for the sessions that may have a removed file open.
+/// Runs one step. `keeper` is any open session of the volume; with one, a removed file is pinned for all sessions that
+/// may have it open.
 fn run(
     tx: &mut Tx<'_, '_>,
     session: Option<SessionId>,
@@ -155,7 +156,8 @@ fn expect(holds: bool) -> Result<(), Errno> {
     if holds { Ok(()) } else { Err(Errno::EAGAIN) }
 }
 
-/// An earlier step may have used the number, although it has no row yet.
+/// Sets the number of the next new inode. It also checks the transaction's cache, because an earlier step may have used
+/// the number without storing a row yet.
 fn use_number(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     expect(tx.stored_inode(ino)?.is_none())?;
     tx.reserved_ino = Some(ino);
@@ -188,7 +190,8 @@ impl Step {
         })
     }
 
-    /// The inode that it changes. A guard counts too, because it must see the writes that a mount has buffered.
+    /// The inode that the step changes. A precondition counts too, because it must see the writes that a mount has
+    /// buffered.
     fn inode(&self) -> Option<Ino> {
         match self {
             Step::ExpectUnchanged(ino, _)
@@ -203,7 +206,7 @@ impl Step {
     }
 }
 
-/// What the steps concern, and so whose leases are recalled.
+/// The inodes and names that the steps affect, whose leases must be recalled first.
 pub(crate) fn targets(steps: &[Step]) -> Targets<'_> {
     let names: Vec<_> = steps.iter().flat_map(Step::names).collect();
     let mut changed: Vec<_> =

@@ -48,7 +48,8 @@ pub(super) fn fill(
     edit.finish_promised(tx)
 }
 
-/// Whether the pieces ascend within the file, and inline bytes have the first block to themselves.
+/// Whether the pieces ascend without overlap, end within the file, and leave the rest of the first block empty after
+/// inline bytes.
 fn are_valid(pieces: &[Piece], size: u64) -> bool {
     let mut free = 0;
     pieces.iter().all(|Piece { start, len, source }| {
@@ -61,7 +62,8 @@ fn are_valid(pieces: &[Piece], size: u64) -> bool {
     })
 }
 
-/// Returns the length of an extent that is alive in the volume or an ancestor, or else brings it in.
+/// Checks that an extent may be used, and returns its plaintext length. It must be alive in the volume or an ancestor,
+/// or be a new extent of the session, whose row is then stored.
 fn admit(tx: &mut Tx<'_, '_>, session: Option<SessionId>, row: &ExtentRow) -> Outcome<u32> {
     let owner = row.id.volume;
     if owner != tx.id && catalog::lineage(tx.over, tx.id)?.is_none_or(|own| !own.ancestors.contains(&owner)) {
