@@ -10,6 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
+use types::Backoff;
 
 use crate::{Answer, EXCHANGE_MAX, Request, read};
 
@@ -54,7 +55,7 @@ enum EnrollError {
 impl Enrollment {
     /// Returns once the directory has a valid certificate: at once if there is one, else after the operator has signed one.
     pub async fn ready(&self) {
-        let (mut pause, mut told) = (PAUSE_MIN, String::new());
+        let (mut backoff, mut told) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), String::new());
         loop {
             let trusted = self.bundle();
             let Err(error) = self.update(&trusted, &trusted, Duration::ZERO).await else { return };
@@ -63,8 +64,7 @@ impl Enrollment {
                 tracing::warn!(error, "waiting for a certificate");
                 told = error;
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 
