@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rdma::Window;
 use request_id::RequestId;
 use tokio::sync::{Notify, Semaphore, watch};
+use types::Backoff;
 
 use crate::calls::{Calls, Charge};
 use crate::liveness::Liveness;
@@ -236,7 +237,8 @@ impl Lane {
     /// Connects, again and again, and carries calls. Never returns; dropping it ends all calls.
     pub(crate) async fn run(self: Arc<Lane>, mut peer: Peer) {
         let _ending = Ending(self.clone());
-        let mut pause = PAUSE_MIN;
+        let mut backoff =
+            Backoff::new(PAUSE_MIN, if peer.seek.is_some() { SEEK_PAUSE_MAX } else { PAUSE_MAX });
         let mut within = peer.connects_within();
         let (mut told, mut failing_since) = (false, None);
         loop {
@@ -273,7 +275,8 @@ impl Lane {
                     self.state.disconnected();
                     self.calls().connection_lost();
                     if began.elapsed() >= GOOD_LIFE {
-                        (pause, within) = (PAUSE_MIN, peer.connects_within());
+                        backoff.reset();
+                        within = peer.connects_within();
                     }
                     let mut told = Vec::new();
                     match end {
@@ -319,13 +322,12 @@ impl Lane {
                 }
             }
             if peer.seek.is_some() {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(SEEK_PAUSE_MAX);
+                tokio::time::sleep(backoff.next_pause()).await;
                 continue;
             }
             tokio::select! {
-                () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
-                () = changed(&mut peer.to) => pause = PAUSE_MIN,
+                () = tokio::time::sleep(backoff.next_pause()) => {}
+                () = changed(&mut peer.to) => backoff.reset(),
             }
         }
     }

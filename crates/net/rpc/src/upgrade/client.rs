@@ -6,6 +6,7 @@ use identity::{Name, Role};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
+use types::Backoff;
 
 use super::{
     EXTRA_WINDOW, NO_MEMORY_FOR_EXTRA_LANE, SETUP_TIMEOUT, has_memory_for_extra_lane, offer_from_wire,
@@ -85,7 +86,7 @@ impl Upgrade<'_> {
         }
         self.control.is_needed.notified().await;
         let pause_min = self.peer.limits.ping_every() * PAUSE_MIN_PINGS;
-        let (mut pause, mut logged) = (pause_min, None);
+        let (mut backoff, mut logged) = (Backoff::new(pause_min, PAUSE_MAX), None);
         loop {
             // Boxed, so that a lane without RDMA does not have room for a second TLS connection.
             let (fallback, life) = match Box::pin(self.attempt()).await {
@@ -94,7 +95,7 @@ impl Upgrade<'_> {
             };
             self.lane.state.set(Some(fallback.clone()));
             if life >= GOOD_LIFE {
-                pause = pause_min;
+                backoff.reset();
             }
             // If the peer has ended, its TCP connection ends meanwhile, and this was no failure of RDMA.
             sleep(pause_min).await;
@@ -104,8 +105,7 @@ impl Upgrade<'_> {
             if logged.replace(fallback.reason) != Some(fallback.reason) || fallback.reason == Reason::Lost {
                 self.log(&fallback);
             }
-            sleep(pause - pause_min).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_pause().saturating_sub(pause_min)).await;
         }
     }
 
