@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use remote::{NodeStatus, Nodes};
 use store::DiskId;
 use tokio::task::JoinHandle;
+use types::Backoff;
 
 use crate::Replica;
 
@@ -48,10 +49,9 @@ impl LevelRaiser {
         }
         let running = Arc::clone(&raise);
         let task = tokio::spawn(async move {
-            let mut pause = PAUSES.0;
+            let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
             while !running.attempt().await {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSES.1);
+                tokio::time::sleep(backoff.next_pause()).await;
             }
         });
         LevelRaiser { raise, task }

@@ -13,7 +13,7 @@ use namespace::{
     BucketChange, BucketCounters, Command, Envelope, Lookup, ObjectState, PlacementChange, Reply,
     bucket_counters, lookup_objects,
 };
-use types::{Errno, ObjectId};
+use types::{Backoff, Errno, ObjectId};
 
 use super::{StaleCuts, Unified, is_behind, no_replica, stale_cuts_key};
 use crate::partitions::contact::run;
@@ -81,13 +81,13 @@ impl Unified {
         (query, parse): Lookup<T>,
         is_applied: impl Fn(T) -> bool,
     ) -> Result<(), CallError> {
-        let (deadline, mut pause) = (tokio::time::Instant::now() + PATIENCE, Duration::from_millis(1));
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let mut backoff = Backoff::new(Duration::from_millis(1), POLL_MAX);
         while !is_applied(self.look_up(partition, (query.clone(), parse)).await?) {
             if tokio::time::Instant::now() >= deadline {
                 return Err(CallError::Lost(is_behind(partition)));
             }
-            tokio::time::sleep(pause).await;
-            pause = POLL_MAX.min(2 * pause);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
         Ok(())
     }
