@@ -27,6 +27,7 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
+use types::Backoff;
 
 pub use self::trim::Trim;
 use crate::api::{ApiError, with_timeout};
@@ -151,8 +152,13 @@ impl<K: Trim> Cache<K> {
     pub fn follow(&self) -> (Store<K>, impl Stream<Item = Event<K>>) {
         let writer = Writer::default();
         let store = writer.as_reader();
-        let follower =
-            Follower { cache: self, writer, events: self.watch(), began: Instant::now(), delay: RETRY_MIN };
+        let follower = Follower {
+            cache: self,
+            writer,
+            events: self.watch(),
+            began: Instant::now(),
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
+        };
         (
             store,
             stream::unfold(follower, |mut follower| async move { Some((follower.next().await, follower)) }),
@@ -173,7 +179,7 @@ struct Follower<'a, K: Trim> {
     events: BoxStream<'static, watcher::Result<Event<K>>>,
     /// When `events` began.
     began: Instant,
-    delay: Duration,
+    backoff: Backoff,
 }
 
 impl<K: Trim> Follower<'_, K> {
@@ -214,14 +220,14 @@ impl<K: Trim> Follower<'_, K> {
     async fn restart(&mut self, error: Option<watcher::Error>) {
         *self.cache.synced() = None;
         if self.began.elapsed() >= STABLE {
-            self.delay = RETRY_MIN;
+            self.backoff.reset();
         }
         let (kind, error) = (K::plural(&()), error.map(|error| error.to_string()));
-        if self.delay == RETRY_MIN {
+        let delay = self.backoff.next_pause();
+        if delay == RETRY_MIN {
             tracing::warn!(%kind, error, "a watch failed; reading from the API server until it works again");
         }
-        tokio::time::sleep(self.delay).await;
-        self.delay = RETRY_MAX.min(self.delay * 2);
+        tokio::time::sleep(delay).await;
         (self.events, self.began) = (self.cache.watch(), Instant::now());
     }
 }

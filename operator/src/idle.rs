@@ -13,6 +13,7 @@ use kube::runtime::applier;
 use kube::runtime::controller::{Action, Config};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher::Event;
+use types::Backoff;
 
 use crate::Operator;
 use crate::api::ApiError;
@@ -80,17 +81,18 @@ fn references<K: Resource>(all: &[Arc<K>]) -> impl Iterator<Item = ObjectRef<K>>
 fn outdated<K: Resource>(store: &Store<K>, operator: &Operator) -> impl Stream<Item = ObjectRef<K>> {
     stream::unfold((VecDeque::new(), Duration::ZERO), move |(mut found, mut delay)| async move {
         store.wait_until_ready().await.ok()?;
-        let mut retry = RETRY_INTERVAL;
+        let mut backoff = Backoff::new(RETRY_INTERVAL, K::SURVEY_INTERVAL);
         while found.is_empty() {
             tokio::time::sleep(delay).await;
             match survey(store, operator).await {
                 Ok(all) => {
                     found.extend(references(&all));
-                    (delay, retry) = (K::SURVEY_INTERVAL, RETRY_INTERVAL);
+                    delay = K::SURVEY_INTERVAL;
+                    backoff.reset();
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot refresh the status of {}; will retry", K::plural(&()));
-                    (delay, retry) = (retry, K::SURVEY_INTERVAL.min(retry * 2));
+                    delay = backoff.next_pause();
                 }
             }
         }
