@@ -21,7 +21,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use types::{Ino, VolumeId};
 
 use crate::protocol::{Request, Response, Ticket};
-use crate::retry::{Backoff, draw};
+use crate::retry::{draw, new_backoff, next_pause};
 use crate::{CallError, MetaFuture, MetaService};
 
 /// The page size for listing volumes.
@@ -222,7 +222,7 @@ impl Inner {
     /// Sends a request to the partition of its volume, and returns the partition with the response. Assigns
     /// the ticket number of a command without a slot.
     async fn ask(&self, mut request: Request) -> Result<(u8, Response), CallError> {
-        let (volume, mut backoff) = (request.volume(), None::<Backoff>);
+        let (volume, mut backoff) = (request.volume(), None);
         loop {
             let partition = volume.map_or(0, |volume| self.partitions.lock().of(volume));
             let mut turn = None;
@@ -237,8 +237,8 @@ impl Inner {
             }
             drop(turn);
             match &mut backoff {
-                Some(backoff) => backoff.next(self.clock.as_ref()).await,
-                None => backoff = Some(Backoff::new()),
+                Some(backoff) => self.clock.sleep(next_pause(backoff, 1)).await,
+                None => backoff = Some(new_backoff()),
             }
         }
     }
@@ -246,7 +246,7 @@ impl Inner {
     /// Sends a request to a partition, and retries for as long as the service responds with
     /// [`Response::Later`].
     async fn ask_in(&self, partition: u8, request: &Request) -> Result<Response, CallError> {
-        let (request, mut backoff) = (request.to_bytes(), Backoff::new());
+        let (request, mut backoff) = (request.to_bytes(), new_backoff());
         let (request_id, mut retried) = (RequestId::current_or_new(), None);
         loop {
             let send = || match partition {
@@ -270,7 +270,7 @@ impl Inner {
                 }
             }
             let requests = Arc::strong_count(retried.get_or_insert_with(|| Arc::clone(&self.retried)));
-            backoff.next_among(self.clock.as_ref(), requests).await;
+            self.clock.sleep(next_pause(&mut backoff, requests)).await;
         }
     }
 

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use clock::Clock;
+use types::Backoff;
 
 use crate::{CallError, MetaFuture};
 
@@ -18,29 +19,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const PAUSE_PER_REQUEST: Duration = Duration::from_micros(500);
 const CROWDED_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The backoff between the retries of one request.
-pub(crate) struct Backoff(Duration);
+/// The backoff for one request. Take its pauses with [`next_pause`].
+pub(crate) fn new_backoff() -> Backoff {
+    Backoff::new(PAUSE_MIN, CROWDED_PAUSE_MAX)
+}
 
-impl Backoff {
-    pub(crate) fn new() -> Backoff {
-        Backoff(PAUSE_MIN)
-    }
-
-    pub(crate) async fn next(&mut self, clock: &dyn Clock) {
-        self.next_among(clock, 1).await;
-    }
-
-    /// As [`Backoff::next`], for one of `requests` that are being retried over the same connection.
-    pub(crate) async fn next_among(&mut self, clock: &dyn Clock, requests: usize) {
-        clock.sleep(self.take_pause(requests)).await;
-    }
-
-    fn take_pause(&mut self, requests: usize) -> Duration {
-        let longest = PAUSE_PER_REQUEST.saturating_mul(requests.try_into().unwrap_or(u32::MAX));
-        let pause = self.0.min(longest.clamp(PAUSE_MAX, CROWDED_PAUSE_MAX));
-        self.0 = pause * 2;
-        pause
-    }
+/// The next pause for one of `requests` that are being retried over the same connection.
+pub(crate) fn next_pause(backoff: &mut Backoff, requests: usize) -> Duration {
+    let longest = PAUSE_PER_REQUEST.saturating_mul(requests.try_into().unwrap_or(u32::MAX));
+    backoff.next_pause_within(longest.clamp(PAUSE_MAX, CROWDED_PAUSE_MAX))
 }
 
 /// Repeats `send` until the outcome is known, or until `is_over` reports that it no longer matters. The
@@ -50,7 +37,7 @@ pub(crate) async fn until_answered<T>(
     is_over: impl Fn() -> bool + Send,
     mut send: impl FnMut() -> MetaFuture<T> + Send,
 ) -> Result<T, CallError> {
-    let (mut backoff, mut was_lost) = (Backoff::new(), false);
+    let (mut backoff, mut was_lost) = (new_backoff(), false);
     loop {
         let error = match send().await {
             Err(error @ CallError::Lost(_)) => error,
@@ -66,7 +53,7 @@ pub(crate) async fn until_answered<T>(
             tracing::info!(%error, "no response from the metadata service; retrying");
         }
         was_lost = true;
-        backoff.next(clock).await;
+        clock.sleep(next_pause(&mut backoff, 1)).await;
     }
 }
 
@@ -77,14 +64,14 @@ pub(crate) fn draw() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::Backoff;
+    use super::{new_backoff, next_pause};
 
     #[test]
     fn the_longest_pause_grows_with_the_requests_that_are_retried() {
-        let mut backoff = Backoff::new();
-        assert_eq!([(); 3].map(|()| backoff.take_pause(1_000).as_millis()), [1, 2, 4]);
+        let mut backoff = new_backoff();
+        assert_eq!([(); 3].map(|()| next_pause(&mut backoff, 1_000).as_millis()), [1, 2, 4]);
         for (requests, longest) in [(1, 100), (1_000, 500), (100_000, 1_000), (200, 100)] {
-            let pauses = (0..12).map(|_| backoff.take_pause(requests).as_millis());
+            let pauses = (0..12).map(|_| next_pause(&mut backoff, requests).as_millis());
             assert_eq!(pauses.max(), Some(longest), "{requests} requests");
         }
     }
