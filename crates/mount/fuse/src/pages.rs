@@ -92,7 +92,7 @@ impl PageCoherence {
 
     /// Starts tracking a file that was opened for direct writes. The kernel itself drops the pages that it has cached
     /// so far.
-    fn is_opened(&self, ino: Ino) {
+    fn track_direct_file(&self, ino: Ino) {
         let mut files = self.files.lock();
         if files.len() >= FILES_MAX {
             files.clear();
@@ -108,7 +108,7 @@ impl PageCoherence {
     }
 
     /// Whether stale pages may have been cached during a direct write that started at `since`.
-    fn may_be_old(&self, ino: Ino, since: Instant) -> bool {
+    fn may_be_stale(&self, ino: Ino, since: Instant) -> bool {
         let mut files = self.files.lock();
         if files.len() >= FILES_MAX {
             files.clear();
@@ -203,12 +203,12 @@ impl Filesystem for PageCoherence {
             self.writes.fetch_add(1, Ordering::SeqCst);
         }
         match &op {
-            Op::Open { ino, flags } if flags.direct && flags.write => self.is_opened(*ino),
+            Op::Open { ino, flags } if flags.direct && flags.write => self.track_direct_file(*ino),
             Op::Create { open: Some(flags), .. } if flags.direct => {
                 return Box::pin(async move {
                     let outcome = Arc::clone(&self.inner).handle(op, ctx).await?;
                     if let Outcome::Created { attr, .. } = &outcome {
-                        self.is_opened(attr.ino);
+                        self.track_direct_file(attr.ino);
                     }
                     Ok(outcome)
                 });
@@ -219,7 +219,7 @@ impl Filesystem for PageCoherence {
                 return Box::pin(async move {
                     let outcome = Arc::clone(&self.inner).handle(op, ctx).await?;
                     if let Outcome::Written(len @ 1..) = outcome
-                        && self.may_be_old(ino, since)
+                        && self.may_be_stale(ino, since)
                     {
                         self.drop_pages(ino, offset, len.into()).await;
                     }

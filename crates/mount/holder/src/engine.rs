@@ -37,7 +37,7 @@ pub(crate) struct Engine {
     /// it has no system call in progress that could disturb the next engine.
     pub(crate) life: Arc<OwnedFd>,
     /// Whether another holder started this engine.
-    pub(crate) is_anothers: bool,
+    pub(crate) is_inherited: bool,
     pub(crate) started: Instant,
     pub(crate) serves: bool,
 }
@@ -60,7 +60,7 @@ impl Engine {
         }
         let engine = Engine {
             pid: Some(child.id()),
-            is_anothers: false,
+            is_inherited: false,
             serves: false,
             ..Engine::watch(Arc::clone(&process), process)
         };
@@ -70,7 +70,7 @@ impl Engine {
     /// Monitors an engine that was started by another holder, or by this process before an exec.
     pub(crate) fn watch(process: Arc<OwnedFd>, life: Arc<OwnedFd>) -> Engine {
         let pid = pid_of(&process);
-        Engine { pid, process, life, is_anothers: true, started: Instant::now(), serves: true }
+        Engine { pid, process, life, is_inherited: true, started: Instant::now(), serves: true }
     }
 
     /// Reaps an engine that has died or was killed. Returns `None` if one of its threads is still running after
@@ -131,7 +131,7 @@ pub(crate) enum End {
 
 impl End {
     /// Whether the engine exited or crashed by itself, so that the next engine may fail in the same way.
-    pub(crate) fn is_its_own(self) -> bool {
+    pub(crate) fn is_own_failure(self) -> bool {
         let crashes = [Signal::ABORT, Signal::SEGV, Signal::BUS, Signal::ILL, Signal::FPE];
         match self {
             End::GaveUp(_) => true,

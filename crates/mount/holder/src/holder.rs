@@ -116,7 +116,7 @@ pub(crate) struct Holder {
     next_peer: u64,
     pub(crate) engine: Option<Engine>,
     /// The peer ID of the engine's connection.
-    pub(crate) voice: Option<u64>,
+    pub(crate) engine_peer: Option<u64>,
     /// Dead engines that cannot be reaped yet, because one of their threads is blocked in the kernel.
     ending: Vec<Engine>,
     pub(crate) starts: u64,
@@ -177,7 +177,7 @@ impl Holder {
             peers: BTreeMap::new(),
             next_peer: 1,
             engine,
-            voice: None,
+            engine_peer: None,
             ending: Vec::new(),
             starts: 0,
             due,
@@ -226,7 +226,7 @@ impl Holder {
             if let Some(next) = &self.next
                 && (happened.next_death || next.until <= Instant::now())
             {
-                self.give_next_up("it did not connect to the holder; the old engine keeps serving");
+                self.abort_upgrade("it did not connect to the holder; the old engine keeps serving");
             }
             if happened.death
                 && let Some(ended) = self.bury()
@@ -238,7 +238,7 @@ impl Holder {
             {
                 return Ok(ended);
             }
-            if happened.comer {
+            if happened.new_connection {
                 self.welcome(listener);
             }
             if self.giver.is_none() && self.empty_until.is_some_and(|end| end <= Instant::now()) {
@@ -253,7 +253,7 @@ impl Holder {
         let mut watched = vec![PollFd::new(listener, PollFlags::IN), PollFd::new(&stop, PollFlags::IN)];
         for peer in self.peers.values() {
             let mut events = PollFlags::IN;
-            events.set(PollFlags::OUT, peer.has_more_to_hear());
+            events.set(PollFlags::OUT, peer.has_queued_messages());
             watched.push(PollFd::from_borrowed_fd(peer.socket(), events));
         }
         if let Some(engine) = &self.engine {
@@ -279,7 +279,7 @@ impl Holder {
         let peers = self.peers.keys().zip(&happened[2..]).filter(|(_, it)| **it).map(|(id, _)| *id).collect();
         let death = self.engine.is_some() && happened[next_at - 1];
         let next_death = happened.get(next_at) == Some(&true);
-        Ok(Happened { comer: happened[0], stop: happened[1] && self.told, peers, death, next_death })
+        Ok(Happened { new_connection: happened[0], stop: happened[1] && self.told, peers, death, next_death })
     }
 
     fn start_engine(&mut self) {
@@ -293,8 +293,8 @@ impl Holder {
                 if start > 1 {
                     tracing::info!(start, %program, pid = engine.pid, "started an engine");
                 }
-                let voice = self.add(Peer::new(socket));
-                self.seat(engine, voice);
+                let engine_peer = self.add(Peer::new(socket));
+                self.seat(engine, engine_peer);
             }
             Err(error) => {
                 let pause = self.pause.next(false, true, Duration::ZERO);
@@ -305,11 +305,11 @@ impl Holder {
         }
     }
 
-    /// Makes `engine` the current engine, with `voice` as the peer ID of its connection.
-    pub(crate) fn seat(&mut self, engine: Engine, voice: u64) {
+    /// Makes `engine` the current engine, with `engine_peer` as the peer ID of its connection.
+    pub(crate) fn seat(&mut self, engine: Engine, engine_peer: u64) {
         self.keep(Name::life(), Arc::clone(&engine.life));
         self.keep(Name::engine(), Arc::clone(&engine.process));
-        (self.engine, self.voice) = (Some(engine), Some(voice));
+        (self.engine, self.engine_peer) = (Some(engine), Some(engine_peer));
     }
 
     pub(crate) fn add(&mut self, peer: Peer) -> u64 {
@@ -321,24 +321,24 @@ impl Holder {
 
     /// Handles the engine's death. Returns the holder's result if it should stop too.
     fn bury(&mut self) -> Option<Ended> {
-        if let Some(voice) = self.voice {
+        if let Some(engine_peer) = self.engine_peer {
             // Read all remaining messages. This ends, because a dead engine sends no more.
-            self.hear(voice, usize::MAX);
-            self.peers.remove(&voice);
-            self.voice = None;
+            self.hear(engine_peer, usize::MAX);
+            self.peers.remove(&engine_peer);
+            self.engine_peer = None;
         }
         let engine = self.engine.take()?;
         let (pid, served, lived) = (engine.pid, engine.serves, engine.started.elapsed());
         let end = self.end(engine);
         if let Some(last) = self.bye.take() {
             tracing::debug!(pid, %end, "the engine exited");
-            self.give_next_up("the old engine has shut down");
+            self.abort_upgrade("the old engine has shut down");
             return Some(last.map_or(Ended::Done, Ended::Failed));
         }
         if self.promote_next() {
             return None;
         }
-        self.give_next_up("the old engine died during the upgrade");
+        self.abort_upgrade("the old engine died during the upgrade");
         if self.stopping && self.hands_over {
             self.leave();
             return None;
@@ -347,7 +347,7 @@ impl Holder {
         self.end_trial(false);
         let pause = match failed_trial {
             true => Duration::ZERO,
-            false => self.pause.next(served, end.is_its_own(), lived),
+            false => self.pause.next(served, end.is_own_failure(), lived),
         };
         tracing::warn!(pid, %end, served, ?lived, ?pause, "the engine died; restarting it");
         // Requeue the pending requests, so that their callers can be killed while no engine serves. The next engine
@@ -373,7 +373,7 @@ impl Holder {
 
     /// Whether a standby has been sent the whole descriptor store and all changes.
     fn is_followed(&self) -> bool {
-        self.peers.values().any(|peer| peer.follows && !peer.has_more_to_hear())
+        self.peers.values().any(|peer| peer.follows && !peer.has_queued_messages())
     }
 
     /// Reaps an engine that has died or was killed. If one of its threads is still blocked in the kernel, a later
@@ -460,15 +460,15 @@ impl Holder {
                     peer.refuse(bad);
                     peer.ends = true;
                 }
-                Err(ReceiveError::Closed | ReceiveError::System(_)) => return self.let_go(id),
+                Err(ReceiveError::Closed | ReceiveError::System(_)) => return self.disconnect(id),
             }
         }
         if self.peers.get_mut(&id).is_some_and(|peer| peer.flush().is_err()) {
-            self.let_go(id);
+            self.disconnect(id);
         }
     }
 
-    fn let_go(&mut self, id: u64) {
+    fn disconnect(&mut self, id: u64) {
         self.peers.remove(&id);
         if self.gives(id) {
             tracing::warn!("an engine disconnected before it had sent all its descriptors");
@@ -484,7 +484,7 @@ pub(crate) fn watch(kept: &FdStore) -> Option<Engine> {
 
 /// The events that one call of poll(2) reported.
 struct Happened {
-    comer: bool,
+    new_connection: bool,
     stop: bool,
     peers: Vec<u64>,
     death: bool,

@@ -38,15 +38,15 @@ impl Peer {
         socket::receive(self.socket.as_fd(), Wait::No)
     }
 
-    pub(crate) fn has_more_to_hear(&self) -> bool {
+    pub(crate) fn has_queued_messages(&self) -> bool {
         !self.queue.is_empty()
     }
 
     pub(crate) fn say(&mut self, message: Message) {
-        self.say_beside(message, None);
+        self.say_with_descriptor(message, None);
     }
 
-    pub(crate) fn say_beside(&mut self, message: Message, descriptor: Option<Arc<OwnedFd>>) {
+    pub(crate) fn say_with_descriptor(&mut self, message: Message, descriptor: Option<Arc<OwnedFd>>) {
         self.queue.push_back((message, descriptor));
     }
 

@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// A new engine that has been started but has not received its `Welcome` yet.
 pub(crate) struct Next {
     pub(crate) engine: Engine,
-    pub(crate) voice: u64,
+    pub(crate) engine_peer: u64,
     pub(crate) until: Instant,
     /// Whether the new engine has sent its `Hello`, and now waits for the old engine to die.
     greeted: bool,
@@ -57,15 +57,15 @@ impl Holder {
         let (engine, socket) =
             Engine::start(&program).map_err(|error| format!("cannot start {}: {error}", path.display()))?;
         tracing::info!(program = %path.display(), pid = engine.pid, "started the new engine");
-        let voice = self.add(Peer::new(socket));
+        let engine_peer = self.add(Peer::new(socket));
         let until = Instant::now() + PATIENCE;
-        self.next = Some(Next { engine, voice, until, greeted: false, program: path, asker });
+        self.next = Some(Next { engine, engine_peer, until, greeted: false, program: path, asker });
         Ok(())
     }
 
     /// Handles a `Hello` from peer `id`. If that is the new engine, kills the old engine and returns `true`.
     pub(crate) fn next_greets(&mut self, id: u64) -> bool {
-        let Some(next) = self.next.as_mut().filter(|next| next.voice == id) else { return false };
+        let Some(next) = self.next.as_mut().filter(|next| next.engine_peer == id) else { return false };
         next.greeted = true;
         if let Some(engine) = &self.engine {
             engine.kill();
@@ -74,11 +74,11 @@ impl Holder {
     }
 
     /// Aborts the upgrade and kills the new engine. The old engine keeps serving if it is alive.
-    pub(crate) fn give_next_up(&mut self, why: &str) {
+    pub(crate) fn abort_upgrade(&mut self, why: &str) {
         let Some(next) = self.next.take() else { return };
         next.engine.kill();
         let end = self.end(next.engine);
-        self.peers.remove(&next.voice);
+        self.peers.remove(&next.engine_peer);
         tracing::error!(program = %next.program.display(), %end, "aborted the engine upgrade: {why}");
         let why = format!("{why} ({end})");
         self.tell(next.asker, Message::Refused { why }, None);
@@ -94,8 +94,8 @@ impl Holder {
         tracing::info!(start = self.starts, program = %next.program.display(), "the new engine is taking over");
         let old = std::mem::replace(&mut self.program.path, next.program);
         self.trial = Some(Trial { old, asker: next.asker });
-        self.seat(next.engine, next.voice);
-        self.welcome_engine(next.voice);
+        self.seat(next.engine, next.engine_peer);
+        self.welcome_engine(next.engine_peer);
         true
     }
 
@@ -116,7 +116,7 @@ impl Holder {
 
     pub(crate) fn tell(&mut self, id: u64, message: Message, beside: Option<Arc<OwnedFd>>) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        peer.say_beside(message, beside);
+        peer.say_with_descriptor(message, beside);
         if peer.flush().is_err() {
             self.peers.remove(&id);
         }

@@ -11,7 +11,7 @@ use crate::wire::{Message, Role};
 impl Holder {
     /// Handles a message from peer `id`, and queues the response.
     pub(crate) fn answer(&mut self, id: u64, message: Message, descriptor: Option<Arc<OwnedFd>>) {
-        let answer = self.judge(id, message, descriptor);
+        let answer = self.handle_message(id, message, descriptor);
         let Some(peer) = self.peers.get_mut(&id) else { return };
         match answer {
             Ok(Some(message)) => peer.say(message),
@@ -23,7 +23,7 @@ impl Holder {
         }
     }
 
-    fn judge(
+    fn handle_message(
         &mut self,
         id: u64,
         message: Message,
@@ -31,7 +31,7 @@ impl Holder {
     ) -> Result<Option<Message>, String> {
         let role = self.peers.get(&id).and_then(|peer| peer.role);
         let gives = self.gives(id);
-        let engine = self.voice == Some(id);
+        let engine = self.engine_peer == Some(id);
         match (&message, role) {
             (Message::Hello { role }, None) => return self.greet(id, *role),
             (_, None) => return Err("the first message must be a hello".to_string()),
@@ -79,9 +79,9 @@ impl Holder {
     fn greet(&mut self, id: u64, role: Role) -> Result<Option<Message>, String> {
         let mut start = self.starts;
         let waits = role == Role::Engine && self.next_greets(id);
-        if role == Role::Engine && self.voice != Some(id) && !waits {
+        if role == Role::Engine && self.engine_peer != Some(id) && !waits {
             let orphan =
-                self.engine.as_ref().is_some_and(|engine| engine.is_anothers) && self.voice.is_none();
+                self.engine.as_ref().is_some_and(|engine| engine.is_inherited) && self.engine_peer.is_none();
             if self.giver.is_some() || !(orphan || self.empty_until.is_some()) {
                 return Err("this holder already has an engine".to_string());
             }
@@ -91,7 +91,7 @@ impl Holder {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.role = Some(role);
         }
-        if self.voice == Some(id) {
+        if self.engine_peer == Some(id) {
             self.welcome_engine(id);
             return Ok(None);
         }
@@ -115,7 +115,7 @@ impl Holder {
     fn give(&mut self, id: u64) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         for (message, descriptor) in self.kept.messages() {
-            peer.say_beside(message, descriptor);
+            peer.say_with_descriptor(message, descriptor);
         }
         peer.follows = peer.role == Some(Role::Standby);
     }
@@ -131,7 +131,7 @@ impl Holder {
     fn change(&mut self, message: Message, descriptor: Option<Arc<OwnedFd>>) -> Result<(), KeepError> {
         self.kept.change(message.clone(), descriptor.clone())?;
         for peer in self.peers.values_mut().filter(|peer| peer.follows) {
-            peer.say_beside(message.clone(), descriptor.clone());
+            peer.say_with_descriptor(message.clone(), descriptor.clone());
         }
         self.flush_followers();
         Ok(())
@@ -159,7 +159,7 @@ impl Holder {
                 Err(error) => return Err(error.to_string()),
             }
         }
-        (self.empty_until, self.giver, self.voice) = (None, None, Some(id));
+        (self.empty_until, self.giver, self.engine_peer) = (None, None, Some(id));
         self.starts += 1;
         let pid = self.engine.as_ref().and_then(|engine| engine.pid);
         tracing::info!(pid, "adopted a running engine that had lost its holder");

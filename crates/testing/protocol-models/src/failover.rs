@@ -1,22 +1,31 @@
-//! A model of failover: how a new engine takes over a mount from a dead one, checked state by state.
+//! An exhaustively checked model of failover, in which a new engine takes over a mount from a dead one.
 //!
-//! Two applications, one kernel connection, an arena, a metadata service with command slots, and engines that may die
-//! between any two of their steps. [`Takeover`] is the model for stateright; its tests explore every state of small
-//! scopes, and show that each [`Mistake`] breaks a property. What it proves, and what the engine has to do because of
-//! it, is in docs/design/takeover.md.
+//! The model has two applications, a FUSE connection, an arena, a metadata service with command slots, and engines that
+//! may die between any two steps. [`Takeover`] is the stateright model. Its tests explore every state of small scopes,
+//! and show that each [`Mistake`] violates a property. docs/design/takeover.md says what this proves, and what it
+//! requires of the real engine.
 //!
-//! An atomic step of the model is one store to the arena, one message, or one system call on the kernel's descriptor.
-//! A slot's store and its message are one step, after which a death may lose the message.
-//! Left out: lost messages while an engine lives (a repeat of a slot is harmless, `namespace` tests that), FUSE_INTERRUPT,
-//! the death of the node, and the bytes of data: a file is one value.
+//! The protocol makes each request take effect exactly once:
+//!
+//! - An engine stores a request's effect in the arena before it replies: as a write record, a journal entry or a busy
+//!   command slot.
+//! - The next engine looks each resent request up there, and does not run it again if it finds it.
+//! - That evidence is freed only when the request can no longer be resent.
+//! - Busy slots are sent again with the same sequence number, so the service runs their commands only once.
+//!
+//! An atomic step of the model is one store to the arena, one message, or one system call on the FUSE device. Storing a
+//! slot and sending its message are one step, after which a crash may lose the message.
+//!
+//! The model omits FUSE_INTERRUPT, node failures, and file data beyond a single value. It also omits messages that are
+//! lost while their engine lives, because the tests of `namespace` show that repeating a slot is harmless.
 //!
 //! | module | has |
 //! |---|---|
-//! | `model`, `state` | the transitions, and the properties that must hold; a state |
-//! | `scope` | what is explored: system calls, deaths of engines, planted mistakes |
-//! | `engine`, `serve`, `recovery` | an engine in the background; the way of a request through it; its start, which is a failover |
+//! | `model`, `state` | the transitions and the properties that must hold; one state of the model |
+//! | `scope` | the parameters of a run: system calls, engine deaths, planted mistakes |
+//! | `engine`, `serve`, `recovery` | an engine's background work; its handling of a request; its startup after a failover |
 //! | `kernel`, `arena`, `service` | the FUSE connection; shared memory; the metadata service with its command slots |
-//! | `file`, `history` | what applications see; the check that it is linearizable |
+//! | `file`, `history` | the state that applications see; the linearizability check |
 
 mod arena;
 mod engine;

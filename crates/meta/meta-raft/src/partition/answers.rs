@@ -227,7 +227,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         })
     }
 
-    async fn vote(&self, candidate: Candidate, is_before: bool) -> Result<Response, Stopped> {
+    async fn vote(&self, candidate: Candidate, is_pre_vote: bool) -> Result<Response, Stopped> {
         if now() < self.votes_from && !candidate.is_transfer {
             let ballot = self.log.contents().vote;
             let ballot = ballot.unwrap_or(Ballot { term: 0, node: self.id, committed: false });
@@ -235,7 +235,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
         }
         let mut rpc = VoteRequest::<Types>::new(candidate.ballot.into(), candidate.last.map(Into::into));
         rpc.leadership_transfer = candidate.is_transfer;
-        let answered = match is_before {
+        let answered = match is_pre_vote {
             true => self.raft.pre_vote(rpc).await,
             false => self.raft.vote(rpc).await,
         };

@@ -115,7 +115,7 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
                 commands = self.progress.commands.load(Ordering::Relaxed);
                 elapsed = Duration::ZERO;
                 self.checkpoint().await;
-            } else if self.is_held() {
+            } else if self.needs_purge_retry() {
                 self.purge().await;
             }
         }
@@ -134,7 +134,7 @@ impl<R: RowStore, M: StateMachine> Checkpointer<R, M> {
     /// Whether a purge must be retried: the log is filling with entries that are already synced, or still has entries
     /// that are no longer replicated. An earlier purge can have no effect because Raft did not know of the checkpoint
     /// yet, or was sending the entries to a slow replica. No other task retries it while writers wait for space.
-    fn is_held(&self) -> bool {
+    fn needs_purge_retry(&self) -> bool {
         let (synced, first) = (self.synced(), self.storage.shared.contents().first());
         let is_synced = synced.is_some_and(|synced| first <= synced.index);
         first < *self.storage.shared.sent_from.borrow() || self.is_filling() && is_synced

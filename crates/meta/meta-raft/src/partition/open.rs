@@ -155,7 +155,7 @@ fn config(has_others: bool) -> Config {
         enable_leader_restore: Some(!has_others),
         // A leader transfers leadership before it is removed, see `answers.rs`.
         removed_leader_step_down: StepDownPolicy::Never,
-        // Elections are enabled later, by `stand_later`.
+        // Elections are enabled later, by `enable_elections_later`.
         enable_elect: !has_others,
         enable_pre_vote: Some(true),
         // The checkpoint task triggers snapshots. A standalone log is then purged up to the synced entry
@@ -274,7 +274,7 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
     Rt::spawn(answers.run(ask_queue));
     let is_alone = others.is_none();
     if let Some(others) = others {
-        Rt::spawn(stand_later(raft.clone(), votes_from));
+        Rt::spawn(enable_elections_later(raft.clone(), votes_from));
         Rt::spawn(lead::follow(raft.metrics(), leads.clone(), stop.clone()));
         Rt::spawn(membership::run(raft.clone(), leads.clone()));
         Rt::spawn(bootstrap::run(raft.clone(), rows.clone(), log_shared.clone(), client, others));
@@ -304,7 +304,10 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
 
 /// Enables elections once this replica may vote. A candidate votes for itself, which could break the lease of a
 /// leader that the replica acknowledged just before its restart.
-async fn stand_later<R: RowStore, M: StateMachine>(raft: Raft<Types, Machine<R, M>>, votes_from: Duration) {
+async fn enable_elections_later<R: RowStore, M: StateMachine>(
+    raft: Raft<Types, Machine<R, M>>,
+    votes_from: Duration,
+) {
     Rt::sleep(votes_from.saturating_sub(now())).await;
     raft.runtime_config().elect(true);
 }

@@ -15,7 +15,7 @@ use crate::server::internal;
 
 /// The class of an operation, which decides how it is handled if its caller is killed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Manner {
+enum OpClass {
     /// The operation must run to completion before it is answered.
     Finish,
     /// A query that can be answered early. Its only side effects are visible in its outcome, and can be undone.
@@ -34,8 +34,8 @@ enum Manner {
     Lock,
 }
 
-impl From<&Op> for Manner {
-    fn from(op: &Op) -> Manner {
+impl From<&Op> for OpClass {
+    fn from(op: &Op) -> OpClass {
         match op {
             Op::Lookup { .. }
             | Op::GetAttr { .. }
@@ -45,15 +45,15 @@ impl From<&Op> for Manner {
             | Op::GetXattr { .. }
             | Op::ListXattr { .. }
             | Op::GetLock { .. }
-            | Op::Seek { .. } => Manner::Look,
-            Op::Read { flags, .. } => Manner::Read { fills_pages: flags.fills_pages },
-            Op::SetLock { waits: true, .. } => Manner::Lock,
-            Op::Open { ino, flags } if !flags.truncate => Manner::Open(*ino),
-            Op::OpenDir { ino } => Manner::OpenDir(*ino),
-            Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs => Manner::Sync,
-            Op::Open { .. } => Manner::Finish,
-            op if op.is_non_idempotent() => Manner::Change,
-            _ => Manner::Finish,
+            | Op::Seek { .. } => OpClass::Look,
+            Op::Read { flags, .. } => OpClass::Read { fills_pages: flags.fills_pages },
+            Op::SetLock { waits: true, .. } => OpClass::Lock,
+            Op::Open { ino, flags } if !flags.truncate => OpClass::Open(*ino),
+            Op::OpenDir { ino } => OpClass::OpenDir(*ino),
+            Op::Fsync { .. } | Op::FsyncDir { .. } | Op::SyncFs => OpClass::Sync,
+            Op::Open { .. } => OpClass::Finish,
+            op if op.is_non_idempotent() => OpClass::Change,
+            _ => OpClass::Finish,
         }
     }
 }
@@ -66,7 +66,7 @@ pub(super) struct Reply {
     request: u64,
     pid: u32,
     shape: Shape,
-    manner: Manner,
+    op_class: OpClass,
     waits: bool,
     abandonment: Option<Arc<Abandonment>>,
 }
@@ -85,30 +85,30 @@ impl Reply {
             request: header.request(),
             pid: header.pid,
             shape,
-            manner: Manner::from(op),
+            op_class: OpClass::from(op),
             waits: false,
             abandonment: None,
         }
     }
 
     /// Claims the right to reply. Returns `false` if the request was already answered because of an interrupt.
-    fn is_ours(&self) -> bool {
+    fn claim_reply(&self) -> bool {
         !self.waits || self.connection.waiting.end(self.request)
     }
 
     /// The operations that release the lookup reference or open file in `outcome`, for when the kernel never receives
     /// it.
     fn undoing(&self, outcome: &Outcome) -> [Option<Op>; 2] {
-        match (self.manner, outcome) {
+        match (self.op_class, outcome) {
             (_, Outcome::Entry { nodeid, .. }) => [Some(Op::UndoLookup { ino: *nodeid }), None],
             (_, Outcome::Created { nodeid, handle, .. }) => {
                 let (ino, handle) = (*nodeid, *handle);
                 [Some(Op::Release { ino, handle }), Some(Op::UndoLookup { ino })]
             }
-            (Manner::Open(ino), Outcome::Opened { handle, .. } | Outcome::Passthrough { handle, .. }) => {
+            (OpClass::Open(ino), Outcome::Opened { handle, .. } | Outcome::Passthrough { handle, .. }) => {
                 [Some(Op::Release { ino, handle: *handle }), None]
             }
-            (Manner::OpenDir(ino), Outcome::Opened { handle, .. }) => {
+            (OpClass::OpenDir(ino), Outcome::Opened { handle, .. }) => {
                 [Some(Op::ReleaseDir { ino, handle: *handle }), None]
             }
             _ => [None, None],
@@ -137,18 +137,18 @@ impl Reply {
 impl Answer for Reply {
     fn waits(&mut self) {
         self.ticket.leaves_its_reader();
-        if self.waits || self.manner == Manner::Finish {
+        if self.waits || self.op_class == OpClass::Finish {
             return;
         }
         self.waits = true;
-        let mode = match self.manner {
-            Manner::Sync => Mode::IfKilled,
-            Manner::Change => Mode::Ask,
-            Manner::Lock => Mode::Tell,
-            Manner::Read { fills_pages: true } => Mode::FillsPages,
+        let mode = match self.op_class {
+            OpClass::Sync => Mode::IfKilled,
+            OpClass::Change => Mode::Ask,
+            OpClass::Lock => Mode::Tell,
+            OpClass::Read { fills_pages: true } => Mode::FillsPages,
             _ => Mode::Answer,
         };
-        self.abandonment = matches!(self.manner, Manner::Read { .. }).then(Arc::default);
+        self.abandonment = matches!(self.op_class, OpClass::Read { .. }).then(Arc::default);
         let (ticket, abandonment) = (self.ticket.clone(), self.abandonment());
         let waiter = Waiter { ticket, pid: self.pid, mode, shape: self.shape, abandonment };
         self.connection.waiting.begin(self.request, waiter);
@@ -159,7 +159,7 @@ impl Answer for Reply {
     }
 
     fn succeed(self, outcome: Outcome) -> Result<u64, Errno> {
-        if !self.is_ours() {
+        if !self.claim_reply() {
             self.undo(self.undoing(&outcome));
             if let Outcome::Entries(entries) = outcome {
                 forget(&self.connection.server, &entries);
@@ -199,7 +199,7 @@ impl Answer for Reply {
     }
 
     fn fail(self, error: Errno) {
-        if self.is_ours() {
+        if self.claim_reply() {
             self.connection.reply(&self.ticket, Err(error));
         }
     }

@@ -22,10 +22,12 @@ const PRUNED_MAX: usize = 4_096;
 /// `FUSE_EXPIRE_ONLY`: the kernel looks the name up again, but keeps any mounts below it.
 const EXPIRE_ONLY: u32 = 1;
 
-/// Invalidates all of it. Waits for changes that are under way in a directory, so no request may wait for this.
+/// Invalidates the kernel cache entries that may be stale after a failover. This waits for directory changes in
+/// progress, so no request may wait for it.
 ///
-/// `expires`: see [`fuse_mount::NegotiatedInit::expires`]. Kernels that do not would take away what is mounted below a name;
-/// there an entry may stay stale after its caller was killed, for as long as the kernel was told to cache it.
+/// `expires` says whether the kernel supports `FUSE_EXPIRE_ONLY`. Without it, invalidating a name would unmount
+/// whatever is below it, so names are not invalidated. An entry whose caller was killed may then stay stale until its
+/// cache timeout.
 pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
     let StaleKernelState { mut inodes, names } = connection.server.stale_kernel_state();
     let told = notify_apart(connection.device(), |device| {
@@ -49,8 +51,9 @@ pub(super) fn invalidate_all(connection: &Connection, expires: bool) {
     }
 }
 
-/// Sends notices in their order, and returns the inodes of [`Notice::Attributes`] that the kernel does not have. Blocks, possibly
-/// until requests of the mount are answered. [`Notice::Name`] needs [`fuse_mount::NegotiatedInit::expires`].
+/// Sends cache notifications in order, and returns the inodes of [`Notice::Attributes`] that the kernel no longer has.
+/// Blocks, possibly until requests of the mount are answered. [`Notice::Name`] needs
+/// [`fuse_mount::NegotiatedInit::expires`].
 ///
 /// # Errors
 /// No thread could be started.

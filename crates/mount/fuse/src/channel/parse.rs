@@ -35,7 +35,7 @@ pub(super) struct Asked {
     /// How many directory entries to fetch for a READDIR (`names`) and for a READDIRPLUS (`plus`).
     pub(super) names: u32,
     pub(super) plus: u32,
-    /// SETXATTR says more: see [`fuse_mount::NegotiatedInit::tells_groups`].
+    /// Whether SETXATTR requests report if the caller is in the file's group (FUSE_SETXATTR_EXT).
     pub(super) tells_groups: bool,
 }
 
