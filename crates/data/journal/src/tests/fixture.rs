@@ -12,10 +12,7 @@ const FIXTURE: &str = "\
     0700010005000000 68656c6c6f000000 0900000003000000 6f72640000000000";
 
 fn fixture() -> Vec<u8> {
-    let digits: Vec<u8> = FIXTURE.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    let byte =
-        |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).expect("ASCII"), 16).expect("hexadecimal");
-    digits.chunks(2).map(byte).collect()
+    hex::decode(FIXTURE.replace(' ', "")).expect("hexadecimal")
 }
 
 #[test]
@@ -26,8 +23,7 @@ fn a_batch_is_written_as_the_page_draws_it() {
     let first = geometry(4).first();
     let place = BatchLinks { flushed: first, previous: NOTHING, needed: first };
     let bytes = batch.seal(&geometry(4).uuid, first, place);
-    let text: String = bytes[..96].iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(text, fixture().iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+    assert_eq!(hex::encode(&bytes[..96]), hex::encode(fixture()));
     assert_eq!(bytes.len(), 4096);
     assert!(bytes[96..].iter().all(|byte| *byte == 0));
 }
