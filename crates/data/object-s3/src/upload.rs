@@ -46,10 +46,6 @@ pub(crate) fn md5(bytes: &[u8]) -> [u8; 16] {
     Md5::digest(bytes).into()
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 impl Inner {
     pub(crate) async fn put(&self, key: &str, bytes: Bytes, repeat: Repeat) -> Result<(), ObjectError> {
         let digest = if bytes.len() <= HASHED_INLINE_MAX {
@@ -61,7 +57,7 @@ impl Inner {
         };
         let attempt = || async {
             let tag = self.send(key, &bytes, digest).await?.e_tag.unwrap_or_default();
-            let is_md5 = tag.trim_matches('"').eq_ignore_ascii_case(&hex(&digest));
+            let is_md5 = tag.trim_matches('"').eq_ignore_ascii_case(&hex::encode(digest));
             // An answer without an ETag may be the page of a proxy that has not passed the upload on.
             if is_md5 || (!tag.is_empty() && self.store_checks().await) {
                 return Ok(());

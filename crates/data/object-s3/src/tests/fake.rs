@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use crate::network::Network;
-use crate::upload::{hex, md5};
+use crate::upload::md5;
 use crate::{Config, ConfigError, CredentialSource, Environment, S3Store};
 
 /// What happens to one request.
@@ -211,7 +211,7 @@ impl State {
                     return answer(400, &[], error_body("BadDigest"));
                 }
                 self.objects.insert(path.into(), body);
-                let tag = format!("\"{}\"", hex(&if self.has_other_etag { [0; 16] } else { digest }));
+                let tag = format!("\"{}\"", hex::encode(if self.has_other_etag { [0; 16] } else { digest }));
                 let version = if self.is_versioned { "v1" } else { "null" };
                 answer(200, &[("etag", tag), ("x-amz-version-id", version.into())], "")
             }

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::fake::config;
 use crate::network::Network;
-use crate::upload::{hex, md5};
+use crate::upload::md5;
 use crate::{Config, Proxy, S3Store};
 
 /// `user:p@ss/word` in Base64, in lower case.
@@ -39,7 +39,7 @@ async fn answer(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), head: &str) 
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let mut body = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut body).await?;
-    let tag = hex(&md5(&body));
+    let tag = hex::encode(md5(&body));
     let response =
         format!("HTTP/1.1 200 OK\r\nETag: \"{tag}\"\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     stream.write_all(response.as_bytes()).await?;
