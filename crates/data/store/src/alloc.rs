@@ -1,11 +1,25 @@
-//! Which blocks of the data region are taken: a bitmap without locks, rebuilt from the index at each open, so that
-//! it cannot leak.
+//! The block allocator: a lock-free bitmap of the data region.
 //!
-//! The region is cut into shards. A claim searches a shard for a run of free blocks and takes it word by word with
-//! compare-and-swap; where another claim was faster it gives back what it took and searches on. Small fragments have
-//! their own shards when there are several, so that they do not cut up the room for large ones.
+//! The bitmap is never stored. Each open rebuilds it from the index, so a crash cannot leak blocks.
 //!
-//! Blocks of a growing disk that have no room on their filesystem yet are held back: they count as neither free nor taken.
+//! # Allocation
+//!
+//! A fragment needs one contiguous run of blocks. An allocation (`claim`) first adds its size to the count of
+//! used blocks, which enforces the reserve. It then searches the region shard by shard, starting at each
+//! shard's cursor, and sets the bits of a free run word by word with compare-and-swap. If a concurrent
+//! allocation wins a word, it clears the bits that it has set and searches again.
+//!
+//! If there are several shards, the last eighth of them is for small fragments, so that those do not break up
+//! the free space for large ones. Either size overflows into the other's shards.
+//!
+//! # Set bits without a fragment
+//!
+//! A bit is also set for:
+//!
+//! - the positions past the end of the region in the last word;
+//! - blocks that are *held back*, because a growing disk file has not preallocated them yet (`held`);
+//! - blocks that are being pre-zeroed (`take_fresh`), which still count as free;
+//! - bad blocks and the blocks of writes in flight, which count as used.
 
 mod held;
 
@@ -15,42 +29,43 @@ use crate::index::Run;
 
 /// Fragments below this many blocks are small.
 const SMALL_BLOCKS: u32 = 16;
-/// One in so many shards is for small fragments.
+/// One in this many shards is set aside for small fragments.
 const SMALL_ONE_IN: usize = 8;
 
-/// How far ahead of small claims fresh blocks are looked for, in words of 64 blocks: 16 MiB.
+/// How far ahead of the small-fragment cursor blocks are pre-zeroed, in bitmap words of 64 blocks: 16 MiB.
 const FRESH_AHEAD: usize = 64;
-/// The most words of fresh blocks that are taken at once: 1 MiB.
+/// The maximum number of bitmap words whose blocks are pre-zeroed at once: 1 MiB.
 const FRESH_ONCE: usize = 4;
 
-/// The blocks of a data region. Blocks count from the start of the region.
+/// The allocation state of a data region. Block numbers are relative to the start of the region.
 pub(crate) struct Allocator {
     words: Vec<AtomicU64>,
-    /// A bit for each of `words`: some block of it was taken since the open.
+    /// One bit for each bitmap word, set if any of its blocks has been allocated since the disk was opened.
     touched: Vec<AtomicU64>,
     shards: Vec<Shard>,
     shard_words: usize,
     blocks: u64,
     reserve: u64,
     used: AtomicU64,
-    /// Blocks that are held back.
+    /// The number of blocks that are unavailable because the disk file has not preallocated them yet.
     held: AtomicU64,
     next: AtomicU32,
 }
 
 struct Shard {
-    /// Where the next search starts: a word of the shard.
+    /// The bitmap word, relative to the shard, at which the next search starts.
     cursor: AtomicU32,
     used: AtomicU64,
     blocks: u64,
 }
 
 impl Allocator {
-    /// All of `blocks` free, `reserve` of them never handed out; a shard has `shard_blocks`, rounded up to 64.
+    /// Creates an allocator with `blocks` free blocks, of which `reserve` always stay free. Each shard covers
+    /// `shard_blocks`, rounded up to a multiple of 64.
     pub(crate) fn new(blocks: u64, shard_blocks: u64, reserve: u64) -> Allocator {
         let shard_words = shard_blocks.div_ceil(64).max(1) as usize;
         let words: Vec<AtomicU64> = (0..blocks.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
-        // The last word may reach over the end: what lies there is taken for good.
+        // Permanently mark the bits of the last word that lie past the end of the region as allocated.
         if !blocks.is_multiple_of(64) {
             words[words.len() - 1].store(!0 << (blocks % 64), Ordering::Relaxed);
         }
@@ -67,27 +82,28 @@ impl Allocator {
         Allocator { words, touched, shards, shard_words, blocks, reserve, used, held, next }
     }
 
-    /// Blocks in all.
+    /// Returns the total number of blocks.
     pub(crate) fn blocks(&self) -> u64 {
         self.blocks
     }
 
-    /// Blocks that claims never take.
+    /// Returns the number of blocks that allocations must leave free.
     pub(crate) fn reserve(&self) -> u64 {
         self.reserve
     }
 
-    /// Blocks that are taken.
+    /// Returns the number of allocated blocks.
     pub(crate) fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Blocks that claims may still take, if runs are found.
+    /// Returns how many blocks can still be allocated, ignoring fragmentation.
     pub(crate) fn free(&self) -> u64 {
         self.limit(self.held()).saturating_sub(self.used())
     }
 
-    /// Takes a run of `blocks`; answers its first one. `None`: no room, or no run of that length.
+    /// Allocates `blocks` contiguous blocks and returns the first. Returns `None` if the region is full or
+    /// has no free run of that length.
     pub(crate) fn claim(&self, blocks: u32) -> Option<u64> {
         assert!(blocks > 0, "a claim of no blocks");
         let limit = self.limit(self.held());
@@ -103,13 +119,14 @@ impl Allocator {
         found
     }
 
-    /// Gives a run back.
+    /// Frees a run of blocks.
     pub(crate) fn free_run(&self, run: Run) {
         self.give_back(run.block, u64::from(run.blocks));
         self.used.fetch_sub(u64::from(run.blocks), Ordering::Relaxed);
     }
 
-    /// Takes just this run, as the index has it; `false` if it is out of the region or any block of it is taken.
+    /// Marks a specific run as allocated during recovery. Returns `false` if the run is outside the region or
+    /// overlaps allocated blocks.
     pub(crate) fn mark(&self, run: Run) -> bool {
         let blocks = u64::from(run.blocks);
         if run.block.checked_add(blocks).is_none_or(|end| end > self.blocks) || !self.take(run.block, blocks)
@@ -120,8 +137,9 @@ impl Allocator {
         true
     }
 
-    /// Takes blocks that small claims will come to soon and of which none was ever taken, as far as is known. They count
-    /// as free, and must be given back by [`Allocator::give_back_fresh`]; none while room is scarce.
+    /// Temporarily takes blocks for pre-zeroing: blocks just ahead of the small-fragment cursor that have not
+    /// been used since the open. They still count as free, and must be returned with
+    /// [`Allocator::give_back_fresh`]. Returns `None` if there are none, or if free space is low.
     pub(crate) fn take_fresh(&self) -> Option<Run> {
         let ahead = FRESH_AHEAD as u64 * 64;
         let shard = self.order(1).next().filter(|_| self.free() > 8 * ahead)?;
@@ -137,7 +155,7 @@ impl Allocator {
         self.take(run.block, u64::from(run.blocks)).then_some(run)
     }
 
-    /// Gives back what [`Allocator::take_fresh`] took.
+    /// Returns the blocks that [`Allocator::take_fresh`] took for pre-zeroing.
     pub(crate) fn give_back_fresh(&self, run: Run) {
         self.give_back(run.block, u64::from(run.blocks));
     }
@@ -146,14 +164,14 @@ impl Allocator {
         self.touched[word / 64].load(Ordering::Relaxed) & (1 << (word % 64)) != 0
     }
 
-    /// Whether every block of a run is taken.
+    /// Returns whether every block of a run is allocated.
     pub(crate) fn is_taken(&self, run: Run) -> bool {
         run.block + u64::from(run.blocks) <= self.blocks
             && pieces(run.block, u64::from(run.blocks))
                 .all(|(word, mask)| self.words[word].load(Ordering::Relaxed) & mask == mask)
     }
 
-    /// The shards in the order in which a claim of this size tries them: its own kind first.
+    /// Returns the shards to search for an allocation of this size, starting with those for its size class.
     fn order(&self, blocks: u32) -> impl Iterator<Item = usize> + '_ {
         let (count, small_count) = (self.shards.len(), self.small_shards());
         let small = blocks < SMALL_BLOCKS;
@@ -163,7 +181,7 @@ impl Allocator {
             (false, n) => (0, count - n),
         };
         let other_at = if own_at == 0 { own } else { 0 };
-        // A shard is filled before the next one is started: neighbours in time are neighbours on the disk.
+        // Fill one shard before moving to the next, so that fragments written together are close on the disk.
         let first = self.next.load(Ordering::Relaxed) as usize;
         let own_shards = (0..own).map(move |n| own_at + (first + n) % own);
         let other_shards = (0..count - own).map(move |n| other_at + n);
@@ -173,7 +191,7 @@ impl Allocator {
         })
     }
 
-    /// How many shards, the last ones, are for small fragments.
+    /// Returns how many shards at the end of the region are for small fragments.
     fn small_shards(&self) -> usize {
         let count = self.shards.len();
         if count > 1 { count.div_ceil(SMALL_ONE_IN) } else { 0 }
@@ -183,8 +201,9 @@ impl Allocator {
         let first = shard * self.shard_words;
         let end = (first + self.shard_words).min(self.words.len());
         let cursor = first + self.shards[shard].cursor.load(Ordering::Relaxed) as usize;
-        // From the cursor to the end, then all of it: a run may lie across the cursor.
+        // Search from the cursor to the end, then the whole shard, because a free run may span the cursor.
         let found = self.search(cursor, end, blocks).or_else(|| self.search(first, end, blocks))?;
+        debug_assert!(found + u64::from(blocks) <= self.blocks, "the bits past the region's end are set");
         let word = (found + u64::from(blocks)) / 64;
         let next = if (word as usize) < end { word as usize - first } else { 0 };
         self.shards[shard].cursor.store(next as u32, Ordering::Relaxed);
@@ -210,7 +229,7 @@ impl Allocator {
                 if self.take(start, want) {
                     return Some(start);
                 }
-                // Another claim was faster: look again from where the run began, at what is free now.
+                // A concurrent allocation took part of the run. Search again from the run's start.
                 (at, len) = (start, 0);
                 continue;
             }
@@ -222,7 +241,7 @@ impl Allocator {
         None
     }
 
-    /// Takes a run, or none of it.
+    /// Sets all bits of a run. If any is already set, undoes its changes and returns `false`.
     fn take(&self, block: u64, blocks: u64) -> bool {
         for (word, mask) in pieces(block, blocks) {
             let taken = self.words[word].fetch_update(Ordering::Relaxed, Ordering::Relaxed, |old| {
@@ -258,7 +277,8 @@ impl Allocator {
         }
     }
 
-    /// Tells the shards of a run of their part; a run that was marked may lie across two.
+    /// Updates the used count of each shard that a run overlaps. A run marked during recovery may span two
+    /// shards.
     fn count(&self, block: u64, blocks: u64, change: impl Fn(&AtomicU64, u64)) {
         let shard_blocks = self.shard_words as u64 * 64;
         let (mut at, end) = (block, block + blocks);
@@ -271,7 +291,7 @@ impl Allocator {
     }
 }
 
-/// A run of blocks as words of the bitmap and the bits in them.
+/// Splits a run of blocks into bitmap word indexes, each with the mask of its bits.
 fn pieces(block: u64, blocks: u64) -> impl Iterator<Item = (usize, u64)> {
     let end = block + blocks;
     let first = block / 64;

@@ -1,8 +1,9 @@
-//! Blocks that did not give back what was written to them: they are not used again.
+//! Retires blocks that returned errors or corrupt data.
 //!
-//! A read that fails makes the run of its fragment suspect, and nothing else: with a good copy elsewhere the fragment
-//! is replaced, and without one its other bytes may still be wanted. When the fragment leaves, its run is not freed
-//! but *withheld*: the journal says so in the batch that lets the fragment go, and every checkpoint from then on.
+//! A failed read only marks the fragment's blocks as *suspect*. The fragment stays: it will be replaced if a
+//! good copy exists elsewhere, and otherwise its intact bytes may still be needed. When the fragment is
+//! deleted or replaced, its blocks are *withheld* from reuse instead of freed. The journal records this in
+//! the same batch as the removal, and every later checkpoint repeats it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,32 +12,33 @@ use types::BLOCK;
 
 use crate::index::Run;
 
-/// So many runs are withheld at most, 257 MiB in all. A disk with more is to be replaced, not used up.
+/// The maximum number of block runs that are retired as bad, 257 MiB in all. A disk with more should be
+/// replaced.
 pub(crate) const RUNS_MAX: usize = 256;
 
-/// So many suspects are remembered at most; others are found again when they are read.
+/// The maximum number of suspect runs that are tracked. Others are detected again when they are next read.
 const SUSPECTS_MAX: usize = 1_024;
 
-/// What a disk's reads have shown of its blocks.
+/// The suspect and the retired block runs of a disk.
 #[derive(Default)]
 pub(crate) struct BadBlocks(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// First blocks of runs that fragments have.
+    /// The first blocks of the runs that failed a read and still belong to a fragment.
     suspects: BTreeSet<u64>,
-    /// Runs that are never handed out again.
+    /// The bad runs that are never allocated again, as first block and length.
     withheld: BTreeMap<u64, u32>,
 }
 
 impl BadBlocks {
-    /// What an open found withheld.
+    /// Creates the state from the bad runs that recovery found.
     pub(crate) fn of(runs: impl IntoIterator<Item = Run>) -> BadBlocks {
         let withheld = runs.into_iter().map(|run| (run.block, run.blocks)).collect();
         BadBlocks(Mutex::new(State { suspects: BTreeSet::new(), withheld }))
     }
 
-    /// A fragment on this run, which the caller keeps from being freed, was not read as it was written.
+    /// Marks a run as suspect after a failed read. The caller must have its fragment pinned.
     pub(crate) fn suspect(&self, run: Run) {
         let mut state = self.state();
         if state.suspects.len() < SUSPECTS_MAX {
@@ -44,8 +46,8 @@ impl BadBlocks {
         }
     }
 
-    /// The fragment on this run is to leave: whether the run is withheld from now on, and the journal is to say so. Asked
-    /// again it answers the same.
+    /// Retires a run if it is suspect. Call it when the run's fragment is about to be removed. Returns
+    /// whether the run is retired, in which case the journal must record that. Idempotent.
     pub(crate) fn withhold(&self, run: Run) -> bool {
         let mut state = self.state();
         if state.withheld.contains_key(&run.block) {
@@ -59,29 +61,30 @@ impl BadBlocks {
         true
     }
 
-    /// The run is not needed any more: whether it may be handed out again.
+    /// Forgets any suspicion of a run that is no longer in use, and returns whether it may be allocated
+    /// again.
     pub(crate) fn may_free(&self, run: Run) -> bool {
         let mut state = self.state();
         state.suspects.remove(&run.block);
         !state.withheld.contains_key(&run.block)
     }
 
-    /// Takes back that a run is withheld.
+    /// Removes a run from the list of bad runs.
     pub(crate) fn forgive(&self, run: Run) {
         self.state().withheld.remove(&run.block);
     }
 
-    /// Runs that are withheld.
+    /// Returns the runs that are retired as bad.
     pub(crate) fn runs(&self) -> Vec<Run> {
         self.state().withheld.iter().map(|(block, blocks)| Run { block: *block, blocks: *blocks }).collect()
     }
 
-    /// How many they are.
+    /// Returns the number of runs that are retired as bad.
     pub(crate) fn count(&self) -> u64 {
         self.state().withheld.len() as u64
     }
 
-    /// Their bytes.
+    /// Returns the total size of the retired runs in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.state().withheld.values().map(|blocks| u64::from(*blocks) * BLOCK).sum()
     }

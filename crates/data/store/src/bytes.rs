@@ -1,4 +1,5 @@
-//! Numbers at fixed places of a block, little-endian. Callers give places that lie inside.
+//! Reads and writes little-endian integers at fixed offsets. Callers must pass offsets that are in
+//! bounds.
 
 pub(crate) fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])

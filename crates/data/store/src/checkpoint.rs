@@ -1,7 +1,9 @@
-//! The index on disk: a run of chunks, each with its own checksum, in the idle one of two areas.
+//! The on-disk checkpoint of the index: a sequence of checksummed chunks, written to the inactive one of two
+//! areas.
 //!
-//! Shards are copied one by one while puts go on. Each says up to which lsn the journal is in it, so a replay that
-//! starts at the first shard's lsn passes over what later ones already have.
+//! Index shards are copied one at a time while puts continue, and each records the journal LSN that it is
+//! current to. Recovery replays the journal from the LSN at which the checkpoint began. Records that a later
+//! shard already contains are harmless, because replay is idempotent.
 
 use checksum::crc32c_of;
 use device::{BlockDev, Durability, IoBuf, IoClass, IoError};
@@ -13,38 +15,38 @@ use crate::layout::{DiskId, Region};
 use crate::record::{decode_run, encode_run};
 use crate::superblock::CheckpointRef;
 
-/// The first bytes of a chunk.
+/// The magic number at the start of a chunk.
 const MAGIC: &[u8; 4] = b"HFCK";
-/// The most bytes of a chunk.
+/// The maximum size of a chunk in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Bytes before a chunk's first record.
+/// The size of a chunk header in bytes.
 const CHUNK_HEADER: usize = 64;
-/// Bytes before a record's body.
+/// The size of a record header in bytes.
 const RECORD_HEADER: usize = 8;
-/// Bytes of a shard's record before its entries.
+/// The size in bytes of the header that precedes the entries in a shard record.
 const SHARD_HEADER: usize = 16;
 /// Record types.
 const SHARD: u16 = 1;
 const GROUP: u16 = 2;
 const BAD: u16 = 3;
-/// Bytes of a group's record, and of one of withheld blocks.
+/// The size in bytes of a placement group record, and of a bad-block record.
 const GROUP_BYTES: usize = RECORD_HEADER + 16;
 
-/// What a store knows of a group.
+/// The state that a store keeps for a placement group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Group {
-    /// Puts below it are refused.
+    /// The fencing epoch: puts with a lower epoch are rejected.
     pub epoch: Epoch,
-    /// The state of this disk's slot, as the node agent numbers it.
+    /// The state of this disk's slot in the group, in the node agent's encoding.
     pub state: u32,
 }
 
-/// Entries of one shard as of one lsn.
+/// Some or all entries of one index shard, as of one journal LSN.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardPart {
-    /// Which shard, 0 to 255.
+    /// The shard number, 0 to 255.
     pub shard: u32,
-    /// Journal records below it are in the entries.
+    /// The entries reflect all journal records below this LSN.
     pub lsn: u64,
     /// The entries, in the order of their ids.
     pub entries: Vec<(FragmentId, Entry)>,
@@ -53,21 +55,21 @@ pub struct ShardPart {
 /// A record of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CheckpointRecord {
-    /// A part of a shard.
+    /// Entries of one index shard.
     Shard(ShardPart),
-    /// A group's epoch.
+    /// A placement group's fencing epoch.
     Group(GroupId, Group),
-    /// Blocks that are withheld.
+    /// Bad blocks that must not be reused.
     Bad(Run),
 }
 
 /// Why a checkpoint cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CheckpointError {
-    /// A chunk is not what was written.
+    /// A chunk is corrupt.
     #[error("the checkpoint is damaged at byte {at} of the disk")]
     Damaged {
-        /// Where.
+        /// The disk offset of the corruption.
         at: u64,
     },
     /// The disk failed.
@@ -75,26 +77,27 @@ pub enum CheckpointError {
     Io(#[from] IoError),
 }
 
-/// How many bytes of entries and groups fit an area, whatever the order in which they come.
+/// Returns how many bytes of entries and group records are certain to fit in a checkpoint area, in any order.
 pub(crate) fn capacity(area_bytes: u64) -> u64 {
     let chunks = area_bytes.div_ceil(CHUNK_BYTES as u64);
-    // A chunk has its header, the head of a shard that goes on in it, and at its end less than a head and an entry.
+    // Each chunk loses space to its header, the header of a shard continued from the previous chunk, and an
+    // unused end smaller than a shard header plus an entry.
     let lost = chunks * (CHUNK_HEADER + 2 * (RECORD_HEADER + SHARD_HEADER) + ENTRY_BYTES) as u64;
     let shards = (crate::index::SHARDS * (RECORD_HEADER + SHARD_HEADER)) as u64;
     area_bytes.saturating_sub(lost + shards + BLOCK)
 }
 
-/// What an index of so many fragments takes, and so many groups and withheld runs, of [`capacity`].
+/// Returns how much of [`capacity`] an index needs. `groups` counts both placement groups and bad runs.
 pub(crate) fn bytes_needed(fragments: u64, groups: u64) -> u64 {
     fragments * ENTRY_BYTES as u64 + groups * GROUP_BYTES as u64
 }
 
-/// How many bytes a chunk that was read whole before says it has, without its padding.
+/// Returns a chunk's length without padding, from its header. The chunk must already have been verified.
 pub(crate) fn chunk_len(head: &[u8]) -> u32 {
     u32_at(head, 40)
 }
 
-/// Writes a checkpoint into an area. Nothing names it before [`Writer::finish`].
+/// Writes a checkpoint into an area. No superblock may refer to it before [`Writer::finish`].
 pub(crate) struct Writer<'a> {
     dev: &'a dyn BlockDev,
     disk: DiskId,
@@ -108,7 +111,7 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// A checkpoint that the superblock of `sequence` will name.
+    /// Starts a checkpoint for the superblock with the given sequence number.
     pub(crate) fn new(dev: &'a dyn BlockDev, disk: DiskId, area: Region, sequence: u64) -> Writer<'a> {
         let chunk = vec![0; CHUNK_HEADER];
         Writer { dev, disk, area, sequence, at: 0, chunk, records: 0, crcs: Vec::new(), entries: 0 }
@@ -123,7 +126,7 @@ impl<'a> Writer<'a> {
     ) -> Result<(), IoError> {
         self.entries += entries.len() as u64;
         let mut rest = entries;
-        // An empty shard has a record too: its lsn counts.
+        // Write a record even for an empty shard, so that its LSN is stored.
         loop {
             let room = CHUNK_BYTES.saturating_sub(self.chunk.len() + RECORD_HEADER + SHARD_HEADER);
             let fit = (room / ENTRY_BYTES).min(rest.len());
@@ -147,7 +150,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Adds a group.
+    /// Adds a placement group's epoch and state.
     pub(crate) async fn group(&mut self, id: GroupId, group: Group) -> Result<(), IoError> {
         if self.chunk.len() + GROUP_BYTES > CHUNK_BYTES {
             self.write_chunk().await?;
@@ -159,7 +162,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Adds blocks that are withheld.
+    /// Adds a run of bad blocks.
     pub(crate) async fn bad(&mut self, run: Run) -> Result<(), IoError> {
         if self.chunk.len() + GROUP_BYTES > CHUNK_BYTES {
             self.write_chunk().await?;
@@ -194,12 +197,13 @@ impl<'a> Writer<'a> {
         self.chunk.clear();
         self.chunk.resize(CHUNK_HEADER, 0);
         self.records = 0;
-        // Not background I/O: a full journal waits for it.
+        // Use foreground priority, because a full journal blocks puts until the checkpoint is done.
         self.dev.write(ByteOffset(at), vec![block], Durability::Buffered, IoClass::Write).await?;
         Ok(())
     }
 
-    /// Writes the rest and answers what a superblock says of the whole. Not durable before a flush.
+    /// Writes the last chunk, and returns the reference to store in the superblock. The checkpoint is not
+    /// durable until the disk is flushed.
     pub(crate) async fn finish(mut self, slot: u32, journal_from: u64) -> Result<CheckpointRef, IoError> {
         self.write_chunk().await?;
         let crc = crc32c_of([&self.crcs[..]]);
@@ -207,7 +211,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Reads the checkpoint that `named` names, record by record.
+/// Reads and verifies the checkpoint that `named` refers to, and calls `each` with every record.
 pub(crate) async fn read(
     dev: &dyn BlockDev,
     disk: DiskId,

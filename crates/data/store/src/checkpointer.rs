@@ -1,4 +1,19 @@
-//! Checkpoints of an open disk: taken beside the commits when replaying the journal would take long.
+//! Checkpoints the index of an open disk, to bound recovery time and free journal segments.
+//!
+//! A checkpoint runs concurrently with commits, and is therefore fuzzy:
+//!
+//! 1. Note the LSN up to which the journal has been applied to the index. Recovery will replay from there.
+//! 2. Copy the index, one shard at a time, to the checkpoint area that the superblock does not refer to. Add
+//!    the placement group epochs and the bad blocks.
+//! 3. Flush the disk.
+//! 4. Write the superblock, which now refers to the new checkpoint.
+//! 5. Free the journal segments below the noted LSN.
+//!
+//! A crash before step 4 leaves the old checkpoint and its journal intact. Shards that were copied later may
+//! contain changes from after the noted LSN. That is safe because the index contains only durable changes,
+//! and replaying a record twice has no further effect.
+//!
+//! A checkpoint always fits its area, because puts are rejected before the index outgrows it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,21 +26,21 @@ use crate::checkpoint;
 use crate::shared::Shared;
 use crate::superblock::{CheckpointRef, OpenState, Superblock};
 
-/// So many bytes of the journal are replayed at once, however small a checkpoint is.
+/// A journal of up to this many bytes replays quickly, so its replay time alone never triggers a checkpoint.
 const REPLAYED: u64 = 12 << 20;
 
-/// What the two loops of a driver tell each other.
+/// The signals and state shared by a driver's commit, checkpoint and pre-zeroing loops.
 pub(crate) struct Beat {
-    /// All records below it are in the index, and durable.
+    /// All journal records below this LSN are durable and applied to the index.
     pub(crate) applied: AtomicU64,
-    /// A checkpoint is wanted.
+    /// Wakes the checkpoint loop.
     pub(crate) wanted: Notify,
-    /// Journal segments were given back, or never will be.
+    /// Signaled after each checkpoint attempt, which has freed journal segments or failed.
     pub(crate) freed: Notify,
-    /// Blocks were handed out, or never will be again.
+    /// Wakes the pre-zeroing loop after blocks were allocated, or at shutdown.
     pub(crate) claimed: Notify,
     pub(crate) stop: AtomicBool,
-    /// Bytes of the last checkpoint.
+    /// The size of the last checkpoint in bytes.
     checkpoint: AtomicU64,
 }
 
@@ -41,8 +56,8 @@ impl Beat {
         }
     }
 
-    /// Whether the journal is half full, or a start would read more of it than of a checkpoint, and one would give
-    /// something back.
+    /// Returns whether to take a checkpoint: the journal is half full, or larger than both the last
+    /// checkpoint and [`REPLAYED`]. At least two segments must be in use, so that one can be freed.
     pub(crate) fn checkpoint_is_due(&self, log: &Log) -> bool {
         let usage = log.usage();
         let much = self.checkpoint.load(Ordering::Relaxed).max(REPLAYED).min(usage.capacity / 2);
@@ -59,7 +74,7 @@ pub(crate) struct Checkpointer<'a> {
 }
 
 impl Checkpointer<'_> {
-    /// Takes one whenever it is wanted, until told to stop.
+    /// Takes a checkpoint whenever one is requested and due, until the driver stops.
     pub(crate) async fn run(&mut self) -> Result<(), IoError> {
         loop {
             self.beat.wanted.notified().await;
@@ -76,8 +91,8 @@ impl Checkpointer<'_> {
         }
     }
 
-    /// Copies the index shard by shard into the idle area while puts go on, then lets the superblock name it, and only
-    /// then gives journal segments back.
+    /// Copies the index shard by shard to the inactive area while puts continue. Then points the superblock
+    /// at the new checkpoint, and only afterwards frees journal segments.
     pub(crate) async fn take(&mut self, state: OpenState) -> Result<(), IoError> {
         let shared = self.shared;
         let old = self.superblock;
@@ -87,8 +102,10 @@ impl Checkpointer<'_> {
         let mut writer = checkpoint::Writer::new(&*shared.dev, shared.disk, area, sequence);
         let journal_from = self.beat.applied.load(Ordering::Acquire);
         for shard in 0..crate::index::SHARDS {
-            // Together, with no wait between them: the copy has just what is applied.
+            // Read the LSN and copy the shard with no await in between, so that the copy matches the LSN
+            // exactly.
             let lsn = self.beat.applied.load(Ordering::Acquire);
+            debug_assert!(lsn >= journal_from, "the applied LSN never decreases");
             let entries = shared.index.copy_shard(shard);
             writer.shard(shard as u32, lsn, &entries).await?;
         }
@@ -108,7 +125,8 @@ impl Checkpointer<'_> {
         Ok(())
     }
 
-    /// Writes the superblock. What the old one named may be reused when this returns.
+    /// Durably writes the superblock. On return, the previous checkpoint area may be reused if it was
+    /// replaced.
     pub(crate) async fn name(&mut self, superblock: Superblock) -> Result<(), IoError> {
         let superblock = Superblock { journal_flushed: self.log.flushed_mark().0, ..superblock };
         crate::roots::write(&*self.shared.dev, &superblock).await?;
@@ -117,7 +135,8 @@ impl Checkpointer<'_> {
     }
 }
 
-/// No checkpoint: the index starts empty, and the journal at its first place.
+/// Returns the reference for a disk without a checkpoint: the index starts empty, and replay starts at
+/// `journal_from`.
 pub(crate) fn no_checkpoint(journal_from: Lsn) -> CheckpointRef {
     CheckpointRef { journal_from: journal_from.0, ..CheckpointRef::default() }
 }

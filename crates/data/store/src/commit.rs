@@ -1,9 +1,31 @@
-//! Group commit: puts what callers handed over into the journal, with one flush for all that came meanwhile.
+//! Group commit: writes queued puts, deletes and epoch changes to the journal, with one flush for each batch.
 //!
-//! One task owns the journal's end and the order of changes. There is no timer on the way of a put: a batch takes
-//! what came while the last one was written. Callers have submitted their data writes themselves, so these run beside
-//! the batch's write; one flush then covers both. A batch of large puts stays open while their data is written, so that a
-//! stream needs fewer flushes.
+//! One task appends to the journal and so orders all changes. It uses no batching timer: each batch takes
+//! whatever arrived while the previous one was being written.
+//!
+//! # One commit
+//!
+//! 1. Gather queued operations until the batch is full or the queue is empty. A batch of large puts stays
+//!    open while their data is written, so that a stream needs fewer flushes.
+//! 2. Append the batch. Callers have already submitted their data writes, which run concurrently with it.
+//! 3. Wait for the data writes and the journal write, then flush once for both.
+//! 4. Apply the operations to the index, free the blocks of removed fragments, and acknowledge.
+//!
+//! # Invariants
+//!
+//! - The index contains only durable changes, and nothing is acknowledged before the flush.
+//! - Blocks are freed only after their fragment's removal is durable. Otherwise a crash could bring back an
+//!   index entry whose blocks were overwritten.
+//! - Step 4 has no await, and the checkpointer runs in the same task, so a checkpoint never copies a shard
+//!   with half of a batch applied.
+//!
+//! # Hard cases
+//!
+//! A crash can keep a put's journal record but lose its data. Recovery therefore verifies each put above the
+//! journal's flushed mark. To shrink that set, an idle store appends an empty batch that records the mark.
+//!
+//! If the journal is full, the commit waits for a checkpoint to free segments. Any write or flush error
+//! poisons the store, which then rejects all I/O.
 
 use std::collections::HashSet;
 use std::future::{Future, poll_fn};
@@ -27,34 +49,35 @@ use crate::record::Record;
 use crate::shared::{Op, Shared};
 use crate::superblock::{OpenState, Superblock};
 
-/// Idle for so long, the store writes down what is durable.
+/// After being idle for this long, the store appends an empty journal batch that records the flushed mark.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// A put of at least so many bytes is taken for part of a stream.
+/// A put of at least this many bytes is treated as part of a sequential stream.
 const STREAM_PUT: u32 = 256 << 10;
 
-/// A batch of a stream takes further puts until it has so many bytes.
+/// A batch of large puts accepts more puts until their data reaches this many bytes.
 const STREAM_BATCH: u64 = 8 << 20;
 
-/// Runs a store. Without it puts and deletes wait.
+/// The background task of a store. Puts and deletes make progress only while it runs.
 pub struct Driver {
-    ends: Ends,
-    /// `None`: the disk is open for reading only.
+    ends: ShutdownGuard,
+    /// The journal, or `None` if the disk is open read-only.
     log: Option<Log>,
     superblock: Superblock,
 }
 
-/// The end of the driver, by closing, by a failure or by dropping it, ends all waits.
-struct Ends {
+/// Fails all waiting callers when the driver ends, whether it was closed, failed or was dropped.
+struct ShutdownGuard {
     shared: Arc<Shared>,
     queue: Option<mpsc::UnboundedReceiver<Op>>,
 }
 
-impl Drop for Ends {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         self.shared.closed.store(true, Ordering::Release);
         self.shared.admission.close();
-        // The queue goes first: what is admitted after that finds it gone.
+        // Drop the queue before clearing the puts in flight, so that a put admitted later fails to enqueue
+        // instead of waiting forever.
         self.queue = None;
         self.shared.in_flight().clear();
     }
@@ -67,12 +90,13 @@ impl Driver {
         log: Option<Log>,
         superblock: Superblock,
     ) -> Driver {
-        Driver { ends: Ends { shared, queue: Some(queue) }, log, superblock }
+        Driver { ends: ShutdownGuard { shared, queue: Some(queue) }, log, superblock }
     }
 
-    /// Serves until [`crate::Store::close`] or a failure of the disk; to be spawned, or polled beside the callers.
+    /// Runs until [`crate::Store::close`] is called or the disk fails. Spawn this future, or poll it
+    /// alongside the callers.
     ///
-    /// Dropping it ends the store as a crash would: what was not acknowledged may or may not be there.
+    /// Dropping it stops the store as a crash would: unacknowledged changes may or may not survive.
     pub async fn run(mut self) -> Result<(), CloseError> {
         let shared = Arc::clone(&self.ends.shared);
         let Some(queue) = self.ends.queue.as_mut() else { return Err(IoError::Gone.into()) };
@@ -110,7 +134,7 @@ impl Driver {
     }
 }
 
-/// Runs two futures to their ends.
+/// Runs two futures concurrently until both have completed.
 async fn both<A, B>(a: impl Future<Output = A>, b: impl Future<Output = B>) -> (A, B) {
     let (mut a, mut b) = (pin!(a), pin!(b));
     let (mut of_a, mut of_b) = (None, None);
@@ -140,7 +164,7 @@ struct Committer<'a> {
     shared: &'a Arc<Shared>,
     log: &'a Log,
     beat: &'a Beat,
-    /// Whether the disk says of everything durable that it is.
+    /// Whether the current flushed mark has been written to the journal, so that no empty batch is needed.
     stamped: bool,
 }
 
@@ -150,25 +174,32 @@ enum Next {
     Ended,
 }
 
-/// Ops that share a batch.
-struct Gathered {
+/// The operations that will be committed in one journal batch.
+struct PendingBatch {
     ops: Vec<Op>,
     batch: Batch,
-    /// The fragments that `ops` put.
+    /// The IDs of the fragments that this batch puts.
     fresh: HashSet<FragmentId>,
-    /// How many of `ops` have no data left to write.
+    /// The number of leading operations whose data writes have completed.
     written: usize,
-    /// What did not fit.
+    /// An operation that did not fit, and will start the next batch.
     carried: Option<Op>,
     closing: Option<oneshot::Sender<Result<(), IoError>>>,
 }
 
-impl Gathered {
-    fn new(batch: Batch) -> Gathered {
-        Gathered { ops: Vec::new(), batch, fresh: HashSet::new(), written: 0, carried: None, closing: None }
+impl PendingBatch {
+    fn new(batch: Batch) -> PendingBatch {
+        PendingBatch {
+            ops: Vec::new(),
+            batch,
+            fresh: HashSet::new(),
+            written: 0,
+            carried: None,
+            closing: None,
+        }
     }
 
-    /// Whether it consists of large puts only, and has room for more.
+    /// Returns whether the batch contains only large puts and can accept more.
     fn is_open_stream(&self) -> bool {
         let large = |op: &Op| match op {
             Op::Put { entry, .. } if entry.stored_len >= STREAM_PUT => Some(u64::from(entry.stored_len)),
@@ -190,7 +221,7 @@ async fn wait_for_data(ops: &mut [Op]) -> Result<(), IoError> {
 }
 
 impl Committer<'_> {
-    /// Commits until the store is closed; answers the call that closed it.
+    /// Commits operations until the store is closed, and returns the reply channel of the close request.
     async fn run(
         mut self,
         queue: &mut mpsc::UnboundedReceiver<Op>,
@@ -223,7 +254,7 @@ impl Committer<'_> {
                     Next::Ended => return Ok(None),
                 },
             };
-            let mut gathered = Gathered::new(self.log.batch());
+            let mut gathered = PendingBatch::new(self.log.batch());
             self.gather(&mut gathered, first, queue);
             while gathered.is_open_stream() {
                 wait_for_data(&mut gathered.ops[gathered.written..]).await?;
@@ -239,7 +270,7 @@ impl Committer<'_> {
         }
     }
 
-    /// Waits for work; if there is something to stamp, not for ever.
+    /// Waits for the next operation. Times out if the flushed mark still has to be written to the journal.
     async fn next(&self, queue: &mut mpsc::UnboundedReceiver<Op>) -> Next {
         let mut idle: Option<Pin<Box<dyn Future<Output = ()> + Send>>> = None;
         poll_fn(|cx| {
@@ -255,8 +286,8 @@ impl Committer<'_> {
         .await
     }
 
-    /// Takes what is waiting, as much as fits a batch.
-    fn gather(&self, gathered: &mut Gathered, first: Op, queue: &mut mpsc::UnboundedReceiver<Op>) {
+    /// Adds `first` and further queued operations to the batch, until it is full or the queue is empty.
+    fn gather(&self, gathered: &mut PendingBatch, first: Op, queue: &mut mpsc::UnboundedReceiver<Op>) {
         let mut next = Some(first);
         while let Some(op) = next {
             let op = match op {
@@ -264,12 +295,14 @@ impl Committer<'_> {
                     gathered.closing = Some(answer);
                     break;
                 }
-                // It only wakes: a commit looks before it starts.
+                // This message only wakes the driver. Each commit checks for a poisoned disk before it
+                // starts.
                 Op::Poisoned => break,
                 op => op,
             };
             let records = self.records_of(&op, &mut gathered.fresh);
-            // An empty batch takes any op: deletes are cut to fit, all others have one record.
+            // Any operation fits an empty batch: deletes are split to fit, and other operations have at most
+            // two records.
             let needed: usize = records.iter().map(|(_, body)| body.len().next_multiple_of(8) + 8).sum();
             if gathered.batch.room() + 8 < needed && !gathered.batch.is_empty() {
                 gathered.carried = Some(op);
@@ -302,7 +335,8 @@ impl Committer<'_> {
         }
     }
 
-    /// What the journal says of the blocks of a fragment that leaves, if they are not to be used again.
+    /// Returns a bad-block record if the fragment that is being removed lies on blocks that must not be
+    /// reused.
     fn withheld(&self, id: &FragmentId) -> impl Iterator<Item = (u16, Vec<u8>)> + use<> {
         let run = self.shared.index.get(id).map(|entry| entry.run());
         let bad = run.filter(|run| self.shared.withhold(*run)).map(|run| {
@@ -315,7 +349,7 @@ impl Committer<'_> {
 
     async fn commit(
         &mut self,
-        mut gathered: Gathered,
+        mut gathered: PendingBatch,
     ) -> Result<Option<oneshot::Sender<Result<(), IoError>>>, IoError> {
         self.shared.check_not_poisoned()?;
         self.shared.free_cancelled();
@@ -336,7 +370,12 @@ impl Committer<'_> {
             self.shared.dev.flush().await?;
             self.log.flushed(append.end);
             self.stamped = false;
-            // Between here and the end nothing waits: a checkpoint sees all of the batch in the index, or nothing.
+            // There is no await from here to the end of the function, so a checkpoint sees either all of the
+            // batch in the index or none of it.
+            debug_assert!(
+                self.beat.applied.load(Ordering::Acquire) <= append.lsn.0,
+                "batches apply in order"
+            );
             self.beat.applied.store(append.end.0, Ordering::Release);
         }
         for op in gathered.ops {
@@ -347,7 +386,7 @@ impl Committer<'_> {
         Ok(gathered.closing)
     }
 
-    /// Waits until an append is sure to find room. The checkpoint that makes it runs beside this.
+    /// Waits until the journal has space for a batch, requesting checkpoints to free segments.
     async fn wait_for_room(&self) -> Result<(), IoError> {
         loop {
             let usage = self.log.usage();
@@ -359,20 +398,21 @@ impl Committer<'_> {
             self.shared.check_not_poisoned()?;
             let usage = self.log.usage();
             if usage.used >= usage.capacity {
-                self.vouch().await?;
+                self.append_durable_stamp().await?;
             }
         }
     }
 
-    /// Segments are given back when a durable batch says that they were durable. If the last one cannot say so of
-    /// itself, a stamp does.
-    async fn vouch(&self) -> Result<(), IoError> {
+    /// Appends and flushes an empty batch. The journal frees a segment only after a durable batch records
+    /// that it was flushed, and the last batch cannot record that about itself.
+    async fn append_durable_stamp(&self) -> Result<(), IoError> {
         let stamp = self.log.append(self.log.batch(), Durability::Buffered, Room::Reserve);
         let stamp = stamp.map_err(|error| self.cannot_append(error))?;
         stamp.written.await?;
         self.shared.dev.flush().await?;
         self.log.flushed(stamp.end);
-        // It changes nothing, so a checkpoint has all of it, and the segments before it are not needed.
+        // An empty batch changes no index entry, so it counts as applied, and the next checkpoint can free
+        // the segments before it.
         self.beat.applied.store(stamp.end.0, Ordering::Release);
         Ok(())
     }
@@ -388,7 +428,7 @@ impl Committer<'_> {
         }
     }
 
-    /// Writes down the mark of what is durable, if no batch came that would have carried it.
+    /// Appends an empty batch that records the flushed mark, because no other batch has arrived to carry it.
     async fn stamp(&mut self) -> Result<(), IoError> {
         self.stamped = true;
         let usage = self.log.usage();
@@ -399,7 +439,7 @@ impl Committer<'_> {
         Ok(())
     }
 
-    /// A change is durable: from now on the index has it.
+    /// Applies a durable operation to the index, and acknowledges it.
     fn apply(&self, op: Op, early: &HashSet<FragmentId>) {
         let shared = self.shared;
         match op {
@@ -407,7 +447,7 @@ impl Committer<'_> {
                 shared.left(shared.index.insert(&id, entry));
                 let waiting = shared.in_flight().remove(&id).map_or(Vec::new(), |flight| flight.waiting);
                 for answer in waiting {
-                    // The receiver may have been dropped; the put stands all the same.
+                    // The receiver may have been dropped. The put takes effect regardless.
                     let _ = answer.send(Ok(()));
                 }
             }
@@ -421,7 +461,8 @@ impl Committer<'_> {
                 let _ = answer.send(Ok(()));
             }
             Op::Group { id, group, answer, .. } => {
-                // As `admit` does: no put looks at the epoch, waits, and comes after a later one.
+                // Take the lock that `admit` holds, so that the epoch cannot rise between a put's epoch check
+                // and its enqueueing.
                 let admission = shared.in_flight();
                 if group.epoch > shared.epoch_of(id) {
                     shared.groups().insert(id, group);
@@ -433,7 +474,8 @@ impl Committer<'_> {
         }
     }
 
-    /// The planted bug of a reuse before the delete's flush: the blocks are handed out at once. Without the bug, nothing.
+    /// Implements the planted bug that frees a deleted fragment's blocks before the delete is flushed.
+    /// Returns the affected IDs, and does nothing unless a test enables the bug.
     fn reuse_early(&self, ops: &[Op]) -> HashSet<FragmentId> {
         let mut early = HashSet::new();
         if !planted_bugs::is(Bug::ReuseBeforeDeleteFlush) {

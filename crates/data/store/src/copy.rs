@@ -19,31 +19,32 @@ use crate::index::{Entry, Run};
 use crate::shared::Shared;
 use crate::store::{Payload, cut_to_length};
 
-/// The least that copies may have in flight, in bytes.
+/// The lower bound for the limit on bytes of background copies in flight.
 const IN_FLIGHT_MIN: u64 = 8 << 20;
 
 /// The copies that a disk is receiving.
 pub(crate) struct Copies {
-    /// In blocks. Taken before the source is read, so that waiting copies need no memory.
+    /// Limits the blocks of copies in flight. Permits are acquired before the source is read, so waiting
+    /// copies use no buffer memory.
     admission: Semaphore,
     /// Blocks of cancelled copies, which must not be reused before their write has ended.
     cancelled: Mutex<Vec<(Run, IoFuture<IoVec>)>>,
 }
 
 impl Copies {
-    /// For a disk whose puts may have so many bytes in flight.
+    /// Creates the state for a disk that allows `in_flight_bytes` of puts. Copies may use half as much.
     pub(crate) fn new(in_flight_bytes: u64) -> Copies {
         let blocks = (in_flight_bytes / 2).max(IN_FLIGHT_MIN) / BLOCK;
         Copies { admission: Semaphore::new(blocks as usize), cancelled: Mutex::default() }
     }
 }
 
-/// A fragment in blocks that the journal knows nothing of. Dropping it frees them.
+/// A fragment written to blocks that the journal does not refer to yet. Dropping it frees the blocks.
 pub(crate) struct Staged {
     shared: Arc<Shared>,
-    /// Until a put has taken it.
+    /// The fragment's index entry, until a put takes ownership of the blocks.
     entry: Option<Entry>,
-    /// Until it has ended.
+    /// The data write, while it is in flight.
     write: Option<IoFuture<IoVec>>,
 }
 
@@ -83,7 +84,8 @@ impl Shared {
         stored.map_err(FetchError::Put)
     }
 
-    /// Writes the data, unless the fragment exists or the disk is full. An ordinary put handles those cases.
+    /// Writes a copy's data to free blocks as background I/O. If the fragment exists or the disk is full,
+    /// returns the data unwritten for an ordinary put to handle.
     async fn stage(self: &Arc<Self>, put: &Put, data: IoVec, replaces: bool) -> Result<Payload, PutError> {
         self.check()?;
         self.check_writable()?;

@@ -1,4 +1,4 @@
-//! Looking at a disk without opening it, for `dump`. Nothing is written.
+//! Inspects a disk without opening its store, for the `dump` command. Nothing is written.
 
 mod used;
 
@@ -18,21 +18,21 @@ use crate::superblock::Superblock;
 
 pub use used::{Used, UsedKind, used};
 
-/// The copies of the superblock, and the one that counts.
+/// Returns all copies of the superblock, and the one that an open would use.
 pub async fn superblocks(dev: &dyn BlockDev) -> (Vec<Copy>, Result<Superblock, OpenError>) {
     let copies = roots::read_copies(dev).await;
     let picked = roots::pick(&copies, dev.geometry().bytes);
     (copies, picked)
 }
 
-/// A record of the journal and the batch it came in.
+/// A journal record, with information about its batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JournalRecord {
-    /// The lsn of its batch.
+    /// The LSN of the record's batch.
     pub lsn: u64,
-    /// Whether all of the batch was known to be durable.
+    /// Whether the record's batch was known to be durable.
     pub durable: bool,
-    /// What it says.
+    /// The decoded record, or the reason why it cannot be decoded.
     pub record: Result<Record, RecordError>,
 }
 
@@ -56,7 +56,7 @@ pub async fn journal(
     Ok(())
 }
 
-/// Calls `each` with every record of the checkpoint that counts.
+/// Calls `each` with every record of the current checkpoint.
 pub async fn checkpoint(
     dev: &dyn BlockDev,
     superblock: &Superblock,
@@ -70,7 +70,7 @@ pub async fn checkpoint(
     Ok(checkpoint::read(dev, superblock.disk, area, named, each).await?)
 }
 
-/// The header at a block of the disk, without a comparison with the index.
+/// Reads and decodes the fragment header at a disk block, without checking it against the index.
 pub async fn header_at(dev: &dyn BlockDev, block: u64) -> Result<Result<Header, HeaderError>, IoError> {
     let at = block.checked_mul(BLOCK).ok_or(IoError::Misfit { at: u64::MAX, len: BLOCK })?;
     let read = dev.read(ByteOffset(at), IoBuf::zeroed(BLOCK as usize), IoClass::Background).await?;

@@ -1,4 +1,4 @@
-//! A disk's life: formatted once, opened, grown.
+//! Formats, opens and grows a disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,20 +19,22 @@ use crate::superblock::{OpenState, Superblock, VERSION, segment_is_sound};
 /// How to open a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenOptions {
-    /// Refuse a disk of any other cluster.
+    /// The expected cluster. A disk of another cluster is rejected.
     pub cluster: Option<ClusterId>,
-    /// Refuse any other disk.
+    /// The expected disk ID. A disk with another ID is rejected.
     pub disk: Option<DiskId>,
     /// Change nothing on the disk, and refuse puts and deletes: for `fsck` and `dump`.
     pub read_only: bool,
-    /// How much of the data region is kept free, in thousandths: without it runs of blocks get scarce.
+    /// The share of the data region that is kept free, in thousandths, so that contiguous runs remain
+    /// available.
     pub reserve_per_mille: u16,
-    /// How much of the data region is searched for a run at a time, in bytes.
+    /// The size in bytes of an allocator shard, the unit in which the data region is searched for free runs.
     pub allocation_shard_bytes: u64,
-    /// How much of a disk file that grows by itself gets room at once, in bytes; for small fragments it is a quarter.
+    /// How many bytes a growing disk file preallocates at a time. The area for small fragments uses a quarter
+    /// of this.
     pub step_bytes: u64,
-    /// The most that puts and deletes may have in flight, in bytes: bounds memory, and what a recovery must verify. At
-    /// least 4 MiB, which a batch of deletes takes.
+    /// The limit on bytes of puts and deletes in flight. It bounds memory and the data that recovery must
+    /// verify. It must be at least 4 MiB, which one batch of deletes needs.
     pub in_flight_bytes: u64,
     /// The memory for cached fragment headers, in bytes. Each MiB covers about 0.8 GiB of large fragments.
     pub header_cache_bytes: u64,
@@ -53,35 +55,36 @@ impl Default for OpenOptions {
     }
 }
 
-/// What an open found and did.
+/// The results of the recovery that ran when a disk was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryReport {
     /// How often the disk was opened, this time included.
     pub incarnation: u64,
-    /// All of the journal below this lsn is durable.
+    /// The journal is durable below this LSN.
     pub flushed: u64,
-    /// Whether it had been closed in order.
+    /// Whether the disk had been closed cleanly.
     pub was_closed: bool,
-    /// How many fragments it has.
+    /// The number of fragments on the disk.
     pub fragments: u64,
-    /// How many of them came from the checkpoint.
+    /// The number of fragments loaded from the checkpoint.
     pub from_checkpoint: u64,
     /// How many journal records were replayed.
     pub replayed: u64,
     /// How many fragments were read because they may not have been acknowledged.
     pub verified: u64,
-    /// Those of them that were not whole, and were taken back.
+    /// The fragments whose unacknowledged puts were incomplete and were rolled back.
     pub undone: Vec<FragmentId>,
-    /// Whole journal batches that lay behind a torn one and were dropped with it.
+    /// The number of valid journal batches that were dropped because they follow a torn one.
     pub batches_dropped: usize,
-    /// Copies of the superblock that were not as they should be; they are now, unless opened for reading only.
+    /// The number of stale or corrupt superblock copies. They were repaired, unless the disk is open
+    /// read-only.
     pub copies_healed: u32,
-    /// How long it took.
+    /// How long the open took.
     pub took: Duration,
 }
 
-/// Formats a disk: everything that was on it is lost. Durable on return. Cut short, it leaves a disk that opens as
-/// [`OpenError::Blank`] or [`OpenError::HalfFormatted`].
+/// Formats a disk, destroying its content. The result is durable on return. If formatting is interrupted,
+/// opening the disk fails with [`OpenError::Blank`] or [`OpenError::HalfFormatted`].
 pub async fn format(dev: &dyn BlockDev, options: &FormatOptions) -> Result<(), FormatError> {
     if !segment_is_sound(options.segment_bytes) {
         return Err(FormatError::SegmentSize(options.segment_bytes));
@@ -89,7 +92,7 @@ pub async fn format(dev: &dyn BlockDev, options: &FormatOptions) -> Result<(), F
     let bytes = dev.geometry().bytes;
     let layout = Layout::of(bytes, options)?;
     crate::room::reserve_fixed(dev, &layout).await?;
-    // What was there before must not be found by an open between here and the end, nor at any later time.
+    // Erase both ends of the disk first, so that no old superblock can be found during or after formatting.
     for at in [0, bytes / BLOCK * BLOCK - ENDS] {
         let zeros = vec![IoBuf::zeroed(ENDS as usize)];
         dev.write(ByteOffset(at), zeros, Durability::Buffered, IoClass::Log).await?;
@@ -118,9 +121,9 @@ pub async fn format(dev: &dyn BlockDev, options: &FormatOptions) -> Result<(), F
     Ok(roots::write(dev, &superblock).await?)
 }
 
-/// Opens a disk. The store serves reads at once, puts and deletes while the driver runs.
+/// Opens a disk. The store serves reads immediately, and puts and deletes while the driver runs.
 ///
-/// What a crash left half done is put right before this returns: everything acknowledged before is there.
+/// Crash recovery completes before this returns, so every acknowledged change is present.
 pub async fn open(
     dev: Arc<dyn BlockDev>,
     clock: Arc<dyn Clock>,
@@ -142,9 +145,10 @@ pub async fn open(
     Ok((store, driver, report))
 }
 
-/// Makes a disk as large as `bytes`, which its device must have; it must not be open. Only the data region grows.
+/// Grows a disk that is not open to `bytes`, which must not exceed the device's size. Only the data region
+/// grows.
 ///
-/// Cut short, the disk has its old size or its new one, and everything that was on it.
+/// If this is interrupted, the disk has either its old or its new size, and no data is lost.
 pub async fn grow(dev: &dyn BlockDev, bytes: u64) -> Result<(), GrowError> {
     let bytes = bytes / BLOCK * BLOCK;
     let have = dev.geometry().bytes;
@@ -161,7 +165,8 @@ pub async fn grow(dev: &dyn BlockDev, bytes: u64) -> Result<(), GrowError> {
     }
     let layout = old.layout.grown(bytes);
     let new = Superblock { disk_bytes: bytes, layout, sequence: old.sequence + 1, ..old };
-    // The new ends first: while they are written, both copies at the start and both old ends agree on the old size.
+    // Write the copies at the new end first. Meanwhile, the copies at the start and the old end still agree
+    // on the old size.
     roots::write_pair(dev, &new, [2, 3]).await?;
     Ok(roots::write_pair(dev, &new, [0, 1]).await?)
 }
@@ -176,7 +181,7 @@ fn check_identity(superblock: &Superblock, options: &OpenOptions) -> Result<(), 
     Ok(())
 }
 
-/// Refuses to change a disk with features that only readers may ignore.
+/// Fails if the disk uses read-only-compatible features that this release does not know.
 fn check_writable(superblock: &Superblock) -> Result<(), OpenError> {
     match superblock.unknown_ro_compat() {
         0 => Ok(()),
@@ -184,12 +189,12 @@ fn check_writable(superblock: &Superblock) -> Result<(), OpenError> {
     }
 }
 
-/// Where the journal lies and how it is cut.
+/// Returns the journal's location and segment size.
 pub(crate) fn shape_of(layout: &Layout, disk: DiskId, segment_bytes: u32) -> LogGeometry {
     LogGeometry { at: ByteOffset(layout.journal.at), bytes: layout.journal.len, uuid: disk.0, segment_bytes }
 }
 
-/// What the journal's error means for the disk.
+/// Converts a journal error into an error for opening the disk.
 pub(crate) fn journal_error(error: journal::OpenError) -> OpenError {
     match error {
         journal::OpenError::Damaged { at, lsn, .. } | journal::OpenError::Malformed { at, lsn } => {
@@ -213,7 +218,7 @@ impl From<crate::checkpoint::CheckpointError> for OpenError {
     }
 }
 
-/// Writes refused because the disk is open for reading only.
+/// Returns the error for a write to a disk that is open read-only.
 pub(crate) fn read_only_error() -> IoError {
     IoError::Failed { op: "write", at: 0, len: 0, errno: types::Errno::EROFS }
 }

@@ -12,24 +12,24 @@ pub enum Damage {
     /// No two copies of the superblock agree.
     #[error("no two copies of its superblock agree")]
     Superblocks,
-    /// The checkpoint is not the one that the superblock names.
+    /// The checkpoint is corrupt, or does not match the superblock's reference to it.
     #[error("its checkpoint is damaged at byte {at} of the disk")]
     Checkpoint {
-        /// Where.
+        /// The disk offset of the corruption.
         at: u64,
     },
-    /// The journal lacks what was once durable.
+    /// A journal batch that was known to be durable is missing or corrupt.
     #[error("its journal is damaged at byte {at} of the disk (lsn {lsn:#x})")]
     Journal {
-        /// Where on the disk.
+        /// The batch's disk offset.
         at: u64,
-        /// Where in the journal.
+        /// The batch's LSN.
         lsn: u64,
     },
-    /// The journal has no place or number left to go on.
+    /// The journal has run out of space or sequence numbers.
     #[error("its journal has run out of space or sequence numbers")]
     JournalExhausted,
-    /// A journal record contradicts its type.
+    /// A journal record is malformed for its type.
     #[error("its journal contains an invalid record: {0}")]
     Record(RecordError),
     /// Two fragments claim one block, or one lies outside the data region.
@@ -40,40 +40,40 @@ pub enum Damage {
 /// Why a disk cannot be opened. Nothing was changed on it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// It was never formatted.
+    /// The disk was never formatted.
     #[error("the disk is blank; format it first")]
     Blank,
-    /// Formatting it was cut short; there is nothing on it.
+    /// Formatting was interrupted, so the disk holds no data.
     #[error("formatting of the disk was interrupted; format it again")]
     HalfFormatted,
-    /// Something else is on it.
+    /// The disk contains data that Holdfast did not write.
     #[error("the disk contains data that Holdfast did not write")]
     NotHoldfast,
-    /// Another cluster's data are on it.
+    /// The disk belongs to another cluster.
     #[error("the disk belongs to cluster {found}, not to {expected}")]
     OtherCluster {
-        /// Whose it is.
+        /// The cluster ID on the disk.
         found: ClusterId,
-        /// Whose it should be.
+        /// The expected cluster ID.
         expected: ClusterId,
     },
-    /// It is not the disk that is meant.
+    /// The disk's ID is not the expected one.
     #[error("found disk {found}, expected disk {expected}")]
     OtherDisk {
-        /// Which it is.
+        /// The ID on the disk.
         found: DiskId,
-        /// Which it should be.
+        /// The expected ID.
         expected: DiskId,
     },
     /// The device or file is smaller than what was formatted.
     #[error("the disk is truncated: its size is {have}, expected {need}")]
     Truncated {
-        /// What is left.
+        /// The device's current size.
         have: ByteSize,
-        /// What was formatted.
+        /// The size with which the disk was formatted.
         need: ByteSize,
     },
-    /// A newer release wrote it.
+    /// A newer release wrote the disk, in a format that this release does not support.
     #[error(
         "the disk was written by a newer release (format {version}, features {features:#x}); upgrade Holdfast"
     )]
@@ -83,13 +83,13 @@ pub enum OpenError {
         /// The features that this release does not know.
         features: u64,
     },
-    /// A newer release wrote its journal.
+    /// The journal contains a record type from a newer release.
     #[error("the disk's journal was written by a newer release ({0}); upgrade Holdfast")]
     NewerJournal(RecordError),
-    /// What was once durable on it is not there any more.
+    /// Data that was durable is now missing or corrupt.
     #[error("the disk is damaged: {0}")]
     Damaged(Damage),
-    /// It failed a read or a write.
+    /// A read or write failed.
     #[error(transparent)]
     Io(#[from] IoError),
 }
@@ -97,45 +97,45 @@ pub enum OpenError {
 /// Why a disk was not formatted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FormatError {
-    /// It is too small for its regions.
+    /// The disk is too small for its regions.
     #[error(transparent)]
     TooSmall(#[from] TooSmall),
-    /// Its segments are no power of two of 8 KiB to 4 MiB.
+    /// The journal segment size is not a power of two from 8 KiB to 4 MiB.
     #[error("journal segment size {0} is out of range (a power of two from 8 KiB to 4 MiB)")]
     SegmentSize(u32),
-    /// It failed a write.
+    /// A write failed.
     #[error(transparent)]
     Io(#[from] IoError),
 }
 
-/// Why a disk was not grown. It has its old size, or its new one.
+/// Why a disk was not grown. The disk has either its old or its new size.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GrowError {
-    /// It cannot be opened.
+    /// The disk cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It would shrink.
+    /// The requested size is smaller than the disk.
     #[error("cannot shrink a disk from {have} to {asked}")]
     Shrink {
-        /// Its size.
+        /// The disk's current size.
         have: ByteSize,
-        /// What was asked for.
+        /// The requested size.
         asked: ByteSize,
     },
-    /// The device has not that many bytes.
+    /// The device is smaller than the requested size.
     #[error("the device size is {have}, less than the requested {asked}")]
     DeviceTooSmall {
         /// The device's size.
         have: ByteSize,
-        /// What was asked for.
+        /// The requested size.
         asked: ByteSize,
     },
-    /// It failed a write.
+    /// A write failed.
     #[error(transparent)]
     Io(#[from] IoError),
 }
 
-/// Why a store was not closed in order. What it acknowledged is durable all the same.
+/// Why a store was not closed cleanly. Acknowledged changes are durable regardless.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CloseError {
     /// The disk failed, or the driver is gone.

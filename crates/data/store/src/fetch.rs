@@ -1,4 +1,4 @@
-//! Copies that a store gets from another one.
+//! Copies a fragment from one store to another.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,43 +10,45 @@ use types::{BLOCK, Epoch, FragmentId};
 use crate::fragments::{FragmentStore, Put, PutError, ReadError, Verified};
 use crate::layout::DiskId;
 
-/// A whole copy that a store is to get from another one.
+/// A request for a store to copy a whole fragment from another store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fetch {
-    /// Its name here.
+    /// The fragment's ID in the destination store.
     pub id: FragmentId,
-    /// The epoch of its group.
+    /// The epoch of the fragment's placement group.
     pub epoch: Epoch,
-    /// The name of the copy there.
+    /// The fragment's ID in the source store.
     pub from: FragmentId,
-    /// Its bytes.
+    /// The fragment's length in bytes.
     pub stored_len: u32,
-    /// What its content has to be, as [`Put::content_crc`]; `None`: whatever the other store has verified.
+    /// The expected content checksum (see [`Put::content_crc`]). `None` accepts any content that the source
+    /// has verified.
     pub content_crc: Option<u32>,
-    /// Whether it replaces what is here, see [`FragmentStore::replace`].
+    /// Whether to overwrite an existing fragment; see [`FragmentStore::replace`].
     pub replaces: bool,
 }
 
-/// Why there is no new copy. Only after an error of the put itself is it unknown whether it is there.
+/// Why a fragment was not copied. After a `Put` error the copy may or may not exist; after other errors
+/// nothing was written.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FetchError {
-    /// The other store does not give it.
+    /// Reading from the source store failed.
     #[error("cannot read the source copy")]
     Read(#[source] ReadError),
-    /// The other store gives something else.
+    /// The source returned content with the wrong length or checksum.
     #[error("the source copy {0} does not have the expected content")]
     OtherContent(FragmentId),
-    /// This store does not take it.
+    /// Writing to the destination store failed.
     #[error("cannot write the new copy")]
     Put(#[source] PutError),
 }
 
-/// Where processes of other nodes find a store.
+/// The network address of a store, for processes on other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreAddress {
-    /// Its node.
+    /// The address of the store's node.
     pub at: SocketAddr,
-    /// Which of the disks there.
+    /// The ID of the disk on that node.
     pub disk: DiskId,
 }
 

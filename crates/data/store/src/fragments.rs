@@ -1,4 +1,4 @@
-//! The border of a fragment store, whether it is a disk of this process or of another node.
+//! The interface of a fragment store, which is either a local disk or a disk on another node.
 
 use std::future::Future;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use crate::header::STORED_MAX;
 use crate::mover::BucketMover;
 use crate::recode::{Recode, Source, recode_through};
 
-/// What a store answers later. Dropping it does not undo the operation: it may still take effect.
+/// The future of a store operation. Dropping it does not cancel the operation, which may still take effect.
 pub type StoreFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A fragment to be stored.
@@ -33,49 +33,49 @@ pub struct Put {
     pub content_crc: u32,
 }
 
-/// A put is durable.
+/// The result of a successful put. The fragment is durable in both cases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PutAck {
-    /// It was written.
+    /// The fragment was written.
     Stored,
-    /// It was there with the same content.
+    /// The fragment already existed with the same content.
     AlreadyHave,
 }
 
 /// Why a put failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PutError {
-    /// No run of blocks, or no room in the index, is left for it.
+    /// The disk has no free run of blocks for the fragment, or its index is full.
     #[error("no space for a fragment of {0} bytes")]
     NoSpace(u32),
-    /// The id is there with other content: the writer has a bug, or the id was used twice.
+    /// The ID already exists with different content: the writer has a bug, or the ID was used twice.
     #[error("fragment {0} already exists with different content")]
     Conflict(FragmentId),
     /// The data does not match its checksums, or its length is out of range.
     #[error("fragment {0} was corrupted in transit")]
     Damaged(FragmentId),
-    /// The group has a later epoch: ask for the group anew.
+    /// The writer's placement group epoch is stale. It must look up the group again.
     #[error("stale placement group epoch {sent} (the current epoch is {current})")]
     StaleEpoch {
-        /// The writer's.
+        /// The epoch that the writer sent.
         sent: Epoch,
-        /// The store's.
+        /// The store's current epoch for the group.
         current: Epoch,
     },
     /// The disk's agent refuses the writer, whose session has been closed.
     #[error("this node no longer has a session on the volume; it was fenced or evicted")]
     Denied,
-    /// The disk failed. Whether the fragment is there is unknown.
+    /// The disk failed. The fragment may or may not have been stored.
     #[error(transparent)]
     Io(#[from] IoError),
 }
 
-/// Bytes whose checksums were compared after they were read.
+/// The result of a read, whose checksums have been verified.
 #[derive(Debug)]
 pub struct Verified {
     /// The blocks that hold the range.
     pub blocks: IoVec,
-    /// Where in them, taken as one run, the range lies.
+    /// The position of the requested bytes within the concatenated blocks.
     pub range: Range<usize>,
     /// The checksum of the fragment's content, as [`Checked::content_crc`], from the header against which the blocks were
     /// verified. `None` if it is unknown, or the range is not the whole fragment.
@@ -83,7 +83,7 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// The bytes of the range, unless the blocks end before it does.
+    /// Copies the requested bytes into a vector. Returns `None` if the blocks are too short for the range.
     pub fn to_vec(&self) -> Option<Vec<u8>> {
         let (mut bytes, mut at) = (Vec::with_capacity(self.range.len().min(STORED_MAX as usize)), 0);
         for block in &self.blocks {
@@ -103,32 +103,32 @@ impl Verified {
     }
 }
 
-/// What a fragment holds, read from its disk.
+/// The length and checksum of a fragment that was read from disk and verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Checked {
-    /// Its bytes.
+    /// The fragment's length in bytes.
     pub stored_len: u32,
-    /// CRC-32C over the CRCs of its blocks.
+    /// The CRC-32C of the fragment's block CRCs.
     pub content_crc: u32,
 }
 
 /// Why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// There is no such fragment here.
+    /// The store does not have the fragment.
     #[error("fragment {0} not found")]
     NotFound(FragmentId),
-    /// It is here, and its bytes are not what was written.
+    /// The fragment exists but is corrupt.
     #[error("fragment {id} is damaged in block {block} at byte {at} of the disk")]
     Damaged {
-        /// Which fragment.
+        /// The fragment's ID.
         id: FragmentId,
-        /// Which block of it; 0 is its header.
+        /// The index of the corrupt block within the fragment. Block 0 is the header.
         block: u32,
-        /// Where that is.
+        /// The disk offset of the corrupt block.
         at: u64,
     },
-    /// The range reaches over its end.
+    /// The requested range extends past the end of the fragment.
     #[error("the requested range extends past the end of fragment {0}")]
     OutOfRange(FragmentId),
     /// The disk failed.
@@ -136,14 +136,14 @@ pub enum ReadError {
     Io(#[from] IoError),
 }
 
-/// A fragment that is there, as the index has it.
+/// The index's information about a stored fragment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FragmentInfo {
-    /// Its name.
+    /// The fragment's ID.
     pub id: FragmentId,
-    /// Its bytes.
+    /// The fragment's length in bytes.
     pub stored_len: u32,
-    /// The epoch of its group when it was written.
+    /// The placement group's epoch when the fragment was written.
     pub epoch: Epoch,
 }
 
@@ -155,15 +155,15 @@ pub enum ListError {
     Io(#[from] IoError),
 }
 
-/// Why a delete failed. Which of the fragments are still there is unknown.
+/// Why a delete failed. Any of the fragments may or may not still exist.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DeleteError {
-    /// The group has a later epoch, and may have a slot here again.
+    /// The caller's epoch is stale, so the placement group may have been assigned to this disk again.
     #[error("stale placement group epoch {sent} (the current epoch is {current})")]
     StaleEpoch {
-        /// The epoch that the delete came with.
+        /// The epoch that the caller sent.
         sent: Epoch,
-        /// The one that the store knows.
+        /// The store's current epoch for the group.
         current: Epoch,
     },
     /// The disk failed.
@@ -174,9 +174,9 @@ pub enum DeleteError {
 /// How full a store is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Space {
-    /// Bytes that fragments may take in all, headers included.
+    /// The capacity for fragments in bytes, including their headers.
     pub total: u64,
-    /// Bytes that no fragment takes, without what is kept free.
+    /// The free bytes, excluding the allocator's reserve.
     pub free: u64,
 }
 
@@ -185,15 +185,15 @@ pub struct Space {
 pub struct GroupUsage {
     /// The group.
     pub group: GroupId,
-    /// Its fragments.
+    /// The number of fragments.
     pub fragments: u64,
-    /// The space that they take, headers included.
+    /// The bytes that the fragments occupy, including their headers.
     pub bytes: u64,
 }
 
 /// The fragments of one disk.
 pub trait FragmentStore: Send + Sync + 'static {
-    /// Stores a fragment. It is durable when this answers `Ok`. Idempotent.
+    /// Stores a fragment, which is durable when this returns `Ok`. Idempotent.
     fn put(&self, put: Put, data: IoVec) -> StoreFuture<Result<PutAck, PutError>>;
 
     /// As [`FragmentStore::put`], for data whose checksums the caller has just computed from these very buffers. A store in the
@@ -202,12 +202,12 @@ pub trait FragmentStore: Send + Sync + 'static {
         self.put(put, data)
     }
 
-    /// As [`FragmentStore::put`], and what is there under the name is replaced, whatever its content: for a copy that
-    /// was found bad. Until this answers `Ok` the old one stays.
+    /// Like [`FragmentStore::put`], but overwrites an existing fragment regardless of its content. This
+    /// repairs a corrupt copy. The old fragment remains until the new one is durable.
     fn replace(&self, put: Put, data: IoVec) -> StoreFuture<Result<(), PutError>>;
 
-    /// Gets a copy from another store, verified. It is durable when this answers `Ok`. Idempotent. The bytes go the
-    /// shortest way that there is: not through this process if both stores are of other nodes.
+    /// Copies and verifies a fragment from another store. It is durable when this returns `Ok`. Idempotent.
+    /// If both stores are remote, the data goes directly between them instead of through this process.
     fn fetch(
         self: Arc<Self>,
         fetch: Fetch,
@@ -216,24 +216,25 @@ pub trait FragmentStore: Send + Sync + 'static {
         Box::pin(through(self, fetch, from))
     }
 
-    /// Computes a fragment from those of other stores, which are tried in their order. Otherwise as [`FragmentStore::fetch`].
+    /// Reconstructs a fragment from fragments in other stores, which are tried in the given order. The
+    /// guarantees are those of [`FragmentStore::fetch`].
     fn recode(self: Arc<Self>, recode: Recode, from: Vec<Source>) -> StoreFuture<Result<(), FetchError>> {
         Box::pin(recode_through(self, recode, from))
     }
 
-    /// Where other nodes find the store; `None` if it is only known to this process.
+    /// Returns the store's network address, or `None` if only this process can reach it.
     fn place(&self) -> Option<StoreAddress> {
         None
     }
 
-    /// Refuses puts of a group below `epoch` from now on, for ever. When this answers `Ok` no put below it is under way
-    /// any more: each is listed, or has failed.
+    /// Permanently rejects puts to a placement group with an epoch below `epoch`. When this returns `Ok`, no
+    /// such put is still in flight: each is either visible in listings or has failed.
     fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>>;
 
-    /// Whether the store answers nothing but errors until it is opened anew.
+    /// Returns whether the store has failed, and returns only errors until it is reopened.
     fn has_failed(&self) -> bool;
 
-    /// Whether it may serve again by itself although it has failed: its disk hangs, and may go on.
+    /// Returns whether a failed store may recover without being reopened, because its disk is only hung.
     fn may_recover(&self) -> bool {
         false
     }
@@ -255,27 +256,29 @@ pub trait FragmentStore: Send + Sync + 'static {
         Box::pin(join_all(reads.into_iter().map(|(id, range)| self.read(id, range))))
     }
 
-    /// Counts an application's read for the heat of a fragment. The agent of a remote disk does that itself.
+    /// Records an application's read in the fragment's access statistics (heat). For a remote disk, its agent
+    /// does this.
     fn note_read(&self, _id: FragmentId) {}
 
-    /// The temperature of each of these fragments. One that is not here is cold.
+    /// Returns how actively each fragment is read (hot, warm or cold). A missing fragment is cold.
     fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
         Box::pin(std::future::ready(Ok(vec![Temperature::Warm; ids.len()])))
     }
 
-    /// The agent of a remote disk, as a way to the bucket.
+    /// Returns the agent of a remote disk, which can access the object storage bucket for the caller.
     fn mover(self: Arc<Self>) -> Option<Arc<dyn BucketMover>> {
         None
     }
 
-    /// Reads all of a fragment, header and data, from the disk and not from what is remembered of it, and verifies it.
-    /// Behind reads that callers wait for.
+    /// Reads and verifies a fragment's header and data from the disk, bypassing caches. Runs at background
+    /// priority.
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>>;
 
-    /// Which of these are here and durable, in the order of `ids`.
+    /// Returns whether each fragment is durably stored here, in the order of `ids`.
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>>;
 
-    /// The fragments of a group behind `after`, in order, at most `max`. Puts in flight may be missing.
+    /// Lists up to `max` fragments of a placement group with IDs greater than `after`, in ID order. Puts in
+    /// flight may be missing.
     fn list(
         &self,
         group: GroupId,
@@ -289,11 +292,12 @@ pub trait FragmentStore: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(IoError::Gone.into())))
     }
 
-    /// Deletes fragments; those that are not here are passed over. Durable on return: they do not come back.
+    /// Deletes fragments, ignoring those that do not exist. The deletion is durable on return.
     fn delete(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<(), DeleteError>>;
 
-    /// As [`FragmentStore::delete`], of a group that has no slot here in `epoch`. Refused once the store was fenced with a later one: the
-    /// group may have a slot here again since, and a caller that was deposed does not know of it.
+    /// Like [`FragmentStore::delete`], for a placement group that does not include this disk in `epoch`.
+    /// Fails if the store has been fenced with a later epoch: the group may include this disk again, which a
+    /// deposed caller would not know.
     fn delete_strays(
         &self,
         group: GroupId,
@@ -301,15 +305,17 @@ pub trait FragmentStore: Send + Sync + 'static {
         ids: Vec<FragmentId>,
     ) -> StoreFuture<Result<(), DeleteError>>;
 
-    /// How full the store is, as far as it is known now; nothing is reserved by asking.
+    /// Returns the store's current capacity and free space. This reserves nothing.
     fn space(&self) -> Space;
 
-    /// How full it is once it has grown as far as it may now. This asks the disk's filesystem: not for each write.
+    /// Returns the capacity and free space if the disk file grew as far as its filesystem allows. This
+    /// queries the filesystem, so do not call it for every write.
     fn grown_space(&self) -> Space {
         self.space()
     }
 
-    /// Takes more room for the disk, whose free space grows by it; `false` if there is none. Dropping the future is safe.
+    /// Preallocates more of a growing disk file, which increases its free space. Returns `false` if it cannot
+    /// grow. Dropping the future is safe.
     fn grow(&self) -> StoreFuture<bool> {
         Box::pin(std::future::ready(false))
     }

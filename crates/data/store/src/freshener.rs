@@ -1,10 +1,9 @@
-//! Blocks are written once before small puts need them.
+//! Pre-zeroes blocks before small puts use them.
 //!
-//! Where a disk is a preallocated file, its filesystem notes the first write to each block in its own journal, and the
-//! next flush waits for that: a small put that is flushed alone would take nearly twice as long. So what such puts will
-//! take soon is filled with zeros in the background. These blocks are not handed out meanwhile, so nothing can be
-//! lost.
-//! A disk that grows by itself gets its next room here too.
+//! If a disk is a preallocated file, its filesystem journals the first write to each block, and the next
+//! flush waits for that. This would nearly double the latency of a small put that is flushed alone. The
+//! blocks that small puts will use next are therefore zeroed in the background. They cannot be allocated
+//! meanwhile, so no data is overwritten. The same loop preallocates space for a growing disk file.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,14 +14,14 @@ use types::{BLOCK, ByteOffset};
 use crate::checkpointer::Beat;
 use crate::shared::Shared;
 
-/// Fills blocks of an open disk.
+/// The background task that pre-zeroes the blocks of an open disk.
 pub(crate) struct Freshener<'a> {
     pub(crate) shared: &'a Arc<Shared>,
     pub(crate) beat: &'a Beat,
 }
 
 impl Freshener<'_> {
-    /// Keeps some blocks ready, until told to stop.
+    /// Keeps preallocated and pre-zeroed blocks ahead of the allocator, until the driver stops.
     pub(crate) async fn run(&self) -> Result<(), IoError> {
         let is_due = self.shared.dev.geometry().first_writes_cost && !self.shared.read_only;
         while !self.beat.stop.load(Ordering::Acquire) {
@@ -38,14 +37,15 @@ impl Freshener<'_> {
         Ok(())
     }
 
-    /// Fills the next blocks; `false` if there are enough.
+    /// Zeroes the next run of unused blocks. Returns `false` if enough blocks are ready.
     async fn fill(&self) -> Result<bool, IoError> {
         let Some(run) = self.shared.alloc.take_fresh() else { return Ok(false) };
         let zeros = IoBuf::zeroed(run.blocks as usize * BLOCK as usize);
         let at = ByteOffset((self.shared.first_block() + run.block) * BLOCK);
-        // If this is dropped while it writes, or fails, the blocks stay taken: nothing is handed out any more anyway.
+        // If this write fails or is dropped, the blocks stay reserved. That is harmless, because the store
+        // has stopped.
         self.shared.dev.write(at, vec![zeros], Durability::Buffered, IoClass::Background).await?;
-        // Or the next put's flush would wait for what the filesystem has noted.
+        // Flush now, so that the next put's flush does not have to wait for the filesystem's journal.
         self.shared.dev.flush().await?;
         self.shared.alloc.give_back_fresh(run);
         Ok(true)

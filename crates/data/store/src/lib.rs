@@ -19,8 +19,8 @@
 //! | `read`, `header`, `headers`, `verify` | verified reads; the fragment header; the header cache; the full scan for fsck |
 //! | `index`, `checkpoint`, `checkpointer` | the fragment index; its on-disk checkpoint; checkpoint scheduling |
 //! | `alloc`, `room`, `freshener`, `bad` | block allocation; preallocation for a growing file; pre-written blocks; bad blocks |
-//! | `superblock`, `roots`, `layout`, `bytes` | the root of a disk, its four copies, the regions |
-//! | `fetch`, `recode`, `survey`, `describe` | copying from another store; computing a fragment from those of others; the IDs that a restore must skip; `dump` |
+//! | `superblock`, `roots`, `layout`, `bytes` | the superblock; its four copies; the disk's regions; integer encoding |
+//! | `fetch`, `recode`, `survey`, `describe` | copying from another store; reconstructing a fragment from other stores; the IDs that a restore must skip; `dump` |
 
 mod alloc;
 mod bad;

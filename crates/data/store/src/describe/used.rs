@@ -1,4 +1,4 @@
-//! Which bytes of a disk say something, and what.
+//! Lists the byte ranges of a disk that hold live data or metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use crate::superblock::Superblock;
 pub enum UsedKind {
     /// A copy of the superblock.
     Superblock,
-    /// A batch of the journal that a start replays.
+    /// A journal batch that recovery would replay.
     Journal,
-    /// A chunk of the checkpoint that counts.
+    /// A chunk of the current checkpoint.
     Checkpoint,
     /// The header of a fragment.
     FragmentHeader,
@@ -30,26 +30,28 @@ pub enum UsedKind {
     FragmentData,
 }
 
-/// A range of bytes that some start or read needs.
+/// A byte range that is needed to open the disk or to read a fragment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Used {
-    /// Where it begins on the disk, in bytes.
+    /// The range's disk offset in bytes.
     pub at: u64,
-    /// How many bytes it has; at least one.
+    /// The range's length in bytes, at least 1.
     pub len: u64,
-    /// What it is.
+    /// The kind of structure in the range.
     pub kind: UsedKind,
-    /// Which fragment it is a part of.
+    /// The fragment that the range belongs to, if any.
     pub fragment: Option<FragmentId>,
-    /// Whether it is known to have been durable. A fragment that is not, and not whole, is taken back by the next open.
+    /// Whether the range is known to be durable. If not, and its fragment is incomplete, the next open
+    /// discards the fragment.
     pub durable: bool,
 }
 
-/// Every used byte of a disk, grouped by kind; padding and what is of older uses are left out. Fragments that no file
-/// needs any more are among them until they are deleted.
+/// Lists all used byte ranges of a disk, without padding and stale data. Fragments that no file refers to are
+/// included until they are deleted.
 ///
 /// # Errors
-/// As an open of the disk, if checkpoint or journal cannot be read.
+///
+/// Fails as opening the disk would if the checkpoint or journal cannot be read.
 pub async fn used(dev: Arc<dyn BlockDev>, superblock: &Superblock) -> Result<Vec<Used>, OpenError> {
     let (copies, _) = super::superblocks(&*dev).await;
     let plain = |at, len, kind| Used { at, len, kind, fragment: None, durable: true };
@@ -87,7 +89,7 @@ pub async fn used(dev: Arc<dyn BlockDev>, superblock: &Superblock) -> Result<Vec
     Ok(used)
 }
 
-/// Replays the journal into `index`; where its batches lie and how long they are.
+/// Replays the journal into `index`, and returns the disk offset and length of each batch.
 async fn journal(
     dev: Arc<dyn BlockDev>,
     superblock: &Superblock,
@@ -109,7 +111,8 @@ async fn journal(
                 Ok(Record::Delete { id }) => {
                     index.remove(&id);
                 }
-                // Others name no place; what cannot be read is for the open to refuse.
+                // Other records do not affect fragment locations. Undecodable records are reported when the
+                // disk is opened.
                 Ok(_) | Err(_) => {}
             }
         }
