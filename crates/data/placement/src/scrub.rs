@@ -340,16 +340,11 @@ fn readable(slot: &Slot) -> Option<&dyn FragmentStore> {
 }
 
 fn text_of_fragment(id: FragmentId) -> String {
-    id.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(id.to_bytes())
 }
 
 fn fragment_of_text(text: &str) -> Option<FragmentId> {
     let mut bytes = [0; 32];
-    if text.len() != 64 || !text.is_ascii() {
-        return None;
-    }
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[at * 2..at * 2 + 2], 16).ok()?;
-    }
+    hex::decode_to_slice(text, &mut bytes).ok()?;
     FragmentId::from_bytes(&bytes)
 }
