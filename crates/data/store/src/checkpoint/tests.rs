@@ -106,7 +106,7 @@ async fn what_the_capacity_admits_fits() {
 async fn the_fixture_is_what_is_written() {
     let disk = SimDisk::new(8 << 20);
     let named = written(&disk, AREA, 1, 1).await;
-    let hex: String = disk.peek(AREA.at, 208).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(disk.peek(AREA.at, 208));
     let expect = "4846434b CRC_____ 22222222222222222222222222222222 0900000000000000 0000000000000000 \
         d0000000 04000000 00000000000000000000000000000000 \
         0100 0000 40000000 00000000 01000000 6400000000000000 \
@@ -115,7 +115,7 @@ async fn the_fixture_is_what_is_written() {
         0200 0000 10000000 02000000 02000000 04000000 00000000 \
         0300 0000 10000000 0030000000000000 0070000000000000";
     let crc = checksum::crc32c(&disk.peek(AREA.at + 8, 200));
-    let crc: String = crc.to_le_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+    let crc = hex::encode(crc.to_le_bytes());
     assert_eq!(hex, expect.replace(' ', "").replace("CRC_____", &crc));
     assert_eq!((named.len, named.entries, named.journal_from), (4096, 1, 100));
 }

@@ -26,7 +26,7 @@ fn sample(data: &[u8]) -> Header {
 #[test]
 fn the_fixture_is_what_is_written() {
     let (block, crc) = sample(b"holdfast").encode(b"holdfast");
-    let hex: String = block[..132].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&block[..132]);
     let expect = "48464652 89770151 0100 0000 05000000 \
         00000001 00000002000000000003000000000004 00000000 00 00 000000000000 \
         22222222222222222222222222222222 3412000000000000 08000000 01000000 f1b32d17 \

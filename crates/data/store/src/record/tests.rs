@@ -41,7 +41,7 @@ fn the_fixtures_are_what_is_written_and_read() {
     for (n, (record, hex)) in samples().into_iter().enumerate() {
         let (kind, body) = record.encode();
         assert_eq!(usize::from(kind), n + 1);
-        let written: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
+        let written = hex::encode(&body);
         assert_eq!(written, hex.replace(' ', ""), "{record:?}");
         assert_eq!(Record::decode(kind, &body), Ok(record));
     }

@@ -55,7 +55,7 @@ const FIXTURE: &str = "\
 #[test]
 fn the_fixture_is_what_is_written() {
     let block = sample().encode(2);
-    let hex: String = block[..256].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&block[..256]);
     let crc = "c2f2d8ac";
     assert_eq!(hex, FIXTURE.replace(' ', "").replace("CRC_____", crc));
     assert_eq!(Superblock::decode(&block), Ok((sample(), 2)));
