@@ -52,8 +52,7 @@ mod tests {
     /// Clients keep their handles across upgrades of the gateway.
     #[test]
     fn the_format_is_stable() {
-        let hex =
-            super::encode(&[7; 32], VolumeId(2), Ino(0x1234)).map(|byte| format!("{byte:02x}")).concat();
+        let hex = hex::encode(super::encode(&[7; 32], VolumeId(2), Ino(0x1234)));
         assert_eq!(hex, "4846480100000002000000000000123476e049e1535447d0c2638d46e08620a4");
     }
 }
