@@ -148,7 +148,7 @@ pub(super) struct Chain {
 
 impl Chain {
     fn sign(&self, algorithm: &str, text: &str) -> String {
-        hex(hmac::sign(&self.key, format!("{algorithm}\n{}\n{text}", self.context).as_bytes()).as_ref())
+        hex::encode(hmac::sign(&self.key, format!("{algorithm}\n{}\n{text}", self.context).as_bytes()))
     }
 
     /// The next signature, for a chunk with this SHA-256.
@@ -169,15 +169,7 @@ pub(super) fn is_same(expected: &str, claimed: &[u8]) -> bool {
 }
 
 pub(super) fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    hex::encode(digest::digest(&digest::SHA256, bytes))
 }
 
 fn canonical_path(uri: &Uri) -> String {
