@@ -73,15 +73,14 @@ fn a_command_has_a_slot_or_a_number() {
 /// The bytes of version 1. If this fails programs of two releases do not understand each other any more.
 #[test]
 fn version_1_as_it_was_written() {
-    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let [read, call, numbered, room, reserve] = requests().map(|request| hex(request.to_bytes()));
+    let [read, call, numbered, room, reserve] = requests().map(|request| hex::encode(request.to_bytes()));
     assert_eq!(reserve, "0105");
     assert_eq!(read, "0101 012a".replace(' ', ""));
     let slot = "01 01000000 0200000000000000 03000000 04 0500000000000000 25 0600000000000000";
     assert_eq!(call, format!("0102 01 {slot}").replace(' ', ""));
     assert_eq!(numbered, "0103 0807060504030201 0900000000000000 02 00 0d 01000000".replace(' ', ""));
     assert_eq!(room, "0104");
-    let response = |response: Response| hex(response.to_bytes());
+    let response = |response: Response| hex::encode(response.to_bytes());
     assert_eq!(response(Response::Reply { reply: Reply::Done, read_only: None }), "01020100");
     assert_eq!(
         response(Response::Reply { reply: Reply::Done, read_only: Some("ab".into()) }),
