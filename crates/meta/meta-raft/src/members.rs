@@ -109,9 +109,7 @@ mod tests {
         let voters = vec![BTreeSet::from([1])];
         let set_at = Some(Position { term: 2, index: 3 });
         let members = Members { set_at, configs: voters, nodes };
-        let hex = |members: &Members| -> String {
-            members.encode().iter().map(|byte| format!("{byte:02x}")).collect()
-        };
+        let hex = |members: &Members| hex::encode(members.encode());
         let bytes = "0201000000000000 0200000000000000 0300000000000000 0100 0100 0100000000000000 \
                      0200 0100000000000000 0700000000000000 0000 0300 623a32";
         assert_eq!(hex(&members), bytes.replace(' ', ""));

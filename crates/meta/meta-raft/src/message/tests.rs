@@ -6,10 +6,6 @@ use crate::record::{Ballot, Payload, Position};
 
 const HEAD: Head = Head { group: 0, to: 2, from: 1 };
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn at(term: u64, index: u64) -> Position {
     Position { term, index }
 }
@@ -86,7 +82,7 @@ fn what_is_said_is_understood() {
 fn messages_have_their_documented_bytes() {
     let vote = "01020000 00000000 0200000000000000 0100000000000000 \
                 01 0300000000000000 0100000000000000 01 0200000000000000 0900000000000000 01";
-    assert_eq!(hex(&requests()[2].to_bytes(HEAD)), vote.replace(' ', ""));
+    assert_eq!(hex::encode(requests()[2].to_bytes(HEAD)), vote.replace(' ', ""));
     let append = Request::Append {
         ballot: Ballot { term: 3, node: 1, committed: true },
         before: None,
@@ -97,7 +93,7 @@ fn messages_have_their_documented_bytes() {
                  01 0300000000000000 0100000000000000 \
                  00 0000000000000000 0000000000000000 00 0000000000000000 0000000000000000 \
                  01 0300000000000000 0000000000000000 01000000 aa";
-    assert_eq!(hex(&append.to_bytes(HEAD)), bytes.replace(' ', ""));
+    assert_eq!(hex::encode(append.to_bytes(HEAD)), bytes.replace(' ', ""));
 }
 
 /// Release 0.1 supports only the message kinds 1 to 8.

@@ -2,10 +2,6 @@ use super::{Ballot, Payload, Position, Record};
 use crate::members::Members;
 use crate::rows::FormatError;
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn one_of_each() -> Vec<(Record, u16, &'static str)> {
     let at = Position { term: 3, index: 0x1234 };
     let members = Members::only(1, String::new(), None);
@@ -46,7 +42,7 @@ fn one_of_each() -> Vec<(Record, u16, &'static str)> {
 fn records_have_their_documented_bytes() {
     for (record, kind, bytes) in one_of_each() {
         let (got_kind, got) = record.encode(7);
-        assert_eq!((got_kind, hex(&got).as_str()), (kind, bytes), "{record:?}");
+        assert_eq!((got_kind, hex::encode(&got).as_str()), (kind, bytes), "{record:?}");
         assert_eq!(Record::decode(got_kind, &got), Ok((7, record)));
     }
 }
