@@ -33,7 +33,7 @@ use crate::wire::Wire;
 
 /// A key in hexadecimal.
 pub(crate) fn key_text(key: &[u8]) -> String {
-    key.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(key)
 }
 
 /// Describes a row in one line, such as `volume 1 dentry dir 1 cookie 77: ino 2 File "a"`. A row with an unknown key or

@@ -285,10 +285,6 @@ fn digests_tell_commands_apart() {
     assert!(digests.is_sorted_by(|a, b| a < b));
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The bytes of version 1. If this fails the format has changed: raise its version and keep reading this one.
 #[test]
 fn version_1_as_it_was_written() {
@@ -300,8 +296,8 @@ fn version_1_as_it_was_written() {
     let link = "01 01000000 0500000000000000 06000000 ff 0800000000000000 \
                 21 0900000000000000 0100000000000000 02000000 6162"
         .replace(' ', "");
-    assert_eq!(hex(&encode_envelope(&envelope)), format!("01{link}"));
-    assert_eq!(hex(&encode_entry(&entry)), format!("01020000000000000001000000{link}"));
+    assert_eq!(hex::encode(encode_envelope(&envelope)), format!("01{link}"));
+    assert_eq!(hex::encode(encode_entry(&entry)), format!("01020000000000000001000000{link}"));
     assert_eq!(digest(&envelope.command), DIGEST, "stored in slots: it may not change either");
 }
 
@@ -311,8 +307,8 @@ fn version_2_as_it_was_written() {
     let envelope = Envelope { slot: None, command: Command::DeleteVolume { volume: VolumeId(0x0102_0304) } };
     let entry = Entry { time: Nanos(2), commands: vec![envelope.clone()] };
     let delete = "00 0d 04030201".replace(' ', "");
-    assert_eq!(hex(&encode_envelope(&envelope)), format!("02{delete}"));
-    assert_eq!(hex(&encode_entry(&entry)), format!("02020000000000000001000000{delete}"));
+    assert_eq!(hex::encode(encode_envelope(&envelope)), format!("02{delete}"));
+    assert_eq!(hex::encode(encode_entry(&entry)), format!("02020000000000000001000000{delete}"));
     assert_eq!(decode_entry(&encode_entry(&entry)), Ok(entry.clone()));
     // The first release refuses it by its version, and reads all that has no such command.
     let mut first = encode_entry(&entry);
@@ -355,7 +351,7 @@ fn version_3_as_it_was_written() {
     ];
     for (command, bytes) in written {
         let envelope = Envelope { slot: None, command };
-        assert_eq!(hex(&encode_envelope(&envelope)), format!("0300{}", bytes.replace(' ', "")));
+        assert_eq!(hex::encode(encode_envelope(&envelope)), format!("0300{}", bytes.replace(' ', "")));
         // One entry with an older command that is new as well.
         let delete = Envelope { slot: None, command: Command::DeleteVolume { volume: VolumeId(1) } };
         let entry = Entry { time: Nanos(2), commands: vec![envelope, delete] };
@@ -413,7 +409,7 @@ fn version_4_as_it_was_written() {
     ];
     for (command, bytes) in written {
         let envelope = Envelope { slot: None, command };
-        assert_eq!(hex(&encode_envelope(&envelope)), format!("0400{}", bytes.replace(' ', "")));
+        assert_eq!(hex::encode(encode_envelope(&envelope)), format!("0400{}", bytes.replace(' ', "")));
         let mut older = encode_envelope(&envelope);
         assert_eq!(decode_envelope(&older), Ok(envelope));
         older[0] = 3;
@@ -441,7 +437,7 @@ fn version_5_as_it_was_written() {
     ];
     for (command, bytes) in written {
         let envelope = Envelope { slot: None, command };
-        assert_eq!(hex(&encode_envelope(&envelope)), format!("0500{}", bytes.replace(' ', "")));
+        assert_eq!(hex::encode(encode_envelope(&envelope)), format!("0500{}", bytes.replace(' ', "")));
         let mut older = encode_envelope(&envelope);
         assert_eq!(decode_envelope(&older), Ok(envelope));
         older[0] = 4;
@@ -470,7 +466,7 @@ fn version_9_as_it_was_written() {
     ] {
         let envelope = Envelope { slot: None, command };
         let mut encoded = encode_envelope(&envelope);
-        assert_eq!(hex(&encoded), format!("0900{}", bytes.replace(' ', "")));
+        assert_eq!(hex::encode(&encoded), format!("0900{}", bytes.replace(' ', "")));
         assert_eq!(decode_envelope(&encoded), Ok(envelope));
         encoded[0] = 8;
         assert_eq!(decode_envelope(&encoded), Err(DecodeError::Version(8)));
@@ -508,7 +504,7 @@ fn version_7_as_it_was_written() {
     for (change, bytes) in written {
         let envelope = Envelope { slot: None, command: Command::Placement(change) };
         let mut older = encode_envelope(&envelope);
-        assert_eq!(hex(&older), format!("070018{}", bytes.replace(' ', "")));
+        assert_eq!(hex::encode(&older), format!("070018{}", bytes.replace(' ', "")));
         assert_eq!(decode_envelope(&older), Ok(envelope));
         older[0] = 6;
         assert_eq!(decode_envelope(&older), Err(DecodeError::Version(6)));
@@ -533,7 +529,7 @@ fn bytes_of_no_known_version_are_refused() {
     let many = encode_entry(&Entry { time: Nanos(0), commands: many });
     assert_eq!(decode_entry(&many), Err(DecodeError::Bound("the number of commands")));
     // A count of 2^32 - 1 with nothing behind it.
-    assert_eq!(decode_entry(&hexed("010200000000000000ffffffff")), Err(DecodeError::Short));
+    assert_eq!(decode_entry(&hex::decode("010200000000000000ffffffff").unwrap()), Err(DecodeError::Short));
 }
 
 #[test]
@@ -570,10 +566,6 @@ fn a_journal_holds_no_journal() {
     Reply::Journaled { replies: vec![LeafReply(Box::new(reply))], differs: None }.write(&mut bytes);
     let refused = DecodeError::Tag { what: "a journaled reply", tag: super::JOURNALED };
     assert_eq!(Reader::new(&bytes).whole::<Reply>(), Err(refused));
-}
-
-fn hexed(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 
 proptest! {

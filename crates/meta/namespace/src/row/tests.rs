@@ -1,5 +1,4 @@
 use alloc::format;
-use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use types::{
@@ -22,15 +21,11 @@ use crate::query::{FileKind, QuotaState};
 use crate::wire::{Last, Wire};
 use crate::{DecodeError, Lock, LockKind, LockOwner, LockRange, Reply};
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// `fields` are the body's, as the format page lists them.
 fn check<T: Wire + PartialEq + core::fmt::Debug>(key: (Vec<u8>, &str), row: T, fields: &str) {
-    assert_eq!(hex(&key.0), key.1.replace(' ', ""), "key");
+    assert_eq!(hex::encode(&key.0), key.1.replace(' ', ""), "key");
     let bytes = value(&row);
-    assert_eq!(hex(&bytes), format!("010000000000000000{}", fields.replace(' ', "")), "{row:?}");
+    assert_eq!(hex::encode(&bytes), format!("010000000000000000{}", fields.replace(' ', "")), "{row:?}");
     assert_eq!(body::<T>(&bytes), Ok(row));
 }
 
@@ -193,7 +188,7 @@ fn version_1_as_it_was_written() {
     );
     let row = Deletion { phase: DeletionPhase::Rest, cursor: vec![1, 2], extents: 3 };
     check((keys::deletion(volume), "01 01020304 47 05"), row, "01 02000000 0102 0300000000000000");
-    assert_eq!(hex(&keys::dead_extent(id)), format!("01010203044704{}", id_hex.replace(' ', "")));
+    assert_eq!(hex::encode(keys::dead_extent(id)), format!("01010203044704{}", id_hex.replace(' ', "")));
 }
 
 /// Locks, which releases up to commit 279c5c0 do not know.

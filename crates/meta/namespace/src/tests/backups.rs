@@ -323,23 +323,24 @@ fn the_totals_of_partitions_add_up() {
 
 #[test]
 fn commands_and_rows_as_they_were_written() {
-    let hex = |bytes: &[u8]| {
-        bytes.iter().map(|byte| alloc::format!("{byte:02x}")).collect::<alloc::string::String>()
-    };
     for (tag, change) in
         (1..).zip([BackupChange::Open, BackupChange::Close, BackupChange::Release, BackupChange::SetLimit])
     {
         let envelope =
             Envelope { slot: None, command: Command::Placement(PlacementChange::Backups(change(5))) };
-        assert_eq!(hex(&encode_envelope(&envelope)), alloc::format!("07001820{tag:02x}0500000000000000"));
+        assert_eq!(
+            hex::encode(encode_envelope(&envelope)),
+            alloc::format!("07001820{tag:02x}0500000000000000")
+        );
     }
     let mut world = World::protecting();
     let (ino, _) = world.in_pieces("f", 1);
     world.back_up(5);
     world.compact(ino).unwrap();
     let own = world.rows.0.iter().filter(|(key, _)| key.starts_with(b"\x01\0\0\0\0a"));
-    let own: Vec<_> =
-        own.map(|(key, value)| alloc::format!("{} {}", hex(&key[6..]), hex(&value[9..]))).collect();
+    let own: Vec<_> = own
+        .map(|(key, value)| alloc::format!("{} {}", hex::encode(&key[6..]), hex::encode(&value[9..])))
+        .collect();
     assert_eq!(
         own,
         [

@@ -1,7 +1,6 @@
 //! The formats of snapshots, and what compaction and fsck make of them. The crate `snapshot-model` tests their content.
 
 use alloc::format;
-use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, SessionId, VolumeId, VolumeOptions};
@@ -16,10 +15,6 @@ use crate::{
 
 const VOLUME: VolumeId = VolumeId(1);
 const MIB: u32 = 1 << 20;
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
 
 fn take(name: &str) -> Command {
     Command::Snapshot(SnapshotChange::Create { name: name.into(), volumes: vec![(VOLUME, true)] })
@@ -64,14 +59,14 @@ fn version_10_as_it_was_written() {
         (Change::Purge(volume), "0a 02000000"),
     ] {
         let envelope = Envelope { slot: None, command: Command::Snapshot(change) };
-        assert_eq!(hex(&encode_envelope(&envelope)), format!("0a001b{}", bytes.replace(' ', "")));
+        assert_eq!(hex::encode(encode_envelope(&envelope)), format!("0a001b{}", bytes.replace(' ', "")));
         assert_eq!(decode_envelope(&encode_envelope(&envelope)), Ok(envelope));
     }
 }
 
 #[test]
 fn rows_as_they_were_written() {
-    let same = |bytes: &[u8], expected: &str| assert_eq!(hex(bytes), expected.replace(' ', ""));
+    let same = |bytes: &[u8], expected: &str| assert_eq!(hex::encode(bytes), expected.replace(' ', ""));
     let lineage = Lineage {
         next: 4,
         oldest: 2,
@@ -94,8 +89,8 @@ fn rows_as_they_were_written() {
     let snapshot = keys::snapshot(SnapshotId { volume: VOLUME, number: 1 });
     same(&snapshot, "01 00000001 43 02 0000000000000001");
     let (time, volume) = (
-        hex(&world.time.0.to_le_bytes()),
-        hex(row::without_header(&world.rows.0[&crate::keys::volume(VOLUME)])),
+        hex::encode(world.time.0.to_le_bytes()),
+        hex::encode(row::without_header(&world.rows.0[&crate::keys::volume(VOLUME)])),
     );
     assert_eq!(world.session.session, SessionId(1));
     let expected =

@@ -1,6 +1,4 @@
 use alloc::collections::BTreeSet;
-use alloc::format;
-use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use proptest::prelude::{any, prop, proptest};
@@ -276,20 +274,16 @@ fn what_is_cut_off_or_too_long_is_refused() {
     assert_eq!(decode_answer(&[1, 3, 255, 255, 255, 255]), Err(DecodeError::Short));
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The bytes of version 1. If this fails programs of two releases do not understand each other any more.
 #[test]
 fn version_1_as_it_was_written() {
     let query = Query::ReadDir { volume: VolumeId(1), ino: Ino(2), after: 3, max: 4, attrs: true };
     let bytes = "01 04 01000000 0200000000000000 0300000000000000 04000000 01";
-    assert_eq!(hex(&encode_query(&query)), bytes.replace(' ', ""));
+    assert_eq!(hex::encode(encode_query(&query)), bytes.replace(' ', ""));
     let entry =
         DirEntry { cookie: 256, ino: Ino(2), kind: FileKind::Directory, name: b"ab".to_vec(), attr: None };
     let bytes = "01 03 01000000 0001000000000000 0200000000000000 02 02000000 6162 00";
-    assert_eq!(hex(&encode_answer(&Answer::Entries(vec![entry]))), bytes.replace(' ', ""));
+    assert_eq!(hex::encode(encode_answer(&Answer::Entries(vec![entry]))), bytes.replace(' ', ""));
 }
 
 proptest! {
