@@ -37,12 +37,7 @@ const LATE_ERROR: &str = "\
     77000000 00000000 01000000 05000000";
 
 fn unhex(text: &str) -> Vec<u8> {
-    let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(16)).collect();
-    digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::decode(text.replace(' ', "")).expect("hexadecimal")
 }
 
 /// An arena with something in each part.
@@ -68,12 +63,12 @@ fn sample() -> Arena {
 #[test]
 fn version_2_is_written_as_drawn() {
     let fd = fd_of(&sample());
-    assert_eq!(hex(&peek(&fd, 0, 256)), hex(&unhex(HEADER)));
-    assert_eq!(hex(&peek(&fd, CHUNKS_AT, 96)), hex(&unhex(RECORD)));
-    assert_eq!(hex(&peek(&fd, JOURNAL.0, 88)), hex(&unhex(MARKS)));
-    assert_eq!(hex(&peek(&fd, RING_START, 136)), hex(&unhex(ENTRIES)));
-    assert_eq!(hex(&peek(&fd, SLOTS.0, 48)), hex(&unhex(SLOT)));
-    assert_eq!(hex(&peek(&fd, ERRORS.0 + 16, 16)), hex(&unhex(LATE_ERROR)));
+    assert_eq!(hex::encode(peek(&fd, 0, 256)), hex::encode(unhex(HEADER)));
+    assert_eq!(hex::encode(peek(&fd, CHUNKS_AT, 96)), hex::encode(unhex(RECORD)));
+    assert_eq!(hex::encode(peek(&fd, JOURNAL.0, 88)), hex::encode(unhex(MARKS)));
+    assert_eq!(hex::encode(peek(&fd, RING_START, 136)), hex::encode(unhex(ENTRIES)));
+    assert_eq!(hex::encode(peek(&fd, SLOTS.0, 48)), hex::encode(unhex(SLOT)));
+    assert_eq!(hex::encode(peek(&fd, ERRORS.0 + 16, 16)), hex::encode(unhex(LATE_ERROR)));
 }
 
 #[test]
