@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 
 /// The SHA-256 hash of `bytes`, in lowercase hexadecimal digits. The hash of a certificate's DER is its fingerprint.
 pub fn sha256(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, bytes))
 }
 
 /// The fingerprints of the CAs, in order.
