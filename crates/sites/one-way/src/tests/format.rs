@@ -40,7 +40,7 @@ fn requests_have_their_documented_bytes() {
     ];
     for (request, expected) in cases {
         let frame = frame::encode(&request);
-        let hex: String = frame[..frame.len() - 4].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&frame[..frame.len() - 4]);
         assert_eq!(hex, expected.split_whitespace().collect::<String>());
     }
 }
