@@ -43,8 +43,9 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Starts an engine, and returns it with the holder's end of a socket whose other end is the engine's descriptor
-    /// 0. The engine gets its own process group, so that terminal signals go to the holder, which forwards them.
+    /// Starts an engine, and returns it with the holder's end of a socket whose other end is the engine's
+    /// descriptor 0. The engine gets its own process group, so that terminal signals go to the holder, which forwards
+    /// them.
     pub(crate) fn start(program: &Program) -> io::Result<(Engine, OwnedFd)> {
         let (ours, theirs) = socket::pair()?;
         let mut command = Command::new(&program.path);
