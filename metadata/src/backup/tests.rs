@@ -53,7 +53,7 @@ fn what_is_written_is_read() {
 #[test]
 fn the_bytes_are_the_documented_ones() {
     let (bytes, _) = written(&[(vec![1, 2], vec![3, 4, 5])]);
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&bytes);
     let expected = "48464d424b503031 01000000 b2369866 09090909090909090909090909090909 0300000000000000 4d00000000000000 d202964900000000 0000000000000000\
         48464d43 4c8acce1 0000000000000000 01000000 0b000000 0200 03000000 0102 030405\
         48464d45 040c84be 0100000000000000 0100000000000000 924f2b7e586d0355ebd30893cc86746f"

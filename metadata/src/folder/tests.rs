@@ -21,7 +21,7 @@ fn header() -> Header {
 #[test]
 fn the_header_has_its_documented_bytes() {
     let block = header().encode();
-    let hex: String = block[..48].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&block[..48]);
     assert_eq!(
         hex,
         "4846524c4f47303101000000366e5cdf30313233343536373839616263646566000040000000000000000008 00000000"
