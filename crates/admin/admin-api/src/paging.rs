@@ -61,7 +61,7 @@ impl Parameters {
             *equal += 1;
             // Hexadecimal digits sort like the bytes, and need no encoding in a URL.
             let bytes = key.bytes().chain([0]).chain(equal.to_be_bytes());
-            let cursor: String = bytes.map(|byte| format!("{byte:02x}")).collect();
+            let cursor = hex::encode(bytes.collect::<Vec<u8>>());
             if cursor > self.after {
                 rest.insert(cursor, entry);
             }
