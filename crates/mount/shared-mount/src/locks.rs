@@ -17,7 +17,7 @@ use namespace::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OnceCell, RwLock};
-use types::{Errno, Ino, SessionId};
+use types::{Backoff, Errno, Ino, SessionId};
 use vfs::{Ctx, Handle, Outcome, errno};
 
 use crate::mount::SharedMount;
@@ -282,16 +282,15 @@ impl SharedMount {
     /// Calls requests that have got their locks, until the session is over.
     async fn poll(&self) {
         let began = self.clock.elapsed();
-        let (mut pause, mut asked, mut tested) = (POLL_MIN, began, began);
+        let (mut backoff, mut asked, mut tested) = (Backoff::new(POLL_MIN, POLL_MAX), began, began);
         loop {
             // A service of another process answers when there is something to tell: then the pause is over.
-            let rest = (asked + pause).saturating_sub(self.clock.elapsed());
+            let rest = (asked + backoff.next_pause()).saturating_sub(self.clock.elapsed());
             // Dropping either loses nothing: it is asked now.
             tokio::select! {
                 () = self.locks.unlocked.notified() => {}
                 () = self.clock.sleep(rest) => {}
             }
-            pause = POLL_MAX.min(pause * 2);
             asked = self.clock.elapsed();
             let info = self.session().info();
             match self.ask(granted_to(&info)).await {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use namespace::{Lease, WHOLE_VOLUME};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use types::{Consistency, Ino};
+use types::{Backoff, Consistency, Ino};
 use vfs::Notice;
 
 use super::lockers::Lockers;
@@ -34,13 +34,12 @@ type Names = Vec<Arc<GivenName>>;
 async fn expire(names: Names, wakeups: Arc<Wakeups>, lockers: Arc<Lockers>, notify: Option<Notify>) {
     let (mut woken, mut end) = (Instant::now(), Instant::now());
     for name in &names {
-        let mut pause = RETRY;
+        let mut backoff = Backoff::new(RETRY, LOOK_MAX);
         let at = loop {
             match wakeups.look(&name.wakeup) {
                 Some(at) => break at,
-                None => sleep(pause).await,
+                None => sleep(backoff.next_pause()).await,
             }
-            pause = LOOK_MAX.min(2 * pause);
         };
         (woken, end) = (woken.max(at), end.max(name.wakeup.end(at)));
     }

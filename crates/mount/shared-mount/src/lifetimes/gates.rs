@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
-use types::Errno;
+use types::{Backoff, Errno};
 use vfs::{Call, Ctx};
 
 use super::PATIENCE;
@@ -92,8 +92,8 @@ impl SharedMount {
         if let Some(until) = self.inherited_gate() {
             sleep_until(until).await;
         }
-        let mut pause = PATIENCE;
-        while timeout(pause, self.lifetimes.gates.wait(dir)).await.is_err() {
+        let mut backoff = Backoff::new(PATIENCE, LOOK_MAX);
+        while timeout(backoff.next_pause(), self.lifetimes.gates.wait(dir)).await.is_err() {
             if self.is_over() {
                 return Err(Errno::EIO);
             }
@@ -105,7 +105,6 @@ impl SharedMount {
                 self.expect_retry(ctx, dir, call != Call::OnePath);
                 return Err(Errno::ESTALE);
             }
-            pause = LOOK_MAX.min(2 * pause);
         }
         Ok(())
     }
