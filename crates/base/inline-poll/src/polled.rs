@@ -1,12 +1,12 @@
 //! A future that its own task polls, and any thread that helps it.
 
+#![expect(clippy::disallowed_types, reason = "poisoning reports a panic of the future to its owner")]
+
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::task::{Context, Poll, Wake, Waker};
-
-use parking_lot::{Mutex, MutexGuard};
 
 use crate::Help;
 
@@ -61,7 +61,7 @@ impl<F: Future> Shared<F> {
     }
 
     fn owner(&self) -> MutexGuard<'_, Option<Waker>> {
-        self.owner.lock()
+        self.owner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn wake_owner(&self) {
@@ -180,7 +180,7 @@ where
 
 impl<F: Future> Drop for InlinePolled<F> {
     fn drop(&mut self) {
-        let mut turn = self.0.turn.lock();
+        let mut turn = self.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let future = std::mem::replace(&mut *turn, Turn::Over);
         drop(turn);
         // Outside of the turn: dropping it may wake it.
