@@ -86,7 +86,7 @@ fn an_entry_survives_its_bytes() {
         heat: 3,
     };
     let bytes = encode_entry(&id(1, 4), &entry);
-    let hex = hex::encode(&bytes);
+    let hex = hex::encode(bytes);
     let expect = "00000001 00000001000000000002000000000004 00000000 00 00 \
         feffffffffff 00001000 efbeadde 09000000 03000000";
     assert_eq!(hex, expect.replace(' ', ""));
