@@ -1,4 +1,5 @@
-//! Random work over a service that takes its time, compared with the state machine run directly.
+//! Runs random commands against a slow service, and compares the results with running the state machine
+//! directly.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -31,7 +32,7 @@ mod takeover;
 const VOLUME: VolumeId = VolumeId(1);
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
 
-/// Time that a test moves; a sleep is a few turns of the others.
+/// A clock that the test advances by hand. A sleep only yields to other tasks a few times.
 struct Hand(AtomicI64);
 
 impl Clock for Hand {
@@ -54,12 +55,12 @@ async fn turns(count: u64) {
     }
 }
 
-/// The real state machine; before and after it applies a command others have some turns.
+/// A service with the real state machine. It yields to other tasks before and after it applies a command.
 struct Slow {
     state: Mutex<State>,
-    /// It refuses changes.
+    /// The service is read-only.
     full: AtomicBool,
-    /// Also those that were promised.
+    /// The service refuses promised commands too.
     brimful: AtomicBool,
 }
 
@@ -67,9 +68,9 @@ struct State {
     rows: MemoryRows,
     now: i64,
     random: Random,
-    /// Whether it reclaims in between.
+    /// Whether the service runs reclaim between commands.
     reclaims: bool,
-    /// What mounts have sent, in the order of its application.
+    /// The commands that mounts have sent, in the order in which they were applied.
     journaled: Vec<Journaled>,
     refused: u64,
 }
@@ -104,7 +105,7 @@ impl Slow {
     }
 
     fn log(&self, envelope: Envelope, wait: u64) -> MetaFuture<Reply> {
-        // Nothing of this borrows the service: a batch goes on although its sender is gone.
+        // The future does not borrow the service, so a batch continues even if its sender is dropped.
         let reply = {
             let mut state = self.state();
             let reply = state.apply(envelope);
@@ -176,7 +177,7 @@ fn arena_of(info: SessionInfo) -> Arena {
     Arena::create(owner, options).expect("an arena")
 }
 
-/// Rows without those that a session leaves for itself, and the cluster's.
+/// The rows to compare: all except session bookkeeping and cluster-wide rows.
 fn content(rows: &MemoryRows) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let of_session = |key: &Vec<u8>| key[1..5] == [0; 4] || matches!(key[5], b'S' | b'T');
     // At feature level 0, only predictions count attribute bytes.
@@ -196,7 +197,7 @@ fn reclaim_all(rows: &mut MemoryRows) {
     }
 }
 
-/// Without what reclaim changes by itself.
+/// A reply without the fields that background reclaim changes.
 fn visible(mut reply: Reply) -> Reply {
     match &mut reply {
         Reply::Attr(attr) | Reply::Removed(attr) | Reply::Copied { attr, .. } => attr.allocated = 0,
@@ -220,7 +221,7 @@ fn visible_answer(mut answer: Answer) -> Answer {
     answer
 }
 
-/// One mount, one thing after the other, until it dies or is closed.
+/// Runs random commands one at a time on one mount, until the mount crashes or is closed.
 async fn one_life(seed: u64) {
     let mut random = Random::new(seed ^ 0xa5a5);
     let reclaims = random.below(2) == 0;
@@ -231,7 +232,8 @@ async fn one_life(seed: u64) {
     let session = mount.info().session;
     let slot: SlotRef = namespace::any_slot(VOLUME, session);
     let mut reference = service.state().rows.clone();
-    // What each command came to, for those that are in the order; and how many of them are durable for sure.
+    // Each journaled command with the expected rows after it, and how many of those commands are certainly
+    // durable.
     let mut order: Vec<(Command, MemoryRows)> = Vec::new();
     let mut synced = 0;
     let mut chooser = Chooser::new(seed);
@@ -271,14 +273,14 @@ async fn one_life(seed: u64) {
         mount.close().await.expect("closed");
         synced = order.len();
     }
-    // Death: whatever was not sent is gone.
+    // Simulate a crash: all unsent commands are lost.
     drop(mount);
     let state = service.state();
     let mut sent = state.journaled.iter();
     let mut next = sent.next();
     let mut durable = 0;
     for (at, (command, _)) in order.iter().enumerate() {
-        // Refusals of the service are in its order too, and change nothing.
+        // The service's log also contains commands that failed there, which change nothing.
         while next.is_some_and(|item| item.command != *command && at >= durable) {
             next = sent.next();
         }
@@ -292,7 +294,7 @@ async fn one_life(seed: u64) {
     if let Some((_, rows)) = durable.checked_sub(1).map(|last| &order[last]) {
         let (mut there, mut foreseen) = (state.rows.clone(), rows.clone());
         reclaim_all(&mut there);
-        // The session is closed there, and with it goes what it had open.
+        // Close the session in the expected rows too, which releases the inodes that it had open.
         if closes {
             let command = Command::CloseSession { volume: VOLUME, session };
             let entry = Entry { time: Nanos(0), commands: vec![Envelope { slot: None, command }] };
@@ -311,7 +313,8 @@ async fn what_is_durable_is_a_prefix_of_what_was_answered() {
     }
 }
 
-/// Many at once: nothing is refused that was answered, and the rows are sound.
+/// With concurrent callers, the service refuses no command that the mount has acknowledged, and the rows stay
+/// consistent.
 #[tokio::test]
 async fn many_callers_and_the_service_agree() {
     for seed in 0..25_u64 {
@@ -337,7 +340,7 @@ async fn many_callers_and_the_service_agree() {
         });
         join_all(callers).await;
         mount.sync().await.expect("a sync");
-        // What is kept here is what is there.
+        // The mount's cache must match the service.
         for ino in 1..200 {
             for question in [
                 Query::GetAttr { volume: VOLUME, ino: Ino(ino) },
@@ -377,7 +380,7 @@ async fn a_full_service_refuses_what_is_new_and_keeps_what_was_answered() {
     assert!(matches!(there, Answer::Entries(entries) if entries.len() == 1 && entries[0].name == b"a"));
 }
 
-/// What was refused after all leaves no trace, and what was there can be read meanwhile.
+/// A command that a read-only service refused leaves no trace, and existing data stays readable meanwhile.
 #[tokio::test]
 async fn what_a_full_service_refused_is_as_if_it_never_was() {
     let service = Slow::new(1, false, 1 << 40);
@@ -421,7 +424,7 @@ async fn what_a_full_service_refused_is_as_if_it_never_was() {
     }
 }
 
-/// Of the file only what `unlink` read is here, and the service has not heard of that yet.
+/// The cache has only the rows that `unlink` read, and the service has not received the unlink yet.
 #[tokio::test]
 async fn the_map_of_a_file_that_was_just_removed_is_stale() {
     let service = Slow::new(1, false, 1 << 40);
@@ -467,14 +470,15 @@ async fn a_service_that_comes_to_another_result_ends_the_mount() {
     };
     assert!(matches!(mount.call(create("a")).await, Ok(Reply::Attr(_))));
     mount.sync().await.expect("a sync");
-    // The volume is changed beside the mount, which must never happen.
+    // Change the volume behind the exclusive mount's back, which must never happen in production.
     service.state().apply(Envelope { slot: Some(slot), command: create("b") });
     assert!(matches!(mount.call(create("b")).await, Ok(Reply::Attr(_))));
     assert!(matches!(mount.sync().await, Err(SessionError::Diverged(_))));
     assert!(matches!(mount.call(create("c")).await, Err(SessionError::Diverged(_))));
 }
 
-/// A command whose precondition fails leaves nothing, and one whose precondition holds is run as shown.
+/// A command whose precondition fails has no effect. A command whose precondition holds has the reply that
+/// the precondition saw.
 #[tokio::test]
 async fn a_command_is_run_only_if_its_caller_agrees_with_the_reply() {
     let service = Slow::new(1, false, 1 << 40);

@@ -56,7 +56,7 @@ fn messages_survive_their_bytes_and_cut_ones_are_refused() {
         let bytes = response.to_bytes();
         assert_eq!(Response::from_bytes(&bytes), Ok(response));
         for len in 0..bytes.len() {
-            // The end of a text is the end of the message, so only what comes before it is missed.
+            // A trailing text ends with the message, so truncation is detected only before that text.
             let _ = Response::from_bytes(&bytes[..len]);
         }
     }
@@ -70,7 +70,7 @@ fn a_command_has_a_slot_or_a_number() {
     }
 }
 
-/// The bytes of version 1. If this fails programs of two releases do not understand each other any more.
+/// Pins the encoding of version 1. If this test fails, different releases can no longer communicate.
 #[test]
 fn version_1_as_it_was_written() {
     let [read, call, numbered, room, reserve] = requests().map(|request| hex::encode(request.to_bytes()));

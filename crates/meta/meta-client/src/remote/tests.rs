@@ -1,4 +1,4 @@
-//! Mounts over a line that loses messages, and a service that stops and starts.
+//! Tests mounts over a connection that loses messages, to a service that stops and restarts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::{CallError, MetaService, Session, SessionError, WriteBackClient, Writ
 
 const CRED: Cred = Cred { uid: 0, gid: 0 };
 
-/// What goes wrong on the way, for each sending.
+/// The faults that are injected when a request is sent.
 #[derive(Default)]
 struct Trouble {
-    /// One of so many sendings begins a bad time; 0: none does.
+    /// On average, one in this many sends starts a series of faults. 0 disables faults.
     one_in: u64,
-    /// Messages that are lost next, one after the other.
+    /// How many of the next messages are lost.
     lost_next: u32,
     seed: u64,
-    /// What has happened.
+    /// Counts of the injected faults.
     lost: u32,
     stops: u32,
 }
@@ -62,12 +62,12 @@ impl Trouble {
     }
 }
 
-/// A service, and the line to it.
+/// A service, and an unreliable connection to it.
 #[derive(Default)]
 struct Line {
     service: MemoryService,
     trouble: Mutex<Trouble>,
-    /// The service has used up its reserve.
+    /// The service has used up its reserved disk space.
     is_full: AtomicBool,
     /// The service is of release 0.1.
     is_old: AtomicBool,
@@ -156,7 +156,8 @@ async fn names(service: &dyn MetaService, volume: VolumeId) -> Vec<String> {
     }
 }
 
-/// Both kinds of mounts write while replies are lost, 20 in a row, and the service stops with commands that it has applied.
+/// Exclusive and shared mounts write while replies are lost, 20 in a row, and while the service stops just
+/// after applying commands.
 #[tokio::test]
 async fn lost_replies_and_restarts_are_pauses_and_nothing_happens_twice() {
     let seed = 11;
@@ -220,7 +221,8 @@ async fn a_full_service_refuses_only_what_was_not_sent() {
     let volume = make_volume(service.as_ref(), "v").await;
     let session = Session::open(Arc::clone(&service), volume, 7, 1).await.expect("a session");
     line.service.refuse(Some("full".into()));
-    // It was on its way before the service refused, so it is taken, whatever becomes of its copies.
+    // This command is sent before the mount learns that the service is read-only, so it is applied, however
+    // often it is resent.
     line.with(|trouble| trouble.lost_next = 5);
     let reply = session.call(make(Ino::ROOT, "a".into(), NewKind::File)).await;
     assert!(matches!(reply, Ok(Reply::Attr(_))), "{reply:?}");

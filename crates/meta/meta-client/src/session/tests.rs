@@ -1,4 +1,5 @@
-//! Sessions over a service that keeps slots as the design says, and loses, delays and refuses on request.
+//! Tests sessions against a fake service that implements command slots, and loses, delays or refuses calls on
+//! demand.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,17 +17,17 @@ use crate::{CallError, MetaFuture, MetaService, OpenSessionError, SessionError};
 const INFO: SessionInfo =
     SessionInfo { volume: VolumeId(1), session: SessionId(5), epoch: Epoch(2), node: 7 };
 
-/// What happens to one call.
+/// A fault to inject into one call.
 enum Fault {
-    /// Applied, and the reply is lost.
+    /// The command is applied, and the reply is lost.
     LoseReply,
-    /// Lost before it was applied.
+    /// The command is lost before it is applied.
     LoseCall,
-    /// Refused without being logged.
+    /// The command is refused without being logged.
     ReadOnly,
     /// The service stops; whether the command was applied before is unknown.
     Stop,
-    /// Answered so, not applied.
+    /// The service returns this reply without applying the command.
     Answer(Box<Reply>),
 }
 
@@ -34,14 +35,15 @@ enum Fault {
 struct State {
     slots: HashMap<u8, (u64, Command, Reply)>,
     faults: VecDeque<Fault>,
-    /// What each applied command was, in order.
+    /// The applied commands, in order.
     applied: Vec<Command>,
-    /// Slots of the calls in flight, and the most at once.
+    /// The slots of the calls in flight, and the highest number of concurrent calls.
     in_flight: Vec<u8>,
     peak: usize,
 }
 
-/// Answers a command with the grant of its inode's number; one permit of `gate` per answer.
+/// A fake service that answers each command with a grant equal to its inode number. Each reply takes one
+/// permit from `gate`.
 struct Fake {
     state: Arc<Mutex<State>>,
     gate: Arc<Semaphore>,
@@ -68,7 +70,7 @@ impl Fake {
 }
 
 impl State {
-    /// The slot table of metadata-and-client, section 2.
+    /// Applies a command at most once per slot and sequence number, as the real service does.
     fn once(&mut self, envelope: &Envelope) -> Reply {
         let Some(slot) = envelope.slot else {
             self.applied.push(envelope.command.clone());
@@ -141,7 +143,7 @@ fn granted(ino: u64) -> Result<Reply, SessionError> {
     Ok(Reply::Granted(Grant(ino)))
 }
 
-/// Lets tasks of this thread run until nothing changes any more.
+/// Lets the other tasks of this thread run until they are idle.
 async fn run_until_idle() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -182,7 +184,7 @@ async fn at_most_256_are_in_flight_and_each_gets_its_own_reply() {
 async fn a_dropped_call_keeps_its_slot_until_the_reply() {
     let fake = Fake::new(false);
     let session = fake.session().await;
-    // Sent, then dropped; the fake would see its slot carry two commands.
+    // Send a command and drop its future. If its slot were reused, the fake would see two commands in it.
     assert_eq!(poll_immediate(session.call(grant(1))).await, None);
     let second = session.call(grant(2));
     let both = async {
@@ -235,7 +237,7 @@ async fn waiting_for_a_lost_reply_ends_with_the_session() {
         session.call(grant(2)).await
     };
     let (waited, ended) = tokio::join!(waits, ends);
-    // One of them gets the service's answer, and the other one the end of the session.
+    // One call gets the service's reply, and the other fails because the session has ended.
     assert!([&waited, &ended].contains(&&Err(SessionError::Fenced)), "{waited:?}, {ended:?}");
     assert!(waited.is_err() && ended.is_err(), "{waited:?}, {ended:?}");
 }
@@ -249,7 +251,7 @@ async fn a_refusal_before_the_log_spends_no_sequence() {
     assert_eq!(session.call(grant(1)).await, refused);
     assert_eq!(session.call(grant(2)).await, granted(2));
     assert_eq!(fake.with(|state| state.slots[&0].0), 1);
-    // After a lost reply it may have been logged all the same: the caller must not get a refusal.
+    // After a lost reply the command may have been applied, so the caller must not get a later refusal.
     fake.fault([Fault::LoseReply, Fault::ReadOnly, Fault::ReadOnly]);
     assert_eq!(session.call(grant(3)).await, granted(3));
     assert_eq!(session.call(grant(4)).await, granted(4));
@@ -268,7 +270,7 @@ async fn the_end_of_a_session_ends_all_waiting_calls() {
         let fake = Fake::new(false);
         let session = fake.session().await;
         let first = session.call(grant(0));
-        // More than there are slots, so that some wait.
+        // More calls than slots, so that some wait for a slot.
         let others = join_all((1..400).map(|ino| session.call(grant(ino))));
         fake.fault([fault]);
         let release = async {

@@ -1,4 +1,4 @@
-//! The flusher beside a file whose flush does not end.
+//! Tests the flusher while the flush of one file is stuck.
 
 use std::pin::pin;
 

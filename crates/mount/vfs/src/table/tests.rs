@@ -6,7 +6,7 @@ use types::Ino;
 use super::{LOOKS, SHARDS, Table};
 use crate::node::AttrEpoch;
 
-/// As a lookup does: the kernel has one more reference.
+/// Counts a kernel reference, as a lookup does.
 fn refer(table: &Table, ino: u64) {
     table.node(Ino(ino)).state().lookups += 1;
 }
@@ -62,7 +62,7 @@ fn attr(ino: u64, change: u64) -> Attr {
     Attr { mode: 0o644, nlink: 1, change, ..Attr::blank(Ino(ino), FileKind::File) }
 }
 
-/// Stores an answer as a lookup does, and tells whether it is remembered.
+/// Offers attributes to the cache as a lookup does, and returns whether they were cached.
 fn answered(table: &Table, asked: AttrEpoch, attr: Attr) -> bool {
     let node = table.node(attr.ino);
     let mut state = node.state();
@@ -79,7 +79,7 @@ fn a_walk_over_more_inodes_than_are_remembered_keeps_the_newest_attributes() {
         let asked = table.asked();
         kept += (0..chunk).filter(|next| answered(&table, asked, attr((first + next) as u64 + 1, 1))).count();
     }
-    // Half of what is dropped was put there in the same answer at the worst.
+    // At worst, half of the evicted nodes were added by the same answer.
     assert!(kept > 90_000, "{kept}");
 }
 

@@ -1,4 +1,4 @@
-//! A mount over the real state machine, arena and extents, in memory.
+//! The test fixture: a mount with the real state machine, arena and extent code, all in memory.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -30,36 +30,36 @@ pub(crate) const READ_WRITE: OpenFlags = OpenFlags {
     keeps_atime: false,
 };
 
-/// What clocks show at first.
+/// The initial time of the test clocks.
 pub(crate) const BEGIN: Nanos = Nanos(1_000_000_000_000_000_000);
 
-/// Of a writer without the right to keep set-id bits.
+/// The flags of a write by a caller who may not keep set-id bits.
 pub(crate) const KILL_PRIV: WriteFlags =
     WriteFlags { kill_priv: true, sync: false, direct: false, append: false, write_back: false };
 
-/// The rows, what was asked of them, and what is to go wrong.
+/// The fake service's rows, call counters and injected errors.
 #[derive(Default)]
 struct Rigging {
     rows: MemoryRows,
     /// How many commands were applied, by kind.
     calls: BTreeMap<&'static str, u64>,
     refuse: Option<CallError>,
-    /// How many commands and questions met it.
+    /// How many commands and queries got the injected error.
     refused: u64,
 }
 
 /// The metadata service: the real state machine over rows in memory.
 pub(crate) struct Service {
-    /// Its own: that of the mount may show another time.
+    /// The service's own clock, which may differ from the mount's.
     pub(crate) clock: SimClock,
     rigging: Mutex<Rigging>,
-    /// What it offers the mounts that start from now on.
+    /// The features that the service offers to mounts that start from now on.
     features: Mutex<MetadataFeatures>,
-    /// Answers come at the second poll, so that whatever can run in between does.
+    /// If set, replies arrive only on the second poll, so that other tasks run in between.
     pub(crate) slow: AtomicBool,
-    /// Commands are applied, and their replies are lost.
+    /// While set, commands are applied but their replies are lost.
     pub(crate) silent: tokio::sync::watch::Sender<bool>,
-    /// Questions are heard, and answered later.
+    /// While set, the answers to queries are held back.
     pub(crate) thinks: tokio::sync::watch::Sender<bool>,
 }
 
@@ -85,12 +85,13 @@ impl Service {
         Ok(replies.pop().expect("one command has one reply"))
     }
 
-    /// From now on commands meet this error, or none; of questions only the answers can be lost.
+    /// Makes all further commands fail with this error, or succeed again with `None`. Queries are affected
+    /// only by a lost reply.
     pub(crate) fn refuse(&self, error: Option<CallError>) {
         self.rigging.lock().refuse = error;
     }
 
-    /// How many commands and questions were refused so far.
+    /// How many commands and queries were refused so far.
     pub(crate) fn refused(&self) -> u64 {
         self.rigging.lock().refused
     }
@@ -104,7 +105,7 @@ impl Service {
         namespace::query(&self.rigging.lock().rows, query).expect("sound rows")
     }
 
-    /// The rows are sound.
+    /// Asserts that the volume's rows are consistent.
     pub(crate) fn check(&self, volume: VolumeId) {
         let problems = namespace::check(&self.rigging.lock().rows, volume, &mut |_| {}).expect("sound rows");
         assert_eq!(problems, []);
@@ -169,7 +170,7 @@ impl MetaService for Service {
     }
 }
 
-/// How large everything is, in bytes.
+/// The sizes of the fixture's parts, in bytes.
 #[derive(Clone, Copy)]
 pub(crate) struct Sizes {
     pub(crate) limit: u64,
@@ -183,7 +184,7 @@ impl Default for Sizes {
     }
 }
 
-/// A mount and everything under it.
+/// A mount together with its service, disk and arena.
 pub(crate) struct Bench {
     pub(crate) vfs: Arc<Vfs>,
     pub(crate) service: Arc<Service>,
@@ -217,7 +218,7 @@ impl Bench {
         bench
     }
 
-    /// The same for an encrypted volume, at feature level 2.
+    /// A mount of an encrypted volume at feature level 2, with the intent log.
     pub(crate) async fn encrypted(extended_intents: bool) -> Bench {
         let mut bench = Bench::new().await;
         bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 2 }));
@@ -272,7 +273,7 @@ impl Bench {
         Bench { vfs, service, store, arena, clock, volume, sizes, group, incarnation: 1, unique }
     }
 
-    /// As after a power cut: what was only accepted is gone, and everything is mounted again.
+    /// Simulates a power cut: all writes that were only buffered are lost, and the volume is mounted again.
     pub(crate) async fn power_cut(&mut self) {
         self.incarnation += 1;
         let (service, store, clock) = (&self.service, &self.store, &self.clock);
@@ -281,7 +282,8 @@ impl Bench {
         (self.vfs, self.arena) = mounted;
     }
 
-    /// The engine dies here, and another one goes on over the arena and the session. Answers what was found.
+    /// Kills the engine, and starts another with the same arena and session. Also returns what the recovery
+    /// of the arena found.
     pub(crate) async fn taken_over(self) -> (Bench, Recovery) {
         let Bench { vfs, service, store, arena, clock, volume, sizes, group, incarnation, unique } = self;
         let info = vfs.volume.session.info();
@@ -310,14 +312,14 @@ impl Bench {
     }
 
     pub(crate) async fn run_as(&self, op: Op, uid: u32) -> Result<Outcome, Errno> {
-        // The adapter moves the future between threads.
+        // Assert that the future is `Send`, because the adapter moves it between threads.
         fn send<T: Send>(future: T) -> T {
             future
         }
         let ctx = self.ctx(uid);
         let outcome = send(self.vfs.handle(op, ctx)).await;
         self.vfs.answered(ctx.unique);
-        // As the flusher does.
+        // Release orphans, as the flusher would.
         self.vfs.release_orphans().await;
         outcome
     }
@@ -337,7 +339,7 @@ impl Bench {
         }
     }
 
-    /// A file without a name.
+    /// Creates an open `O_TMPFILE` file.
     pub(crate) async fn nameless(&self) -> (Ino, Handle) {
         let op = Op::CreateNameless { parent: Ino::ROOT, mode: 0o600, umask: 0, open: READ_WRITE };
         match self.run(op).await {
@@ -430,7 +432,7 @@ impl Bench {
         self.set(ino, SetAttr { size: Some(size), ..SetAttr::default() }).await
     }
 
-    /// What a name stands for; each call that finds something counts a reference.
+    /// Looks up a name. Each successful lookup counts a kernel reference.
     pub(crate) async fn lookup(&self, parent: Ino, name: &str) -> Option<Attr> {
         match self.run(Op::Lookup { parent, name: name.as_bytes().to_vec() }).await {
             Ok(Outcome::Entry { attr, .. }) => Some(attr),
@@ -447,14 +449,14 @@ impl Bench {
         self.vfs.stats().nodes
     }
 
-    /// The attributes that the rows have, once everything that was answered is in them.
+    /// The inode's attributes at the service, after all journaled commands have become durable.
     pub(crate) async fn row(&self, ino: Ino) -> Answer {
         self.vfs.wait_durable().await.expect("a service that answers");
         self.service.query(&Query::GetAttr { volume: self.volume, ino })
     }
 }
 
-/// A first engine, with a session and an arena of its own.
+/// Starts a first engine, with a new session and a new arena.
 async fn mount(
     service: &Arc<Service>,
     store: &Arc<MemoryStore>,
@@ -480,7 +482,8 @@ async fn mount(
     (vfs, arena)
 }
 
-/// As the counting task does when a mount begins. That flushes all files, so it is left out where a test looks at a replay.
+/// Finishes any quota count, as the background task does when a mount starts. That flushes all files, so it
+/// is skipped if a test examines a replay.
 async fn count(vfs: &Vfs) {
     if vfs.stats().intent_bytes == 0 {
         vfs.count_to_the_end().await.expect("no quota is left to count");

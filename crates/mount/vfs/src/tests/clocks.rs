@@ -1,4 +1,4 @@
-//! The metadata service and the mount lie on machines whose clocks differ, and are set while they run.
+//! Tests a metadata service and a mount whose clocks differ, and are changed while they run.
 
 use random::Random;
 use std::time::Duration;
@@ -30,7 +30,7 @@ async fn apart(ahead: Ahead) -> Bench {
     Bench::with_clocks(Sizes::default(), of_service, of_mount).await
 }
 
-/// One of the two clocks.
+/// The service's clock or the mount's clock.
 fn clock(bench: &Bench, of: Ahead) -> &SimClock {
     match of {
         Ahead::Service => &bench.service.clock,
@@ -58,7 +58,7 @@ async fn whatever_clocks_show_nothing_answered_is_lost() {
     assert!(counts.deaths > 150 && jumps > 200, "{counts:?}, {jumps} jumps");
 }
 
-/// Only the kernel knows whether it is open, and no time may tell otherwise.
+/// Only the kernel knows whether the file is open, so no timestamp may cause its deletion.
 #[tokio::test]
 async fn a_file_that_is_open_and_unlinked_is_kept_whatever_clocks_show() {
     for ahead in BOTH {
@@ -90,7 +90,7 @@ async fn a_file_that_is_open_and_unlinked_is_kept_whatever_clocks_show() {
     }
 }
 
-/// A program that was told of a change finds it by its time: of what one mount does, the later has the larger one.
+/// Programs find changes by their timestamps, so a later change on one mount must have a later timestamp.
 #[tokio::test]
 async fn times_of_a_mount_grow_although_its_clock_is_set_back() {
     for ahead in BOTH {
@@ -127,7 +127,7 @@ async fn times_of_a_mount_recover_from_a_clock_that_was_far_ahead() {
     }
 }
 
-/// What lies in memory for long enough is stored, although the clock says that it was written in the future.
+/// Buffered data is flushed on time even if the clock says that it was written in the future.
 #[tokio::test]
 async fn written_data_is_stored_in_time_by_a_clock_that_is_set_back() {
     let bench = apart(Ahead::Mount).await;

@@ -1,4 +1,4 @@
-//! Compaction beside everything else that changes a file.
+//! Tests compaction concurrently with all other changes to a file.
 
 use random::Random;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::{Handle, Op};
 const PAGE: u64 = 4096;
 const MIB: u64 = 1 << 20;
 
-/// Does what the agent does: the fragments of dead extents go, then their rows.
+/// Reclaims as the agent does: deletes the fragments of dead extents, then their rows.
 async fn reclaim(bench: &Bench) -> usize {
     let query = Query::DeadExtents { volume: bench.volume, max: 10_000 };
     let Answer::Extents(dead) = bench.service.query(&query) else { panic!("no list of dead extents") };
@@ -32,7 +32,7 @@ async fn reclaim(bench: &Bench) -> usize {
     dead.len()
 }
 
-/// Compacts until a whole walk finds nothing.
+/// Compacts until a full walk finds nothing to rewrite.
 async fn compact(bench: &Bench) {
     let vfs = Arc::clone(&bench.vfs);
     let before = vfs.stats().compaction;
@@ -96,7 +96,7 @@ async fn scattered_pages_of_one_flush_share_an_extent() {
     assert_eq!(bench.vfs.stats().compaction.windows, 0, "holes between rows are no waste");
 }
 
-/// Random changes of one file and what it must hold, in memory.
+/// Makes random changes to one file, and tracks its expected content.
 struct Script {
     random: Random,
     bytes: Vec<u8>,
@@ -140,7 +140,8 @@ impl Script {
         }
     }
 
-    /// A command has changed the file, durably. What was accepted before is durable too if the command needed it in its place.
+    /// Applies a durable command's change to the expected content. Earlier buffered writes are durable too if
+    /// the command had to flush them.
     fn changed(&mut self, bench: &Bench, ino: Ino, change: impl Fn(&mut Vec<u8>)) {
         change(&mut self.bytes);
         match bench.arena.summary(ino) {
@@ -181,7 +182,7 @@ fn nothing_is_lost_beside_compaction_whenever_it_dies() {
                         reclaim(&bench).await;
                     }
                 }
-                // Wherever it is.
+                // Cancel the compactor at whatever point it has reached.
                 compactor.abort();
                 drop(compactor.await);
                 let stats = bench.vfs.stats().compaction;
@@ -189,7 +190,8 @@ fn nothing_is_lost_beside_compaction_whenever_it_dies() {
                 bench.power_cut().await;
                 handle = bench.open(ino).await;
                 let got = bench.read(ino, handle, 0, 4 << 20).await.expect("read");
-                // What was not synced may be there or not; without a flusher it is not.
+                // Unsynced writes may survive a power cut in general, but no flusher runs here, so they must
+                // be gone.
                 assert!(got == script.durable, "seed {seed}: other bytes after a power cut");
                 script.bytes = script.durable.clone();
             }
@@ -208,7 +210,7 @@ fn pages_find_room_as_long_as_compaction_finds_waste() {
             // 5,000 pages of 8 KiB each take more than the disk has free.
             let sizes = Sizes { limit: 110 << 20, disk: 128 << 20, arena: 64 << 20 };
             let bench = Arc::new(Bench::sized(sizes).await);
-            // Each question lets the other tasks have a turn.
+            // Each query yields to the other tasks.
             bench.service.slow.store(true, Ordering::Relaxed);
             let (ino, handle) = bench.create("file").await;
             let mut bytes = vec![9; FILE];

@@ -1,4 +1,4 @@
-//! copy_file_range(2) and lseek(2), step by step.
+//! Tests of copy_file_range(2) and lseek(2).
 
 use namespace::NewKind;
 use types::{Errno, Ino};
@@ -80,7 +80,7 @@ async fn a_copy_to_a_synchronous_file_is_durable_when_it_returns() {
     let to_handle = bench.open_as(to, OpenFlags { sync: true, ..READ_WRITE }).await;
     let bytes = pattern(MIB);
     bench.write(from, handle, 0, &bytes).await.expect("write");
-    // The first bytes are written anew, the others shared.
+    // The first bytes are copied, and the others are shared.
     for (at, len) in [(0, 100), (4096, MIB - 4096)] {
         assert_eq!(copy(&bench, (from, handle, at), (to, to_handle, at), len).await, Ok(len));
     }
@@ -146,7 +146,7 @@ async fn data_and_holes_are_told_whether_flushed_or_not() {
         assert_eq!(seek(&bench, file, 4 * MIB, SeekTo::Hole).await, Err(Errno::ENXIO));
         bench.fsync(ino, handle).await.expect("fsync");
     }
-    // Space that is only set aside is a hole.
+    // Space that is only preallocated is a hole.
     let mode = namespace::FallocateMode::Allocate;
     let allocate = Op::Fallocate { ino, handle, mode, offset: 5 * MIB, len: MIB };
     bench.run(allocate).await.expect("fallocate");

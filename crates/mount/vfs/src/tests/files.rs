@@ -1,4 +1,4 @@
-//! Files: data, attributes, what may be remembered of them.
+//! Tests of file data, attributes, and how long they may be cached.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ async fn a_file_that_replaces_another_is_whole_under_its_name() {
     let (parent, new_parent, flags) = (Ino::ROOT, Ino::ROOT, RenameFlags::default());
     let (name, new_name) = (b"new".to_vec(), b"file".to_vec());
     bench.run(Op::Rename { parent, name, new_parent, new_name, flags }).await.expect("rename");
-    // The name is to be durable; the bytes need not be.
+    // Make the name durable, but not necessarily the data.
     bench.run(Op::FsyncDir { ino: Ino::ROOT, handle, data_only: false }).await.expect("fsync");
     bench.power_cut().await;
     let there = bench.lookup(Ino::ROOT, "file").await.expect("the name is there");
@@ -275,7 +275,7 @@ async fn reading_moves_the_atime_once() {
     bench.vfs.run_flusher(std::future::ready(())).await;
     assert_eq!(bench.service.calls("Touch"), 1, "it is newer than the data now");
 
-    // A time that is set after a read is not taken back by it.
+    // An atime that is set explicitly after a read is not overwritten by that read's update.
     bench.write(ino, handle, 0, b"D").await.expect("write");
     bench.clock.advance(Duration::from_secs(5));
     bench.read(ino, handle, 0, 1).await.expect("read");
@@ -285,7 +285,7 @@ async fn reading_moves_the_atime_once() {
     assert_eq!(bench.attr(ino).await.atime, Nanos(77));
 }
 
-/// What is closed within moments shares the flushes of the disk, and waits for nothing else.
+/// Files that are closed at nearly the same time share the disk's cache flushes, and wait for nothing else.
 #[tokio::test]
 async fn closed_files_gather_for_a_moment_and_are_flushed_together() {
     let bench = Bench::new().await;
@@ -388,7 +388,7 @@ async fn a_sequential_reader_finds_what_comes_next_in_memory() {
     bench.fsync(ino, handle).await.expect("fsync");
     for at in 0..12 {
         assert!(bench.read(ino, handle, at * PAGE, PAGE as u32).await == Ok(page(at)), "{at}");
-        // What was begun beside the read is done.
+        // Let the background work that the read has started finish.
         tokio::task::yield_now().await;
     }
     bench.store.set_broken(true);
@@ -402,7 +402,7 @@ async fn a_sequential_reader_finds_what_comes_next_in_memory() {
     );
     bench.store.set_broken(false);
 
-    // What is in memory is of the extents, not of the file.
+    // Read-ahead caches extents, not file ranges, so an overwrite must show at once.
     bench.write(ino, handle, 5 * PAGE, &page(99)).await.expect("write");
     bench.fsync(ino, handle).await.expect("fsync");
     for at in 0..64 {
@@ -427,7 +427,7 @@ async fn times_that_are_set_stay_although_what_was_written_before_is_stored_late
     let stored = bench.attr(ino).await;
     assert_eq!((stored.mtime, stored.ctime), (old, shown.ctime));
     assert!(matches!(bench.row(ino).await, Answer::Attr(attr) if attr.mtime == old));
-    // Some before, some after: the later ones count.
+    // Write both before and after utimes(2). The later write determines the mtime.
     bench.write(ino, handle, 0, &[2; 10]).await.expect("write");
     bench.set(ino, set).await.expect("utimes");
     bench.clock.advance(Duration::from_secs(1));

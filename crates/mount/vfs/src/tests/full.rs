@@ -1,5 +1,5 @@
-//! A volume that is full most of the time: what does not fit is refused by the call that brings it, and nothing that
-//! was accepted fails later.
+//! Tests a volume that is nearly always full. A write that does not fit must fail at once, and a write that
+//! was accepted must never fail later.
 
 use random::Random;
 use std::sync::atomic::Ordering;
@@ -17,13 +17,13 @@ use crate::{Handle, Op, Outcome};
 const FILES: usize = 4;
 const ROUNDS: usize = 120;
 
-/// A file, and what it must hold.
+/// A file and its expected content.
 struct Model {
     name: String,
     ino: Ino,
     handle: Handle,
     bytes: Vec<u8>,
-    /// How often it was refused.
+    /// How many of its operations were refused for lack of space.
     refused: u32,
 }
 
@@ -45,7 +45,7 @@ impl Model {
                     Err(errno) => self.refuse(errno),
                 }
             }
-            // Little by little over the same blocks: many records, many commits.
+            // Many small writes to the same blocks, which make many records and commits.
             3 | 4 => {
                 let base = random.below(5) * 4096;
                 for _ in 0..random.below(60) {
@@ -53,7 +53,7 @@ impl Model {
                     self.write(bench, base + random.below(20_000), len, random).await;
                 }
             }
-            // Far apart, so that each has a header of its own.
+            // Writes that are far apart, so that each needs its own header block.
             5 | 6 => {
                 let base = random.below(4) * 4096;
                 for at in 0..random.below(60) {
@@ -91,7 +91,7 @@ impl Model {
     }
 }
 
-/// What the node agent does: fragments of dead extents go, then their rows.
+/// Reclaims as the agent does: deletes the fragments of dead extents, then their rows.
 async fn reclaim(bench: &Bench) {
     bench.vfs.wait_durable().await.expect("a service that answers");
     while let Reply::Left(1..) = bench.service.order(Command::Reclaim { volume: bench.volume, steps: 1000 }) {
@@ -116,7 +116,7 @@ async fn reclaim(bench: &Bench) {
     }
 }
 
-/// In blocks.
+/// The free space that statfs(2) reports, in blocks.
 async fn free(bench: &Bench) -> u64 {
     match bench.run(Op::StatFs { ino: Ino::ROOT }).await {
         Ok(Outcome::StatFs(space)) => space.free,
@@ -126,10 +126,11 @@ async fn free(bench: &Bench) -> u64 {
 
 async fn play(seed: u64) {
     let mut random = Random::new(seed);
-    // Full by the volume's limit, or by the disk.
+    // The limit is either the volume's size or the disk.
     let (limit, disk) = if seed.is_multiple_of(2) { (600_000, 64 << 20) } else { (1 << 30, 2 << 20) };
     let sizes = Sizes { limit, disk, arena: 2 << 20 };
-    // A disk that grows, from whose filesystem another program takes what is left, or a whole one.
+    // The disk either has its full size or grows. In some runs another program fills the filesystem under a
+    // growing disk.
     let (grows, has_rival) = (seed % 4 >= 2, seed % 8 == 7);
     let mut bench = if grows { Bench::growing(sizes).await } else { Bench::sized(sizes).await };
     bench.service.slow.store(true, Ordering::Relaxed);
@@ -184,7 +185,7 @@ async fn a_disk_that_grows_refuses_nothing_before_it_is_full_and_keeps_what_it_a
         let written = bench.write(ino, handle, at * MIB as u64, &vec![at as u8; MIB]).await;
         assert_eq!(written, Ok(MIB as u32), "{at} MiB are there");
     }
-    // Another program fills the filesystem. What was accepted has its room already.
+    // Another program fills the filesystem. The accepted writes already have their space.
     bench.store.leave(0);
     let mut accepted = 20;
     loop {

@@ -1,4 +1,4 @@
-//! Changes whose callers are gone.
+//! Tests of changes whose callers are interrupted or killed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::{Op, Outcome, ReadFlags, WriteFlags};
 
 const MIB: u64 = 1 << 20;
 
-/// So often others run before something that still waits is taken to wait for good.
+/// An operation that still waits after this many yields is considered blocked.
 const TURNS: usize = 2000;
 
 type Running = JoinHandle<Result<Outcome, Errno>>;
@@ -24,13 +24,13 @@ fn truncate(ino: Ino, size: u64) -> Op {
 }
 
 impl Bench {
-    /// An operation that runs by itself, and the number of its request.
+    /// Spawns an operation as a task, and also returns its request ID.
     fn start(&self, op: Op) -> (u64, Running) {
         let (ctx, vfs) = (self.ctx(0), Arc::clone(&self.vfs));
         (ctx.unique, tokio::spawn(async move { vfs.handle(op, ctx).await }))
     }
 
-    /// The same, until it waits for what does not come.
+    /// Spawns an operation, and lets it run until it is blocked.
     async fn start_and_wait(&self, op: Op) -> (u64, Running) {
         let (unique, running) = self.start(op);
         for _ in 0..TURNS {
@@ -40,7 +40,7 @@ impl Bench {
         (unique, running)
     }
 
-    /// A file whose data is in extents, so that only the service can cut it.
+    /// A file whose data is in extents, so that only the service can truncate it.
     async fn large_file(&self) -> (Ino, crate::Handle) {
         let (ino, handle) = self.create("file").await;
         self.write(ino, handle, 0, &vec![1; 100_000]).await.expect("write");
@@ -118,7 +118,7 @@ async fn the_killed_caller_of_a_truncate_is_answered_early_and_others_wait_for_i
         let bench = Bench::new().await;
         let (ino, handle) = bench.large_file().await;
         if size == 0 {
-            // What is only accepted goes with it.
+            // The truncation also discards writes that are only buffered.
             bench.write(ino, handle, 200_000, &[2; 100]).await.expect("write");
         }
         bench.service.silent.send_replace(true);
@@ -201,7 +201,7 @@ async fn what_a_killed_caller_was_told_is_true_for_the_next_engine() {
 async fn a_file_is_as_long_as_a_killed_caller_was_told_though_its_space_is_refused() {
     let bench = Bench::new().await;
     let (ino, handle) = bench.large_file().await;
-    // The mount does not know of it yet.
+    // Lower the limit without the mount knowing.
     bench.service.order(Command::SetLimit { volume: bench.volume, limit: 200_000 });
     bench.service.silent.send_replace(true);
     let allocate = Op::Fallocate { ino, handle, mode: FallocateMode::Allocate, offset: 0, len: MIB };

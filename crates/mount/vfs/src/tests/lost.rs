@@ -1,4 +1,4 @@
-//! Files with an extent of which no copy is left.
+//! Tests of files that have lost all copies of an extent.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ async fn only_lost_bytes_fail_and_they_can_be_overwritten() {
     assert_eq!(bench.read(ino, handle, 5020, 10).await, Ok(vec![3; 10]));
     assert_eq!(bench.read(ino, handle, 5010, 1).await, Err(Errno::EIO), "lost bytes never become zeros");
 
-    // Not flushed yet, and read together with bytes of the good extent.
+    // This write is not flushed yet, and is read together with bytes of the intact extent.
     bench.write(ino, handle, EXTENT_MAX - 2, &[4; 2]).await.expect("write");
     assert_eq!(bench.read(ino, handle, EXTENT_MAX - 2, 4).await, Ok(vec![4, 4, 1, 1]));
     bench.service.check(bench.volume);

@@ -9,7 +9,7 @@ use types::Ino;
 use super::bench::Bench;
 use crate::Handle;
 
-/// Too long to be fetched whole by its first read.
+/// A file size that is too large for the first read to fetch the whole file.
 const LEN: u32 = 512 << 10;
 
 async fn stored_file(bench: &Bench, name: &str) -> (Ino, Handle, ExtentRow) {
@@ -31,7 +31,8 @@ async fn reads_continue_while_the_metadata_service_is_paused() {
     bench.service.silent.send_replace(true);
     bench.write(ino, handle, 8192, &[8; 4096]).await.expect("write");
     let reads = async {
-        // By now the commit of the write, and the atime of the first read, wait for the service.
+        // By now the commit of the write and the atime update of the first read are both waiting for the
+        // service.
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(bench.read(ino, handle, 8191, 2).await, Ok(vec![7, 8]));
         assert_eq!(bench.read(ino, handle, 40_000, 10).await, Ok(vec![7; 10]));

@@ -1,4 +1,5 @@
-//! Random operations on a few files against arrays of bytes, with flushes and power cuts at random points.
+//! Runs random operations on a few files and compares them with byte arrays, with flushes and power cuts at
+//! random points.
 
 use namespace::{FallocateMode, NewKind, SetAttr, SetTime};
 use proptest::collection::vec;
@@ -72,13 +73,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A file as it should be.
+/// The expected state of a file.
 #[derive(Clone)]
 struct File {
     ino: Ino,
     handle: Handle,
     bytes: Vec<u8>,
-    /// As it must be after a power cut, if it is known: nothing was written since it was durable.
+    /// The expected content after a power cut. It is known only if nothing was written since the last sync.
     durable: Option<Vec<u8>>,
 }
 
@@ -89,7 +90,7 @@ impl File {
         }
     }
 
-    /// Right after a sync.
+    /// Records that the current content is durable. Call it right after a sync.
     fn is_durable(&mut self) {
         self.durable = Some(self.bytes.clone());
     }
@@ -103,7 +104,7 @@ async fn run(bench: &mut Bench, files: &mut [File], step: &Step) {
     match *step {
         Step::Write { file, offset, len, byte } => {
             let file = &mut files[file];
-            // Bytes that differ from one another, so that a shift shows.
+            // Use varying bytes, so that data at a wrong offset is detected.
             let data: Vec<u8> = (0..len).map(|n| byte.wrapping_add((n / 7) as u8)).collect();
             assert_eq!(bench.write(file.ino, file.handle, offset, &data).await, Ok(len as u32));
             file.grow(offset as usize + len);
@@ -122,7 +123,7 @@ async fn run(bench: &mut Bench, files: &mut [File], step: &Step) {
             let attr = bench.truncate(file.ino, size).await.expect("truncate");
             assert_eq!(attr.size, size);
             file.bytes.resize(size as usize, 0);
-            // What was written before need not be flushed for it.
+            // This makes the truncation durable, but not necessarily earlier writes.
             bench.vfs.wait_durable().await.expect("sync");
             if let Some(durable) = &mut file.durable {
                 durable.resize(size as usize, 0);
@@ -143,7 +144,7 @@ async fn run(bench: &mut Bench, files: &mut [File], step: &Step) {
                 }
             };
             done_to(&mut file.bytes);
-            // What was written before need not be flushed for it.
+            // This makes the fallocate(2) durable, but not necessarily earlier writes.
             bench.vfs.wait_durable().await.expect("sync");
             file.durable.iter_mut().for_each(done_to);
         }
@@ -174,7 +175,7 @@ async fn run(bench: &mut Bench, files: &mut [File], step: &Step) {
             file.handle = bench.open(file.ino).await;
         }
         Step::RenameOver { file: at } => {
-            // What was written goes over an older file, whole.
+            // Rename the file over an older file, which must make all its writes durable.
             let op = Op::Create {
                 parent: Ino::ROOT,
                 name: b"old".to_vec(),
@@ -198,10 +199,10 @@ async fn run(bench: &mut Bench, files: &mut [File], step: &Step) {
         }
         Step::Wait { millis } => {
             bench.clock.advance(std::time::Duration::from_millis(millis));
-            // A stop that comes at once: one round.
+            // The stop signal is ready at once, so the flusher runs one round.
             bench.vfs.run_flusher(std::future::ready(())).await;
         }
-        // It has just happened: everything is as it was, for open handles too.
+        // The failover has just happened. Nothing may have changed, and open handles must still work.
         Step::TakeOver => {
             for (at, file) in files.iter().enumerate() {
                 let bytes = bench.read(file.ino, file.handle, 0, u32::MAX >> 4).await.expect("read");
@@ -230,7 +231,7 @@ async fn run(bench: &mut Bench, files: &mut [File], step: &Step) {
     }
 }
 
-/// Copies as a program does: until nothing is left.
+/// Copies as a program does, repeating the call until nothing is left.
 async fn copy(bench: &Bench, files: &mut [File], from: (usize, u64), to: (usize, u64), len: u64) {
     let size = files[from.0].bytes.len() as u64;
     let len = len.min(size.saturating_sub(from.1));
@@ -249,7 +250,7 @@ async fn copy(bench: &Bench, files: &mut [File], from: (usize, u64), to: (usize,
         match bench.run(op).await {
             Ok(Outcome::Written(0)) => break,
             Ok(Outcome::Written(bytes)) => copied += u64::from(bytes),
-            // One file over itself.
+            // Overlapping ranges of one file are refused.
             Err(Errno::EINVAL) if from.0 == to.0 && from.1 < to.1 + len && to.1 < from.1 + len => return,
             other => panic!("{other:?}"),
         }
@@ -264,7 +265,8 @@ async fn copy(bench: &Bench, files: &mut [File], from: (usize, u64), to: (usize,
     }
 }
 
-/// What lseek(2) calls a hole reads as zeros, and data and holes follow one another up to the end.
+/// Checks that the holes which lseek(2) reports read as zeros, and that data and holes alternate up to the
+/// end of the file.
 async fn seek_through(bench: &Bench, file: &File) {
     let seek = async |offset: u64, to| {
         let op = Op::Seek { ino: file.ino, handle: file.handle, offset, to };
@@ -300,7 +302,7 @@ async fn seek_through(bench: &Bench, file: &File) {
 }
 
 async fn play(steps: &[Step]) {
-    // A small arena, so that pressure and waiting happen.
+    // Use a small arena, so that writes cause memory pressure and have to wait.
     let mut bench = Bench::sized(Sizes { arena: 4 << 20, ..Sizes::default() }).await;
     let mut files = Vec::new();
     for at in 0..FILES {

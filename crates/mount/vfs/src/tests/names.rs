@@ -1,4 +1,4 @@
-//! Names, references and pins.
+//! Tests of names, kernel references, and unlinked inodes that are kept alive.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -126,7 +126,7 @@ async fn an_open_file_outlives_its_name() {
     }
     bench.release(ino, reopened).await;
 
-    // It may be mounted somewhere, or known by an O_PATH descriptor: only the kernel knows.
+    // The inode may be a mount point or have an O_PATH descriptor, which only the kernel knows.
     assert_eq!(bench.service.calls("Unpin"), 0);
     assert!(matches!(bench.row(ino).await, Answer::Attr(_)));
     let attr = bench.attr(ino).await;
@@ -178,7 +178,7 @@ async fn a_file_that_gets_a_name_outlives_its_close() {
     bench.forget(ino, 2).await;
     bench.vfs.flush_everything().await.expect("flush");
     assert_eq!(bench.lookup(Ino::ROOT, "file").await.map(|attr| (attr.nlink, attr.size)), Some((1, 4)));
-    // From here on it is as any other.
+    // From here on it behaves like any other file.
     let handle = bench.open(ino).await;
     bench.unlink(Ino::ROOT, "file").await.expect("unlink");
     assert_eq!(bench.read(ino, handle, 0, 9).await.expect("read"), b"data");
@@ -493,7 +493,7 @@ async fn a_removed_file_ends_though_no_other_is_removed() {
     assert_eq!(bench.service.calls("Unpin"), 1);
 }
 
-/// Its caller was killed, and the kernel counts no reference.
+/// The caller was killed before the reply, so the kernel holds no reference.
 #[tokio::test]
 async fn a_reply_that_did_not_come_out_keeps_no_removed_file() {
     let bench = Bench::new().await;
@@ -513,7 +513,7 @@ async fn many_removed_files_are_released_in_batches_and_an_open_one_stays() {
     for number in 0..2 * BATCH + 2 {
         removed.push(bench.make(Ino::ROOT, &number.to_string(), NewKind::File).await);
     }
-    // Not by `Bench::run`, which releases after each call.
+    // Avoid `Bench::run`, which releases orphans after each call.
     for (number, ino) in removed.iter().enumerate() {
         let unlink = Op::Unlink { parent: Ino::ROOT, name: number.to_string().into() };
         for op in [unlink, Op::Forget { ino: *ino, count: 1 }] {

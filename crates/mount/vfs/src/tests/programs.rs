@@ -94,7 +94,7 @@ async fn a_chown_that_sets_nothing_takes_set_id_bits_only_if_its_caller_may_chan
     let owned = |mode| SetAttr { uid: Some(7), mode: Some(mode), ..SetAttr::default() };
     let nothing = || set(SetAttr::default());
     bench.run(set(owned(0o4755))).await.expect("chown and chmod");
-    // So a write begins, which says by itself that the bits are to go.
+    // The kernel sends this before a write, and the write itself says that the set-id bits must be cleared.
     assert!(bench.run_as(nothing(), 8).await.is_ok(), "it is open for writing");
     let (attr, ttl) = bench.attr_ttl(ino).await.expect("attributes");
     assert_eq!((attr.mode, ttl), (0o4755, Duration::ZERO), "the kernel asks again after the write");
@@ -147,7 +147,7 @@ async fn an_atime_that_moved_is_told_and_stored_before_the_end() {
     let before = bench.attr(ino).await.atime;
     assert!(!bench.vfs.atime_moved(ino));
     bench.clock.advance(Duration::from_secs(5));
-    // The kernel reads from its own pages.
+    // No read request arrives, as if the kernel served the reads from its page cache.
     let reader = bench.open_as(ino, OpenFlags { read: true, ..OpenFlags::default() }).await;
     bench.release(ino, reader).await;
     assert!(bench.vfs.atime_moved(ino) && !bench.vfs.atime_moved(ino), "the kernel is told once");
@@ -176,7 +176,7 @@ async fn a_file_that_grows_by_truncate_and_by_writes_in_turn_is_not_flushed_for_
     assert!(bytes == expected);
 }
 
-/// Archivers take a file without blocks for a hole (`tar -S`).
+/// Archivers treat a file without blocks as one hole (`tar -S`).
 #[tokio::test]
 async fn a_hole_has_a_block_while_stores_may_come_through_a_mapping() {
     let bench = Bench::new().await;

@@ -1,4 +1,4 @@
-//! Quotas of directories that are used up by several at once, set under use, and shown.
+//! Tests of directory quotas: concurrent writers, changes while in use, and statfs(2).
 
 use random::Random;
 use std::sync::atomic::Ordering;
@@ -68,7 +68,7 @@ async fn a_byte_over_a_quota_is_refused_by_the_call_that_brings_it() {
     assert_eq!(bench.run(op("fourth", NewKind::Fifo)).await, Err(Errno::EDQUOT));
     bench.truncate(ino, 0).await.expect("truncate");
     assert_eq!(bench.write(ino, handle, 0, &vec![3; 900_000]).await, Ok(900_000), "there is room again");
-    // A limit that comes down loses nothing that was accepted.
+    // Lowering a limit loses no write that was already accepted.
     bench.vfs.set_quota(one, Some(BLOCK), None).await.expect("a lower quota");
     bench.fsync(ino, handle).await.expect("it was accepted");
     assert_eq!(bench.read(ino, handle, 899_999, 9).await, Ok(vec![3]));
@@ -95,13 +95,14 @@ async fn statfs_shows_the_innermost_limit_and_what_is_left_of_all() {
     }
     assert_eq!(statfs(&bench, outer).await.free, 156);
     assert_eq!(whole.free - statfs(&bench, Ino::ROOT).await.free, 100, "the volume's truth elsewhere");
-    // Fuller than allowed.
+    // Lower the limit below the current usage.
     bench.vfs.set_quota(outer, Some(100 << 10), None).await.expect("a lower quota");
     let space = statfs(&bench, inner).await;
     assert_eq!((space.blocks, space.free), (100, 0));
 }
 
-/// The file takes two commits. The flush is stopped after each of its steps in turn, as a busy processor does it.
+/// The file needs two commits. The flush is paused after each of its steps in turn, as could happen on a busy
+/// CPU.
 #[tokio::test]
 async fn statfs_counts_no_byte_twice_while_it_is_flushed() {
     let bench = Bench::new().await;
@@ -122,7 +123,7 @@ async fn statfs_counts_no_byte_twice_while_it_is_flushed() {
             if let Some(space) = looking.as_mut().now_or_never() {
                 break space;
             }
-            // The flush goes on only while statfs waits for it.
+            // The flush continues only while statfs waits for it.
             if bench.clock.elapsed() > since + Duration::from_millis(1) {
                 let _ = flush.as_mut().now_or_never();
                 since = bench.clock.elapsed();
@@ -151,13 +152,13 @@ async fn statfs_tells_what_can_be_written_where_the_disk_is_the_bound() {
     assert!(after.free * BLOCK <= told / 50, "{after:?}");
 }
 
-/// What service and node agent do behind the mount.
+/// Runs reclaim, as the service and the agent do in the background.
 fn reclaim(bench: &Bench) {
     while let Reply::Left(1..) = bench.service.order(Command::Reclaim { volume: bench.volume, steps: 1000 }) {
     }
 }
 
-/// Four writers under two quotas that lie in each other; how many writes were refused.
+/// Runs four writers under two nested quotas. Returns how many writes were refused.
 async fn fill(seed: u64) -> u32 {
     const LIMIT: u64 = 600_000;
     let mut random = Random::new(seed);
@@ -254,14 +255,14 @@ async fn a_quota_is_counted_while_its_files_are_written() {
     assert_eq!(bench.vfs.set_quota(files[0].0, Some(1), None).await, Err(Errno::ENOTDIR));
     let other = dir(&bench, Ino::ROOT, "other").await;
     assert_eq!(bench.vfs.set_quota(other, Some(1), None).await, Err(Errno::EBUSY));
-    // What the mount remembers of a file that has the old label still is not to be relied upon later.
+    // The mount must not later trust the cached attributes of a file that still has its old quota label.
     let is_counted = |ino| match bench.service.query(&Query::GetAttr { volume: bench.volume, ino }) {
         Answer::Attr(attr) => attr.project == top,
         other => panic!("{other:?}"),
     };
     let (seen, seen_handle) = *files.iter().find(|(ino, _)| !is_counted(*ino)).expect("one is left to count");
     bench.attr(seen).await;
-    // Accepted under the old label, and stored under the new one.
+    // This write is accepted under the old quota label, and stored under the new one.
     bench.write(last, handle, 100_000, &vec![2; 500_000]).await.expect("write");
     let counted = async {
         while quota(&bench, top).state == QuotaState::Counting {

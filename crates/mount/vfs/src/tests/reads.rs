@@ -1,4 +1,4 @@
-//! What reads fetch: bytes, calls and round trips for the access patterns of common programs.
+//! Tests the cost of reads in bytes, calls and round trips, for the access patterns of common programs.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ impl Rig {
         let (calls, bytes, start) = (count(0), count(1), Instant::now());
         work.await;
         let round_trips = (start.elapsed().as_millis() / ROUND_TRIP.as_millis()) as u64;
-        // Read-ahead that is still on its way counts too.
+        // Wait for read-ahead that is still in flight, so that it is counted too.
         sleep(2 * ROUND_TRIP).await;
         Cost { calls: count(0) - calls, bytes: count(1) - bytes, round_trips }
     }
@@ -280,7 +280,7 @@ async fn changes_within_the_window_are_read_and_not_what_was_fetched_before() {
     let mut file = rig.file("file", 16 * MIB).await;
     rig.cost(rig.scan(&file, 0..8 * MIB, REQUEST)).await;
     assert!(rig.held() >= 3 * MIB, "nothing was read ahead");
-    // Flushed, shifted within the same extent, and buffered.
+    // Change the file in three ways: a flushed write, a copy within the same extent, and a buffered write.
     rig.overwrite(&mut file, 8 * MIB + 5000, &[1; 10_000]).await;
     rig.bench.fsync(file.ino, file.handle).await.expect("fsync");
     let (File { ino, handle, .. }, from, to) = (file.clone(), 9 * MIB + 2 * REQUEST, 9 * MIB);

@@ -1,4 +1,4 @@
-//! Flushes whose batches overlap.
+//! Tests of flushes that seal several batches concurrently.
 
 use std::sync::atomic::Ordering;
 

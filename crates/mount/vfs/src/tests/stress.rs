@@ -1,4 +1,4 @@
-//! Many operations at once, on few names and files.
+//! Runs many concurrent operations on a few names and files.
 
 use random::Random;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use super::bench::{Bench, READ_WRITE, Sizes};
 use crate::space::Charge;
 use crate::{Listed, Op, Outcome, RenameFlags, WriteFlags};
 
-/// `names` is the lock of the one directory, as the kernel takes it: nothing is looked up there while a name comes or goes.
+/// Runs random operations. `names` imitates the kernel's directory lock, which excludes lookups while a name
+/// is created or removed.
 async fn work(bench: Arc<Bench>, names: Arc<RwLock<()>>, seed: u64) {
     let mut random = Random::new(seed);
     for _ in 0..300 {
@@ -133,7 +134,7 @@ fn whatever_runs_at_once_leaves_one_truth() {
             }
             let root = bench.attr(Ino::ROOT).await;
             assert_eq!(bench.row(Ino::ROOT).await, Answer::Attr(root));
-            // A node that was just used is released a moment after the answer.
+            // A cached inode is released shortly after its last operation has returned.
             let until = Instant::now() + Duration::from_secs(20);
             while bench.nodes() > 0 && Instant::now() < until {
                 tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! An engine dies in the middle of something, and another one goes on.
+//! Tests of failover: an engine dies in the middle of an operation, and another continues.
 
 use random::Random;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ async fn turns(count: u64) {
     }
 }
 
-/// The result, unless it takes more turns than that.
+/// The result of `work`, or `None` if it does not finish within `count` yields.
 async fn within<T>(count: u64, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), pin!(turns(count))).await {
         Either::Left((done, _)) => Some(done),
@@ -30,14 +30,14 @@ async fn within<T>(count: u64, work: impl Future<Output = T>) -> Option<T> {
     }
 }
 
-/// Names and what they stand for; contents by inode.
+/// The inode of each name, and the content of each inode.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct Model {
     names: BTreeMap<String, Ino>,
     bytes: BTreeMap<Ino, Vec<u8>>,
 }
 
-/// What is there.
+/// Reads the actual state of the mount.
 async fn seen(bench: &Bench) -> Model {
     let mut model = Model::default();
     for n in 0..NAMES {
@@ -59,15 +59,15 @@ fn name(n: u64) -> String {
     format!("name-{n}")
 }
 
-/// One operation, and the model after it; `None` if it would fail.
+/// Chooses a random operation, and returns it with the expected state afterwards. `None` if it would fail.
 fn choose(random: &mut Random, model: &Model) -> Option<(Op, Model)> {
     let (one, other) = (name(random.below(NAMES)), name(random.below(NAMES)));
     let (mut after, ino) = (model.clone(), model.names.get(&one).copied());
-    // A handle carries no state of an engine.
+    // A handle contains no engine state, so it can be made up here.
     let handle = Handle::new(super::bench::READ_WRITE, 0, 1);
     let op = match random.below(12) {
         0..=1 if ino.is_none() => {
-            // Which inode it is shows later.
+            // The inode number is not known until the file has been created.
             after.names.insert(one.clone(), Ino(0));
             let (parent, name, kind) = (Ino::ROOT, one.into_bytes(), NewKind::File);
             Op::Create { parent, name, kind, mode: 0o644, umask: 0, open: None }
@@ -106,7 +106,7 @@ fn choose(random: &mut Random, model: &Model) -> Option<(Op, Model)> {
 }
 
 impl Model {
-    /// Whether it is the same but for an inode that was not known.
+    /// Whether `seen` matches this model, except for an inode number that the model does not know yet.
     fn is(&self, seen: &Model) -> bool {
         self.names.keys().eq(seen.names.keys())
             && self.names.iter().all(|(name, ino)| {
@@ -117,7 +117,7 @@ impl Model {
     }
 }
 
-/// What happened while engines died.
+/// Counts the situations in which engines died, to prove that the test reached them.
 #[derive(Default, Debug)]
 pub(super) struct Counts {
     pub(super) deaths: usize,
@@ -127,7 +127,8 @@ pub(super) struct Counts {
     half_done: usize,
 }
 
-/// Random operations on a mount whose engine dies again and again, compared after each. `jump` may set clocks before one.
+/// Runs random operations on a mount whose engine dies repeatedly, and checks the state after each. `jump`
+/// may change the clocks before an operation.
 pub(super) async fn die_again_and_again(
     seed: u64,
     mut bench: Bench,
@@ -143,20 +144,21 @@ pub(super) async fn die_again_and_again(
         let patience = if random.below(6) == 0 { random.below(12) } else { u64::MAX };
         let ctx = bench.ctx(0);
         let told = within(patience, bench.vfs.handle(op.clone(), ctx)).await;
-        // The kernel sends a request again whose reply it did not get.
+        // The kernel resends a request whose reply it did not get.
         let has_reply = told.is_some() && random.below(2) == 0;
         if has_reply {
             bench.vfs.answered(ctx.unique);
         }
         if random.below(4) == 0 {
-            // The flusher may be in the middle of something too.
+            // Let the engine also die in the middle of a background flush.
             bench.clock.advance(Duration::from_secs(2));
             let patience = random.below(12);
             within(patience, bench.vfs.run_flusher(std::future::pending())).await;
         }
         let dies = told.is_none() || random.below(6) == 0;
         if dies {
-            // A batch is in flight for only one turn of the sender, which few deaths would meet by chance.
+            // Yield once more, because a batch is in flight for only one turn of the sender, and few deaths
+            // would hit that by chance.
             if step % 2 == 0 {
                 turns(1).await;
             }
@@ -170,7 +172,7 @@ pub(super) async fn die_again_and_again(
             counts.in_flight += usize::from(journal.busy.is_some());
         }
         let mut now = seen(&bench).await;
-        // Without an answer it may be done or not, and nothing in between.
+        // An operation without a reply must have taken effect either completely or not at all.
         counts.half_done += usize::from(told.is_none() && after.is(&now));
         assert!(
             after.is(&now) || (told.is_none() && model.is(&now)),
@@ -213,7 +215,8 @@ async fn whatever_an_engine_was_doing_nothing_answered_is_lost() {
     assert!(in_flight > 100 && half_done > 5, "{in_flight} in flight, {half_done} half done");
 }
 
-/// What is known of records beside their bytes: the writer's rights, and whether the file's times were set since.
+/// Buffered writes keep their metadata across a failover: whether they clear set-id bits, and whether the
+/// mtime was set afterwards.
 #[tokio::test]
 async fn times_and_set_id_bits_are_those_that_were_promised() {
     for dies in [false, true] {
@@ -253,7 +256,7 @@ fn chunks(bench: &Bench) -> (std::fs::File, Vec<u8>) {
 
 const CHUNKS_AT: u64 = 0x100_0000;
 
-/// A death right after the command is in the journal, before the first record is freed.
+/// The engine dies right after the command is journaled, before it frees the first buffered write.
 #[tokio::test]
 async fn records_that_are_not_needed_are_not_taken_again() {
     for unlinks in [false, true] {
@@ -286,7 +289,7 @@ async fn records_that_are_not_needed_are_not_taken_again() {
     }
 }
 
-/// What was open before an engine's death is known to the kernel alone.
+/// Only the kernel knows which files were open before an engine died.
 #[tokio::test]
 async fn a_file_that_was_open_before_keeps_its_data_without_a_name() {
     for dies_first in [true, false] {
@@ -302,7 +305,8 @@ async fn a_file_that_was_open_before_keeps_its_data_without_a_name() {
         }
         bench.vfs.flush_everything().await.expect("flush");
         assert_eq!(bench.read(ino, handle, 0, 9).await.expect("read"), b"kept", "dies first: {dies_first}");
-        // Another one is opened and closed by another program: that says nothing of the first.
+        // Another program opens and closes a second handle, which must not release the file while the first
+        // is open.
         let other = bench.open(ino).await;
         bench.release(ino, other).await;
         assert_eq!(bench.read(ino, handle, 0, 9).await.expect("read"), b"kept");
@@ -315,7 +319,7 @@ async fn a_file_that_was_open_before_keeps_its_data_without_a_name() {
     }
 }
 
-/// The engine had made the file, and its reply was lost.
+/// The engine created the file, but its reply was lost.
 #[tokio::test]
 async fn a_tmpfile_is_made_once_and_kept_for_its_caller() {
     for is_asked_again in [true, false] {

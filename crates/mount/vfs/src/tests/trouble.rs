@@ -1,4 +1,4 @@
-//! Full disks, failing disks, a service that stops.
+//! Tests with full disks, failing disks, and a service that stops.
 
 use std::time::Duration;
 
@@ -159,7 +159,7 @@ async fn what_the_close_of_a_copy_was_told_is_told_by_fsync() {
     let bench = Bench::new().await;
     let (ino, handle) = bench.create("file").await;
     bench.arena.raise_late_error(ino, Errno::EIO).expect("raised");
-    // As a process does that was started with a copy of the descriptor.
+    // Close twice, as happens when a child process inherits a copy of the descriptor.
     for _ in 0..2 {
         assert_eq!(bench.run(Op::Flush { ino, handle, owner: 0 }).await, Err(Errno::EIO));
     }
@@ -177,7 +177,7 @@ async fn a_client_that_lost_its_volume_tells_each_that_has_unsynced_writes() {
     bench.write(other, quiet, 0, &[1; 10_000]).await.expect("write");
     bench.fsync(other, quiet).await.expect("fsync");
     bench.write(ino, one, 0, &[1; 10_000]).await.expect("write");
-    // As the metadata service does for another node that asks for the volume.
+    // Close the session, as the metadata service does when another node takes over the volume.
     let session = bench.vfs.volume.session.info().session;
     bench.service.order(Command::CloseSession { volume: bench.volume, session });
     let close = async |ino, handle| bench.run(Op::Flush { ino, handle, owner: 0 }).await.map(|_| ());
@@ -306,7 +306,7 @@ async fn only_of_a_file_that_is_gone_are_refused_writes_thrown_away() {
     bench.write(ino, handle, 0, &[1; 100_000]).await.expect("write");
     bench.fsync(ino, handle).await.expect("fsync");
     bench.write(ino, handle, 0, &[2; 100_000]).await.expect("write");
-    // The service takes none of the next extents, with the errno of a file that is gone.
+    // Make the service refuse the next extents with `ESTALE`, the same errno as for a deleted file.
     let session = bench.vfs.volume.session.info().session;
     let wait_durable = Command::Settle { volume: bench.volume, session, settled: 1000 };
     assert_eq!(bench.service.order(wait_durable), Reply::Done);
@@ -314,7 +314,7 @@ async fn only_of_a_file_that_is_gone_are_refused_writes_thrown_away() {
     assert_eq!(bench.read(ino, handle, 0, 100_000).await, Ok(vec![2; 100_000]));
 }
 
-/// The kernel forgets a removed file a moment after it was removed, and only then its space comes back.
+/// The kernel forgets a removed file shortly after the removal, and only then is its space freed.
 #[tokio::test]
 async fn a_write_waits_for_the_space_of_a_file_that_was_just_removed() {
     let bench = Bench::sized(Sizes { limit: 2 * MIB, ..Sizes::default() }).await;
@@ -324,7 +324,7 @@ async fn a_write_waits_for_the_space_of_a_file_that_was_just_removed() {
     bench.release(old, old_handle).await;
     let (ino, handle) = bench.create("new").await;
     bench.unlink(Ino::ROOT, "old").await.expect("unlink");
-    // Answers take a turn, so that others run while the write waits.
+    // Delay the service's replies, so that other tasks run while the write waits.
     bench.service.slow.store(true, std::sync::atomic::Ordering::Relaxed);
     let comes_back = async {
         for _ in 0..20 {

@@ -1,4 +1,4 @@
-//! What a random mount does next.
+//! Generates random commands for a mount.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use types::{Dseq, ExtentId, Grant, GroupId, Ino, LayoutId, Nanos};
 
 use super::{ROOT, Random, VOLUME};
 
-/// Chooses commands.
+/// A generator of random commands.
 pub(super) struct Chooser {
     random: Random,
-    /// Inodes of which it knows; some are gone.
+    /// The inodes that the generator knows of. Some are already deleted.
     inos: Vec<Ino>,
     pub(super) grants: BTreeMap<Ino, (Grant, u64)>,
     pub(super) counter: u64,
@@ -25,7 +25,7 @@ impl Chooser {
     }
 
     fn ino(&mut self) -> Ino {
-        // New ones more often.
+        // Prefer recently created inodes.
         let back = self.random.below(12).min(self.inos.len() as u64 - 1) as usize;
         if self.random.below(3) == 0 { Ino::ROOT } else { self.inos[self.inos.len() - 1 - back] }
     }
@@ -88,7 +88,7 @@ impl Chooser {
         }
     }
 
-    /// Data for a file, or the right to write it.
+    /// A commit of random data to a file, or a request for a write grant if the file has none yet.
     pub(super) fn commit(&mut self, ino: Ino, session: types::SessionId) -> Command {
         let Some((grant, dseq)) = self.grants.get_mut(&ino) else { return Command::GrantWrite { ino } };
         *dseq += 1;
@@ -144,7 +144,7 @@ impl Chooser {
     }
 }
 
-/// The journal is looked at for room by it.
+/// The check for journal space relies on the weight being an upper bound.
 #[test]
 fn no_command_is_longer_than_its_weight() {
     let mut chooser = Chooser::new(1);

@@ -1,4 +1,4 @@
-//! A service that is another machine away.
+//! Tests with a service that has the latency of another machine.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -12,15 +12,15 @@ use super::{Hand, ROOT, Slow, VOLUME, arena_of};
 use crate::exclusive::{WriteBackClient, WriteBackOptions};
 use crate::{MetaFuture, MetaService, Session};
 
-/// A round trip between two machines of a rack, with what the service does.
+/// The round trip between two machines in a rack, including the service's work.
 const ROUND_TRIP: Duration = Duration::from_micros(300);
 
 struct Far {
     near: Arc<Slow>,
-    /// Reads on their way, and the most at once.
+    /// The reads in flight, and their highest number so far.
     reads: Arc<AtomicUsize>,
     most: Arc<AtomicUsize>,
-    /// All so far.
+    /// The total number of reads.
     count: AtomicUsize,
 }
 
@@ -35,7 +35,7 @@ impl MetaService for Far {
         self.count.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             most.fetch_max(reads.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-            // Timers are too coarse for this.
+            // Busy-wait, because timers are too coarse for this delay.
             let began = Instant::now();
             while began.elapsed() < ROUND_TRIP {
                 tokio::task::yield_now().await;

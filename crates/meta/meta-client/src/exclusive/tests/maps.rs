@@ -56,7 +56,7 @@ struct Mounted {
     mount: WriteBackClient,
     ino: Ino,
     grant: Grant,
-    /// Numbers extents and commits.
+    /// A counter for extent IDs and commit sequence numbers.
     counter: AtomicU64,
 }
 
@@ -77,7 +77,7 @@ impl Mounted {
         Mounted { service, mount, ino: file.ino, grant, counter: AtomicU64::new(1) }
     }
 
-    /// The same with a segment in every other block of the file, `count` in all.
+    /// A mount whose file has `count` segments, one in every other block.
     async fn with_segments(count: u64, budget: u64) -> Mounted {
         let mounted = Mounted::new(1, budget).await;
         let ranges: Vec<_> = (0..count).map(|n| block(2 * n)).collect();
@@ -133,7 +133,7 @@ impl Mounted {
         }
     }
 
-    /// The answer for a range, if the mount has it without waiting.
+    /// The map of a range, if the mount can return it from its cache without waiting.
     fn cached(&self, range: Range<u64>) -> Option<Answer> {
         self.mount.read(self.query(range, 256)).now_or_never().map(|answer| answer.expect("an answer"))
     }
@@ -176,7 +176,7 @@ impl Mounted {
                 let (extent, to) = self.extent_for(&ranges);
                 Command::Rewrite { ino, from, extents: vec![extent], to }
             }
-            // The service ignores it, as it does a repeated commit.
+            // The service ignores this commit, as it does a repeated commit.
             16 => {
                 let (extent, segments) = self.extent_for(&[range]);
                 self.commit_of(
@@ -206,7 +206,8 @@ fn random_range(random: &mut Random) -> Range<u64> {
     start..start + random.pick(&[512, BLOCK, BLOCK, 5 * BLOCK])
 }
 
-/// What a reader makes of an answer: size, mode, inline bytes, and the source of every 64th byte of the range.
+/// The parts of a map answer that a reader sees: size, mode, inline bytes, and the source of every 64th byte
+/// of the range.
 type Shown = (u64, u32, Vec<u8>, Vec<Option<(ExtentId, u64)>>);
 
 fn shown(answer: Answer, range: &Range<u64>) -> Shown {
@@ -232,7 +233,7 @@ async fn reads_beside_changes_show_every_change_that_was_answered() {
         let mut reference = mounted.service.near.state().rows.clone();
         let slot = namespace::any_slot(VOLUME, mounted.mount.info().session);
         let whole = mounted.query(0..u64::MAX, u32::MAX);
-        // The file after each command that has begun, and how many of them were answered.
+        // The file's state after each command that has begun, and how many of those commands have returned.
         let (states, answered) = (RefCell::new(vec![mounted.stored(&whole)]), Cell::new(0));
         let writer = async {
             let mut random = Random::new(seed);

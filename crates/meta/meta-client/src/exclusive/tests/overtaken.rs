@@ -1,4 +1,4 @@
-//! Rows that come from the service when there are newer ones already, and those are forgotten again.
+//! Tests fetched rows that arrive after the mount has changed them and evicted its newer version.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -12,15 +12,15 @@ use super::{Hand, ROOT, Slow, VOLUME, arena_of};
 use crate::exclusive::{WriteBackClient, WriteBackOptions};
 use crate::{MetaFuture, MetaService, Session};
 
-/// All that rows may take.
+/// The memory budget of the metadata cache.
 const BUDGET: u64 = 32 << 20;
 
-/// Applies commands, and hands out answers of many rows, only while it is let.
+/// A service that applies commands, and returns multi-row answers, only while the test allows it.
 struct Gated {
     near: Arc<Slow>,
     commands: watch::Sender<bool>,
     answers: watch::Sender<bool>,
-    /// Answers that are read and not handed out.
+    /// The number of answers that were read but are being held back.
     held: Arc<AtomicUsize>,
 }
 
@@ -64,7 +64,7 @@ fn make(name: String) -> Command {
 }
 
 impl Mounted {
-    /// A mount with an empty cache, of a volume with so many files.
+    /// A mount with an empty cache, of a volume with this many files.
     async fn new(files: usize) -> Mounted {
         let (near, held) = (Slow::new(1, false, 1 << 40), Arc::default());
         let (commands, answers) = (watch::Sender::new(true), watch::Sender::new(true));
@@ -92,8 +92,8 @@ impl Mounted {
         }
     }
 
-    /// Lists the root. After rows for it were read, and before they arrive, `meanwhile` happens, becomes durable, and all
-    /// that is known is forgotten.
+    /// Lists the root directory. Between the service's read of the rows and their arrival, `meanwhile` runs
+    /// and becomes durable, and the cache is emptied.
     async fn list_while(&self, attrs: bool, meanwhile: impl Future<Output = ()>) -> Vec<DirEntry> {
         self.service.answers.send_replace(false);
         let others = async {
@@ -113,10 +113,11 @@ impl Mounted {
     }
 }
 
-/// The names were made before the read began, and are at the service only after it.
+/// The names are created before the listing begins, but reach the service only after it has read the rows.
 #[tokio::test]
 async fn a_listing_that_was_read_too_early_lacks_no_name() {
-    // More than come at once, so that part of the directory is not known when the names are made.
+    // More entries than one fetch returns, so that part of the directory is not cached when the names are
+    // created.
     let mounted = Mounted::new(1400).await;
     mounted.service.commands.send_replace(false);
     for n in 0..40 {
@@ -129,7 +130,7 @@ async fn a_listing_that_was_read_too_early_lacks_no_name() {
     assert_eq!(mounted.list(false).await.len(), 1440);
 }
 
-/// The attributes change after they were read.
+/// The attributes change between the service's read and the arrival of its answer.
 #[tokio::test]
 async fn attributes_that_were_read_too_early_are_not_kept() {
     let mounted = Mounted::new(10).await;

@@ -1,4 +1,5 @@
-//! Engines die at any await, and the next one goes on over the same arena, session and service.
+//! Engines die at random await points, and each next engine continues with the same arena, session and
+//! service.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
@@ -24,7 +25,7 @@ use crate::{CallError, MetaService, ResumeError, Session, SessionError};
 /// Where the command slot lies in an arena, and its length (docs/FORMATS/arena.md).
 const SLOT: (u64, usize) = (0x11_0000, 48);
 
-/// What outlives an engine.
+/// The state that survives the death of an engine.
 struct Left {
     service: Arc<Slow>,
     clock: Arc<Hand>,
@@ -34,7 +35,7 @@ struct Left {
 }
 
 impl Left {
-    /// A first engine, and what will be left of it.
+    /// Starts the first engine, and also returns the state that will survive it.
     async fn begin(service: &Arc<Slow>, cache_bytes: usize) -> (Left, WriteBackClient) {
         let clock = Arc::new(Hand(AtomicI64::new(1_000_000)));
         let meta: Arc<dyn MetaService> = service.clone();
@@ -75,7 +76,7 @@ impl Left {
     }
 }
 
-/// What was at risk when engines died.
+/// Counts the risky situations in which engines died, to prove that the test reached them.
 #[derive(Default, Debug)]
 struct Risk {
     deaths: u64,
@@ -85,7 +86,8 @@ struct Risk {
     died_resuming: u64,
 }
 
-/// One request after the other, and a death now and then. The kernel sends the request again that has no answer.
+/// Runs requests one at a time, and kills the engine now and then. Like the kernel, it resends a request that
+/// got no reply.
 async fn many_lives(seed: u64, risk: &mut Risk) {
     let mut random = Random::new(seed ^ 0x5a5a);
     let reclaims = random.below(2) == 0;
@@ -95,7 +97,7 @@ async fn many_lives(seed: u64, risk: &mut Risk) {
     let slot: SlotRef = namespace::any_slot(VOLUME, session);
     let mut reference = service.state().rows.clone();
     let mut chooser = Chooser::new(seed);
-    // Replies that the kernel has not taken notice of, as far as the engine knows.
+    // The replies that the engine must keep, because it has not been told that the kernel received them.
     let mut kept: BTreeMap<u64, Reply> = BTreeMap::new();
     for step in 1..=random.below(150) {
         let unique = step * 2;
@@ -114,7 +116,7 @@ async fn many_lives(seed: u64, risk: &mut Risk) {
                 Either::Right(_) => None,
             }
         };
-        // It may also die between two requests.
+        // The engine may also die between two requests.
         let reply = if dies_in == u64::MAX && random.below(30) != 0 {
             told.expect("the engine lives")
         } else {
@@ -181,7 +183,7 @@ async fn nothing_that_was_answered_is_lost_and_nothing_is_run_twice() {
     assert!(ran_before > 2 && died_resuming > 100, "{risk:?}");
 }
 
-/// Runs until the slot is busy, and tells what it holds.
+/// Runs until the arena records a batch in flight, and returns the bytes of that record.
 async fn busy_slot(left: &Left) -> Vec<u8> {
     loop {
         let slot = left.slot();
@@ -201,7 +203,7 @@ async fn a_death_between_the_mark_and_the_freeing_of_the_slot_sends_nothing_agai
     mount.sync().await.expect("a sync");
     drop(mount);
     assert_ne!(left.slot(), busy);
-    // The mark is stored, the slot is not freed: as it was for a moment.
+    // Recreate the moment when the batch was marked as acked but its slot was not freed yet.
     left.poke_slot(&busy);
     let sent = service.state().journaled.len();
     let mount = left.resume().await.expect("a mount");
@@ -212,7 +214,8 @@ async fn a_death_between_the_mark_and_the_freeing_of_the_slot_sends_nothing_agai
     mount.sync().await.expect("a sync");
 }
 
-/// It may have been applied: with other bytes under its sequence the session would be lost.
+/// The batch may have been applied. Sending different commands under its sequence number would break the
+/// session.
 #[tokio::test]
 async fn a_batch_that_may_have_arrived_is_never_taken_back() {
     let service = Slow::new(1, false, 1 << 40);
@@ -249,12 +252,12 @@ async fn a_mount_goes_on_although_the_service_refuses_changes() {
     let mount = left.resume().await.expect("a mount");
     assert!(matches!(mount.reply_to(2), Ok(Some(Reply::Attr(_)))));
     assert_eq!(mount.sync().await, Ok(()));
-    // What is new is refused as before.
+    // New commands are still refused.
     let _ = mount.call_of(4, create("b")).await;
     let full = Err(SessionError::Call(CallError::ReadOnly("full".into())));
     assert_eq!(mount.sync().await, full);
     assert_eq!(mount.call_of(6, create("c")).await.map(drop), full);
-    // At the end what was answered is stored all the same.
+    // At shutdown, the acknowledged commands are stored although the service is read-only.
     mount.only_finishes();
     assert_eq!(mount.close().await, Ok(()));
     let names = Query::ReadDir { volume: VOLUME, ino: Ino::ROOT, after: 2, max: 9, attrs: false };
@@ -303,7 +306,7 @@ async fn a_session_that_has_ended_is_not_resumed() {
     assert_eq!(left.resume().await.err(), Some(ResumeError::Session(SessionError::Fenced)));
 }
 
-/// With a full journal commands wait, and none gets an error for it.
+/// When the journal is full, commands wait instead of failing.
 #[tokio::test]
 async fn a_full_journal_makes_wait() {
     let service = Slow::new(1, false, 1 << 40);
@@ -320,13 +323,13 @@ async fn a_full_journal_makes_wait() {
         assert_eq!(reply, Ok(Reply::Done));
         unique += 2;
     }
-    // All of it is at the service, and every request could come again.
+    // All commands are durable, but their entries stay because every request could still be resent.
     assert_eq!(mount.pending(), 0);
     assert_eq!(unique / 2 - 1, (4 << 20) / 60_100, "as many as fit");
     let waits = mount.call_of(unique, xattr(unique));
     let answers = async {
         turns(50).await;
-        // Entries are of different size, and none wraps: one may be too little.
+        // Free two entries. Entries differ in size and cannot wrap around, so freeing one may not be enough.
         mount.answered(2);
         mount.answered(4);
     };

@@ -1,4 +1,4 @@
-//! Several sessions of one volume, over the real state machine.
+//! Tests several sessions of one volume against the real state machine.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{MetaService, OpenSessionError, Session, SessionError};
 
 const ROOT: Cred = Cred { uid: 0, gid: 0 };
 
-/// A service with one volume, on a node in its first start.
+/// A service with one volume, and one node in its first incarnation.
 async fn prepared() -> (Arc<MemoryService>, VolumeId) {
     let service = Arc::new(MemoryService::new());
     let (name, hash_key) = (b"v".to_vec(), [1; 16]);
@@ -30,7 +30,7 @@ async fn open(service: &Arc<MemoryService>, volume: VolumeId) -> SharedSession {
     SharedSession::open(service, volume, 7, 1).await.expect("a session")
 }
 
-/// The process that had the session is gone.
+/// Resumes a session as a new process would after the old process has died.
 async fn taken_over(service: &Arc<MemoryService>, old: SharedSession) -> SharedSession {
     let info = old.session().info();
     let service = Arc::clone(service) as Arc<dyn MetaService>;
@@ -75,7 +75,7 @@ async fn a_request_runs_once_in_whichever_process() {
     assert!(matches!(first.call_for(6, make("b")).await, Ok(Reply::Attr(_))));
     assert_eq!(first.call_for(8, make("a")).await, Ok(Reply::Failed(Errno::EEXIST)));
     first.answered(6);
-    // Its slot is the next one's.
+    // The next request reuses the freed slot.
     assert!(matches!(first.call_for(10, make("c")).await, Ok(Reply::Attr(_))));
     let (info, late) = (first.session().info(), make("late"));
 
@@ -88,7 +88,7 @@ async fn a_request_runs_once_in_whichever_process() {
     let slot = Some(namespace::SlotRef { epoch: info.epoch, slot: 9, seq: 1, ..slot });
     assert_eq!(service.call(Envelope { slot, command: late }).await, Ok(Reply::Fenced), "what was under way");
 
-    // The same again before anything was answered.
+    // Fail over again before any request is answered.
     let third = taken_over(&service, second).await;
     assert_eq!(third.reply_to(4), Some(made));
     third.have_come(&[4]);

@@ -25,7 +25,8 @@ async fn whole(bench: &Bench, name: &str, bytes: usize) -> (Ino, Handle) {
     (ino, handle)
 }
 
-/// Steps until a walk has begun and ended, as long as `between` says. Answers how often it paused to let others go first.
+/// Steps the compactor through one whole walk, calling `between` between steps. Returns how often it paused
+/// for other work.
 async fn one_walk(bench: &Bench, compactor: &mut Compactor, mut between: impl FnMut()) -> u32 {
     let mut pauses = 0;
     loop {
@@ -39,7 +40,7 @@ async fn one_walk(bench: &Bench, compactor: &mut Compactor, mut between: impl Fn
     }
 }
 
-/// A compactor that has just looked at everything, for long.
+/// A compactor that has just finished a long full walk, so that the next one is far off.
 fn rested(bench: &Bench) -> Compactor {
     let last = Last { ended: bench.clock.elapsed(), worked: Duration::from_secs(60), rewritten: 0 };
     Compactor { last: Some(last), ..Compactor::default() }
@@ -50,7 +51,7 @@ async fn what_was_written_in_pieces_does_not_wait_for_the_next_walk_over_everyth
     let bench = Bench::new().await;
     let (ino, handle) = whole(&bench, "file", 4 << 20).await;
     let mut compactor = rested(&bench);
-    // The file was written in whole windows, so there is nothing yet.
+    // The file was written in whole windows, so there is nothing to compact yet.
     assert_eq!(bench.vfs.compaction.step(&mut compactor).await, Ok(REST[1]));
 
     pages(&bench, ino, handle, 1, 100).await;
@@ -61,7 +62,7 @@ async fn what_was_written_in_pieces_does_not_wait_for_the_next_walk_over_everyth
     assert_eq!((stats.walks, stats.windows, stats.lost), (0, 2, 0));
     assert!(bench.vfs.compaction.written().is_empty());
 
-    // Then there is a rest before the next one.
+    // The compactor pauses before its next walk.
     pages(&bench, ino, handle, 2, 100).await;
     let pause = bench.vfs.compaction.step(&mut compactor).await.expect("a step");
     assert!(pause > Duration::ZERO && pause <= REST[0], "{pause:?}");
@@ -85,7 +86,7 @@ async fn a_burst_is_noted_when_its_rows_are_there() {
     for n in 0..100_u64 {
         bench.write(ino, handle, n * 8192, &[9; PAGE as usize]).await.expect("write");
     }
-    // Its answers take a while.
+    // Delay the service's replies.
     bench.service.slow.store(true, Ordering::Relaxed);
     bench.vfs.flush_node(&bench.vfs.node(ino)).await.expect("committed");
     assert!(bench.vfs.first_pending_commit().is_some(), "the service has them already");
