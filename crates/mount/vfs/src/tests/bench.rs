@@ -57,7 +57,7 @@ pub(crate) struct Service {
     features: Mutex<MetadataFeatures>,
     /// If set, replies arrive only on the second poll, so that other tasks run in between.
     pub(crate) slow: AtomicBool,
-    /// While set, commands are applied but their replies are lost.
+    /// While set, commands are applied but their replies are held back.
     pub(crate) silent: tokio::sync::watch::Sender<bool>,
     /// While set, the answers to queries are held back.
     pub(crate) thinks: tokio::sync::watch::Sender<bool>,
