@@ -1,4 +1,4 @@
-//! The state machine as its callers see it.
+//! Tests of the state machine through its public commands and queries, and their shared fixture.
 
 mod backups;
 mod data;
@@ -44,7 +44,7 @@ pub(crate) struct World {
     seq: u64,
     counter: u64,
     grants: BTreeMap<Ino, (Grant, u64)>,
-    /// Everything that was ever applied.
+    /// All log entries that were applied so far.
     log: Vec<Entry>,
 }
 
@@ -89,7 +89,7 @@ impl World {
         self.grants.clear();
     }
 
-    /// As after a restore, with the next session open and all of the one before gone.
+    /// Simulates a restore from a backup, opens a new session, and reclaims the rows of the old one.
     pub(crate) fn restored(&mut self) {
         let restored =
             Command::Restored { epoch: types::Epoch(3), sessions: Vec::new(), keep_until: Nanos(0) };
@@ -156,7 +156,7 @@ impl World {
         attr_of(self.run(Command::Create { parent, name, kind, mode, umask: 0o022, cred }))
     }
 
-    /// A file without a name, which is open.
+    /// Creates an open file without a name, as `O_TMPFILE` does.
     fn nameless(&mut self, parent: Ino) -> Result<Attr, Errno> {
         attr_of(self.run(Command::CreateNameless { parent, mode: 0o600, umask: 0o022, cred: ROOT }))
     }
@@ -169,7 +169,7 @@ impl World {
         self.create_as(parent, name, NewKind::Directory, 0o777, ROOT).unwrap().ino
     }
 
-    /// The grant under which this session writes the file, and the next place in it.
+    /// Returns the session's write grant for the file, requesting one if needed, and the next write sequence number.
     fn grant(&mut self, ino: Ino) -> (Grant, Dseq) {
         if !self.grants.contains_key(&ino) {
             let Reply::Granted(grant) = self.run(Command::GrantWrite { ino }) else { panic!("no grant") };
@@ -201,7 +201,7 @@ impl World {
         self.run(Command::Commit(Commit { ino, grant, applied, content, size, mtime, kill_priv: false }))
     }
 
-    /// Writes one new extent per range; the size grows to the last end.
+    /// Commits one new extent for each range, and extends the file to cover them.
     pub(crate) fn write(&mut self, ino: Ino, ranges: &[(u64, u32)]) -> Reply {
         let mut extents = Vec::new();
         let mut segments = Vec::new();
@@ -215,7 +215,7 @@ impl World {
         self.commit(ino, Content::Segments { extents, segments }, size)
     }
 
-    /// The file's bytes, as its map has them.
+    /// Reads the file's content through its map.
     fn bytes(&self, ino: Ino) -> Vec<u8> {
         let whole = Query::Map { volume: VolumeId(1), ino, start: 0, end: u64::MAX, max: 1 << 20 };
         match self.ask(whole) {
@@ -270,7 +270,7 @@ impl World {
         }
     }
 
-    /// Makes hashes of names meet.
+    /// Shortens the hashes of file names, so that they collide.
     fn set_hash_bits(&mut self, bits: u8) {
         let key = crate::keys::volume(VolumeId(1));
         let volume = crate::row::get::<crate::row::volume::Volume>(&self.rows, &key).unwrap().unwrap();
@@ -286,7 +286,7 @@ impl World {
     }
 }
 
-/// The byte at an offset of an extent: extents here hold what follows from their id.
+/// The byte at an offset of an extent. The tests store no data, and derive an extent's content from its ID.
 fn plain(id: ExtentId, offset: u32) -> u8 {
     (id.counter as u32).wrapping_mul(31).wrapping_add(offset.wrapping_mul(7)) as u8 | 1
 }

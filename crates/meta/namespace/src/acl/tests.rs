@@ -1,4 +1,4 @@
-//! Lists as bytes, and what modes make of them.
+//! Tests the encoding of ACLs, and how they interact with file modes.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -20,7 +20,7 @@ fn bytes(entries: &[Entry]) -> Vec<u8> {
     bytes
 }
 
-/// `u::rw- g::r-- o::---`, and these in their place.
+/// Encodes the ACL `u::rw- g::r-- o::---` with these additional entries, in sorted order.
 fn with(more: &[Entry]) -> Vec<u8> {
     let mut entries = vec![(1, 6, NOBODY), (4, 4, NOBODY), (32, 0, NOBODY)];
     entries.extend_from_slice(more);

@@ -19,7 +19,7 @@ fn ids(count: u32) -> Vec<ExtentId> {
     vec![ExtentId { volume: VOLUME, session: SessionId(1), counter: 1 }; count as usize]
 }
 
-/// The most that a query can ask for, tried by doubling and halving.
+/// Finds by binary search the largest count that `check_size` accepts for a query.
 fn most(query: &dyn Fn(u32) -> Query) -> u32 {
     let (mut fits, mut not) = (0, 1 << 20);
     assert!(matches!(query(not).check_size(), Err(TooMany { .. })), "{not} are no bound");
@@ -63,7 +63,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
         FragmentedWindow { ino: INO, start: 0, end: 0, bytes: 0, needless_rows: 0, waste: 0, frees: 0 };
     let info = VolumeInfo {
         id: volume,
-        // As a deleted one is called.
+        // The longest name is that of a deleted volume, with its separator and ID.
         name: vec![b'n'; 63 + 11],
         limit: 0,
         limit_inodes: 0,
@@ -103,7 +103,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
             Answer::Inodes(vec![INO; n])
         }),
         (&|max| Query::Locks { volume, after: INO, max }, &|n| {
-            // The last file may have as many as a file can have.
+            // The last file of a listing may add its maximum of locks and queued requests, of both kinds.
             Answer::Locks(vec![lock; n + 2 * (RANGES_MAX + QUEUE_MAX)])
         }),
         (&|count| Query::ExtentRows { ids: ids(count) }, &|n| Answer::Extents(vec![extent; n])),
@@ -120,7 +120,7 @@ fn the_largest_answer_to_whatever_can_be_asked_fits_a_message() {
     for bounded in [
         Answer::Groups(vec![group; GROUPS_MAX]),
         Answer::Disks(vec![disk; DISKS_MAX]),
-        // Names of extended attributes are of 6 bytes at least, and 1 MiB together.
+        // An attribute name has at least 6 bytes, and all of an inode's names have at most 1 MiB.
         Answer::Names(vec![vec![b'n'; 6]; (1 << 20) / 6]),
     ] {
         assert!(encode_answer(&bounded).len() < MESSAGE_MAX);
@@ -138,7 +138,7 @@ fn volumes_and_paths_come_in_parts_and_nothing_is_missed() {
         cred: Cred { uid: 0, gid: 0 },
     };
     for n in 0..20 {
-        // By number they come in another order than by name.
+        // Choose names that sort in the opposite order of the IDs.
         let name = alloc::format!("v{}", 99 - n).into_bytes();
         assert_eq!(world.service(create(name)), Reply::Volume(VolumeId(n + 2)));
     }

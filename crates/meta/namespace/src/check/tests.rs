@@ -1,4 +1,4 @@
-//! Each row of a sound volume is lost or bent in turn: the check must see it.
+//! Deletes or corrupts each row of a consistent volume in turn, and expects fsck to notice.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -22,7 +22,7 @@ fn problems(rows: &MemoryRows) -> Vec<super::Problem> {
 fn no_row_can_be_lost_unseen() {
     let rows = varied();
     assert_eq!(problems(&rows), []);
-    // Lost, these change nothing that other rows speak of.
+    // No other row depends on rows of these kinds, so their loss cannot be detected.
     let alone = [kind::CLOCK, kind::NODE, kind::RESTORED, kind::WRITER, kind::SLOT, kind::SESSION];
     let mut kinds = Vec::new();
     for key in rows.0.keys() {
@@ -106,7 +106,7 @@ fn progress_counts_every_row_of_the_volume() {
     assert!(read >= own, "{read} of {own}");
 }
 
-/// Rows with something of every kind.
+/// Builds a consistent volume with rows of many kinds.
 fn varied() -> MemoryRows {
     let mut world = World::new();
     world.restored();
@@ -120,7 +120,8 @@ fn varied() -> MemoryRows {
     world.run(Command::SetXattr { ino: small, name, value, mode: XattrMode::Set, cred });
     world.create_as(Ino::ROOT, "link", NewKind::Symlink(b"dir".to_vec()), 0, cred).unwrap();
     world.run(Command::SetQuota { dir, bytes: Some(1 << 20), inodes: None });
-    // Too much for one command: a walk is under way. Most of it goes again, as every row here is lost in turn.
+    // More files than one command counts, so that a quota walk stays unfinished. Most are deleted again, since the
+    // tests run fsck once for each row.
     let full = world.dir(Ino::ROOT, "full");
     for i in 0..1_002 {
         world.create_as(full, &alloc::format!("{i}"), NewKind::Fifo, 0, cred).unwrap();

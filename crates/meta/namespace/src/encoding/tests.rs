@@ -27,7 +27,7 @@ fn extent(counter: u64) -> ExtentId {
     ExtentId { volume: VolumeId(1), session: SessionId(5), counter }
 }
 
-/// One of each.
+/// A sample of each variant.
 fn commands() -> Vec<Command> {
     let ino = Ino(9);
     let parent = Ino::ROOT;
@@ -285,7 +285,7 @@ fn digests_tell_commands_apart() {
     assert!(digests.is_sorted_by(|a, b| a < b));
 }
 
-/// The bytes of version 1. If this fails the format has changed: raise its version and keep reading this one.
+/// Pins the encoding of version 1. If this fails, the format has changed: raise its version and keep reading this one.
 #[test]
 fn version_1_as_it_was_written() {
     let envelope = Envelope {
@@ -301,7 +301,7 @@ fn version_1_as_it_was_written() {
     assert_eq!(digest(&envelope.command), DIGEST, "stored in slots: it may not change either");
 }
 
-/// The bytes of version 2, which only has what version 1 lacks.
+/// Pins the encoding of the command that version 2 added.
 #[test]
 fn version_2_as_it_was_written() {
     let envelope = Envelope { slot: None, command: Command::DeleteVolume { volume: VolumeId(0x0102_0304) } };
@@ -310,7 +310,8 @@ fn version_2_as_it_was_written() {
     assert_eq!(hex::encode(encode_envelope(&envelope)), format!("02{delete}"));
     assert_eq!(hex::encode(encode_entry(&entry)), format!("02020000000000000001000000{delete}"));
     assert_eq!(decode_entry(&encode_entry(&entry)), Ok(entry.clone()));
-    // The first release refuses it by its version, and reads all that has no such command.
+    // The first release rejects this entry by its version. Entries without the new command keep version 1, so it can read
+    // those.
     let mut first = encode_entry(&entry);
     first[0] = 1;
     assert_eq!(decode_entry(&first), Err(DecodeError::Version(1)));
@@ -321,7 +322,7 @@ fn version_2_as_it_was_written() {
     assert_eq!(decode_envelope(&newer), Err(DecodeError::Version(2)));
 }
 
-/// The bytes of version 3, which only has what earlier ones lack.
+/// Pins the encoding of the commands that version 3 added.
 #[test]
 fn version_3_as_it_was_written() {
     let (group, old, new) = (GroupId(0x0102_0304), [3; 16], [5; 16]);
@@ -352,7 +353,7 @@ fn version_3_as_it_was_written() {
     for (command, bytes) in written {
         let envelope = Envelope { slot: None, command };
         assert_eq!(hex::encode(encode_envelope(&envelope)), format!("0300{}", bytes.replace(' ', "")));
-        // One entry with an older command that is new as well.
+        // An entry that also has a command of version 2 gets the higher version.
         let delete = Envelope { slot: None, command: Command::DeleteVolume { volume: VolumeId(1) } };
         let entry = Entry { time: Nanos(2), commands: vec![envelope, delete] };
         let mut older = encode_entry(&entry);
@@ -362,7 +363,7 @@ fn version_3_as_it_was_written() {
     }
 }
 
-/// The bytes of version 4, which only has what earlier ones lack.
+/// Pins the encoding of the commands that version 4 added.
 #[test]
 fn version_4_as_it_was_written() {
     let (ino, volume, session) = (Ino(9), VolumeId(1), SessionId(0x0102_0304_0506));
@@ -417,7 +418,7 @@ fn version_4_as_it_was_written() {
     }
 }
 
-/// The bytes of version 5, which only has what earlier ones lack.
+/// Pins the encoding of the commands that version 5 added.
 #[test]
 fn version_5_as_it_was_written() {
     let (ino, lock) = (Ino(9), lock());
@@ -445,7 +446,7 @@ fn version_5_as_it_was_written() {
     }
 }
 
-/// The bytes of version 9, which needs feature level 1.
+/// Pins the encoding of version 9, which needs feature level 1.
 #[test]
 fn version_9_as_it_was_written() {
     let record =
@@ -473,7 +474,7 @@ fn version_9_as_it_was_written() {
     }
 }
 
-/// The bytes of version 7, which needs feature level 1.
+/// Pins the encoding of version 7, which needs feature level 1.
 #[test]
 fn version_7_as_it_was_written() {
     use crate::{PlacementChange as Change, Successor};
@@ -528,7 +529,7 @@ fn bytes_of_no_known_version_are_refused() {
     let many = vec![Envelope { slot: None, command: Command::Touch { ino: Ino(1), at: Nanos(0) } }; 513];
     let many = encode_entry(&Entry { time: Nanos(0), commands: many });
     assert_eq!(decode_entry(&many), Err(DecodeError::Bound("the number of commands")));
-    // A count of 2^32 - 1 with nothing behind it.
+    // A list that claims 2^32 - 1 items, followed by no data.
     assert_eq!(decode_entry(&hex::decode("010200000000000000ffffffff").unwrap()), Err(DecodeError::Short));
 }
 
@@ -539,13 +540,13 @@ fn a_journal_holds_no_journal() {
     let outer = Envelope { slot: Some(slot()), command: Command::Journal { commands: vec![item(inner)] } };
     let refused = DecodeError::Tag { what: "a journaled command", tag: super::JOURNAL };
     assert_eq!(decode_envelope(&encode_envelope(&outer)), Err(refused));
-    // Nor does a request's command hold another one, or a journal one of a request.
+    // `ForRequest` may contain neither another `ForRequest` nor a journal, and a journal may contain no `ForRequest`.
     let of_request = |command| Command::ForRequest { request: 6, command: LeafCommand(Box::new(command)) };
     let unpin = Command::Unpin { ino: Ino(1) };
     for (command, what, tag) in [
         (of_request(of_request(unpin.clone())), "a request's command", super::FOR_REQUEST),
         (of_request(Command::Journal { commands: vec![] }), "a request's command", super::JOURNAL),
-        // A release that knows the one around it may not know this one.
+        // A release that knows `ForRequest` may not know `Lock`, so they cannot be nested either.
         (
             of_request(Command::Lock { ino: Ino(1), lock: lock(), request: 0, waits: false }),
             "a request's command",

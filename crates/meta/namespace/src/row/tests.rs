@@ -21,7 +21,7 @@ use crate::query::{FileKind, QuotaState};
 use crate::wire::{Last, Wire};
 use crate::{DecodeError, Lock, LockKind, LockOwner, LockRange, Reply};
 
-/// `fields` are the body's, as the format page lists them.
+/// Checks the encoding of a key and a row. `fields` is the body in hexadecimal, as docs/FORMATS/rows.md lists it.
 fn check<T: Wire + PartialEq + core::fmt::Debug>(key: (Vec<u8>, &str), row: T, fields: &str) {
     assert_eq!(hex::encode(&key.0), key.1.replace(' ', ""), "key");
     let bytes = value(&row);
@@ -29,7 +29,8 @@ fn check<T: Wire + PartialEq + core::fmt::Debug>(key: (Vec<u8>, &str), row: T, f
     assert_eq!(body::<T>(&bytes), Ok(row));
 }
 
-/// The bytes of version 1. If this fails the format has changed: raise its version and keep reading this one.
+/// Pins the encoding of row version 1. If this fails, the format has changed: raise its version and keep reading this
+/// one.
 #[test]
 fn version_1_as_it_was_written() {
     let volume = VolumeId(0x0102_0304);
@@ -90,7 +91,7 @@ fn version_1_as_it_was_written() {
          0600000000000000 07000000 aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 37 \
          0800000000000000 0900000000000000 0a00000000000000",
     );
-    // What this release adds is one byte at the end, and only where a volume has copies of its own.
+    // A volume that sets its number of copies has one more byte at the end. Other volumes keep the old encoding.
     let mut longer = value(&Volume { options: Last(None), ..replicated.clone() });
     longer.push(3);
     assert_eq!((value(&replicated), body::<Volume>(&longer)), (longer.clone(), Ok(replicated)));
@@ -139,10 +140,10 @@ fn version_1_as_it_was_written() {
     let key = keys::session(volume, SessionId(5));
     let session_key = "01 01020304 53 0000000000000005";
     check((key.clone(), session_key), session.clone(), fields);
-    // Opened by a command that releases up to commit 7f3fe31 do not know.
+    // A session opened by `OpenNumbered` has a nonce, which releases up to commit 7f3fe31 do not know.
     let numbered = Session { nonce: Some(6), ..session };
     check((key.clone(), session_key), numbered.clone(), &format!("{fields} 0600000000000000"));
-    // One that others may have the volume beside, which releases up to commit 9bf3430 do not know.
+    // A shared session has a marker byte, which releases up to commit 9bf3430 do not know.
     let shared = Session { is_shared: true, ..numbered };
     check((key.clone(), session_key), shared.clone(), &format!("{fields} 0600000000000000 01"));
     let of_gateway = Session { kind: Some(crate::SessionKind::Locks), ..shared.clone() };
@@ -159,7 +160,7 @@ fn version_1_as_it_was_written() {
         ("01 01020304 54 0000000000000005 ff", "0100000000000000 0200000000000000 09 03000000");
     let key = keys::slot(volume, SessionId(5), 255);
     check((key.clone(), slot_key), row.clone(), fields);
-    // Used for a request whose number is kept.
+    // A slot whose command came with a kernel request ID stores that ID last.
     check((key, slot_key), Slot { request: Last(Some(4)), ..row }, &format!("{fields} 0400000000000000"));
     let row = Tail { cuts: [Cut { from: 1, generation: 2 }].into(), cursor: 3 };
     check(
@@ -191,7 +192,7 @@ fn version_1_as_it_was_written() {
     assert_eq!(hex::encode(keys::dead_extent(id)), format!("01010203044704{}", id_hex.replace(' ', "")));
 }
 
-/// Locks, which releases up to commit 279c5c0 do not know.
+/// Pins the encoding of lock rows, which releases up to commit 279c5c0 do not know.
 #[test]
 fn locks_as_they_were_written() {
     let (volume, ino, session) = (VolumeId(0x0102_0304), Ino(9), SessionId(5));

@@ -1,4 +1,4 @@
-//! What a protected backup names outlasts rewrites, and nothing else does.
+//! Tests that the extents of a protected backup survive compaction, and that no other extents are held.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ use crate::{
 
 const VOLUME: VolumeId = VolumeId(1);
 
-/// What the hold of an extent of one block counts for.
+/// The bytes that are charged for a hold on an extent of one block.
 const HELD: u64 = 8_192;
 
 impl World {
@@ -49,7 +49,7 @@ impl World {
         parse(&found).unwrap()
     }
 
-    /// A file with one extent per block, and those extents.
+    /// Creates a file with one extent per block. Returns the file and its extents.
     fn in_pieces(&mut self, name: &str, blocks: u64) -> (Ino, Vec<ExtentId>) {
         let ino = self.file(name);
         for first in (0..blocks).step_by(200) {
@@ -69,7 +69,7 @@ impl World {
         Ok(())
     }
 
-    /// The files that compaction is offered, each with the bytes that it would free at once.
+    /// The files that the query offers for compaction, each with the bytes that compacting it would free immediately.
     fn offered(&self) -> Vec<(Ino, u64)> {
         let query = Query::Scattered { volume: VOLUME, ino: Ino(0), start: 0, look: 1_000 };
         let Answer::Scattered { windows, .. } = self.ask(query) else { panic!("no windows") };
@@ -86,7 +86,7 @@ impl World {
 #[test]
 fn compaction_frees_nothing_that_a_backup_names_until_it_is_released() {
     let mut world = World::protecting();
-    // More holds than one step releases.
+    // Create more holds than one release step can process.
     let (ino, old) = world.in_pieces("f", 1_100);
     world.back_up(1);
     world.compact(ino).unwrap();
@@ -173,7 +173,7 @@ fn a_commit_out_of_order_does_not_hide_an_older_extent() {
 fn each_extent_lasts_as_long_as_the_backups_that_name_it_in_any_order_of_releases() {
     for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
         let mut world = World::protecting();
-        // File N is named by the backups from N on.
+        // File N is created before backup N, so backup N and all later ones refer to it.
         let files = [(1, "a"), (2, "b"), (3, "c")].map(|(number, name)| {
             let file = world.in_pieces(name, 2);
             world.back_up(number);

@@ -1,4 +1,4 @@
-//! Files' bytes: limits, cuts, space.
+//! Tests of file data: limits, truncation and the accounting of space.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -30,7 +30,8 @@ fn a_long_tail_is_cut_at_once_and_reclaimed_later() {
     assert_eq!(world.dead(), []);
     world.assert_sound();
 
-    // Over the old tail: zeros, then what is written now, and zeros again behind a second cut.
+    // Grow the file over its truncated tail. It must read zeros, then the new writes, and zeros again after a second
+    // truncate.
     truncate(&mut world, ino, 1000 * 4096).unwrap();
     let mut want = old[..6000].to_vec();
     want.resize(1000 * 4096, 0);
@@ -72,7 +73,8 @@ fn a_tail_is_reclaimed_row_by_row_past_what_was_written_over_it() {
     world.assert_sound();
 }
 
-/// A mount keeps rows that only its own commands change, and a file's map is changed by reclaim too.
+/// A mount may cache rows that only its own commands change. Reclaim changes map rows too, so they must be classified
+/// separately.
 #[test]
 fn rows_of_a_file_are_told_from_those_that_reclaim_changes() {
     let mut world = World::new();
@@ -98,7 +100,7 @@ fn cuts_beyond_what_a_tail_remembers_are_made_at_once() {
     let mut world = World::new();
     let ino = world.file("f");
     for round in 0..12u64 {
-        // Each behind the one before, so that no cut covers another.
+        // Each truncate is at a higher offset than the previous one, so that no cut replaces another.
         let base = round * 100_000;
         let ranges: Vec<(u64, u32)> = (0..300).map(|i| (base + i * 300, 100)).collect();
         done(world.write(ino, &ranges)).unwrap();
@@ -169,7 +171,7 @@ fn what_a_commit_may_not_do() {
     let too_far = world.commit(ino, one(segment(0, 1, 0)), 1 << 63);
     assert_eq!(too_far, Reply::Failed(Errno::EFBIG));
 
-    // An extent that died is dead for good.
+    // A dead extent cannot be referenced again.
     done(world.write(ino, &[(0, 8192)])).unwrap();
     assert_eq!(world.dead(), [first]);
     assert_eq!(world.commit(ino, one(segment(0, 10, 0)), 8192), Reply::Failed(Errno::ESTALE));
@@ -217,14 +219,14 @@ fn space_is_limited_and_one_row_however_long() {
     assert_eq!(fallocate(&mut world, ino, FallocateMode::Allocate, u64::MAX, 2), Err(Errno::EFBIG));
     assert_eq!(fallocate(&mut world, Ino::ROOT, FallocateMode::Allocate, 0, 1), Err(Errno::EISDIR));
     assert_eq!((world.rows.0.len(), world.used()), (rows, 1 << 39));
-    // A write in the middle splits it, and needs no more space.
+    // A write in the middle splits the preallocated range, and needs no more space.
     let limit = world.used();
     assert_eq!(world.service(Command::SetLimit { volume: VolumeId(1), limit }), Reply::Done);
     done(world.write(ino, &[(1 << 30, 4096)])).unwrap();
     assert_eq!(world.segments(ino), 3);
     let more = fallocate(&mut world, ino, FallocateMode::Allocate, 0, 1);
     assert_eq!(more, Err(Errno::ENOSPC));
-    // What was accepted before the limit came down is not lost to it.
+    // A commit succeeds beyond the limit, because its data may have been accepted before the limit was lowered.
     done(world.write(ino, &[(0, 1)])).unwrap();
     assert_eq!(world.used(), limit + types::BLOCK);
     fallocate(&mut world, ino, FallocateMode::PunchHole, 1 << 21, 1 << 38).unwrap();

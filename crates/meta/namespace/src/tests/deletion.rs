@@ -1,4 +1,4 @@
-//! A volume is deleted, and nothing of it is left.
+//! Tests that deleting a volume leaves no rows behind.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -25,7 +25,7 @@ fn volumes(world: &World) -> Vec<VolumeInfo> {
     }
 }
 
-/// How many rows there are of a volume.
+/// The number of rows that a volume has.
 fn rows_of(world: &World, volume: VolumeId) -> usize {
     let is_of = |key: &&Vec<u8>| KeyReader::open(key).is_some_and(|(of, _, _)| of == volume);
     world.rows.0.keys().filter(is_of).count()
@@ -36,7 +36,7 @@ fn close(world: &mut World) {
     assert_eq!(world.service(Command::CloseSession { volume: VOLUME, session }), Reply::Done);
 }
 
-/// Drops up to `max` dead extents, as a node agent does that has deleted their fragments.
+/// Drops up to `max` dead extents, as an agent does after deleting their fragments.
 fn free(world: &mut World, max: usize) -> usize {
     let ids: Vec<ExtentId> = world.dead().into_iter().take(max).collect();
     let count = ids.len();
@@ -64,7 +64,7 @@ fn an_open_volume_stays_and_a_deleted_one_is_gone_at_once() {
     assert_eq!(world.service(Command::SetLimit { volume: VOLUME, limit: 1 }), refused);
     assert_eq!(world.service(DELETE), Reply::Done, "as long as something is left");
 
-    // Another one of that name, which is deleted as well before the first is gone.
+    // Create a second volume with the same name, and delete it too before the first is gone.
     assert_eq!(world.service(create(b"home")), Reply::Volume(VolumeId(2)));
     assert_eq!(volumes(&world).iter().filter(|volume| !volume.is_deleted()).count(), 1);
     let second = Command::DeleteVolume { volume: VolumeId(2) };
@@ -111,7 +111,8 @@ fn nothing_of_a_deleted_volume_is_in_use_and_its_fragments_are_freed() {
     world.assert_sound();
     assert_eq!(free(&mut world, 1), 1);
     assert_eq!((rows_of(&world, VOLUME), world.service(DELETE)), (0, Reply::Gone));
-    // Whatever comes late to a disk goes again; what was never given out is not touched.
+    // Fragments of the deleted volume that reach a disk late are garbage. Those of a volume ID that was never allocated
+    // are kept.
     assert_eq!(garbage(&world), ids);
     let strange = ExtentId { volume: VolumeId(2), ..ids[0] };
     assert_eq!(world.ask(Query::Garbage { ids: vec![strange] }), Answer::Garbage(vec![]));

@@ -1,4 +1,4 @@
-//! Disks come, go and come back; groups keep at least one slot that has everything.
+//! Tests that placement groups keep at least one complete slot while disks join, leave and return.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ const B: [u8; 16] = [0xb; 16];
 const C: [u8; 16] = [0xc; 16];
 const REFUSED: fn(Errno) -> Reply = Reply::Failed;
 
-/// A world whose groups 2 and 3 are A B and B C; group 1 is that of the other tests.
+/// A cluster with group 2 on the disks A and B, and group 3 on B and C. Group 1 comes from the common fixture.
 fn three() -> World {
     let mut world = World::new();
     for disk in [A, B, C] {
@@ -57,7 +57,7 @@ fn a_disk_that_goes_and_comes_back_is_filled_before_it_counts() {
         assert_eq!(group(&world, 2), (2, vec![(A, In), (B, Absent)]));
         assert_eq!(group(&world, 3), (2, vec![(B, Absent), (C, In)]));
     }
-    // The last one that has everything stays In, gone or not.
+    // The last complete slot stays In, even when its disk is away.
     assert_eq!(world.service(Command::DiskAbsent { disk: A }), Reply::Done);
     assert_eq!(group(&world, 2), (2, vec![(A, In), (B, Absent)]));
     assert_eq!(world.service(Command::RetireDisk { disk: A }), REFUSED(Errno::EBUSY));
@@ -150,7 +150,7 @@ proptest! {
             let before = [group(&world, 2), group(&world, 3)];
             let reply = world.service(command.clone());
             let after = [group(&world, 2), group(&world, 3)];
-            // Repeated, it changes nothing: a reply that was lost is asked for again.
+            // Repeating the command must change nothing, because a sender retries after a lost reply.
             if reply == Reply::Done {
                 prop_assert_eq!(world.service(command), Reply::Done);
                 prop_assert_eq!([group(&world, 2), group(&world, 3)], after.clone());

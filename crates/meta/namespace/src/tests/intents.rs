@@ -46,7 +46,7 @@ impl World {
         *replies.remove(0).0
     }
 
-    /// The last dseq of each intent, by file.
+    /// For each file with intents, the sequence number of the last write of each intent.
     fn logged(&self) -> Vec<(Ino, Vec<u64>)> {
         let rows = |query| match self.ask(query) {
             Answer::Rows(rows) => rows,
@@ -140,7 +140,7 @@ fn only_a_mount_that_replays_intents_opens_a_volume_that_has_some() {
     for open in others {
         assert_eq!(world.reopen_with(2, open), Reply::Failed(Errno::EUCLEAN));
     }
-    // The adopting session dies, and so does the next.
+    // Each session that adopts the intents dies before it has replayed them.
     for incarnation in 2..5 {
         assert!(matches!(world.reopen_with(incarnation, adopting), Reply::Session(_)));
         while world.reclaim(1_000) > 0 {}

@@ -1,4 +1,4 @@
-//! Locks of several mounts, against a map of each byte's owners.
+//! Tests the locks of several mounts against a model that tracks the owners of each byte.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -17,10 +17,10 @@ use crate::{
 
 const VOLUME: VolumeId = VolumeId(1);
 
-/// Bytes that are locked in the random test; behind them is the rest of the file.
+/// The number of bytes that the random test locks individually. The rest of the file is modeled as one more byte.
 const BYTES: u64 = 10;
 
-/// One of several mounts.
+/// One of several shared mounts of the volume.
 struct Mount {
     session: SessionInfo,
     seq: u64,
@@ -54,7 +54,7 @@ impl Mount {
     }
 }
 
-/// A volume with so many shared mounts, and a file.
+/// Creates a volume with `count` shared mounts and one file.
 fn world(count: u64) -> (World, Vec<Mount>, Ino) {
     let mut world = World::new();
     let ino = world.file("f");
@@ -76,7 +76,7 @@ fn waiting(ino: Ino, lock: Lock, request: u64) -> Command {
     Command::Lock { ino, lock, request, waits: true }
 }
 
-/// A mount by its place, and an owner on it.
+/// A lock owner: the index of its mount, and its ID there.
 type Party = (usize, u64);
 
 #[derive(Clone, Debug)]
@@ -86,7 +86,8 @@ struct Wait {
     range: LockRange,
 }
 
-/// Who has which byte, and whether alone; who waits, in order. The last byte stands for the rest of the file.
+/// The reference model: the owners of each byte with their lock modes, and the queue of requests. The last byte stands
+/// for the rest of the file.
 #[derive(Default)]
 struct Model {
     bytes: Vec<BTreeMap<Party, bool>>,
@@ -127,7 +128,7 @@ impl Model {
         }
     }
 
-    /// Whether some owner waits for `party`, which is to wait for `blockers`.
+    /// Whether making `party` wait for `blockers` would close a cycle of waiting owners.
     fn is_circle(&self, party: Party, blockers: BTreeSet<Party>) -> bool {
         let (mut left, mut seen) = (Vec::from_iter(blockers), BTreeSet::new());
         while let Some(next) = left.pop() {
@@ -171,7 +172,7 @@ impl Model {
         Reply::Blocked
     }
 
-    /// A mount ends, or only what waits there.
+    /// Cancels a mount's queued requests and, if `with_locks` is set, releases its locks too.
     fn end(&mut self, mount: usize, with_locks: bool) {
         self.queue.retain(|wait| wait.party.0 != mount);
         self.granted.retain(|(at, _)| *at != mount);
@@ -222,7 +223,7 @@ fn locks_are_those_of_a_map_of_bytes() {
                         open.push((at, asked, request));
                     }
                 }
-                // It is asked for again, or interrupted.
+                // Resend a queued request, or cancel it.
                 10..12 if !open.is_empty() => {
                     let (at, asked, request) = open.swap_remove(draw(open.len() as u64) as usize);
                     let waits = draw(2) == 0;
@@ -247,7 +248,7 @@ fn locks_are_those_of_a_map_of_bytes() {
                     let SessionInfo { session, epoch, .. } = mounts[at].session;
                     let reopen = Command::Reopen { volume: VOLUME, session, epoch, nonce: 2_000 + step };
                     let Reply::Session(session) = world.service(reopen) else { panic!("{what}") };
-                    // Its slots go on where they were.
+                    // The reopened session keeps the sequence numbers of its slots.
                     mounts[at].session = session;
                     models.iter_mut().for_each(|(_, model)| model.end(at, false));
                     open.retain(|(of, ..)| *of != at);
@@ -312,7 +313,7 @@ fn what_waits_gets_its_lock_when_the_session_before_it_is_reclaimed() {
         assert_eq!(mounts[0].run(&mut world, at_once(ino, all)), Reply::Done);
         assert_eq!(mounts[1].run(&mut world, waiting(ino, all, 5 + kind as u64)), Reply::Blocked);
     }
-    // The node starts anew.
+    // The waiting requests are granted only after the lock holder's session is closed and reclaimed.
     assert_eq!(mounts[1].granted(&world), []);
     mounts[0].close(&mut world);
     while world.reclaim(1) > 0 {}
@@ -357,7 +358,7 @@ fn a_file_has_so_many_locks_and_requests_that_wait() {
     let (mut world, mut mounts, ino) = world(1);
     let session = mounts[0].session.session;
     let one = |start, exclusive| LockRange { start, last: start, exclusive };
-    // Every second byte: no two are one range.
+    // Lock every second byte, so that no ranges merge.
     let ranges = (0..RANGES_MAX as u64 - 2).map(|at| one(at * 2, false)).collect();
     let first = lock(LockKind::Record, 1, one(1 << 40, true));
     assert_eq!(mounts[0].run(&mut world, at_once(ino, first)), Reply::Done);

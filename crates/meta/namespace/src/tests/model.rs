@@ -1,4 +1,4 @@
-//! Random commands, against the reference after each.
+//! Runs random commands, and compares the result with a reference filesystem after each.
 
 mod lists;
 mod maps;
@@ -19,14 +19,14 @@ use crate::{
 
 const VOLUME: VolumeId = VolumeId(1);
 
-/// Numbers that an operation is made of.
+/// The random numbers that choose an operation and its arguments.
 pub(super) type Seed = (u8, u64, u64, u64);
 
 pub(super) struct Pair {
     pub(super) world: World,
     model: Reference,
     gone: Vec<u64>,
-    /// What a compactor read, some while ago.
+    /// The file and the map rows that a simulated compaction read earlier, and which may be stale by now.
     read: Option<(u64, Vec<Segment>)>,
 }
 
@@ -58,7 +58,7 @@ impl Pair {
         pick(&all, seed)
     }
 
-    /// Mostly one of the kind, now and then anything.
+    /// Picks an inode that usually has this type, and occasionally any type.
     fn some(&self, kind: FileKind, seed: u64) -> u64 {
         let of_kind: Vec<u64> =
             self.model.nodes.iter().filter(|(_, node)| node.kind == kind).map(|(ino, _)| *ino).collect();
@@ -69,7 +69,7 @@ impl Pair {
         self.some(FileKind::Directory, seed)
     }
 
-    /// Runs a command; the model's clock then shows the time at which it was applied.
+    /// Runs a command, and sets the model's clock to the time at which it was applied.
     fn run(&mut self, command: Command) -> Reply {
         let reply = self.world.run(command);
         self.model.now = self.world.time;
@@ -219,13 +219,13 @@ impl Pair {
         assert_eq!(got, self.model.truncate(ino, size as usize));
     }
 
-    /// Commits content, and has the model's bytes follow.
+    /// Commits content to a file, and applies the same change to the model.
     fn write(&mut self, ino: u64, content: Content, size: usize, kill_priv: bool) -> Result<(), Errno> {
         if let Content::Inline(bytes) = &content {
             assert_eq!(bytes.len(), size);
         }
         let (grant, applied) = self.world.grant(Ino(ino));
-        // Some were written before their times were set.
+        // Some commits carry no mtime, as if the file's times had been set after the write.
         let mtime = (!size.is_multiple_of(5)).then_some(Nanos(self.world.time.0 + 500));
         let commit = Commit { ino: Ino(ino), grant, applied, content, size: size as u64, mtime, kill_priv };
         done(self.run(Command::Commit(commit.clone())))?;
@@ -270,7 +270,7 @@ impl Pair {
             let size = bytes.len();
             return assert_eq!(self.write(ino, Content::Inline(bytes), size, kill_priv), Ok(()));
         }
-        // What an inline row holds must be in the segments; a commit without it is refused.
+        // Segments in the first block must cover all inline bytes, or the commit is refused.
         let whole = Query::Map { volume: VOLUME, ino: Ino(ino), start: 0, end: 1, max: 1 };
         let inline = match self.world.ask(whole) {
             Answer::Inline { bytes, .. } => bytes.len(),
@@ -283,7 +283,7 @@ impl Pair {
         let mut segments =
             vec![Segment { start: start as u64, len: len as u32, extent: extent.id, offset: 0 }];
         if len > 10 && c.is_multiple_of(2) {
-            // The same extent, its halves in the other order.
+            // Map the two halves of the extent in swapped order.
             let half = (len / 2) as u32;
             let rest = len as u32 - half;
             segments = vec![
@@ -323,7 +323,7 @@ impl Pair {
             }
             2 => {
                 let ino = self.any(b);
-                // Read now, or at a moment that was.
+                // Simulate a read that happens now, or that happened in the past.
                 let at = Nanos(if b.is_multiple_of(2) { i64::MAX } else { self.model.now.0 / 2 });
                 assert_eq!(done(self.run(Command::Touch { ino: Ino(ino), at })), Ok(()));
                 let at = at.min(self.model.now);
@@ -349,7 +349,8 @@ impl Pair {
         }
     }
 
-    /// Each row in halves, which stay where they are: extents here hold what follows from their id.
+    /// Rewrites each map row that was read earlier as two halves of the same extent. A new extent would not do, because
+    /// test content is derived from the extent ID.
     fn rewrite(&mut self) {
         let Some((ino, from)) = self.read.take() else { return };
         if from.is_empty() || from.len() > 4_000 {
@@ -424,7 +425,7 @@ impl Pair {
         }
     }
 
-    /// Everything is deleted and reclaimed: nothing is left but the root and dead extents.
+    /// Runs reclaim to its end, and checks that the volume counts only the inodes and bytes that the model has.
     fn reclaim_all(&mut self) {
         while self.world.reclaim(50) > 0 {}
         self.compare();
@@ -435,7 +436,7 @@ impl Pair {
     }
 }
 
-/// Replies without what depends on when their entry was applied.
+/// Clears the timestamps in a reply, which depend on when its entry was applied.
 fn timeless(mut reply: Reply) -> Reply {
     let strip = |attr: &mut Attr| {
         (attr.atime, attr.mtime, attr.ctime, attr.btime) = Default::default();

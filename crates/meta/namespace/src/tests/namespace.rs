@@ -1,4 +1,4 @@
-//! Names and attributes: what the system calls' pages promise.
+//! Tests that names and attributes behave as the manual pages of the system calls specify.
 
 use alloc::format;
 use alloc::string::String;
@@ -288,7 +288,7 @@ fn a_file_without_a_name_ends_when_it_is_closed_unless_it_got_one() {
     assert_eq!(attr_of(world.run(link("b"))).map(|attr| attr.nlink), Ok(2));
     assert_eq!(world.attr(closed.ino), Err(Errno::ESTALE));
     assert!(world.attr(left.ino).is_ok());
-    // The session that has it open is gone.
+    // A restore closes the session that has the unlinked file open, so the file is reclaimed.
     world.restored();
     assert_eq!(world.attr(left.ino), Err(Errno::ESTALE));
     assert_eq!(world.lookup(Ino::ROOT, "a").map(|attr| attr.size), Ok(9));

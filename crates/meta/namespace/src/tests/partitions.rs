@@ -24,7 +24,7 @@ fn create(world: &mut World, name: &str) -> u32 {
     id.0
 }
 
-/// Three partitions. Volume 1 is from before there were several.
+/// A cluster that has grown to three partitions. Volume 1 was created while it had only one.
 fn grown() -> Vec<World> {
     let blank = || World { rows: MemoryRows::default(), ..World::new() };
     let mut worlds = vec![World::new(), blank(), blank()];

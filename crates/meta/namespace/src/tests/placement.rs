@@ -17,7 +17,7 @@ const B: [u8; 16] = [0xb; 16];
 const C: [u8; 16] = [0xc; 16];
 const STALE: Reply = Reply::Failed(Errno::ESTALE);
 
-/// The group of A and B.
+/// The placement group on the disks A and B.
 const PAIR: GroupId = GroupId(2);
 
 impl World {

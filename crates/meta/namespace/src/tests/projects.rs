@@ -1,4 +1,4 @@
-//! Quotas of directories: counted, limited, set and removed under use.
+//! Tests of directory quotas: counting, enforcement, and setting or removing them while the tree changes.
 
 extern crate std;
 
@@ -22,12 +22,13 @@ std::thread_local! {
     static STEPS: Cell<u32> = const { Cell::new(1_000) };
 }
 
-/// How far a walk goes in the command that begins it. Of few names nothing would be left for later.
+/// How many entries a quota walk processes in the command that starts it. Tests lower this, or the walk of a small tree would
+/// finish immediately.
 pub(crate) fn steps_at_once() -> u32 {
     STEPS.get()
 }
 
-/// Runs something while walks go no further at once than so many names.
+/// Runs `run` while a new quota walk processes only `steps` entries in its first command.
 fn with_steps(steps: u32, run: impl FnOnce()) {
     let before = STEPS.replace(steps);
     run();
@@ -77,7 +78,7 @@ fn quotas(world: &World) -> Vec<QuotaInfo> {
     }
 }
 
-/// Bytes and inodes of a directory's quota.
+/// The bytes and inodes that count toward a directory's quota.
 fn used(world: &World, dir: Ino) -> (u64, u64) {
     let quotas = quotas(world);
     let quota = quotas.iter().find(|quota| quota.dir == dir).unwrap();
@@ -96,7 +97,7 @@ fn what_lies_below_counts_once_in_each_quota_around_it() {
     let (a, b) = (make(&mut world, outer, "a").unwrap(), make(&mut world, inner, "b").unwrap());
     done(world.write(a, &[(0, 8192)])).unwrap();
     done(world.commit(b, Content::Inline(vec![1; 10]), 10)).unwrap();
-    // In either order the same comes of it.
+    // Set the inner quota first. The order of setting nested quotas must not affect the counts.
     assert_eq!(set(&mut world, inner, Some(1 << 30), None), Reply::Left(0));
     assert_eq!(set(&mut world, outer, Some(1 << 30), Some(100)), Reply::Left(0));
     assert_eq!(used(&world, inner), (BLOCK, 2));
@@ -137,7 +138,7 @@ fn growth_over_a_limit_is_refused_and_nothing_else_is() {
     };
     assert_eq!(allocate(&mut world, 4 * BLOCK + 1), Err(Errno::EDQUOT));
     assert_eq!(allocate(&mut world, 4 * BLOCK), Ok(()));
-    // Below what is used: what is there stays, and can be rewritten.
+    // With limits below the usage, existing data stays and can be overwritten, but nothing can grow.
     set(&mut world, dir, Some(BLOCK), Some(1));
     done(world.write(file, &[(0, 8192)])).unwrap();
     assert_eq!(allocate(&mut world, 5 * BLOCK), Err(Errno::EDQUOT));
@@ -145,7 +146,7 @@ fn growth_over_a_limit_is_refused_and_nothing_else_is() {
     unlink(&mut world, dir, "b", false).unwrap();
     while world.reclaim(1000) > 0 {}
     assert_eq!(make(&mut world, dir, "c"), Err(Errno::EDQUOT));
-    // Accepted before the limit came down.
+    // A commit succeeds beyond the quota, because its data may have been accepted before the limit was lowered.
     done(world.write(file, &[(4 * BLOCK, 4096)])).unwrap();
     assert_eq!(used(&world, dir), (5 * BLOCK, 2));
     let renamed = rename(&mut world, (dir, "a"), (dir, "z"));
@@ -167,7 +168,7 @@ fn the_volume_has_limits_of_its_own() {
         done(world.run(Command::Fallocate { ino: file, mode, offset: 0, len, kill_priv: false }))
     };
     assert_eq!(allocate(&mut world, BLOCK + 1), Err(Errno::ENOSPC));
-    // The size that follows from the disks is set at each start, and does not take the limit away.
+    // Setting the volume's size, as each start does, must not remove the quota on its root.
     let limit = 1 << 30;
     assert_eq!(world.service(Command::SetLimit { volume: VOLUME, limit }), Reply::Done);
     assert_eq!(allocate(&mut world, BLOCK + 1), Err(Errno::ENOSPC));
@@ -192,7 +193,7 @@ fn no_name_crosses_a_quota() {
     assert_eq!(link(&mut world, outside, one, "g"), Err(Errno::EXDEV));
     assert_eq!(rename(&mut world, (below, "f"), (one, "f")), Ok(()));
     assert_eq!(link(&mut world, file, below, "g"), Ok(()));
-    // The directory of a quota itself is a name like any other around it.
+    // A quota's own directory is renamed like any other entry of the enclosing project.
     assert_eq!(rename(&mut world, (Ino::ROOT, "one"), (Ino::ROOT, "1")), Ok(()));
     assert_eq!(rename(&mut world, (Ino::ROOT, "1"), (two, "1")), Err(Errno::EXDEV));
     let exchange = Command::Rename {
@@ -277,7 +278,7 @@ fn names_change_while_a_walk_is_under_way_and_every_file_counts() {
     link(&mut world, first, b, "1").unwrap();
     with_steps(0, || {
         set(&mut world, dir, Some(1 << 20), None);
-        // `a` and `b` have the new label, and then what is in `a`, but for the file that has a name in `b` too.
+        // The walk has relabeled `a`, `b` and the entries of `a`, except for the file that also has a link in `b`.
         assert!(count(&mut world, 3) > 0);
         link(&mut world, second, a, "other 2").unwrap();
         unlink(&mut world, b, "1", false).unwrap();
@@ -313,7 +314,7 @@ fn names_change_while_a_quota_is_taken_away() {
     set(&mut world, dir, Some(1 << 20), None);
     with_steps(0, || {
         assert!(matches!(world.run(Command::RemoveQuota { dir }), Reply::Left(1..)));
-        // `a` has the new label, `b` has not.
+        // Stop the walk of the removal when it has relabeled `a`, but not `b`.
         assert!(count(&mut world, 1) > 0);
         assert_eq!([a, b].map(|dir| label(&world, dir)), [Ino(0), dir]);
         rename(&mut world, (b, "1"), (b, "one")).unwrap();
@@ -353,7 +354,8 @@ fn a_quota_goes_with_its_directory_and_what_was_open() {
     while world.reclaim(1000) > 0 {}
     assert_eq!(quotas(&world), []);
     world.assert_sound();
-    // A quota that is removed and set again finds what was open meanwhile.
+    // Unpinning the last inode deletes the removed quota's row. Then check that a quota that is removed and set again still
+    // counts a file that stayed open.
     done(world.run(Command::Unpin { ino: file })).unwrap();
     while world.reclaim(1000) > 0 {}
     let rows = world.rows.0.keys().filter(|key| key[5] == crate::keys::kind::PROJECT).count();
@@ -386,7 +388,7 @@ fn a_large_tree_is_counted_in_steps_while_it_is_used() {
     let other = world.dir(Ino::ROOT, "other");
     assert_eq!(set(&mut world, other, Some(1), None), Reply::Failed(Errno::EBUSY));
     assert_eq!(world.run(Command::RemoveQuota { dir }), Reply::Failed(Errno::EBUSY));
-    // From where the walk has been to where it comes to, back, and out.
+    // Move files from the visited part of the tree to the unvisited part, the other way, and out of the quota.
     let (was, comes) = (label(&world, dirs[0]), *dirs.last().unwrap());
     assert_eq!(was, dir);
     rename(&mut world, (dirs[0], "f0"), (comes, "f0")).unwrap();
@@ -409,10 +411,10 @@ fn a_large_tree_is_counted_in_steps_while_it_is_used() {
     world.assert_sound();
 }
 
-/// Numbers that an operation is made of.
+/// The random numbers that choose an operation and its arguments.
 type Seed = (u8, u64, u64, u64);
 
-/// A random tree under random quotas, with an idea of its own of what counts where.
+/// A random tree with random quotas, and an independent model of which quota each inode counts toward.
 struct Forest {
     world: World,
     quotas: BTreeSet<Ino>,
@@ -431,7 +433,7 @@ impl Forest {
         }
     }
 
-    /// The nearest directory with a quota, by the way up.
+    /// The nearest enclosing directory with a quota, found by following parents.
     fn nearest(&self, dir: Ino) -> Ino {
         let mut at = dir;
         while at != Ino::ROOT {
@@ -489,7 +491,7 @@ impl Forest {
                     Reply::Failed(errno) => assert!(new && errno == Errno::EBUSY, "{errno}"),
                     _ => {}
                 }
-                // Only counted here: what limits do is tested apart.
+                // The limits are infinite, because this test checks only counting. Other tests cover enforcement.
                 set(&mut self.world, dir, Some(u64::MAX), Some(u64::MAX));
             }
             10 => match self.world.run(Command::RemoveQuota { dir }) {
@@ -543,7 +545,7 @@ impl Forest {
             return;
         }
         match got {
-            // Only a file that counts outside may go there.
+            // A directory must not move to another quota. Only a file that already counts toward the destination may.
             Ok(()) if found.unwrap().nlink == 1 && found.unwrap().kind == FileKind::Directory => {
                 assert_eq!(self.nearest(dir), self.nearest(to));
             }
@@ -552,7 +554,8 @@ impl Forest {
         }
     }
 
-    /// Every directory counts for the nearest quota, every file there or, having had a name outside, further out.
+    /// Checks that each directory counts toward the nearest quota. So does each file, unless a link outside made it count
+    /// toward an enclosing one.
     fn compare(&mut self) {
         while count(&mut self.world, 7) > 0 {
             self.world.assert_sound();

@@ -1,4 +1,4 @@
-//! A filesystem in a map of byte vectors: what the rows must look like from outside.
+//! A simple in-memory filesystem, which is the reference for how the rows must appear to callers.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -100,7 +100,7 @@ impl Reference {
         self.nodes.insert(ino, node);
     }
 
-    /// A node at a new name.
+    /// Adds a new node under a new name.
     pub fn create(&mut self, dir: u64, name: &[u8], ino: u64, mut node: Node) {
         self.inherit_group(dir, &mut node);
         if node.kind == FileKind::Directory {
@@ -132,7 +132,7 @@ impl Reference {
         Ok(())
     }
 
-    /// The inode loses a name; without any it stays only if it is pinned.
+    /// Removes one link of an inode. Without links, the inode stays only if it is pinned.
     fn lose(&mut self, ino: u64, pinned: bool) {
         self.changed(ino);
         let node = self.at(ino);
@@ -169,7 +169,8 @@ impl Reference {
         at == of
     }
 
-    /// `whiteout` is the number of the node that takes the old name, if one does.
+    /// Renames an entry. `whiteout` is the inode number of the whiteout that replaces the old name, if the mode creates
+    /// one.
     #[allow(clippy::too_many_arguments)]
     pub fn rename(
         &mut self,

@@ -1,4 +1,4 @@
-//! After a restore nothing comes again, and what the backup does not know stays for a while.
+//! Tests that no ID is reused after a restore, and that fragments that the backup does not know are kept for a while.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -23,7 +23,7 @@ fn groups(world: &World) -> Vec<GroupRow> {
     }
 }
 
-/// A world that was backed up, went on for a while, and was restored; with what it had given out until then.
+/// Takes a backup, continues to work, and restores it. Returns the state that was lost, and the restored state.
 fn history(keep_until: Nanos) -> (World, World) {
     let mut world = World::new();
     let old = world.file("old");
@@ -89,7 +89,7 @@ fn what_the_backup_does_not_know_is_kept_until_its_time_has_passed() {
             .concat();
     let (_, mut world) = history(Nanos(i64::MAX));
     assert_eq!(garbage(&world, &unknown), []);
-    // What is written from now on is not held.
+    // Fragments of sessions that start after the restore are not kept.
     world.open(1);
     let later = ids(world.session.session.0, 1..=1, VOLUME);
     let session = world.session.session;
@@ -101,7 +101,7 @@ fn what_the_backup_does_not_know_is_kept_until_its_time_has_passed() {
     assert_eq!(garbage(&world, named), [], "the backup names it");
     assert_eq!(garbage(&world, free), free);
     assert_eq!(garbage(&world, &ids(3, 1..=1, VolumeId(900))), [], "hands off what was never given out");
-    // The time of entries decides, so every voter answers the same.
+    // The grace period is measured in the times of log entries, so every replica gives the same answer.
     let until = Nanos(lost.time.0 + 3_000);
     let restore = Command::Restored { epoch: Epoch(1), sessions: Vec::new(), keep_until: until };
     assert_eq!(world.service(restore), Reply::Done);

@@ -1,4 +1,4 @@
-//! Bytes move to other extents, and nothing written meanwhile is lost.
+//! Tests that compaction moves data to other extents without losing concurrent writes.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use crate::{Answer, Command, ExtentRow, FallocateMode, FragmentedWindow, Query, 
 const MIB: u64 = 1 << 20;
 
 impl World {
-    /// The rows of extents of a file, as a compactor reads them.
+    /// The file's map rows that refer to extents, as compaction reads them.
     pub(super) fn rows_of(&self, ino: Ino) -> Vec<Segment> {
         let whole = Query::Map { volume: VolumeId(1), ino, start: 0, end: u64::MAX, max: 1 << 20 };
         let Answer::Map { segments, .. } = self.ask(whole) else { return Vec::new() };
@@ -21,7 +21,7 @@ impl World {
         segments.into_iter().filter_map(segment).collect()
     }
 
-    /// One new extent in the place of these rows, which have no gap.
+    /// A new extent, and the segment with which it replaces these contiguous rows.
     fn joined(&mut self, from: &[Segment]) -> (ExtentRow, Segment) {
         let len = from.iter().map(|segment| segment.len).sum();
         let extent = self.new_extent(len);
@@ -62,7 +62,7 @@ fn many_rows_become_one_and_their_extents_die() {
     assert_eq!(world.dead(), old);
     world.assert_sound();
 
-    // The second of two that read the same rows loses, and its extent was never named.
+    // Of two compactions that read the same rows, the second fails, and its extent never gets a row.
     let late = world.joined(&from);
     assert_eq!(world.rewrite(ino, &from, late), Reply::Failed(Errno::EAGAIN));
     let Answer::Extents(alive) = world.ask(Query::ExtentRows { ids: vec![late.0.id, new.id] }) else {
@@ -101,7 +101,7 @@ fn whatever_changed_a_row_meanwhile_stays() {
         assert_eq!((world.rows_of(ino), world.used()), (rows, used));
         world.assert_sound();
     }
-    // Rows that a truncate cut off are there until reclaim takes them, and they are not what was read.
+    // Truncated rows still exist until reclaim deletes them, but a rewrite must treat them as changed.
     let mut world = World::new();
     let ino = world.file("f");
     done(world.write(ino, &pages(1000))).unwrap();
@@ -176,7 +176,7 @@ fn windows_tell_what_compaction_would_give_back() {
     assert_eq!((windows.len(), next), (2, None));
     assert!(windows.iter().all(|window| (window.needless_rows, window.waste) == (0, 0)));
 
-    // 64 pages over the first extent: each leaves a dead page in it, and has a header of its own.
+    // Overwrite 64 pages of the first extent. Each write leaves a dead page there, and has its own extent header.
     let over: Vec<(u64, u32)> = (0..64).map(|i| (i * 8192, 4096)).collect();
     done(world.write(a, &over)).unwrap();
     let (windows, next) = world.scattered((a, 0), 100);
@@ -189,7 +189,7 @@ fn windows_tell_what_compaction_would_give_back() {
     assert_eq!(windows[0], want);
     assert_eq!((windows[1].start, windows[1].waste), (MIB, 0));
 
-    // Rows that no extent could make fewer, and space set aside.
+    // Add rows with gaps between them, which compaction cannot merge, and preallocated space.
     let apart: Vec<(u64, u32)> = (0..10).map(|i| (3 * MIB + i * 8192, 4096)).collect();
     done(world.write(b, &apart)).unwrap();
     let mode = FallocateMode::AllocateKeepSize;
@@ -198,7 +198,7 @@ fn windows_tell_what_compaction_would_give_back() {
     assert_eq!(windows.len(), 1);
     assert_eq!((windows[0].needless_rows, windows[0].waste), (0, 9 * 4096));
 
-    // A walk in small steps meets each row once.
+    // A scan in small pages must count each row exactly once.
     let (mut from, mut bytes) = (Some((Ino(0), 0)), 0);
     while let Some(at) = from {
         let (windows, next) = world.scattered(at, 7);
@@ -208,7 +208,7 @@ fn windows_tell_what_compaction_would_give_back() {
     }
     assert_eq!(bytes, 2 * MIB + 10 * 4096);
 
-    // What is deleted has no windows, and what is cut off no bytes.
+    // A deleted file has no windows, and truncated rows count no bytes.
     let set = SetAttr { size: Some(4096), ..SetAttr::default() };
     done(world.run(Command::SetAttr { ino: a, set, kill_priv: false, applied: None, cred: ROOT })).unwrap();
     done(world.run(Command::Unlink { parent: Ino::ROOT, name: b"b".to_vec(), pinned: false, cred: ROOT }))

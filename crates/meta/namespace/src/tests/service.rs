@@ -1,4 +1,4 @@
-//! Slots, sessions, nodes, volumes, garbage.
+//! Tests of command slots, sessions, nodes, volumes and garbage collection.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -153,7 +153,7 @@ fn a_later_start_of_a_node_ends_its_sessions() {
     assert_eq!(world.ask(Query::Sessions { volume: VolumeId(1) }), sessions);
 }
 
-/// An open whose reply may be lost: whatever copies of it arrive whenever, it has one session.
+/// The reply to an open may be lost. However many duplicates arrive, and whenever, they open only one session.
 #[test]
 fn an_open_that_is_sent_again_opens_one_session() {
     let mut world = World::new();
@@ -189,7 +189,7 @@ fn an_open_that_is_sent_again_opens_one_session() {
     assert_eq!(world.service(open(7, number, 1)), Reply::Failed(Errno::EAGAIN), "however late");
     assert_eq!(world.ask(Query::Sessions { volume }), Answer::Sessions(vec![]));
 
-    // A later start of the node ends it as any other.
+    // A restart of the node closes this session like any other.
     let number = next(&world);
     assert!(matches!(world.service(open(7, number, 4)), Reply::Session(_)));
     assert_eq!(world.service(Command::RegisterNode { node: 7, incarnation: 2 }), Reply::Done);
@@ -323,7 +323,7 @@ fn an_older_writer_can_commit_no_more() {
     commit.content = inline(2);
     assert_eq!(world.run(Command::Commit(commit)), Reply::Attr(attr), "it is in already");
     assert_eq!(world.bytes(ino), [1; 10]);
-    // A new grant counts its records anew.
+    // Under a new write grant, sequence numbers start again.
     world.grants.clear();
     let Reply::Attr(attr) = world.commit(ino, inline(3), 10) else { panic!() };
     assert_eq!(attr.applied, new.1);

@@ -1,4 +1,4 @@
-//! Volumes that several sessions have at a time.
+//! Tests of volumes with several concurrent sessions.
 
 mod courtesy;
 
@@ -27,7 +27,7 @@ fn open(world: &World, nonce: u64) -> Command {
     Command::OpenShared { volume: VOLUME, node: 7, incarnation: 1, session: next(world), nonce }
 }
 
-/// One of several mounts.
+/// One of several shared mounts of the volume.
 struct Mount {
     session: SessionInfo,
     seq: u64,
@@ -252,7 +252,7 @@ fn what_loses_its_name_stays_until_every_session_gives_it_up() {
     done(one.run(&mut world, Command::UnpinAll { inos: inos.clone() })).unwrap();
     while world.reclaim(1000) > 0 {}
     assert!(inos.iter().all(|ino| world.attr(*ino).is_ok()), "the other one may have them open");
-    // A mount that ends has nothing open.
+    // Closing a session releases all its pins.
     let close = Command::CloseSession { volume: VOLUME, session: other.session.session };
     assert_eq!(world.service(close), Reply::Done);
     while world.reclaim(1000) > 0 {}
@@ -262,7 +262,7 @@ fn what_loses_its_name_stays_until_every_session_gives_it_up() {
         Reply::Failed(Errno::EINVAL)
     );
 
-    // What never had a name is its maker's alone.
+    // A file that never had a name is pinned only for the session that created it.
     let nameless = Command::CreateNameless { parent: Ino::ROOT, mode: 0o600, umask: 0, cred: ROOT };
     let mut third = Mount::open(&mut world, 5);
     let Reply::Attr(attr) = third.run(&mut world, nameless) else { panic!("not made") };
@@ -270,7 +270,8 @@ fn what_loses_its_name_stays_until_every_session_gives_it_up() {
     world.assert_sound();
 }
 
-/// Writes as a mount does that does not know what the file looks like: first as `with_extent` says, then the other way.
+/// Writes like a mount that does not know whether the file is inline: first with or without an extent, as `with_extent`
+/// says, and then the other way if that is refused.
 fn write(
     world: &mut World,
     mount: &mut Mount,

@@ -1,4 +1,5 @@
-//! The formats of snapshots, and what compaction and fsck make of them. The crate `snapshot-model` tests their content.
+//! Tests the formats of snapshots, and how compaction and fsck treat them. The crate `snapshot-model` tests their
+//! content.
 
 use alloc::format;
 use alloc::vec;
@@ -117,7 +118,7 @@ fn compaction_counts_what_a_snapshot_keeps_as_a_cost() {
         };
     world.write(ino, &[(8_192, 4_096), (65_536, 4_096)]);
     assert_eq!(gain(&world), (false, false), "most of the window would be stored twice");
-    // Each of these leaves 4 KiB alive in an extent of 512 KiB.
+    // Each write but the last is overwritten by the next, which leaves only 4 KiB alive in an extent of 512 KiB.
     for block in 0..8 {
         world.write(ino, &[(block * 4_096, MIB / 2)]);
     }

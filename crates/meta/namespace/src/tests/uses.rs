@@ -93,7 +93,7 @@ fn expected(rows: &dyn Rows, volume: VolumeId, files: &[Ino]) -> Needs {
     needs
 }
 
-/// Changes one of three files, or the snapshots.
+/// Applies a random operation to one of three files, or to the snapshots.
 fn step(world: &mut World, files: &mut Vec<Ino>, index: usize, (kind, file, block): (u8, u8, u64)) {
     let name = format!("f{file}");
     let ino = world.lookup(Ino::ROOT, &name).map(|attr| attr.ino).unwrap_or_else(|_| {
@@ -102,7 +102,7 @@ fn step(world: &mut World, files: &mut Vec<Ino>, index: usize, (kind, file, bloc
     });
     match kind {
         0..=2 => _ = world.write(ino, &[(block * BLOCK, u32::from(kind + 1) * BLOCK as u32)]),
-        // So many rows that a truncate leaves them to reclaim.
+        // Write so many map rows that a truncate leaves them to reclaim.
         3 => _ = world.write(ino, &Vec::from_iter((8..300).map(|block| (block * BLOCK, BLOCK as u32)))),
         4 => {
             let (set, applied) =
@@ -174,7 +174,7 @@ fn an_unlinked_file_uses_its_extents_until_its_session_ends() {
     assert!(uses(&world.rows, VOLUME, 100).is_empty());
 }
 
-/// Counts the rows that are read.
+/// A row store that counts the rows that are read.
 struct Counted<'a>(&'a dyn Rows, Cell<u64>);
 
 impl Rows for Counted<'_> {

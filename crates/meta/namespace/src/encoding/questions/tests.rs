@@ -13,11 +13,11 @@ use crate::{
     SlotState, VolumeInfo,
 };
 
-/// Each number and name of a message.
+/// The values from which sample messages are built.
 struct Parts {
     n: u64,
     bytes: Vec<u8>,
-    /// Items of its lists.
+    /// The length of each list in a message.
     count: usize,
 }
 
@@ -105,7 +105,7 @@ impl Parts {
         }
     }
 
-    /// One of each.
+    /// A sample of each variant.
     fn queries(&self) -> Vec<Query> {
         let (volume, ino, max, name) = (self.volume(), self.ino(), self.n as u32, self.bytes.clone());
         let (session, ids) = (self.session(), self.list(self.extent()));
@@ -146,7 +146,7 @@ impl Parts {
         ]
     }
 
-    /// One of each.
+    /// A sample of each variant.
     fn answers(&self) -> Vec<Answer> {
         let (attr, bytes, ino) = (self.attr(), self.bytes.clone(), self.ino());
         let slots = [SlotState::In, SlotState::Filling, SlotState::Absent]
@@ -227,7 +227,7 @@ fn some() -> Parts {
     Parts { n: 0x0102_0304_0506_0708, bytes: b"name".to_vec(), count: 2 }
 }
 
-/// All messages of one kind, and how one of them is read and written again.
+/// The encodings of all sample queries, and of all sample answers.
 fn every() -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let parts = some();
     (parts.queries().iter().map(encode_query).collect(), parts.answers().iter().map(encode_answer).collect())
@@ -269,12 +269,12 @@ fn what_is_cut_off_or_too_long_is_refused() {
             assert_eq!(again(&newer, is_query), Err(DecodeError::Version(2)));
         }
     }
-    // Lists that say they have 2^32 - 1 items.
+    // Lists whose length prefix claims 2^32 - 1 items.
     assert_eq!(decode_query(&[1, 33, 255, 255, 255, 255]), Err(DecodeError::Short));
     assert_eq!(decode_answer(&[1, 3, 255, 255, 255, 255]), Err(DecodeError::Short));
 }
 
-/// The bytes of version 1. If this fails programs of two releases do not understand each other any more.
+/// Pins the encoding of version 1. If this fails, processes of two releases no longer understand each other.
 #[test]
 fn version_1_as_it_was_written() {
     let query = Query::ReadDir { volume: VolumeId(1), ino: Ino(2), after: 3, max: 4, attrs: true };

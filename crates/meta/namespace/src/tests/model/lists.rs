@@ -1,4 +1,4 @@
-//! Extended attributes, and access control lists among them.
+//! The model of extended attributes, including ACLs.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -13,7 +13,7 @@ use crate::{Command, FileKind, XattrMode};
 const ACCESS: &[u8] = b"system.posix_acl_access";
 const DEFAULT: &[u8] = b"system.posix_acl_default";
 
-/// The permissions of each kind of entry; `None` where the list has no such entry.
+/// A model ACL: the permissions of each kind of entry, or `None` if it has no such entry.
 #[derive(Clone, Copy)]
 struct List {
     owner: u16,
@@ -90,7 +90,7 @@ impl List {
     }
 }
 
-/// What a node that was asked for with `node.mode` gets of its directory.
+/// Applies the parent directory's default ACL, or else the umask, to a new node whose requested mode is `node.mode`.
 pub(super) fn inherit(parent: &BTreeMap<Vec<u8>, Vec<u8>>, node: &mut Node, umask: u32) {
     if node.kind == FileKind::Symlink {
         node.mode = 0o777;
@@ -111,7 +111,7 @@ pub(super) fn inherit(parent: &BTreeMap<Vec<u8>, Vec<u8>>, node: &mut Node, umas
     }
 }
 
-/// The access list says what the mode says.
+/// Updates the node's access ACL to match its mode.
 pub(super) fn follow_mode(node: &mut Node) {
     let mode = node.mode;
     if let Some(list) = node.xattrs.get_mut(ACCESS) {

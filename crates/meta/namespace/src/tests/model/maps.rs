@@ -1,4 +1,4 @@
-//! Maps of many rows, and maps that share extents.
+//! Model operations that create files with many map rows, and files that share extents.
 
 use alloc::vec;
 use types::{Errno, Ino};
@@ -7,7 +7,7 @@ use super::{Pair, VOLUME, pick};
 use crate::{Answer, Command, Content, FileKind, Query, Reply, Segment};
 
 impl Pair {
-    /// More map rows than a truncate deletes at once.
+    /// Gives a file more map rows than a truncate deletes immediately.
     pub(super) fn shatter(&mut self, a: u64, b: u64, c: u64) {
         let ino = self.some(FileKind::File, a);
         if self.model.get(ino).kind != FileKind::File {
@@ -27,7 +27,7 @@ impl Pair {
         assert_eq!(self.write(ino, content, size, false), Ok(()));
     }
 
-    /// Bytes that lie in a row beside the inode and not in an extent.
+    /// The number of the file's bytes that are stored inline.
     fn inline_len(&self, ino: u64) -> u64 {
         let whole = Query::Map { volume: VOLUME, ino: Ino(ino), start: 0, end: 1, max: 1 };
         match self.world.ask(whole) {

@@ -7,7 +7,8 @@ use super::{HASH_BITS, Pair, Seed, cred, done, pick};
 use crate::{Command, Cred, Owner, OwnerLimits, PlacementChange};
 
 impl Pair {
-    /// The soft limits are exceeded, but their grace period never ends here, so no command is refused.
+    /// Sets, counts or removes a quota. Soft limits are exceeded, but their grace period never ends here, so no command
+    /// is refused.
     fn change_owner_quota(&mut self, seed: u64) {
         let owner = pick(&Owner::both(1000, 100), seed / 8);
         let limits = OwnerLimits { soft_bytes: Some(8192), soft_inodes: Some(2), ..OwnerLimits::default() };
@@ -19,7 +20,7 @@ impl Pair {
         assert!(matches!(done(self.run(command)), Ok(()) | Err(Errno::EBUSY | Errno::ENODATA)));
     }
 
-    /// Each account equals the sum of the files that the reference gives to its owner.
+    /// Checks that each account equals the sum of the owner's files in the reference filesystem.
     fn compare_accounts(&self) {
         let accounting = self.world.accounting();
         for owner in (0..3).map(cred).flat_map(|Cred { uid, gid }| Owner::both(uid, gid)) {

@@ -1,4 +1,4 @@
-//! Courtesy locks, and the end of fence records.
+//! Tests of courtesy locks, and of the deletion of fence records.
 
 use alloc::vec;
 use types::Ino;
@@ -10,10 +10,10 @@ use crate::{Answer, Command, Lock, LockKind, LockOwner, LockRange, NewKind, Quer
 
 const OWNER: LockOwner = LockOwner { kind: LockKind::Record, id: 5 };
 
-/// What the fenced session had locked.
+/// The range that the fenced session had locked.
 const HELD: LockRange = LockRange { start: 10, last: 19, exclusive: false };
 
-/// A mount that was fenced with a lock, and another one.
+/// A mount that was fenced while it held a lock, and a second mount.
 struct Scene {
     world: World,
     fenced: Mount,
@@ -73,7 +73,7 @@ impl Scene {
         }
     }
 
-    /// How many records and courtesy locks there are.
+    /// The number of fence records, and the number of courtesy locks.
     fn rows(&self) -> (usize, usize) {
         let of_volume = || self.world.rows.0.keys().filter(|key| key[1..5] == VOLUME.0.to_be_bytes());
         let records = of_volume().filter(|key| key[5] == kind::FENCED).count();
