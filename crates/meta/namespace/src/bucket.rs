@@ -1,4 +1,4 @@
-//! What the metadata records about the bucket: its objects, and which extents they hold.
+//! The metadata about the bucket: its objects, and which extents they hold.
 //!
 //! An object has a row before its PUT is sent, and keeps it until its DELETE has succeeded, so the bucket is never listed.
 
@@ -15,14 +15,14 @@ use crate::row::{self, data::Extent};
 use crate::rows::{Batch, RowsError, Write};
 use crate::wire::{wire_enum, wire_struct};
 
-/// `u`: the counters of the bucket.
+/// The counters that number the bucket's objects and recovery points (row kind `u`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BucketCounters {
-    /// The generation in which they count.
+    /// The generation that the counters belong to. They restart at 0 in each generation.
     pub generation: u32,
-    /// No object has this number or a higher one.
+    /// The next object number. No object of this generation has this number or a higher one.
     pub next: u32,
-    /// The recovery points that were begun.
+    /// The number of recovery points that were begun in this generation.
     pub cuts: u32,
 }
 wire_struct!(BucketCounters { generation, next, cuts });
@@ -34,14 +34,15 @@ impl BucketCounters {
     }
 }
 
-/// The life of an object.
+/// The lifecycle state of an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ObjectState {
-    /// No extent refers to it: it is being uploaded, or holds metadata. The leader knows whether it still needs it.
+    /// No extent refers to the object, because it is being uploaded or holds metadata. Only the leader knows whether it
+    /// is still needed.
     Open,
     /// Extents refer to it.
     Stored,
-    /// Nothing refers to it any more, except recovery points up to this one.
+    /// Nothing current refers to the object, but the recovery points up to this number may.
     Dead(u64),
 }
 wire_enum!(ObjectState {
@@ -50,7 +51,7 @@ wire_enum!(ObjectState {
     2 => Dead(cut),
 });
 
-/// `o`: an object.
+/// The row of an object in the bucket (row kind `o`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ObjectRow {
     /// The volume whose extents it holds; 0 for metadata, or if that is unknown.
@@ -80,7 +81,7 @@ fn covered_key(volume: VolumeId) -> Vec<u8> {
 
 type Found = [(Vec<u8>, Vec<u8>)];
 
-/// A query, and the function that reads the rows of its answer.
+/// A query, paired with the function that decodes the rows of its answer.
 pub type Lookup<T> = (Query, fn(&Found) -> Result<T, RowsError>);
 
 /// Looks up the counters.
@@ -100,7 +101,7 @@ pub fn objects_from(first: ObjectId, max: u32) -> Lookup<Vec<(ObjectId, ObjectRo
     (Query::Rows { from: object_key(first), to, max }, parse)
 }
 
-/// Looks up the volumes for whose data recovery points wait.
+/// Looks up the volumes whose data must be uploaded before a recovery point is complete.
 pub fn covered_volumes() -> Lookup<Vec<VolumeId>> {
     let from = keys::prefix(keys::CLUSTER, kind::COVERED);
     let parse = |rows: &Found| {
@@ -123,7 +124,7 @@ pub fn stored_extents(ids: impl Iterator<Item = ExtentId>) -> Lookup<Vec<(Extent
     (Query::RowsAt { keys: ids.map(keys::extent).collect() }, parse)
 }
 
-/// The number of the latest cut, if `batch` writes the counters.
+/// The number of the latest recovery point, if `batch` writes the bucket's counters.
 pub fn cut_of(batch: &Batch) -> Option<u64> {
     let is_counters = |key: &[u8]| matches!(KeyReader::open(key), Some((keys::CLUSTER, kind::BUCKET, _)));
     match batch.iter().find(|(key, _)| is_counters(key))? {
@@ -132,29 +133,31 @@ pub fn cut_of(batch: &Batch) -> Option<u64> {
     }
 }
 
-/// The records that a rebuild drops, or that hold only progress or what a running process reports again.
+/// The prefixes of records that need no recovery point: a rebuild drops them, they hold only progress, or a running
+/// process reports them again.
 const TRANSIENT_RECORDS: [&[u8]; 7] =
     [b"backup/", b"bucket/", b"client/", b"device/", b"job/", b"scrub/progress", b"sweep"];
 
-/// What a write to a row means for the copy in the bucket.
+/// What a row write means for the copy of the metadata in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowChange {
-    /// The row of an extent, and whether the extent is alive.
+    /// An extent row was written. The flag says whether the extent is alive.
     Extent(ExtentRow, bool),
     /// An extent's row is gone.
     ExtentDropped(ExtentId),
-    /// Recovery points begin or cease to wait for this volume's data.
+    /// Recovery points start or stop waiting for this volume's data.
     Coverage(VolumeId),
-    /// The bucket's own objects or counters.
+    /// The row of an object, or the bucket's counters.
     Objects,
-    /// Something else that a rebuild must not forget, such as a file, a setting or a revocation.
+    /// Any other row that a rebuild from the bucket must restore, such as a file, a setting or a revocation.
     Content,
-    /// Something that a rebuild discards or can do without, such as a session. It does not start a recovery point.
+    /// A row that a rebuild discards or does not need, such as a session. Its change does not start a recovery point.
     Transient,
 }
 
 impl RowChange {
-    /// Classifies one write of a batch. A row is content unless it is listed here, so that a new kind is never forgotten.
+    /// Classifies one write of a batch. Kinds that are not listed count as `Content`, so that a new kind is never left
+    /// out of the bucket.
     pub fn of(key: &[u8], write: &Write) -> RowChange {
         match KeyReader::open(key).map(|(volume, kind, _)| (volume == keys::CLUSTER, kind)) {
             Some((true, kind::OBJECT | kind::BUCKET | kind::FLOOR)) => RowChange::Objects,
@@ -168,7 +171,8 @@ impl RowChange {
             {
                 RowChange::Transient
             }
-            // Nodes register again, the sweep of an idle cluster opens layouts, and a restore ends the protection of backups.
+            // These rows need no recovery point: nodes register again, the sweep raises the layout number even in an
+            // idle cluster, and a restore ends the protection of backups.
             None
             | Some(
                 (true, kind::CLOCK | kind::NODE | kind::LAYOUT | kind::BACKUP)

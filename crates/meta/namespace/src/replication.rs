@@ -5,7 +5,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `state`, `stored` | the state of a replication; its rows, and what it forbids |
+//! | `state`, `stored` | the state of a replication; its rows, and the checks that restrict other commands |
 //! | `record` | the records of the stream |
 //! | `roles` | the commands of administrators and of the primary |
 //! | `transfer`, `stages` | the secondary: the start and the end of a transfer; the steps before a transfer and before a promotion |
@@ -40,7 +40,7 @@ pub use self::state::{Incoming, Member, Offer, Outline, Point, Replication, Role
 use crate::wire::{wire_enum, wire_struct};
 use crate::{Command, ExtentRow, Query, SnapshotChange, SnapshotId, SnapshotQuery};
 
-/// A command about one replication. It can be repeated after a lost reply.
+/// A command about one replication. It is safe to retry after a lost reply.
 ///
 /// `ENOENT` if there is no replication of this name and these volumes, and `EAGAIN` while `Reclaim` has to run first.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -54,45 +54,47 @@ pub struct ReplicationChange {
 }
 wire_struct!(ReplicationChange { name, volumes, action });
 
-/// What a [`ReplicationChange`] does. After the reply `Left`, the caller continues with [`Action::Advance`]; `Left(0)` asks for a
-/// pause first.
+/// The operation of a [`ReplicationChange`]. After the reply `Left`, the caller continues with [`Action::Advance`];
+/// after `Left(0)`, it pauses first.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Creates it as a primary or a secondary. `EEXIST` if the name or a volume is taken, `EBUSY` if a volume of a secondary is
-    /// mounted, and `EROFS` for a read-only clone.
+    /// Creates the replication with this site as its primary or secondary. `EEXIST` if the name is taken or a volume is
+    /// already replicated, `EBUSY` if a secondary's volume is mounted, and `EROFS` for a read-only clone.
     Create(Role),
-    /// Deletes it and its snapshots. The volumes keep their last complete state.
+    /// Deletes the replication and its snapshots. The volumes keep their last complete state.
     Delete,
     /// Forbids mounts of the primary, so that its next snapshot is the final one. `EBUSY` while a volume is mounted.
     Demote,
-    /// Makes this site the primary. `EPERM` if the peer may still be one, unless the current epoch is given. `ESTALE` for another
-    /// epoch, and `ENODATA` before the first complete transfer.
+    /// Makes this site the primary. `EPERM` if the peer may still be a primary, unless the current epoch is given to
+    /// force it. `ESTALE` for another epoch, and `ENODATA` before the first complete transfer.
     Promote(Option<u64>),
-    /// Saves the present as a snapshot, and lets the peer replace it. `ESTALE` unless this is the current epoch. After `Left`, a
-    /// partial transfer is being rolled back, and the command must be repeated.
+    /// Saves the volumes' current state as snapshots, and lets the peer overwrite it. `ESTALE` unless this is the
+    /// current epoch. After `Left`, a partial transfer is being rolled back, and the command must be repeated.
     Resync(u64),
     /// Does one bounded step toward a transfer or a promotion.
     Advance,
-    /// Takes the snapshots of the next point, unless one is pending.
+    /// Takes the snapshots for the next recovery point, unless a point is still pending.
     Snapshot {
         /// The point's ID.
         point: u64,
         /// Whether all mounts have flushed.
         is_flushed: bool,
     },
-    /// The peer has all of the pending point, which becomes the base.
+    /// Records that the peer has received all of the pending recovery point, which becomes the base for the next
+    /// transfer.
     Confirm {
         /// The point's ID.
         point: u64,
         /// The peer's epoch.
         epoch: u64,
     },
-    /// Drops the pending point, which the peer can no longer complete.
+    /// Drops the pending recovery point, which the peer can no longer complete.
     Abandon(u64),
-    /// Keeps a point for a verification, in place of the one that is kept now. `ESTALE` if it is gone.
+    /// Keeps a recovery point for a verification, in place of the one that is pinned now. `ESTALE` if the point is
+    /// gone.
     Pin(Option<u64>),
-    /// Starts a transfer, unless it is under way or complete. `EEXIST` if this site is no secondary, and `EUCLEAN` if the transfer
-    /// would replace data that the peer does not know.
+    /// Starts an incoming transfer, unless it is under way or complete. `EEXIST` if this site is not a secondary, and
+    /// `EUCLEAN` if the transfer would overwrite data that the peer does not have.
     Begin(Offer),
     /// Opens the session in which a transfer writes extents, and ends the previous one.
     Attach {
@@ -103,9 +105,9 @@ pub enum Action {
         /// Its incarnation.
         incarnation: u64,
     },
-    /// Applies one page.
+    /// Applies one page of the stream.
     Import(Import),
-    /// Takes the snapshots of this point once all of it is imported.
+    /// Completes the transfer of this recovery point by taking its snapshots, once all of it is imported.
     Finish(u64),
 }
 wire_enum!(Action {
@@ -125,8 +127,8 @@ wire_enum!(Action {
     14 => Finish(point),
 });
 
-/// One page of the stream. The reply is `Fenced` unless the transfer stands at its cursor, `ENOSPC` if the volume grows far beyond
-/// its size, and another errno for an invalid record.
+/// One page of the stream. The reply is `Fenced` unless `cursor` is the transfer's current position, `ENOSPC` if the
+/// volume grows far beyond its size, and another errno for an invalid record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Import {
     /// The ID of the point that is being transferred.
@@ -139,13 +141,13 @@ pub struct Import {
     pub next: Option<Vec<u8>>,
     /// At most [`RECORDS_MAX`].
     pub records: Vec<Record>,
-    /// The extents which, one after the other, contain the page's payload. From feature level 2 on, they need not all be new.
+    /// The extents whose concatenation is the page's payload. From feature level 2 on, they need not all be new.
     pub extents: Vec<ExtentRow>,
 }
 wire_struct!(Import { point, volume, cursor, next, records, extents });
 
 impl ReplicationChange {
-    /// Whether only an administrator may ask for it, and a replicator may not.
+    /// Whether only an administrator may send the command, and a replicator may not.
     pub fn is_administrative(&self) -> bool {
         matches!(
             self.action,
@@ -162,7 +164,7 @@ impl ReplicationChange {
         }
     }
 
-    /// Whether it frees space, or is needed to mount a volume.
+    /// Whether the command frees space, or is needed to mount a volume.
     pub(crate) fn is_essential(&self) -> bool {
         matches!(self.action, Action::Delete | Action::Promote(_) | Action::Advance | Action::Confirm { .. })
     }
@@ -177,24 +179,25 @@ impl From<ReplicationChange> for Command {
 /// A query about replication.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplicationQuery {
-    /// The replication of this name.
+    /// The state of the replication with this name.
     State(Vec<u8>),
     /// One page of a replicated volume's stream. `ESTALE` if a point is gone.
     Export {
         /// The volume.
         volume: VolumeId,
-        /// The point that the receiver has, or `None` for a full copy.
+        /// The recovery point that the receiver already has, or `None` for a full copy.
         from: Option<u64>,
         /// The point that the stream leads to.
         to: u64,
-        /// Empty, or the last page's `next`.
+        /// Empty for the first page, or else `next` of the previous page.
         cursor: Vec<u8>,
         /// The most records, up to [`RECORDS_MAX`].
         max: u32,
     },
     /// Whether a replicator may read the volume's extents: the volume or one of its clones is replicated.
     IsReadable(VolumeId),
-    /// The snapshot that stands for the volume's content, if it is a secondary whose head may be incomplete at any moment.
+    /// For a volume on a secondary, whose current state may be a partial transfer at any moment: the snapshot of its
+    /// last complete state.
     LastComplete(VolumeId),
 }
 wire_enum!(ReplicationQuery {
@@ -213,13 +216,13 @@ impl From<ReplicationQuery> for Query {
 /// The answer to a [`ReplicationQuery`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplicationAnswer {
-    /// To `State`: the replication, and its volumes in order.
+    /// The answer to `State`: the replication, and its volumes in order.
     State(Box<Replication>, Vec<Member>),
-    /// To `Export`.
+    /// The answer to `Export`.
     Page(Page),
-    /// To `IsReadable`.
+    /// The answer to `IsReadable`.
     IsReadable(bool),
-    /// To `LastComplete`.
+    /// The answer to `LastComplete`.
     LastComplete(Option<SnapshotId>),
 }
 wire_enum!(ReplicationAnswer {

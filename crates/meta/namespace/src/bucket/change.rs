@@ -1,4 +1,4 @@
-//! The commands that record what happens in the bucket.
+//! The commands that record changes of the bucket's objects.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -14,15 +14,15 @@ use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 use crate::wire::wire_enum;
 
-/// A change by the leader.
+/// A change of the metadata about the bucket. Only the leader sends it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketChange {
-    /// Starts to count in a higher generation.
+    /// Restarts the object and recovery point counters in a higher generation.
     Adopt {
         /// The generation; no effect unless it is higher.
         generation: u32,
     },
-    /// Records as dead those of these objects that have no row: an earlier generation may have written them.
+    /// Records each of these objects as dead unless it has a row, because an earlier generation may have written it.
     Bury {
         /// The generation that is about to be adopted.
         generation: u32,
@@ -36,8 +36,8 @@ pub enum BucketChange {
         /// The volume whose extents it will hold; 0 for metadata.
         volume: VolumeId,
     },
-    /// A blob is in the bucket. Those of its extents that still have a row, dead ones too, refer to it from now on. `ESTALE` unless it
-    /// is open.
+    /// Records that a blob is uploaded. Those of its extents that still have a row, even dead ones, refer to it from
+    /// now on. `ESTALE` unless the object is open.
     Attach {
         /// The blob.
         object: ObjectId,
@@ -46,12 +46,12 @@ pub enum BucketChange {
         /// Its extents with their offsets.
         extents: Vec<(ExtentId, u32)>,
     },
-    /// Marks those of these objects dead that are open.
+    /// Marks each of these objects as dead if it is still open.
     Abandon {
         /// The objects.
         objects: Vec<ObjectId>,
     },
-    /// Deletes the rows of dead objects, which are gone from the bucket.
+    /// Deletes the rows of dead objects, after they were deleted from the bucket.
     Forget {
         /// The objects.
         objects: Vec<ObjectId>,
@@ -62,20 +62,20 @@ pub enum BucketChange {
     Cover {
         /// The volume.
         volume: VolumeId,
-        /// Whether they do.
+        /// Whether recovery points wait for it.
         is_covered: bool,
     },
     /// Drops the disk location of live extents that are in the bucket, if their rows are as they were read.
     Evict {
-        /// The rows.
+        /// The extent rows, as they were read.
         extents: Vec<ExtentRow>,
     },
     /// Drops the bucket location of live extents that are on the disks, if their rows are as they were read.
     Detach {
-        /// The rows.
+        /// The extent rows, as they were read.
         extents: Vec<ExtentRow>,
     },
-    /// Sets where a volume's data lives.
+    /// Sets whether a volume's data is stored on the disks, in the bucket, or both.
     SetTier {
         /// The volume.
         volume: VolumeId,
@@ -95,9 +95,9 @@ pub enum BucketChange {
         /// Its extents with their offsets; at least one.
         extents: Vec<(ExtentId, u32)>,
     },
-    /// Raises the counters and the floor of a partition to these, which are those of partition 0. Needs feature level 2.
+    /// Raises a partition's counters and floor to the counters of partition 0. Needs feature level 2.
     Follow {
-        /// Each object of this partition that they have counted has had its row.
+        /// The counters of partition 0. This partition has already recorded each of its objects that they include.
         counters: BucketCounters,
     },
 }
@@ -237,7 +237,8 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &BucketChange) -> Outcome<()
     Ok(())
 }
 
-/// The extent, if it is alive, as it was read, and both on the disks and in the bucket.
+/// Reads an extent if it is alive, is unchanged since `old` was read, and is stored both on the disks and in the
+/// bucket.
 fn in_both_places(over: &Overlay<'_>, old: &ExtentRow) -> Result<Option<Extent>, RowsError> {
     let extent = row::get::<Extent>(over, &keys::extent(old.id))?;
     Ok(extent.filter(|extent| {
@@ -267,7 +268,7 @@ fn attach(
     Ok(enter(over, id, ObjectRow { live, ..open }, if live == 0 { dead } else { ObjectState::Stored })?)
 }
 
-/// An extent stops referring to its blob, which dies with the last one.
+/// Drops an extent's reference to its blob. The blob dies with its last reference.
 pub(crate) fn release(over: &mut Overlay<'_>, extent: &Extent) -> Result<(), RowsError> {
     match extent.blob {
         Some(_) => release_as(over, extent, ObjectState::Dead(counters(over)?.cut())),

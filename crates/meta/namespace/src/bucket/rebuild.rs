@@ -13,15 +13,15 @@ use crate::row::{self, data::Extent};
 use crate::rows::{Batch, Rows, RowsError, Write};
 use crate::{MemoryRows, cluster};
 
-/// Rows that are changed in one batch.
+/// The number of rows that are changed in one batch.
 const BATCH: usize = 4_096;
 
-/// The placement driver's records that are about the lost disks.
+/// The prefixes of the placement driver's records that describe the lost disks.
 const RECORDS_OF_DISKS: [&[u8]; 4] = [b"disk/", b"job/", b"node/", b"sweep"];
 
-/// Rows that are changed directly, because they belong to no Raft group yet.
+/// A row store that is written directly, because it does not belong to a Raft group yet.
 pub trait RowsMut: Rows {
-    /// Makes the changes of a batch.
+    /// Applies the changes of a batch.
     fn write(&mut self, batch: Batch) -> Result<(), RowsError>;
 }
 
@@ -32,7 +32,8 @@ impl RowsMut for MemoryRows {
     }
 }
 
-/// Drops all disks and groups. `located` has the extents that were uploaded after the rows were taken.
+/// Removes all disks and placement groups from the rows, so that data is read from the bucket. `located` gives the
+/// blobs of the extents that were uploaded after the rows were captured.
 ///
 /// An extent that is not in the bucket keeps the ID of its group, so it counts as lost.
 ///
@@ -55,11 +56,12 @@ pub fn keep_disks(rows: &mut dyn RowsMut, located: &BTreeMap<ExtentId, BlobRef>)
     attach_blobs(rows, located, |extent| extent)
 }
 
-/// Gives the `located` extents their blobs, and applies `uploaded` to every extent that has one. The rows of objects are newer
-/// than those of extents, so their live bytes are counted again.
+/// Points the `located` extents at their blobs, and applies `uploaded` to every extent that has a blob. The object rows
+/// are newer than the extent rows, so their live bytes are counted again.
 ///
-/// A stored blob to which no extent refers was uploaded after the rows of extents were taken, and its data may have left the disks
-/// since. It becomes open again, so that the leader reads its list and attaches it before it can become garbage.
+/// A stored blob that no extent refers to was uploaded after the extent rows were captured, and its data may have left
+/// the disks since. It becomes open again, so that the leader reads its list of extents and attaches it before it can
+/// become garbage.
 fn attach_blobs(
     rows: &mut dyn RowsMut,
     located: &BTreeMap<ExtentId, BlobRef>,
@@ -96,7 +98,7 @@ fn attach_blobs(
     Ok(())
 }
 
-/// Changes the rows under a prefix.
+/// Calls `change` for each row with this prefix, and applies the writes that it returns, in batches.
 fn rewrite(
     rows: &mut dyn RowsMut,
     prefix: &[u8],

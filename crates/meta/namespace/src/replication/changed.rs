@@ -1,4 +1,5 @@
-//! The rows that differ between two snapshots of a volume. Only the index of changes is read, not the volume.
+//! Lists the rows that differ between two snapshots of a volume. It reads the change index instead of scanning the
+//! volume.
 
 use alloc::vec::Vec;
 use types::VolumeId;
@@ -16,16 +17,16 @@ use crate::{keys, row};
 pub(crate) struct Pair<'a> {
     rows: &'a dyn Rows,
     pub(crate) volume: VolumeId,
-    /// The earlier one. It has no rows if a full copy is wanted.
+    /// The earlier snapshot. For a full copy, it is an empty view.
     pub(crate) old: Layered<'a>,
     pub(crate) new: Layered<'a>,
-    /// The volume's row in the later one.
+    /// The volume row as of the later snapshot.
     pub(crate) row: Volume,
     from: Option<u64>,
     to: u64,
 }
 
-/// A row that differs.
+/// A row that differs between the two snapshots.
 pub(crate) struct Changed {
     /// The cursor at which a listing starts with this row.
     pub(crate) cursor: Vec<u8>,
@@ -35,7 +36,7 @@ pub(crate) struct Changed {
 }
 
 impl Changed {
-    /// The old and the new body.
+    /// Decodes the row's old and new value. Either is `None` if the row does not exist in that snapshot.
     pub(crate) fn bodies<T: Wire>(&self) -> Result<(Option<T>, Option<T>), RowsError> {
         let parse =
             |value: &Option<Vec<u8>>| value.as_ref().map(|value| row::parse(&self.key, value)).transpose();
@@ -43,7 +44,7 @@ impl Changed {
     }
 }
 
-/// Some rows, and the cursor of the next ones.
+/// A page of changed rows, and the cursor of the next page.
 pub(crate) type Listing = (Vec<Changed>, Option<Vec<u8>>);
 
 impl<'a> Pair<'a> {
@@ -62,7 +63,8 @@ impl<'a> Pair<'a> {
         self.from.is_none()
     }
 
-    /// Looks at up to `max` changes of a kind. All listings together have each differing row once.
+    /// Examines up to `max` index entries of one row kind, and returns the rows that differ. Over all pages, each such
+    /// row is listed once.
     pub(crate) fn changed(&self, kind: u8, cursor: &[u8], max: usize) -> Result<Listing, RowsError> {
         let Some(from) = self.from else { return self.all(&self.new, kind, cursor, max) };
         let page = index::page(self.rows, self.volume, &[kind], (from, self.to), cursor, max)?;
@@ -73,7 +75,9 @@ impl<'a> Pair<'a> {
             if old.as_deref().map(row::without_header) == new.as_deref().map(row::without_header) {
                 continue;
             }
-            // A row has an entry for each of its versions. These two stay when snapshots in between are deleted.
+            // The index has an entry for each version of a row. List the row only at the birth of its new version or,
+            // if it was deleted, at the death of its old one. Those entries survive the deletion of snapshots in
+            // between.
             let listed_at = match &new {
                 Some(new) => Some(row::born(new)),
                 None => first_version_after(self.rows, self.volume, &local, from)?.map(|(_, died)| died),
@@ -85,7 +89,7 @@ impl<'a> Pair<'a> {
         Ok((found, page.next))
     }
 
-    /// Up to `max` rows of a kind in one of the snapshots, as if they were new.
+    /// Lists up to `max` rows of a kind from one of the two snapshots, as if they were all new.
     pub(crate) fn all(
         &self,
         side: &dyn Rows,

@@ -1,4 +1,4 @@
-//! The file data of an import.
+//! Imports the file data of replicated records.
 
 use alloc::vec::Vec;
 use types::{Dseq, Errno, FILE_SIZE_MAX, Ino};
@@ -12,8 +12,8 @@ use crate::rows::Rows;
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{ExtentRow, FileKind, Intent, IntentCipher, LoggedWrite, commit, intent, keys};
 
-/// A volume may have its size in intent rows, within these bounds. Each of its mounts logs less than 2 MiB at a time, and is flushed
-/// before a snapshot unless it is lost. The upper bound limits the scan for each page.
+/// The bounds of the limit on a volume's intent rows, which is otherwise the volume's size. Each mount logs less than 2
+/// MiB at a time, and is flushed before a snapshot unless it is lost. The upper bound limits the scan for each page.
 const INTENT_BYTES_LEAST: u64 = 32 << 20;
 const INTENT_BYTES_MOST: u64 = 256 << 20;
 
@@ -21,7 +21,7 @@ const INTENT_BYTES_MOST: u64 = 256 << 20;
 pub(super) struct Payload<'a>(&'a [ExtentRow]);
 
 impl<'a> Payload<'a> {
-    /// Stores the rows of the new extents. The others must be alive in this volume.
+    /// Stores the rows of the payload's new extents. Its other extents must be alive in this volume.
     pub(super) fn bring_in(tx: &mut Tx<'_, '_>, extents: &'a [ExtentRow]) -> Outcome<Payload<'a>> {
         let (may_share, mut new) = (crate::feature_level(tx.over)? >= 2, Vec::new());
         for row in extents {
@@ -39,7 +39,7 @@ impl<'a> Payload<'a> {
         Ok(Payload(extents))
     }
 
-    /// The pieces of extents, with their lengths, that contain a range of the payload.
+    /// Maps a range of the payload to parts of its extents, each with its length.
     pub(super) fn slice(&self, mut at: u32, mut len: u32) -> Result<Vec<(u64, MapData)>, Errno> {
         let mut pieces = Vec::new();
         for extent in self.0 {
@@ -55,7 +55,7 @@ impl<'a> Payload<'a> {
         Err(Errno::EINVAL)
     }
 
-    /// `EINVAL` if no record refers to one of the extents, or if later records have overwritten all of one.
+    /// `EINVAL` if one of the extents is unused: no record refers to it, or later records have overwritten all of it.
     pub(super) fn check_used(&self, tx: &Tx<'_, '_>) -> Outcome<()> {
         for ExtentRow { id, .. } in self.0 {
             let is_unused = tx.get::<Extent>(&keys::extent(*id))?.is_none_or(|extent| extent.refs == 0);

@@ -1,4 +1,19 @@
-//! The stream of a volume: a fixed sequence of passes over the rows that differ between two snapshots.
+//! Produces the replication stream of a volume: the records that turn one snapshot into a later one.
+//!
+//! The stream is a fixed sequence of passes, each over one kind of rows that differ between the two snapshots. Their
+//! order makes every record valid when the receiver applies it:
+//!
+//! 1. The old intents are dropped.
+//! 2. All old names are removed. The receiver parks an inode without a name in a staging directory.
+//! 3. Deleted inodes are removed. Deleted directories are empty by now.
+//! 4. Inodes are created or get their new attributes, which includes truncation.
+//! 5. All new names are added. No name can be taken twice, and no directory can move into itself.
+//! 6. File data is sent: first where no changed map row reveals the difference, and then for the changed map rows.
+//! 7. The new intents and the quotas follow.
+//!
+//! The sender keeps no state between pages. A cursor names the pass, the row, and a position among that row's records
+//! or bytes, and the snapshots are immutable. A transfer can therefore resume at any page. A page ends when it is full
+//! or has read too many rows, so it may be empty although more pages follow.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -25,23 +40,25 @@ const LISTED_MAX: usize = 128;
 /// The rows that a pass visits.
 #[derive(Clone, Copy)]
 enum Visit {
-    /// Those that differ.
+    /// The rows that differ between the snapshots.
     Changed,
-    /// The same, but none in a full copy.
+    /// The rows that differ, but none in a full copy.
     Incremental,
-    /// All of the earlier snapshot.
+    /// All rows of the earlier snapshot.
     Old,
-    /// All of the later one.
+    /// All rows of the later snapshot.
     New,
 }
 
-/// `Some` if the page is full: the position within the row's records at which the next page starts.
+/// The result of emitting a row's records. It is `Some` if the page is full, with the position within the row at which
+/// the next page starts.
 type Stop = Result<Option<u64>, RowsError>;
 
-/// Adds the records of a row, from a position on.
+/// A function that adds the records for one row to a page, starting at a position within the row.
 type Emit = fn(&Pair<'_>, &mut Builder, &Changed, u64) -> Stop;
 
-/// All old names go before any new one comes, so no name is taken twice and no directory moves into itself.
+/// The passes, in order. All old names are removed before any new one is added, so no name is taken twice and no
+/// directory moves into itself.
 const PASSES: [(Visit, u8, Emit); 11] = [
     (Visit::Old, kind::LOGGED, old_intents),
     (Visit::Incremental, kind::DENTRY, old_name),
@@ -108,7 +125,7 @@ fn fill(pair: &Pair<'_>, page: &mut Builder, mut at: Cursor) -> Result<Option<Cu
     Ok(None)
 }
 
-/// Adds records, except for the first `skip`.
+/// Adds records to the page until it is full, skipping the first `skip`.
 fn add(page: &mut Builder, records: impl IntoIterator<Item = Record>, skip: u64) -> Stop {
     let mut rest = records.into_iter().zip(0..).filter(|(_, index)| *index >= skip);
     Ok(rest.find_map(|(record, index)| (!page.push(record)).then_some(index)))
@@ -150,7 +167,7 @@ fn inode(pair: &Pair<'_>, page: &mut Builder, row: &Changed, skip: u64) -> Stop 
     add(page, inode.records(pair)?, skip)
 }
 
-/// The data of new files, and the data behind a truncation.
+/// Emits the file data that the change index does not reveal: all data of a new file, and the data beyond a truncation.
 fn unindexed_data(pair: &Pair<'_>, page: &mut Builder, row: &Changed, from: u64) -> Stop {
     let has_map = |file: &Survivor| file.old.iter().chain([&file.new]).any(Inode::may_have_map);
     let Some(file) = Survivor::of(ino_of(row), row.bodies()?).filter(has_map) else { return Ok(None) };
@@ -158,7 +175,7 @@ fn unindexed_data(pair: &Pair<'_>, page: &mut Builder, row: &Changed, from: u64)
     add_pieces(page, &maps, from.max(maps.unindexed_from())..u64::MAX, |_| true)
 }
 
-/// The data in the range of a new map row, and the holes in the range of an old one.
+/// For a changed map row, emits the data in its new range, and the holes in its old range.
 fn indexed_data(pair: &Pair<'_>, page: &mut Builder, row: &Changed, from: u64) -> Stop {
     let Some(file) = Survivor::read(pair, ino_of(row))? else { return Ok(None) };
     let (maps, start, (old, new)) = (Maps::of(pair, &file)?, keys::last_u64(&row.key), row.bodies::<Map>()?);
@@ -189,7 +206,7 @@ fn add_pieces(
     Ok(None)
 }
 
-/// The intent log is small and short-lived, so each round replaces all of it.
+/// Drops a file's old intents. The intent log is small and short-lived, so each transfer replaces all of it.
 fn old_intents(pair: &Pair<'_>, page: &mut Builder, row: &Changed, skip: u64) -> Stop {
     let ino = ino_of(row);
     let inode = row::get(&pair.old, &keys::inode(pair.volume, ino))?.filter(is_named);
@@ -219,7 +236,8 @@ fn directory_quota(pair: &Pair<'_>, page: &mut Builder, row: &Changed, skip: u64
     add(page, (old != limits).then_some(Record::Quota { dir, limits }), skip)
 }
 
-/// A directory can have both rows. A full copy must list it once, because a verification adds up its records.
+/// Emits a suspended quota. A directory can have an active quota row too; a full copy must then list it only once,
+/// because a verification adds up the records.
 fn suspended_quota(pair: &Pair<'_>, page: &mut Builder, row: &Changed, skip: u64) -> Stop {
     let is_listed =
         pair.is_full() && pair.new.get(&keys::of_inode(pair.volume, kind::PROJECT, ino_of(row)))?.is_some();

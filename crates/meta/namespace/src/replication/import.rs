@@ -14,10 +14,10 @@ use crate::row::volume::AttributeBytes;
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{Cred, NewKind, Reply, XattrMode, acl, footprint, names, owners, truncate, xattrs};
 
-/// During a transfer, a volume contains parts of two states, and may take this multiple of its size.
+/// During a transfer, a volume contains parts of two states, so it may use this multiple of its size.
 const OVERDRAFT: u64 = 2;
 
-/// No volume counts as larger, so that no sum of bytes overflows.
+/// A cap on the volume size in these calculations, so that no sum of bytes overflows.
 const SIZE_MAX: u64 = 1 << 60;
 
 pub(super) fn apply(over: &mut Overlay<'_>, now: Nanos, state: &Replication, page: &Import) -> Outcome<()> {
@@ -40,7 +40,7 @@ pub(super) fn apply(over: &mut Overlay<'_>, now: Nanos, state: &Replication, pag
 }
 
 fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<()> {
-    // The primary has enforced the quotas. Only the size of this volume limits the peer.
+    // Skip quota checks, which the primary has done. Only this volume's size limits what the peer can send.
     tx.answered = true;
     let size = tx.volume.limit.min(SIZE_MAX);
     let bytes_max = tx.volume.used.max(OVERDRAFT * size);

@@ -13,10 +13,10 @@ use crate::row::names::{Target, Xattr};
 use crate::rows::{Rows, RowsError};
 use crate::{FileKind, NewKind, row};
 
-/// An inode that has a name in the later snapshot.
+/// An inode that is linked in the later snapshot, with its state in both snapshots.
 pub(crate) struct Survivor {
     pub(crate) ino: Ino,
-    /// `None` if the receiver has to create it.
+    /// The inode in the earlier snapshot, or `None` if the receiver has to create it.
     pub(crate) old: Option<Inode>,
     pub(crate) new: Inode,
 }
@@ -24,7 +24,8 @@ pub(crate) struct Survivor {
 impl Survivor {
     pub(crate) fn of(ino: Ino, (old, new): (Option<Inode>, Option<Inode>)) -> Option<Survivor> {
         let new = new.filter(is_named)?;
-        // Both sites of a split brain give out the same numbers, and a rollback can lead from one history to the other.
+        // An inode number can change its type: both sites of a split brain allocate the same numbers, and a rollback
+        // can lead from one history to the other.
         Some(Survivor { ino, old: old.filter(|old| is_named(old) && old.kind == new.kind), new })
     }
 
@@ -44,7 +45,7 @@ impl Survivor {
         if new.inline != old.inline {
             records.push(Record::Inline { ino, bytes: new.inline });
         }
-        // Old values go first, so that the sum never exceeds the limit of an inode.
+        // Remove old attribute values first, so that the total never exceeds the limit for an inode.
         let removed = old.xattrs.iter().filter(|(name, value)| new.xattrs.get(*name) != Some(value));
         records.extend(removed.map(|(name, _)| Record::Xattr { ino, name: name.clone(), value: None }));
         let added = new.xattrs.into_iter().filter(|(name, value)| old.xattrs.get(name) != Some(value));
@@ -53,12 +54,12 @@ impl Survivor {
     }
 }
 
-/// Files that are open without a name are not replicated.
+/// Whether the inode is linked. Files that are open but unlinked are not replicated.
 pub(super) fn is_named(inode: &Inode) -> bool {
     inode.nlink > 0
 }
 
-/// An inode in one snapshot.
+/// The replicated state of an inode in one snapshot: its attributes, inline bytes and extended attributes.
 #[derive(Default)]
 struct Shown {
     attributes: Option<Attributes>,

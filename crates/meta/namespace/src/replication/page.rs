@@ -24,7 +24,7 @@ pub const CURSOR_MAX: usize = 256;
 /// A page takes no further record once its records have this many bytes.
 const RECORD_BYTES: usize = 256 << 10;
 
-/// A page ends when it has read this many rows for each record that it may have.
+/// A page ends after reading this many rows for each record that it may contain, which bounds the work for one page.
 const ROWS_PER_RECORD: usize = 8;
 
 /// A page of the stream.
@@ -32,7 +32,7 @@ const ROWS_PER_RECORD: usize = 8;
 pub struct Page {
     /// Its records.
     pub records: Vec<Record>,
-    /// Its payload consists of all their ranges, in order.
+    /// Where to read the page's payload, which is the concatenation of all these ranges.
     pub sources: Vec<Source>,
     /// The cursor of the next page, if there is one.
     pub next: Option<Vec<u8>>,
@@ -44,7 +44,7 @@ wire_struct!(Page { records, sources, next });
 pub struct Source {
     /// The extent.
     pub extent: ExtentRow,
-    /// Offsets in it, each with a length.
+    /// The ranges to read from the extent, each as an offset and a length.
     pub ranges: Vec<(u32, u32)>,
 }
 wire_struct!(Source { extent, ranges });
@@ -52,7 +52,8 @@ wire_struct!(Source { extent, ranges });
 /// A page that is being filled.
 #[derive(Default)]
 pub(super) struct Builder {
-    /// The `at` of a `Data` record is its offset in the extent until [`Builder::finish`].
+    /// The records so far. Until [`Builder::finish`], `at` of a `Data` record is an offset in its extent, not in the
+    /// payload.
     records: Vec<Record>,
     /// For each extent, the indexes of its `Data` records.
     extents: BTreeMap<ExtentId, Vec<usize>>,
@@ -79,7 +80,7 @@ impl Builder {
         self.is_closed = true;
     }
 
-    /// Returns whether the record fits. The first one always does.
+    /// Adds a record, and returns `false` if the page is full. The first record always fits.
     pub(super) fn push(&mut self, record: Record) -> bool {
         let fits =
             !self.is_closed && self.records.len() < self.records_max && self.record_bytes < RECORD_BYTES;
@@ -107,7 +108,8 @@ impl Builder {
             .and_then(|all| all.last())
             .is_some_and(|last| last + 1 == self.records.len());
         match self.records.last_mut() {
-            // One new row that replaces many old ones stays one row.
+            // Extend the previous record if the range continues it, so that a map row that replaced many old ones stays
+            // one row at the receiver.
             Some(Record::Data { ino: last_ino, offset: start, len: last_len, at: last_at })
                 if is_same_extent
                     && (*last_ino, *start + u64::from(*last_len), *last_at + *last_len)
@@ -123,10 +125,12 @@ impl Builder {
             }
         }
         self.payload_bytes += len as usize;
+        debug_assert!(self.payload_bytes <= PAYLOAD_MAX, "a page's payload fits one extent");
         true
     }
 
-    /// Lays out the payload by extent. The receiver keeps that grouping, so that its extents die when the sender's do.
+    /// Lays out the payload grouped by extent. The receiver keeps that grouping, so that its extents die when the
+    /// sender's do.
     pub(super) fn finish(mut self, rows: &dyn Rows, next: Option<Vec<u8>>) -> Outcome<Page> {
         let (mut sources, mut position) = (Vec::new(), 0);
         for (id, indexes) in self.extents {

@@ -30,9 +30,10 @@ fn active_limits(project: Project) -> Option<Limits> {
         .then_some((project.limit_bytes, project.limit_inodes))
 }
 
-/// The limits of a directory, whether they are suspended or not.
+/// The limits of a directory's quota, whether it is active or suspended.
 pub(super) fn limits(rows: &dyn Rows, volume: VolumeId, dir: Ino) -> Result<Option<Limits>, RowsError> {
-    // A clone of a secondary ignores its suspended quotas, and may remove their directories.
+    // Ignore a directory that is gone. A clone of a secondary ignores its suspended quotas, and may remove their
+    // directories.
     if row::get::<Inode>(rows, &keys::inode(volume, dir))?.is_none_or(|inode| inode.nlink == 0) {
         return Ok(None);
     }
@@ -57,7 +58,7 @@ pub(super) fn set(tx: &mut Tx<'_, '_>, dir: Ino, limits: Option<Limits>) -> Outc
     Ok(())
 }
 
-/// Suspends some directory quotas. Returns whether none is left.
+/// Suspends the next few directory quotas. Returns whether all are suspended.
 pub(super) fn suspend(tx: &mut Tx<'_, '_>, cursor: &mut Vec<u8>) -> Outcome<bool> {
     convert(tx, kind::PROJECT, cursor, |tx, dir, project| {
         let Some(limits) = active_limits(project) else { return Ok(()) };
@@ -66,7 +67,7 @@ pub(super) fn suspend(tx: &mut Tx<'_, '_>, cursor: &mut Vec<u8>) -> Outcome<bool
     })
 }
 
-/// The reverse of [`suspend`].
+/// Reactivates the next few suspended quotas. Returns whether all are active.
 pub(crate) fn resume(tx: &mut Tx<'_, '_>, cursor: &mut Vec<u8>) -> Outcome<bool> {
     convert(tx, kind::SUSPENDED_QUOTA, cursor, |tx, dir, _: Limits| {
         if let Some((bytes, inodes)) = limits(tx.over, tx.id, dir)? {
@@ -76,7 +77,8 @@ pub(crate) fn resume(tx: &mut Tx<'_, '_>, cursor: &mut Vec<u8>) -> Outcome<bool>
     })
 }
 
-/// Calls `begin` for the next rows of a kind, and finishes the walk that each starts. Returns whether all are done.
+/// Calls `begin` for the next few quota rows of a kind, and advances the quota walk that each starts. Returns whether
+/// all are done.
 fn convert<T: Wire>(
     tx: &mut Tx<'_, '_>,
     kind: u8,
@@ -108,7 +110,8 @@ pub(super) fn owner_limits(account: Account) -> Option<OwnerLimits> {
     })
 }
 
-/// The first mount after a promotion finishes the count that this may start.
+/// Sets or removes the quota of a user or group. That may start a count, which the first mount after a promotion
+/// finishes.
 pub(super) fn set_owner(tx: &mut Tx<'_, '_>, owner: Owner, limits: Option<&OwnerLimits>) -> Outcome<()> {
     while tx.volume.accounting() == Accounting::Clearing {
         owners::step(tx, STEPS_MAX as u32)?;
@@ -116,7 +119,7 @@ pub(super) fn set_owner(tx: &mut Tx<'_, '_>, owner: Owner, limits: Option<&Owner
     owners::change(tx, owner, limits).map(drop)
 }
 
-/// Removes some quotas of users and groups. Returns whether none is left.
+/// Removes a batch of user and group quotas. Returns whether none is left.
 pub(super) fn clear_owners(tx: &mut Tx<'_, '_>) -> Outcome<bool> {
     let index = owners::rows::index(tx.id);
     let found = reclaim::some::<row::Empty>(tx, &index, &keys::after(&index), STEPS_MAX)?;

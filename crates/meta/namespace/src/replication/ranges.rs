@@ -1,7 +1,7 @@
-//! The byte ranges in which a file differs between two snapshots.
+//! Finds the byte ranges in which a file differs between two snapshots.
 //!
-//! Extents never change, so a range is equal if it lies at the same place of the same extent. The rest of a map row that a small
-//! write has split is therefore not sent again.
+//! Extents are immutable, so a range is unchanged if it maps to the same offset of the same extent. When a small write
+//! splits a map row, the rest of that row is therefore not sent again.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -21,22 +21,22 @@ const WINDOW_ROWS: usize = 64;
 /// A range, with its new content; `None` is a hole.
 pub(crate) type Piece = (Range<u64>, Option<MapData>);
 
-/// The two maps of a file.
+/// A file's extent maps in the old and the new snapshot.
 pub(crate) struct Maps<'a> {
     pair: &'a Pair<'a>,
     pub(crate) ino: Ino,
     old_tail: Tail,
     new_tail: Tail,
-    /// The receiver has nothing from here on, because it has created or truncated the file.
+    /// The offset from which the receiver has no old data, because it has just created or truncated the file.
     old_end: u64,
 }
 
 /// The result of one comparison.
 pub(crate) struct Window {
     pub(crate) pieces: Vec<Piece>,
-    /// Where the comparison has stopped.
+    /// The offset at which the comparison stopped.
     pub(crate) end: u64,
-    /// How many rows it has read.
+    /// The number of map rows that it read.
     pub(crate) rows: usize,
 }
 
@@ -56,7 +56,7 @@ impl<'a> Maps<'a> {
         changed.map(|cut| cut.from).fold(self.old_end, u64::min)
     }
 
-    /// Compares the start of a range that is not empty.
+    /// Compares the two maps from the start of a non-empty range, for up to `WINDOW_ROWS` rows of each.
     pub(crate) fn compare(&self, Range { start, mut end }: Range<u64>) -> Result<Window, RowsError> {
         let read =
             |rows: &dyn Rows, to| map::touching(rows, self.pair.volume, self.ino, start, to, WINDOW_ROWS);
@@ -77,7 +77,7 @@ impl<'a> Maps<'a> {
     }
 }
 
-/// What some map rows show at an offset.
+/// The content that these map rows give the file at the offset `at`; `None` for a hole.
 fn data_at(rows: &[(u64, Map)], tail: &Tail, at: u64) -> Option<MapData> {
     let (start, row) = rows[..rows.partition_point(|(start, _)| *start <= at)].last()?;
     (at < start + row.len && !tail.has(*start, row)).then(|| row.part(at - start, 0).data)

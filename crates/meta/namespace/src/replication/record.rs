@@ -10,34 +10,35 @@ use crate::{IntentCipher, LoggedWrite, NewKind, Owner, OwnerLimits};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // each variant explains its fields
 pub enum Record {
-    /// Removes a name. An inode without another one waits for a `Link` or a `Remove`.
+    /// Removes a directory entry. If it was the inode's last link, the inode is parked until a `Link` or a `Remove`.
     Unlink { dir: Ino, name: Vec<u8> },
     /// Deletes an inode that has lost all its names.
     Remove { ino: Ino },
-    /// Creates an inode, which then waits for a `Link`, or sets its attributes. A smaller size truncates it.
+    /// Sets an inode's attributes; a smaller size truncates it. A new inode is created, and parked until a `Link`.
     Inode { ino: Ino, attributes: Attributes },
     /// Adds a name.
     Link { dir: Ino, name: Vec<u8>, ino: Ino },
     /// Sets or removes an extended attribute.
     Xattr { ino: Ino, name: Vec<u8>, value: Option<Vec<u8>> },
-    /// Replaces a file's first block by inline bytes. Without bytes, it removes those that the file has.
+    /// Replaces a file's first block by inline bytes. If `bytes` is empty, it removes the file's inline bytes.
     Inline { ino: Ino, bytes: Vec<u8> },
-    /// Writes the `len` bytes that lie `at` this position in the page's payload.
+    /// Writes `len` bytes at `offset` in the file. They start at position `at` in the page's payload.
     Data { ino: Ino, offset: u64, len: u32, at: u32 },
     /// Makes a range a hole, or preallocates it.
     Zero { ino: Ino, offset: u64, len: u64, is_allocated: bool },
     /// Empties a file's intent log.
     DropIntents { ino: Ino },
-    /// Appends synced writes to a file's intent log. The receiver numbers them anew.
+    /// Appends synced writes to a file's intent log. The receiver assigns new sequence numbers.
     Intent { ino: Ino, writes: Vec<LoggedWrite> },
     /// Sets or removes a directory's limits on bytes and inodes.
     Quota { dir: Ino, limits: Option<(u64, u64)> },
     /// Sets or removes the quota of a user or group.
     OwnerQuota { owner: Owner, limits: Option<OwnerLimits> },
-    /// As `Intent`, between a replicator and its own site's service, on an encrypted volume. An export cannot leave out the first
-    /// `repeated` writes, which earlier records have, because the tag covers them.
+    /// As `Intent`, for an encrypted volume, between a replicator and its own site's service. The first `repeated`
+    /// writes were in earlier records too; an export cannot omit them, because the authentication tag covers them.
     EncryptedIntent { ino: Ino, writes: Vec<LoggedWrite>, cipher: IntentCipher, repeated: u32 },
-    /// An `EncryptedIntent` on the link, in plaintext. No service gets it.
+    /// An `EncryptedIntent` as it travels between the sites' replicators, decrypted. It is never sent to a metadata
+    /// service.
     DecryptedIntent { ino: Ino, writes: Vec<LoggedWrite> },
 }
 wire_enum!(Record {
@@ -65,7 +66,7 @@ pub struct Attributes {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Ignored unless it is a regular file.
+    /// The size, which is ignored unless the inode is a regular file.
     pub size: u64,
     pub atime: Nanos,
     pub mtime: Nanos,

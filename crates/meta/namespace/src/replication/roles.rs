@@ -1,4 +1,4 @@
-//! Applies a [`ReplicationChange`]: the changes of roles, and the primary's part of a round.
+//! Applies a [`ReplicationChange`]. This file handles changes of role, and the primary's side of a transfer.
 
 use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, VolumeId};
@@ -110,7 +110,7 @@ fn check_promotion(state: &Replication, forced_in: Option<u64>) -> Result<(), Er
     let is_safe = match state.role {
         Role::Primary | Role::Promoting => return Ok(()),
         Role::Secondary => state.base.as_ref().ok_or(Errno::ENODATA)?.is_final,
-        // Once the final point exists, the peer may have it, and may have been promoted.
+        // Once the final recovery point exists, the peer may have received it and been promoted.
         Role::Demoting => state.pending.as_ref().is_none_or(|point| !point.is_final),
     };
     match forced_in {
@@ -120,7 +120,7 @@ fn check_promotion(state: &Replication, forced_in: Option<u64>) -> Result<(), Er
     }
 }
 
-/// Begins to make the volumes mountable.
+/// Starts or continues this site's promotion, which makes its volumes mountable.
 fn take_over(over: &mut Overlay<'_>, now: Nanos, state: &mut Replication) -> Outcome<Reply> {
     if matches!(state.role, Role::Secondary | Role::Demoting) {
         transfer::abort(over, state)?;
@@ -182,7 +182,7 @@ pub(super) fn confirm(state: &mut Replication, id: u64, peer_epoch: u64) {
         if point.is_final {
             state.role = Role::Secondary;
         }
-        // Only the receiver of a final point may be promoted without force.
+        // Clear the flag here: only the receiver of a final recovery point may be promoted without force.
         state.base = Some(Point { is_final: false, ..point });
         follow_epoch(state, peer_epoch);
     }

@@ -1,4 +1,4 @@
-//! The bounded steps that make volumes ready for a transfer, or for mounts.
+//! The bounded steps that prepare a secondary's volumes for an incoming transfer, or for mounts after a promotion.
 
 use alloc::vec::Vec;
 use types::{Ino, Nanos};
@@ -17,7 +17,7 @@ use crate::{Reply, apply, reclaim, xattrs};
 /// The reply while only `Reclaim` can make progress.
 const WAITING: Reply = Reply::Left(0);
 
-/// Works on the first volume that is not ready. The reply is `Done` when all are.
+/// Advances the first volume that is not ready yet. Replies `Done` when all are ready.
 pub(super) fn advance(over: &mut Overlay<'_>, now: Nanos, state: &mut Replication) -> Outcome<Reply> {
     if state.incoming.is_none() && state.role != Role::Promoting {
         return Ok(Reply::Done);
@@ -45,7 +45,7 @@ pub(super) fn advance(over: &mut Overlay<'_>, now: Nanos, state: &mut Replicatio
     Ok(Reply::Done)
 }
 
-/// Returns whether the volume is ready.
+/// Advances one volume by one step. Returns whether it is ready.
 fn step(tx: &mut Tx<'_, '_>, state: &Replication, membership: &mut Membership) -> Outcome<bool> {
     let (staging, incoming) = (Staging(membership.staging), state.incoming.as_ref());
     if membership.stage == Stage::Suspending && quotas::suspend(tx, &mut membership.cursor)? {
@@ -67,11 +67,12 @@ fn step(tx: &mut Tx<'_, '_>, state: &Replication, membership: &mut Membership) -
     }
 }
 
-/// Removes some of the volume's content. Returns whether it is empty.
+/// Removes a batch of the volume's files, before a full copy. Returns whether the volume is empty.
 fn clear(tx: &mut Tx<'_, '_>, staging: Staging, cursor: &mut Vec<u8>) -> Outcome<bool> {
     let names = keys::prefix(tx.id, kind::DENTRY);
     let from = names.clone().max(cursor.clone());
-    // The staging directory has the highest number, so its names come last, when all other directories are empty.
+    // The staging directory has the highest inode number, so its entries come last, when all other directories are
+    // empty.
     let parked = keys::of_inode(tx.id, kind::DENTRY, staging.0);
     let to = if from < parked { parked.clone() } else { keys::after(&names) };
     let found = reclaim::some::<Dentry>(tx, &from, &to, STEPS_MAX)?;

@@ -1,5 +1,5 @@
-//! The names of an import. An inode that has no name at the moment is *parked* in a staging directory, so the tree is valid after
-//! every record, in any order. Nothing here changes a timestamp of an inode that stays.
+//! Imports changes of the directory tree. An inode that temporarily has no name is *parked* in a staging directory, so
+//! the tree is valid after every record, in any order. Nothing here changes the timestamps of an inode that stays.
 
 use alloc::format;
 use types::{Errno, Ino};
@@ -10,19 +10,20 @@ use crate::row::inode::Inode;
 use crate::tx::{Outcome, Tx};
 use crate::{keys, names, remove, rename};
 
-/// The staging directory. It lies in the root, and exists only during a transfer.
+/// The staging directory. It is in the volume's root, and exists only during a transfer.
 #[derive(Clone, Copy)]
 pub(super) struct Staging(pub(super) Ino);
 
 impl Staging {
-    /// Its name contains the random ID of the point, so no file of that point can have it.
+    /// Creates the staging directory. Its name contains the random ID of the recovery point, so no replicated file can
+    /// have that name.
     pub(super) fn create(self, tx: &mut Tx<'_, '_>, point: u64) -> Outcome<()> {
         add_inode(tx, self.0, FileKind::Directory)?;
         let name = format!(".holdfast-import-{point:016x}-{}", self.0);
         attach(tx, self.0, Ino::ROOT, name.as_bytes())
     }
 
-    /// `ENOTEMPTY` if the stream has left an inode without a name.
+    /// Deletes the staging directory. `ENOTEMPTY` if the stream has left an inode without a name.
     pub(super) fn delete(self, tx: &mut Tx<'_, '_>) -> Outcome<()> {
         remove::check_empty(tx, self.0)?;
         detach(tx, self.0)?;
@@ -30,13 +31,14 @@ impl Staging {
         tx.forget_inode(self.0)
     }
 
-    /// An inode that a record may refer to.
+    /// Reads an inode that a record refers to. `EINVAL` unless it is linked and its number is below the staging
+    /// directory's.
     pub(super) fn inode<'t>(self, tx: &'t mut Tx<'_, '_>, ino: Ino) -> Outcome<&'t Inode> {
         let inode = tx.inode(ino)?;
         if ino < self.0 && inode.nlink > 0 { Ok(inode) } else { Err(Errno::EINVAL.into()) }
     }
 
-    /// Creates a parked inode.
+    /// Creates an inode, parked in the staging directory.
     pub(super) fn add(self, tx: &mut Tx<'_, '_>, ino: Ino, kind: FileKind) -> Outcome<()> {
         add_inode(tx, ino, kind)?;
         self.park(tx, ino)
@@ -65,7 +67,8 @@ impl Staging {
         tx.dir(dir)?;
         let &Inode { kind, parent, nlink, .. } = self.inode(tx, ino)?;
         match (parent == self.0, kind) {
-            // Only a directory with subdirectories needs the walk to the root, which is long in a deep tree.
+            // Only a directory with subdirectories can contain `dir`. Others skip the walk to the root, which is long
+            // in a deep tree.
             (true, FileKind::Directory) if nlink > 2 || ino == dir => rename::refuse_inside(tx, ino, dir)?,
             (true, _) => {}
             (false, FileKind::Directory) => return Err(Errno::EINVAL.into()),
@@ -79,7 +82,7 @@ impl Staging {
         attach(tx, ino, dir, name)
     }
 
-    /// Leaves a parked inode to reclaim.
+    /// Unlinks a parked inode and queues it for reclaim.
     pub(super) fn remove(self, tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
         let inode = self.inode(tx, ino)?;
         if inode.parent != self.0 {

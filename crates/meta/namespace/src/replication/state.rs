@@ -12,13 +12,13 @@ use crate::wire::{wire_enum, wire_struct};
 /// The role of a site. Only a primary's volumes can be mounted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It sends snapshots.
+    /// The site sends snapshots.
     Primary,
-    /// It becomes a secondary when the peer has its final snapshot.
+    /// The site becomes a secondary once the peer has received its final snapshot.
     Demoting,
-    /// It receives snapshots.
+    /// The site receives snapshots.
     Secondary,
-    /// It becomes the primary when a partial transfer is rolled back and its directory quotas are counted.
+    /// The site becomes the primary once any partial transfer is rolled back and its directory quotas are counted.
     Promoting,
 }
 wire_enum!(Role { 1 => Primary, 2 => Demoting, 3 => Secondary, 4 => Promoting });
@@ -32,17 +32,17 @@ pub struct Replication {
     pub epoch: u64,
     /// The volumes. They pair with the peer's by position.
     pub volumes: Vec<VolumeId>,
-    /// The newest point that both sites are known to have.
+    /// The newest recovery point that both sites are known to have. The next transfer starts from it.
     pub base: Option<Point>,
-    /// A later point of this site, which the peer may have.
+    /// A later recovery point of this site, which the peer has not confirmed yet.
     pub pending: Option<Point>,
-    /// The point that a verification reads.
+    /// The recovery point that a verification is reading.
     pub pinned: Option<Point>,
-    /// The transfer that has begun to change the volumes.
+    /// The incoming transfer that has begun to change the volumes.
     pub incoming: Option<Incoming>,
-    /// The volumes may differ from the base, and the peer may replace them.
+    /// Whether a resync is under way: the volumes may differ from the base, and the peer may overwrite them.
     pub is_resyncing: bool,
-    /// The promotion ends with the deletion of the replication.
+    /// Whether the replication is to be deleted when the promotion is complete.
     pub is_deleting: bool,
 }
 wire_struct!(Replication {
@@ -58,7 +58,7 @@ wire_struct!(Replication {
 });
 
 impl Replication {
-    /// The age of the base at the time `now` of this site.
+    /// The replication lag: the age of the base recovery point, given this site's current time.
     pub fn lag(&self, now: Nanos) -> Option<Duration> {
         self.base.as_ref().map(|base| Duration::from_nanos(base.age(now)))
     }
@@ -68,7 +68,7 @@ impl Replication {
         format!("diverged-{epoch}")
     }
 
-    /// Whether the base has this ID.
+    /// Whether the base recovery point has this ID.
     pub fn is_at(&self, point: u64) -> bool {
         self.base.as_ref().is_some_and(|base| base.id == point)
     }
@@ -78,7 +78,7 @@ impl Replication {
         self.incoming.as_ref().is_some_and(|incoming| incoming.point.id == point)
     }
 
-    /// The points whose snapshots it holds.
+    /// The recovery points whose snapshots must be kept.
     pub(crate) fn points(&self) -> impl Iterator<Item = &Point> {
         [&self.base, &self.pending, &self.pinned].into_iter().flatten()
     }
@@ -91,13 +91,13 @@ impl Replication {
 /// A recovery point: a snapshot of each volume, which both sites know by one ID.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Point {
-    /// A random number.
+    /// The point's ID, a random number.
     pub id: u64,
     /// When the primary took it, by its own clock.
     pub time: Nanos,
-    /// The same moment by this site's clock.
+    /// When the primary took it, converted to this site's clock.
     pub local_time: Nanos,
-    /// The primary was demoted before it, so its receiver can be promoted without force.
+    /// Whether the primary was demoted before it took this point, so that the receiver can be promoted without force.
     pub is_final: bool,
     /// The number of each volume's snapshot at this site.
     pub snapshots: Vec<u64>,
@@ -119,9 +119,9 @@ impl Point {
 /// A transfer to this site.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Incoming {
-    /// Its point, without snapshots yet.
+    /// The recovery point that is being transferred. It has no snapshots at this site yet.
     pub point: Point,
-    /// It starts from empty volumes, and not from the base.
+    /// Whether the transfer is a full copy, which starts from empty volumes instead of the base.
     pub is_full: bool,
 }
 wire_struct!(Incoming { point, is_full });
@@ -131,15 +131,15 @@ wire_struct!(Incoming { point, is_full });
 pub struct Offer {
     /// The primary's epoch.
     pub epoch: u64,
-    /// The ID of its base.
+    /// The ID of the primary's base recovery point, if it has one.
     pub base: Option<u64>,
     /// The ID of the new point.
     pub point: u64,
-    /// As in [`Point`].
+    /// When the primary took the new point, by its own clock.
     pub time: Nanos,
     /// The point's age in nanoseconds. The sites' clocks need not agree.
     pub age: u64,
-    /// As in [`Point`].
+    /// Whether the primary was demoted before it took the new point.
     pub is_final: bool,
     /// The volumes at that point.
     pub volumes: Vec<Outline>,
@@ -155,25 +155,25 @@ pub struct Outline {
     pub size: u64,
     /// The bytes of its files.
     pub used: u64,
-    /// All its inode numbers are lower.
+    /// A bound above all of its inode numbers.
     pub next_ino: Ino,
     /// Whether it is encrypted.
     pub is_encrypted: bool,
 }
 wire_struct!(Outline { name, size, used, next_ino, is_encrypted });
 
-/// How far a transfer has come in one volume.
+/// The stage of an incoming transfer in one volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
     /// There is no transfer.
     Idle,
-    /// Its directory quotas are being suspended.
+    /// The volume's directory quotas are being suspended.
     Suspending,
-    /// Its files are being removed for a full copy.
+    /// The volume's files are being removed for a full copy.
     Clearing,
-    /// It accepts pages.
+    /// The volume accepts pages of the stream.
     Importing,
-    /// Its last page is applied.
+    /// The volume's last page has been applied.
     Imported,
 }
 wire_enum!(Stage { 0 => Idle, 1 => Suspending, 2 => Clearing, 3 => Importing, 4 => Imported });
@@ -185,11 +185,11 @@ pub struct Member {
     pub volume: VolumeInfo,
     /// Its size, regardless of its quota.
     pub size: u64,
-    /// Its outline at the pending point.
+    /// Its name, size and usage at the pending recovery point.
     pub pending: Option<Outline>,
     /// The stage of the incoming transfer.
     pub stage: Stage,
-    /// While it is `Importing`: the cursor of the next page.
+    /// In the stage `Importing`, the cursor of the next page.
     pub cursor: Vec<u8>,
 }
 wire_struct!(Member { volume, size, pending, stage, cursor });

@@ -1,4 +1,4 @@
-//! The rows of replications, and the checks with which other commands respect them.
+//! The rows of replications, and the checks that keep other commands from disturbing them.
 
 use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, VolumeId};
@@ -14,12 +14,12 @@ use crate::snapshots::{self, SnapshotId, catalog};
 use crate::tx::Outcome;
 use crate::wire::wire_struct;
 
-/// `C` class 6: the volume belongs to a replication.
+/// The row that makes a volume a member of a replication (`C` class 6).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Membership {
     pub(crate) replication: Vec<u8>,
     pub(crate) stage: Stage,
-    /// The staging directory of the transfer. The stream uses only lower numbers.
+    /// The inode number of the transfer's staging directory. The stream uses only lower numbers.
     pub(crate) staging: Ino,
     /// The position within the stage.
     pub(crate) cursor: Vec<u8>,
@@ -63,7 +63,7 @@ pub(crate) fn is_standby(rows: &dyn Rows, volume: VolumeId) -> Result<bool, Rows
     Ok(of_volume(rows, volume)?.is_some_and(|replication| replication.role != Role::Primary))
 }
 
-/// Whether the volume may contain a part of a transfer, which no snapshot may show.
+/// Whether the volume may contain a partial transfer, which no snapshot may capture.
 pub(crate) fn is_incomplete(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
     Ok(row::get::<Membership>(rows, &membership_key(volume))?.is_some_and(|row| row.stage != Stage::Idle))
 }
@@ -100,7 +100,7 @@ pub(super) fn take_snapshots(
     volumes.iter().map(take).collect()
 }
 
-/// Replaces or deletes a replication's row, and deletes the snapshots that it no longer holds.
+/// Replaces or deletes a replication's row, and deletes the snapshots that it no longer needs.
 pub(super) fn replace(
     over: &mut Overlay<'_>,
     name: &[u8],

@@ -12,7 +12,8 @@ use crate::snapshots::rollback;
 use crate::tx::{Fail, Outcome};
 use crate::{Reply, apply, deletion, row, sessions};
 
-/// A peer cannot use up the inode numbers that this site needs after a promotion.
+/// The highest inode counter that a peer may announce, so that it cannot use up the numbers that this site needs after
+/// a promotion.
 const NEXT_INO_MAX: Ino = Ino(1 << 63);
 
 pub(super) fn begin(
@@ -21,7 +22,7 @@ pub(super) fn begin(
     state: &mut Replication,
     offer: &Offer,
 ) -> Outcome<Reply> {
-    // A peer that has undone its demotion offers the same point again, and may have newer writes.
+    // A peer that has undone its demotion offers the same point again as not final, because it may have newer writes.
     let known = state.base.iter_mut().chain(state.incoming.iter_mut().map(|incoming| &mut incoming.point));
     known.filter(|point| point.id == offer.point).for_each(|point| point.is_final &= offer.is_final);
     if state.is_at(offer.point) {
@@ -50,7 +51,7 @@ pub(super) fn begin(
     stages::advance(over, now, state)
 }
 
-/// Checks an offer. Returns whether it needs a full copy.
+/// Checks the primary's offer of a transfer. Returns whether it needs a full copy.
 fn admit(rows: &dyn Rows, state: &mut Replication, offer: &Offer) -> Outcome<bool> {
     if offer.volumes.len() != state.volumes.len()
         || offer.volumes.iter().any(|outline| outline.next_ino > NEXT_INO_MAX)
@@ -58,7 +59,8 @@ fn admit(rows: &dyn Rows, state: &mut Replication, offer: &Offer) -> Outcome<boo
     {
         return Err(Errno::EINVAL.into());
     }
-    // The peer may have completed this site's pending point, and the acknowledgement was lost.
+    // The peer's base may be this site's pending point, if the peer completed it and the acknowledgement was lost.
+    // Confirm it now.
     offer.base.into_iter().for_each(|base| roles::confirm(state, base, offer.epoch));
     if state.role != Role::Secondary {
         return Err(Errno::EEXIST.into());
@@ -142,7 +144,7 @@ pub(super) fn attach(
     apply::with(over, now, volume, |tx| sessions::begin(tx, node, incarnation, None, false))
 }
 
-/// Ends the session of a transfer. It has no other rows, so nothing is left to reclaim.
+/// Closes the session of a transfer. It has no other rows, so nothing needs to be queued for reclaim.
 fn detach(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
     for session in numbers_under(over, &keys::prefix(volume, kind::SESSION), 1)? {
         over.delete(keys::session(volume, SessionId(session)));
