@@ -14,7 +14,8 @@
 //!
 //! The volume stays writable during a walk, so the tree has both the old and the new label. An inode that is renamed
 //! into the finished part gets the new label immediately, and a directory is queued. A file with one link that is
-//! renamed the other way gets the old label back. Other moves between the two labels fail with `EXDEV`.
+//! renamed the other way gets the old label back.
+//! Any other rename that would need a change of label fails with `EXDEV`.
 //!
 //! # Hard links
 //!

@@ -455,7 +455,7 @@ pub enum Query {
         /// Extents that an agent found on its disks. It must list them *before* it sends this query.
         ids: Vec<ExtentId>,
     },
-    /// `FragmentedWindow`: what the map rows from `(ino, start)` on take beside the bytes that they stand for, for compaction.
+    /// `Scattered`: how fragmented the files are from `(ino, start)` on, so that compaction can choose candidates.
     Scattered {
         /// The volume.
         volume: VolumeId,
