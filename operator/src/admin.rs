@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin_api::{Api, Backend, Call, Caller, Failure, Installation, Reply};
+use admin_api::{Api, Backend, Call, Caller, HttpError, Installation, Reply};
 use anyhow::Context;
 use http_body_util::Either;
 use hyper::body::Incoming;
@@ -86,14 +86,14 @@ async fn connection(stream: TcpStream, api: Arc<Api<Kubernetes>>) -> anyhow::Res
     let stream = tokio::time::timeout(IDLE, TlsAcceptor::from(tls).accept(stream)).await??;
     let service = service_fn(move |request| {
         let reply = respond(Arc::clone(&api), request);
-        async move { Ok::<_, Infallible>(reply.await.unwrap_or_else(Failure::into_reply)) }
+        async move { Ok::<_, Infallible>(reply.await.unwrap_or_else(HttpError::into_reply)) }
     });
     let mut http = hyper::server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE);
     Ok(http.serve_connection(TokioIo::new(stream), service).await?)
 }
 
-async fn respond(api: Arc<Api<Kubernetes>>, request: Request<Incoming>) -> Result<Reply, Failure> {
+async fn respond(api: Arc<Api<Kubernetes>>, request: Request<Incoming>) -> Result<Reply, HttpError> {
     let page = admin_api::console::asset(request.uri().path()).filter(|_| request.method() == Method::GET);
     if let Some(response) = page.or_else(|| admin_api::console::refuse_foreign_origin(request.headers())) {
         return Ok(response.map(Either::Left));
@@ -120,19 +120,19 @@ pub async fn find_replicas(operator: &Operator) -> Result<bool, ApiError> {
     Ok(true)
 }
 
-async fn cluster(operator: &Operator) -> Result<Cluster, Failure> {
+async fn cluster(operator: &Operator) -> Result<Cluster, HttpError> {
     let api = kube::Api::<Cluster>::namespaced(operator.client.clone(), &operator.settings.namespace);
     let all = with_timeout(api.list(&ListParams::default())).await.map_err(unlisted::<Cluster>)?;
     let oldest = all.items.into_iter().min_by_key(|cluster| cluster.metadata.creation_timestamp.clone());
-    oldest.ok_or_else(|| Failure::unavailable(NO_CLUSTER))
+    oldest.ok_or_else(|| HttpError::unavailable(NO_CLUSTER))
 }
 
-fn unlisted<K: Resource<DynamicType = ()>>(why: kube::Error) -> Failure {
-    Failure::unavailable(ApiError::new::<K>("list", "objects", why))
+fn unlisted<K: Resource<DynamicType = ()>>(why: kube::Error) -> HttpError {
+    HttpError::unavailable(ApiError::new::<K>("list", "objects", why))
 }
 
-fn leader(operator: &Operator) -> Result<Arc<MetadataClient>, Failure> {
-    operator.issuer.metadata_client().ok_or_else(|| Failure::unavailable(NO_CLUSTER))
+fn leader(operator: &Operator) -> Result<Arc<MetadataClient>, HttpError> {
+    operator.issuer.metadata_client().ok_or_else(|| HttpError::unavailable(NO_CLUSTER))
 }
 
 /// The metadata leader together with the API server.
@@ -155,7 +155,7 @@ impl Backend for Kubernetes {
         }
     }
 
-    async fn send(&self, call: Call) -> Result<Reply, Failure> {
+    async fn send(&self, call: Call) -> Result<Reply, HttpError> {
         leader(&self.operator)?.forward(call).await
     }
 
@@ -170,7 +170,7 @@ impl Backend for Kubernetes {
         })
     }
 
-    async fn admin(&self, call: AdminCall) -> Result<AdminAnswer, Failure> {
+    async fn admin(&self, call: AdminCall) -> Result<AdminAnswer, HttpError> {
         match call.request {
             AdminRequest::Ca(request) => {
                 Ok(ca_rotation::handle(&cluster(&self.operator).await?, &self.operator, request).await)
@@ -182,7 +182,7 @@ impl Backend for Kubernetes {
         }
     }
 
-    async fn volume_of(&self, namespace: &str, claim: &str) -> Result<String, Failure> {
+    async fn volume_of(&self, namespace: &str, claim: &str) -> Result<String, HttpError> {
         claims::volume_of(&self.operator, namespace, claim).await
     }
 

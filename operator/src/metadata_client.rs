@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use admin_api::{Call, Failure, Reply, forward, routes};
+use admin_api::{Call, HttpError, Reply, forward, routes};
 use identity::{Credentials, Role};
 use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
@@ -231,9 +231,9 @@ impl MetadataClient {
     }
 
     /// Sends a call to a plain route of the leader's admin socket. The leader may execute it twice.
-    pub async fn forward(&self, call: Call) -> Result<Reply, Failure> {
+    pub async fn forward(&self, call: Call) -> Result<Reply, HttpError> {
         let unavailable = |why: &dyn std::fmt::Display| {
-            Failure::unavailable(format!(
+            HttpError::unavailable(format!(
                 "no metadata leader answers ({why}); `kubectl holdfast doctor` looks for the cause"
             ))
         };
@@ -248,7 +248,7 @@ impl MetadataClient {
             return Ok(admin_api::reply(hyper::StatusCode::OK, "application/json", status));
         }
         if report.metadata.is_none_or(|metadata| metadata.supported_level == 0) {
-            return Err(Failure::refused(
+            return Err(HttpError::refused(
                 "the metadata leader runs an older release; wait for the upgrade to finish",
             ));
         }

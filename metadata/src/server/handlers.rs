@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
-use admin_api::Failure;
+use admin_api::HttpError;
 use admin_api::forward::Forwarded;
 use anyhow::Context;
 use daemon::data_dir::socket_path;
@@ -152,7 +152,7 @@ impl Metadata for RpcHandlers {
         let serve = |call| async move {
             match pages {
                 Some(pages) => daemon::http::answer(call, pages.as_ref(), true).await,
-                None => Failure::unavailable("the metadata leader is starting or stopping; try again")
+                None => HttpError::unavailable("the metadata leader is starting or stopping; try again")
                     .into_reply(),
             }
         };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use admin_api::Failure;
+use admin_api::HttpError;
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
@@ -41,16 +41,16 @@ pub(crate) struct Binding {
 }
 
 /// All PersistentVolumes of this cluster, those that are bound last. They may come from the cache.
-pub(crate) async fn bindings(operator: &Operator) -> Result<Vec<Binding>, Failure> {
-    among(operator, &operator.caches.persistent_volumes.all().await.map_err(Failure::unavailable)?)
+pub(crate) async fn bindings(operator: &Operator) -> Result<Vec<Binding>, HttpError> {
+    among(operator, &operator.caches.persistent_volumes.all().await.map_err(HttpError::unavailable)?)
 }
 
 /// Like [`bindings`], but never older than the call.
-pub(super) async fn read_bindings(operator: &Operator) -> Result<Vec<Binding>, Failure> {
-    among(operator, &operator.caches.persistent_volumes.current().await.map_err(Failure::unavailable)?)
+pub(super) async fn read_bindings(operator: &Operator) -> Result<Vec<Binding>, HttpError> {
+    among(operator, &operator.caches.persistent_volumes.current().await.map_err(HttpError::unavailable)?)
 }
 
-fn among(operator: &Operator, volumes: &[Arc<PersistentVolume>]) -> Result<Vec<Binding>, Failure> {
+fn among(operator: &Operator, volumes: &[Arc<PersistentVolume>]) -> Result<Vec<Binding>, HttpError> {
     let cluster = leader(operator)?.cluster().to_string();
     let binding = |pv: &Arc<PersistentVolume>| {
         let spec = pv.spec.as_ref().filter(|_| !is_alias(pv))?;
@@ -67,10 +67,14 @@ fn among(operator: &Operator, volumes: &[Arc<PersistentVolume>]) -> Result<Vec<B
 }
 
 /// The name of the volume that a claim is bound to. It reads from the API server, because a command may change that volume.
-pub(super) async fn volume_of(operator: &Operator, namespace: &str, claim: &str) -> Result<String, Failure> {
+pub(super) async fn volume_of(
+    operator: &Operator,
+    namespace: &str,
+    claim: &str,
+) -> Result<String, HttpError> {
     let missing = |why: &str| {
         let why = format!("claim {namespace}/{claim} {why}; `kubectl holdfast volume list` shows the claims");
-        Failure::new(StatusCode::NOT_FOUND, why)
+        HttpError::new(StatusCode::NOT_FOUND, why)
     };
     // The names become part of a URL.
     let is_name = |name: &str| {
@@ -81,22 +85,22 @@ pub(super) async fn volume_of(operator: &Operator, namespace: &str, claim: &str)
         return Err(missing("is not bound to a Holdfast volume"));
     }
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(operator.client.clone(), namespace);
-    let found = get(&claims, claim).await.map_err(Failure::unavailable)?;
+    let found = get(&claims, claim).await.map_err(HttpError::unavailable)?;
     let volume = match found.and_then(|claim| claim.spec?.volume_name).filter(|name| !name.is_empty()) {
-        Some(name) => operator.caches.persistent_volumes.read(&name).await.map_err(Failure::unavailable)?,
+        Some(name) => operator.caches.persistent_volumes.read(&name).await.map_err(HttpError::unavailable)?,
         None => None,
     };
     let wanted = Some((namespace.to_owned(), claim.to_owned()));
     let binding =
         among(operator, volume.map(Arc::new).as_slice())?.pop().filter(|binding| binding.claim == wanted);
     let id = binding.ok_or_else(|| missing("is not bound to a Holdfast volume"))?.volume;
-    let volumes = leader(operator)?.volumes().await.map_err(Failure::unavailable)?;
+    let volumes = leader(operator)?.volumes().await.map_err(HttpError::unavailable)?;
     let found = volumes.into_iter().find(|volume| volume.id == id);
     Ok(found.ok_or_else(|| missing("is bound to a volume that no longer exists"))?.name)
 }
 
 /// Adds claims and pods. If the leader has listed no volumes because it does not answer, the claims stand in for them.
-pub(super) async fn add(operator: &Operator, pods: &Pods, overview: &mut Overview) -> Result<(), Failure> {
+pub(super) async fn add(operator: &Operator, pods: &Pods, overview: &mut Overview) -> Result<(), HttpError> {
     let mut bound: BTreeMap<u32, Binding> =
         bindings(operator).await?.into_iter().map(|one| (one.volume, one)).collect();
     for claim in &mut overview.claims {
@@ -124,7 +128,7 @@ pub(super) async fn add(operator: &Operator, pods: &Pods, overview: &mut Overvie
     Ok(())
 }
 
-async fn pods_by_claim(operator: &Operator) -> Result<PodsByClaim, Failure> {
+async fn pods_by_claim(operator: &Operator) -> Result<PodsByClaim, HttpError> {
     let mut all = PodsByClaim::new();
     let note = |pod: Pod| {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());

@@ -4,7 +4,7 @@
 //! The leader makes a change first, because it validates it. Then the Volume or the Cluster is edited to match. A change of
 //! something that belongs to a claim, a Snapshot or a Node is refused, with the command that edits that object.
 
-use admin_api::{Call, Failure, parse, routes, shell_word};
+use admin_api::{Call, HttpError, parse, routes, shell_word};
 use k8s_api::{Cluster, Quantity, Snapshot, Volume, VolumeSpec};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
@@ -37,7 +37,7 @@ enum Edit {
     Replication(ReplicationRequest),
 }
 
-pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Result<AdminAnswer, Failure> {
+pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Result<AdminAnswer, HttpError> {
     let edit = plan(operator, &mut call.request).await?;
     let mut answer = parse(leader(operator)?.forward(Call::post(routes::ADMIN, &call)).await?).await?;
     let edited = match (edit, &mut answer) {
@@ -60,12 +60,12 @@ pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Resul
         (Edit::Nothing | Edit::Adopt | Edit::Replication(_), _) => Ok(()),
     };
     edited.map(|()| answer).map_err(|error| {
-        Failure::unavailable(format!("the change was made, but its resource does not show it: {error}; repeat the command, or edit the resource"))
+        HttpError::unavailable(format!("the change was made, but its resource does not show it: {error}; repeat the command, or edit the resource"))
     })
 }
 
 /// Decides what a request means for resources. It lets the request bypass the leader's refusal if they are taken care of.
-async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, Failure> {
+async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, HttpError> {
     match request {
         AdminRequest::SetRedundancy { volume, redundancy } => {
             settings(operator, volume, json!({"redundancy": redundancy})).await
@@ -109,25 +109,25 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, F
         AdminRequest::UndrainDisk { disk } => {
             let drains = cluster(operator).await?.status.unwrap_or_default().disk_drains;
             match drains.iter().any(|drain| drain.disk == disk.to_string()) {
-                true => Err(Failure::refused(
+                true => Err(HttpError::refused(
                     "the Cluster drains this disk; remove it or its node from spec.storage.drain",
                 )),
                 false => Ok(Edit::Nothing),
             }
         }
         AdminRequest::UpdateNodes { nodes } => match nodes.iter().find_map(node_command) {
-            Some(command) => {
-                Err(Failure::refused(format!("on Kubernetes, the Node object decides this; run `{command}`")))
-            }
+            Some(command) => Err(HttpError::refused(format!(
+                "on Kubernetes, the Node object decides this; run `{command}`"
+            ))),
             None => Ok(Edit::Nothing),
         },
         _ => Ok(Edit::Nothing),
     }
 }
 
-async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> Result<Edit, Failure> {
+async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> Result<Edit, HttpError> {
     match change {
-        VolumeChange::Clone { read_only: true, .. } => Err(Failure::refused(
+        VolumeChange::Clone { read_only: true, .. } => Err(HttpError::refused(
             "on Kubernetes, a read-only clone is a ReadOnlyMany claim with a dataSource, or a Volume with spec.readOnly",
         )),
         VolumeChange::Create { .. } | VolumeChange::Clone { .. } | VolumeChange::Undelete { .. } => {
@@ -147,7 +147,7 @@ async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> 
             check_unbound(operator, volume.id, "edit").await?;
             let bytes = bytes.filter(|bytes| *bytes >= volume.bytes);
             let bytes = bytes.ok_or_else(|| {
-                Failure::refused("on Kubernetes, a volume can only grow; give a larger --size in bytes")
+                HttpError::refused("on Kubernetes, a volume can only grow; give a larger --size in bytes")
             })?;
             settings(operator, name, json!({"capacity": quantity(bytes)})).await
         }
@@ -173,8 +173,8 @@ fn node_command(update: &NodeUpdate) -> Option<String> {
 }
 
 /// Refuses a change of a volume that has a PersistentVolume. `verb` is what kubectl should do instead.
-async fn check_unbound(operator: &Operator, id: u32, verb: &str) -> Result<(), Failure> {
-    Err(Failure::refused(
+async fn check_unbound(operator: &Operator, id: u32, verb: &str) -> Result<(), HttpError> {
+    Err(HttpError::refused(
         match read_bindings(operator).await?.into_iter().rfind(|binding| binding.volume == id) {
             Some(Binding { claim: Some((namespace, claim)), .. }) => {
                 format!(
@@ -190,12 +190,12 @@ async fn check_unbound(operator: &Operator, id: u32, verb: &str) -> Result<(), F
 }
 
 /// Refuses to delete a snapshot that has a resource.
-async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Result<(), Failure> {
+async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Result<(), HttpError> {
     let id = match volume.split_once('~') {
         Some((_, id)) => id.parse::<u32>().ok(),
         None => find(operator, volume).await?.map(|volume| volume.id),
     };
-    let id = id.ok_or_else(|| Failure::refused(format!("volume {volume} does not exist")))?;
+    let id = id.ok_or_else(|| HttpError::refused(format!("volume {volume} does not exist")))?;
     // A Snapshot gets its labels before its status.
     let owners = ListParams::default().labels(&format!("{}={number}", label(id)));
     let owners = list::trimmed(&operator.api::<Snapshot>(), owners).await.map_err(unlisted::<Snapshot>)?;
@@ -203,7 +203,7 @@ async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Resul
         let mut members = snapshot.status.iter().flat_map(|status| &status.members);
         if members.any(|member| member.volume_id == i64::from(id) && member.number as u64 == number) {
             let name = snapshot.name_any();
-            return Err(Failure::refused(format!(
+            return Err(HttpError::refused(format!(
                 "the snapshot belongs to the Snapshot {name}; delete its VolumeSnapshot, or set its spec.erase"
             )));
         }
@@ -212,12 +212,12 @@ async fn check_snapshot(operator: &Operator, volume: &str, number: u64) -> Resul
 }
 
 /// The edit of a volume's resource, if it has one. Fields that are null stay as they are.
-async fn settings(operator: &Operator, volume: &str, spec: Value) -> Result<Edit, Failure> {
+async fn settings(operator: &Operator, volume: &str, spec: Value) -> Result<Edit, HttpError> {
     Ok(resource_of(operator, volume).await?.map_or(Edit::Nothing, |name| Edit::Volume(name, given(spec))))
 }
 
 /// The name of a volume's resource, which differs from its own if it was adopted.
-async fn resource_of(operator: &Operator, volume: &str) -> Result<Option<String>, Failure> {
+async fn resource_of(operator: &Operator, volume: &str) -> Result<Option<String>, HttpError> {
     let Some(volume) = find(operator, volume).await? else { return Ok(None) };
     let by_number = ListParams::default().labels(&format!("{NUMBER}={}", volume.id));
     let labelled = list::trimmed(&operator.api::<Volume>(), by_number).await.map_err(unlisted::<Volume>)?;
@@ -225,12 +225,12 @@ async fn resource_of(operator: &Operator, volume: &str) -> Result<Option<String>
         return Ok(Some(found.name_any()));
     }
     // A resource has no label until it is reconciled.
-    let all = operator.caches.volumes.read_all().await.map_err(Failure::unavailable)?;
+    let all = operator.caches.volumes.read_all().await.map_err(HttpError::unavailable)?;
     Ok(all.iter().find(|one| one.number() == Some(volume.id.into())).map(|one| one.name_any()))
 }
 
-async fn find(operator: &Operator, name: &str) -> Result<Option<volume_api::Volume>, Failure> {
-    let all = leader(operator)?.volumes().await.map_err(Failure::unavailable)?;
+async fn find(operator: &Operator, name: &str) -> Result<Option<volume_api::Volume>, HttpError> {
+    let all = leader(operator)?.volumes().await.map_err(HttpError::unavailable)?;
     Ok(all.into_iter().find(|volume| volume.name == name))
 }
 

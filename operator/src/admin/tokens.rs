@@ -2,7 +2,7 @@
 //!
 //! The accounts have no rights in Kubernetes. RBAC on `serviceaccounts/token` decides who can get their tokens.
 
-use admin_api::{Caller, Failure};
+use admin_api::{Caller, HttpError};
 use hyper::{HeaderMap, StatusCode};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use kube::Api;
@@ -27,10 +27,10 @@ const TOKEN_MAX: usize = 8 << 10;
 /// With the account, a user's name must fit into the history of a job.
 const USER_MAX: usize = 46;
 
-pub(super) async fn authenticate(operator: &Operator, headers: &HeaderMap) -> Result<Caller, Failure> {
+pub(super) async fn authenticate(operator: &Operator, headers: &HeaderMap) -> Result<Caller, HttpError> {
     let namespace = &operator.settings.namespace;
     let refuse = |status, why: &str| {
-        Failure::new(
+        HttpError::new(
             status,
             format!(
                 "{why}; get one with `kubectl -n {namespace} create token holdfast-viewer --audience {AUDIENCE}`"
@@ -51,7 +51,7 @@ pub(super) async fn authenticate(operator: &Operator, headers: &HeaderMap) -> Re
     let review =
         with_timeout(Api::all(operator.client.clone()).create(&PostParams::default(), &review)).await;
     let review = review
-        .map_err(|error| Failure::unavailable(format!("cannot verify the token: {}", reason(&error))))?;
+        .map_err(|error| HttpError::unavailable(format!("cannot verify the token: {}", reason(&error))))?;
     let status = review.status.unwrap_or_default();
     if status.authenticated != Some(true) || !status.audiences.iter().flatten().any(|one| one == AUDIENCE) {
         return Err(refuse(

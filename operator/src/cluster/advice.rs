@@ -3,7 +3,7 @@
 use k8s_api::Cluster;
 use kube::ResourceExt;
 
-use crate::cluster::observe::Problem;
+use crate::cluster::observe::PodProblem;
 use crate::cluster::report::{Disk, Report};
 
 /// A warning if the disks are nearly full, and whether writes are about to fail.
@@ -28,7 +28,7 @@ pub fn about_disks(report: &Report, cluster: &Cluster) -> Option<String> {
 }
 
 /// What to do about a pod that does not run.
-pub fn next_action(problem: &Problem, cluster: &Cluster) -> String {
+pub fn next_action(problem: &PodProblem, cluster: &Cluster) -> String {
     let namespace = cluster.metadata.namespace.as_deref().unwrap_or("default");
     if problem.message.contains("violates PodSecurity") {
         return format!(

@@ -63,7 +63,7 @@ pub use crate::cluster::{
     daemons::ready_seconds,
     metadata_volumes::CLUSTER as CLUSTER_LABEL,
     nodes::is_node_ready,
-    observe::{Problem, pods, problem},
+    observe::{PodProblem, pods, problem},
 };
 use crate::{Operator, connection};
 

@@ -82,7 +82,7 @@ impl Rollout {
 
 /// Why a pod does not run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Problem {
+pub struct PodProblem {
     /// The pod, or the workload that cannot create it.
     pub of: String,
     /// Its node, if it has one.
@@ -235,7 +235,7 @@ pub async fn problems(
     operator: &Operator,
     rollouts: &[Rollout],
     nodes: &[Node],
-) -> Result<Vec<Problem>, ApiError> {
+) -> Result<Vec<PodProblem>, ApiError> {
     let mut problems = Vec::new();
     for set in rollouts.iter().filter(|set| set.exists && set.there < set.wanted.max(1)) {
         let refused = refused(operator, &set.name).await?;
@@ -254,13 +254,13 @@ pub async fn problems(
 }
 
 /// A workload's latest `FailedCreate` event. Only events show why the API server rejects its pods.
-async fn refused(operator: &Operator, name: &str) -> Result<Option<Problem>, ApiError> {
+async fn refused(operator: &Operator, name: &str) -> Result<Option<PodProblem>, ApiError> {
     let api: Api<Event> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
     let fields = format!("involvedObject.name={name},reason=FailedCreate");
     let events = api.list(&ListParams::default().fields(&fields)).await;
     let events = events.map_err(|why| ApiError::new::<Event>("list", "objects in this namespace", why))?;
     let last = events.items.into_iter().max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
-    Ok(last.map(|event| Problem {
+    Ok(last.map(|event| PodProblem {
         of: name.to_owned(),
         node: None,
         reason: "FailedCreate".to_owned(),
@@ -287,10 +287,10 @@ async fn reset_backoff(operator: &Operator, name: &str) -> Result<(), ApiError> 
 }
 
 /// Why a pod cannot be scheduled or started, if its status says so.
-pub fn problem(pod: &Pod) -> Option<Problem> {
+pub fn problem(pod: &Pod) -> Option<PodProblem> {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
     let found = |reason: String, message: String| {
-        Some(Problem { of: pod.name_any(), node: node.clone(), reason, message })
+        Some(PodProblem { of: pod.name_any(), node: node.clone(), reason, message })
     };
     if pod.metadata.deletion_timestamp.is_some() {
         return None;

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::api::{set, set_ready};
 use crate::cluster::advice::{about_disks, capacity_warning, next_action};
 use crate::cluster::maintenance::{self, Maintenance};
-use crate::cluster::observe::{Problem, Rollout};
+use crate::cluster::observe::{PodProblem, Rollout};
 use crate::cluster::replicas::Group;
 use crate::cluster::report::{Disk, Report};
 use crate::cluster::{authority, partitions, quorum};
@@ -51,7 +51,7 @@ pub struct Observed {
     /// The rollouts of the components, and of the CSI driver.
     pub rollouts: Vec<Rollout>,
     /// Why pods do not run.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<PodProblem>,
     /// The state of node drains, disk drains and the scrub.
     pub maintenance: Maintenance,
     /// Whether there is any Volume resource.
@@ -237,7 +237,7 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
         };
     }
     let problem = observed.problems.first();
-    let text = |problem: &Problem| {
+    let text = |problem: &PodProblem| {
         let node = problem.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         format!("{}{node}: {}: {}", problem.of, problem.reason, problem.message)
     };

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::{Blocked, Observed, of};
 use crate::cluster::nodes::NodeState;
-use crate::cluster::observe::{Problem, Rollout};
+use crate::cluster::observe::{PodProblem, Rollout};
 use crate::cluster::replicas::{Group, Member, MemberState, Replica};
 use crate::cluster::report::{Data, Disk, Placement, Report};
 
@@ -142,13 +142,13 @@ fn unmanaged_volumes_stay_in_the_status_while_they_cannot_be_listed() {
 
 #[test]
 fn what_is_wrong_comes_with_what_helps() {
-    let problem = |reason: &str, message: &str| Problem {
+    let problem = |reason: &str, message: &str| PodProblem {
         of: "hf-agent-x".into(),
         node: Some("b".into()),
         reason: reason.into(),
         message: message.into(),
     };
-    let with = |problem: Problem| Observed {
+    let with = |problem: PodProblem| Observed {
         report: None,
         is_initialized: false,
         problems: vec![problem],

@@ -11,7 +11,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use crate::DRIVER;
-use crate::cluster::{Problem, is_node_ready, next_action, problem, ready_seconds};
+use crate::cluster::{PodProblem, is_node_ready, next_action, problem, ready_seconds};
 use crate::workload::observe::waits_for_volumes;
 
 /// The CSI driver's errors about a lost or fenced mount begin with this phrase.
@@ -71,7 +71,7 @@ pub fn pod(pod: &Pod, cluster: &Cluster, events: &BTreeMap<String, Event>) -> Op
     let spec = pod.spec.as_ref().filter(|_| is_alive(pod))?;
     let unmounted = || {
         let message = events.get(&pod.uid()?).filter(|_| waits_for_volumes(pod))?.message.clone()?;
-        Some(Problem { of: pod.name_any(), node: None, reason: "FailedMount".into(), message })
+        Some(PodProblem { of: pod.name_any(), node: None, reason: "FailedMount".into(), message })
     };
     let request = |name: &str| {
         Some(spec.containers.first()?.resources.as_ref()?.requests.as_ref()?.get(name)?.0.clone())

@@ -1,6 +1,6 @@
 //! Edits the resources after `kubectl holdfast site` or `replication` has made a change at the metadata leader.
 
-use admin_api::Failure;
+use admin_api::HttpError;
 use k8s_api::{Cluster, Quantity, Replication, Site};
 use serde_json::json;
 use status::replication::{ReplicationChange as Change, ReplicationRequest, SiteSpec, SitesReport};
@@ -11,18 +11,18 @@ use crate::Operator;
 use crate::api::{ApiError, apply, delete, get, patch_spec};
 
 /// Refuses a request that the controller would undo.
-pub async fn check(operator: &Operator, request: &ReplicationRequest) -> Result<(), Failure> {
+pub async fn check(operator: &Operator, request: &ReplicationRequest) -> Result<(), HttpError> {
     let needs_resource = match request {
         ReplicationRequest::Create { .. } => true,
         ReplicationRequest::Change { name, change: Change::Set { paused: Some(false), .. } } => {
             identity::check_node(name).is_ok()
-                && get::<Replication>(&operator.api(), name).await.map_err(Failure::unavailable)?.is_none()
+                && get::<Replication>(&operator.api(), name).await.map_err(HttpError::unavailable)?.is_none()
         }
         _ => false,
     };
     let advice =
         "on Kubernetes, create a Replication resource; see docs/operate/replication-on-kubernetes.md";
-    if needs_resource { Err(Failure::refused(advice)) } else { Ok(()) }
+    if needs_resource { Err(HttpError::refused(advice)) } else { Ok(()) }
 }
 
 /// Makes the resources agree with a request that the leader has answered with `report`.

@@ -14,7 +14,7 @@ use status::overview::{Overview, Platform, Sample};
 use status::quota::QuotaRequest;
 
 use crate::history::{self, History};
-use crate::message::{Call, Failure, Reply, now, parse, read_body};
+use crate::message::{Call, HttpError, Reply, now, parse, read_body};
 use crate::rights::{Need, hide_file_names, need_of, volumes_in};
 use crate::routes::{
     ADMIN, BACKUP, BACKUP_FILE, BACKUPS, EVICT, LEAVE, LOCKS, LOOKUP, OVERVIEW, QUOTA, SESSIONS, STATUS,
@@ -61,13 +61,13 @@ pub trait Backend: Send + Sync + 'static {
     fn installation(&self) -> Installation;
 
     /// Sends a call to one of the server's plain routes. Fails if the server cannot be reached.
-    fn send(&self, call: Call) -> impl Future<Output = Result<Reply, Failure>> + Send;
+    fn send(&self, call: Call) -> impl Future<Output = Result<Reply, HttpError>> + Send;
 
     /// Runs the checks of `holdfast doctor`.
     fn findings(&self, overview: &Overview) -> impl Future<Output = Vec<Finding>> + Send;
 
     /// Carries out an administrative request.
-    fn admin(&self, call: AdminCall) -> impl Future<Output = Result<AdminAnswer, Failure>> + Send {
+    fn admin(&self, call: AdminCall) -> impl Future<Output = Result<AdminAnswer, HttpError>> + Send {
         async move { parse(self.send(Call::post(ADMIN, &call)).await?).await }
     }
 
@@ -76,11 +76,11 @@ pub trait Backend: Send + Sync + 'static {
         &self,
         namespace: &str,
         claim: &str,
-    ) -> impl Future<Output = Result<String, Failure>> + Send {
+    ) -> impl Future<Output = Result<String, HttpError>> + Send {
         let why = format!(
             "cannot look up claim {namespace}/{claim} without Kubernetes; give the volume's name, or omit --data"
         );
-        std::future::ready(Err(Failure::new(StatusCode::NOT_FOUND, why)))
+        std::future::ready(Err(HttpError::new(StatusCode::NOT_FOUND, why)))
     }
 
     /// Adds to an overview what the server does not know.
@@ -144,9 +144,9 @@ impl<B: Backend> Api<B> {
         };
         let answer = match only_reads {
             true => answering.await,
-            false => tokio::spawn(answering).await.unwrap_or_else(|error| Err(Failure::unavailable(error))),
+            false => tokio::spawn(answering).await.unwrap_or_else(|error| Err(HttpError::unavailable(error))),
         };
-        answer.unwrap_or_else(Failure::into_reply)
+        answer.unwrap_or_else(HttpError::into_reply)
     }
 
     /// Samples the history. Never returns.
@@ -165,7 +165,7 @@ impl<B: Backend> Api<B> {
     }
 
     /// Passes a call on to the server, if its route is listed here.
-    pub(crate) async fn plain(&self, caller: &Caller, call: Call) -> Result<Reply, Failure> {
+    pub(crate) async fn plain(&self, caller: &Caller, call: Call) -> Result<Reply, HttpError> {
         let need = match (&call.method, call.path.as_str()) {
             (&Method::POST, ADMIN) => {
                 let AdminCall { request, .. } = call.document()?;
@@ -199,15 +199,15 @@ impl<B: Backend> Api<B> {
         &self,
         caller: &Caller,
         mut request: AdminRequest,
-    ) -> Result<AdminAnswer, Failure> {
+    ) -> Result<AdminAnswer, HttpError> {
         let (need, what) = (need_of(&request), json!(request));
         authorize(caller, need)?;
         for name in volumes_in(&mut request) {
             *name = self.volume(name).await?;
         }
         let answer = match self.backend.admin(AdminCall { by: caller.author(), request }).await {
-            Ok(AdminAnswer::Refused { why, temporary: true }) => Err(Failure::unavailable(why)),
-            Ok(AdminAnswer::Refused { why, temporary: false }) => Err(Failure::refused(why)),
+            Ok(AdminAnswer::Refused { why, temporary: true }) => Err(HttpError::unavailable(why)),
+            Ok(AdminAnswer::Refused { why, temporary: false }) => Err(HttpError::refused(why)),
             answer => answer,
         };
         if need == Need::Change {
@@ -224,14 +224,14 @@ impl<B: Backend> Api<B> {
     }
 
     /// The name of a volume that is given by its name or as `namespace/claim`.
-    pub(crate) async fn volume(&self, name: &str) -> Result<String, Failure> {
+    pub(crate) async fn volume(&self, name: &str) -> Result<String, HttpError> {
         match name.split_once('/') {
             Some((namespace, claim)) => self.backend.volume_of(namespace, claim).await,
             None => Ok(name.to_owned()),
         }
     }
 
-    pub(crate) async fn fetch<T: serde::de::DeserializeOwned>(&self, route: &str) -> Result<T, Failure> {
+    pub(crate) async fn fetch<T: serde::de::DeserializeOwned>(&self, route: &str) -> Result<T, HttpError> {
         parse(self.backend.send(Call::get(route)).await?).await
     }
 
@@ -249,7 +249,7 @@ impl<B: Backend> Api<B> {
         let began = Instant::now();
         let mut overview = match self.fetch(OVERVIEW).await {
             Ok(overview) => overview,
-            Err(Failure { status, why }) => {
+            Err(HttpError { status, why }) => {
                 // A server that refuses is no leader, or an old one. It still has a status.
                 let report =
                     if status == StatusCode::CONFLICT { self.fetch(STATUS).await.ok() } else { None };
@@ -267,7 +267,7 @@ impl<B: Backend> Api<B> {
     }
 }
 
-fn authorize(caller: &Caller, need: Need) -> Result<(), Failure> {
+fn authorize(caller: &Caller, need: Need) -> Result<(), HttpError> {
     if need == Need::View || caller.access == Access::Admin {
         return Ok(());
     }
@@ -277,13 +277,13 @@ fn authorize(caller: &Caller, need: Need) -> Result<(), Failure> {
         "refused a viewer's request that needs an admin"
     );
     let why = "a viewer may neither change anything nor see file names; ask for a RoleBinding to the Role holdfast-admin";
-    Err(Failure::new(StatusCode::FORBIDDEN, why))
+    Err(HttpError::new(StatusCode::FORBIDDEN, why))
 }
 
-pub(crate) fn no_route(call: &Call) -> Failure {
+pub(crate) fn no_route(call: &Call) -> HttpError {
     let why = format!(
         "the API has no route {} {}; check that the server runs the same release",
         call.method, call.path
     );
-    Failure::new(StatusCode::NOT_FOUND, why)
+    HttpError::new(StatusCode::NOT_FOUND, why)
 }

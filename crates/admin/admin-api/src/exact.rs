@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::message::Failure;
+use crate::message::HttpError;
 
 const SUFFIX: &str = "_exact";
 
@@ -46,7 +46,7 @@ pub fn to_string(value: &impl Serialize) -> serde_json::Result<String> {
 /// Sets each field of a request that has an exact form to that value. The exact forms stay, and older servers ignore them.
 ///
 /// Fails if the two forms differ by more than rounding, or if an identifier has no exact form and may have been rounded.
-pub fn resolve(request: &mut Value) -> Result<(), Failure> {
+pub fn resolve(request: &mut Value) -> Result<(), HttpError> {
     match request {
         Value::Array(entries) => entries.iter_mut().try_for_each(resolve),
         Value::Object(fields) => {
@@ -55,10 +55,10 @@ pub fn resolve(request: &mut Value) -> Result<(), Failure> {
                 fields.keys().filter_map(|key| key.strip_suffix(SUFFIX)).map(str::to_owned).collect();
             for name in names {
                 let exact = integers(&fields[&format!("{name}{SUFFIX}")]).ok_or_else(|| {
-                    Failure::malformed(format!("invalid {name}{SUFFIX}; expected an integer in a string"))
+                    HttpError::malformed(format!("invalid {name}{SUFFIX}; expected an integer in a string"))
                 })?;
                 if let Some(plain) = fields.get(&name).filter(|plain| !is_same(plain, &exact)) {
-                    return Err(Failure::malformed(format!(
+                    return Err(HttpError::malformed(format!(
                         "{name} is {plain}, but {name}{SUFFIX} is {exact}; send only {name}{SUFFIX}"
                     )));
                 }
@@ -70,12 +70,12 @@ pub fn resolve(request: &mut Value) -> Result<(), Failure> {
     }
 }
 
-fn refuse_rounded(fields: &Map<String, Value>) -> Result<(), Failure> {
+fn refuse_rounded(fields: &Map<String, Value>) -> Result<(), HttpError> {
     for name in IDENTIFIERS {
         if let Some(number) = fields.get(name).and_then(Value::as_u64).filter(|one| may_be_rounded(*one))
             && !fields.contains_key(&format!("{name}{SUFFIX}"))
         {
-            return Err(Failure::refused(format!(
+            return Err(HttpError::refused(format!(
                 "nothing was changed, because the {name} {number} may have been rounded and could mean another object; \
                  upgrade the client, or send {name}{SUFFIX} as a string"
             )));

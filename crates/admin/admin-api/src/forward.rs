@@ -13,7 +13,7 @@ use hyper::{Method, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use crate::message::{Call, Failure, Reply, explanation, reply};
+use crate::message::{Call, HttpError, Reply, explanation, reply};
 use crate::stream::streamed;
 
 /// The most bytes of a body in one answer.
@@ -60,26 +60,26 @@ impl Forwarded {
                 let found = self.unfinished().remove(&ticket);
                 match found {
                     Some(Unfinished { reply, rest, .. }) => self.part(reply, rest).await,
-                    None => Err(Failure::unavailable("the transfer was interrupted; try again")),
+                    None => Err(HttpError::unavailable("the transfer was interrupted; try again")),
                 }
             }
-            Err(error) => Err(Failure::malformed(error)),
+            Err(error) => Err(HttpError::malformed(error)),
         };
         part.unwrap_or_else(|failure| encode(failure.status, 0, failure.why.as_bytes()))
     }
 
-    async fn part(&self, mut reply: Reply, mut rest: Bytes) -> Result<Vec<u8>, Failure> {
+    async fn part(&self, mut reply: Reply, mut rest: Bytes) -> Result<Vec<u8>, HttpError> {
         let (status, mut part) = (reply.status(), Vec::new());
         while part.len() < PART_MAX {
             if rest.is_empty() {
                 let Some(frame) = reply.body_mut().frame().await else { return Ok(encode(status, 0, &part)) };
-                rest = frame.map_err(Failure::unavailable)?.into_data().unwrap_or_default();
+                rest = frame.map_err(HttpError::unavailable)?.into_data().unwrap_or_default();
             }
             part.extend_from_slice(&rest.split_to(rest.len().min(PART_MAX - part.len())));
         }
         let mut unfinished = self.unfinished();
         if unfinished.len() >= UNFINISHED_MAX {
-            return Err(Failure::unavailable("too many transfers are in progress; try again"));
+            return Err(HttpError::unavailable("too many transfers are in progress; try again"));
         }
         // The hasher's keys are random, so another leader does not know this ticket.
         let ticket = RandomState::new().hash_one(0) | 1;
@@ -96,9 +96,9 @@ impl Forwarded {
 pub async fn send<F>(
     call: Call,
     exchange: impl Fn(Vec<u8>) -> F + Send + Sync + 'static,
-) -> Result<Reply, Failure>
+) -> Result<Reply, HttpError>
 where
-    F: Future<Output = Result<Vec<u8>, Failure>> + Send,
+    F: Future<Output = Result<Vec<u8>, HttpError>> + Send,
 {
     let ask = move |step: Step| exchange(serde_json::to_vec(&step).expect("a step serializes to JSON"));
     let first = match call.method {
@@ -128,7 +128,7 @@ fn encode(status: StatusCode, ticket: u64, part: &[u8]) -> Vec<u8> {
 }
 
 /// The ticket and the part in a successful answer.
-fn decode(answer: Vec<u8>) -> Result<(u64, Vec<u8>), Failure> {
+fn decode(answer: Vec<u8>) -> Result<(u64, Vec<u8>), HttpError> {
     let split = || {
         let (status, rest) = answer.split_first_chunk()?;
         let (ticket, part) = rest.split_first_chunk()?;
@@ -136,7 +136,7 @@ fn decode(answer: Vec<u8>) -> Result<(u64, Vec<u8>), Failure> {
     };
     match split() {
         Some((StatusCode::OK, ticket, part)) => Ok((ticket, part.to_vec())),
-        Some((status, _, part)) => Err(Failure::new(status, explanation(part))),
-        None => Err(Failure::unavailable("the metadata leader sent a malformed answer")),
+        Some((status, _, part)) => Err(HttpError::new(status, explanation(part))),
+        None => Err(HttpError::unavailable("the metadata leader sent a malformed answer")),
     }
 }

@@ -29,5 +29,5 @@ mod tests;
 mod v1;
 
 pub use api::{Api, Backend, Caller, Installation};
-pub use message::{Call, Failure, Reply, explanation, json, now, parse, read_body, reply, url_part};
+pub use message::{Call, HttpError, Reply, explanation, json, now, parse, read_body, reply, url_part};
 pub use status::text::shell_word;

@@ -9,7 +9,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE, 
 use hyper::{Method, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use status::api::Problem;
+use status::api::ErrorBody;
 
 use crate::exact;
 use crate::stream::Streamed;
@@ -49,41 +49,41 @@ impl Call {
     }
 
     /// Reads a request from a connection.
-    pub async fn read(request: Request<Incoming>) -> Result<Call, Failure> {
+    pub async fn read(request: Request<Incoming>) -> Result<Call, HttpError> {
         let (head, mut incoming) = request.into_parts();
         let reading = async {
             let mut body = Vec::new();
             while let Some(frame) = incoming.frame().await {
-                let frame =
-                    frame.map_err(|error| Failure::malformed(format!("cannot read the request: {error}")))?;
+                let frame = frame
+                    .map_err(|error| HttpError::malformed(format!("cannot read the request: {error}")))?;
                 body.extend_from_slice(&frame.into_data().unwrap_or_default());
                 if body.len() > BODY_MAX {
-                    return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "the request exceeds 1 MiB"));
+                    return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, "the request exceeds 1 MiB"));
                 }
             }
             Ok(body)
         };
         let body = tokio::time::timeout(BODY_WITHIN, reading).await;
-        let body = body.map_err(|_| Failure::malformed("timed out reading the request"))??.into();
+        let body = body.map_err(|_| HttpError::malformed("timed out reading the request"))??.into();
         let (path, query) = (head.uri.path().to_owned(), head.uri.query().unwrap_or_default().to_owned());
         Ok(Call { method: head.method, path, query, body })
     }
 
     /// Parses the body.
-    pub fn document<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub fn document<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
         serde_json::from_slice(&self.body).map_err(|error| unparsed(&error))
     }
 
     /// Parses a body from a program that may round numbers; see [`exact::resolve`].
-    pub(crate) fn exact_document<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub(crate) fn exact_document<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
         let mut request = self.document()?;
         exact::resolve(&mut request)?;
         serde_json::from_value(request).map_err(|error| unparsed(&error))
     }
 }
 
-fn unparsed(error: &serde_json::Error) -> Failure {
-    Failure::malformed(format!(
+fn unparsed(error: &serde_json::Error) -> HttpError {
+    HttpError::malformed(format!(
         "cannot parse the request: {error}; check that the server runs the same release"
     ))
 }
@@ -91,37 +91,37 @@ fn unparsed(error: &serde_json::Error) -> Failure {
 /// Why a request has no answer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{why}")]
-pub struct Failure {
+pub struct HttpError {
     /// The status of the response.
     pub status: StatusCode,
     /// What failed, why, and what to do.
     pub why: String,
 }
 
-impl Failure {
+impl HttpError {
     /// A failure with any status.
-    pub fn new(status: StatusCode, why: impl ToString) -> Failure {
-        Failure { status, why: why.to_string() }
+    pub fn new(status: StatusCode, why: impl ToString) -> HttpError {
+        HttpError { status, why: why.to_string() }
     }
 
     /// The request cannot be understood.
-    pub fn malformed(why: impl ToString) -> Failure {
-        Failure::new(StatusCode::BAD_REQUEST, why)
+    pub fn malformed(why: impl ToString) -> HttpError {
+        HttpError::new(StatusCode::BAD_REQUEST, why)
     }
 
     /// The request has changed nothing, and repeating it does not help.
-    pub fn refused(why: impl ToString) -> Failure {
-        Failure::new(StatusCode::CONFLICT, why)
+    pub fn refused(why: impl ToString) -> HttpError {
+        HttpError::new(StatusCode::CONFLICT, why)
     }
 
     /// The request may succeed later, and may have taken effect.
-    pub fn unavailable(why: impl ToString) -> Failure {
-        Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)
+    pub fn unavailable(why: impl ToString) -> HttpError {
+        HttpError::new(StatusCode::SERVICE_UNAVAILABLE, why)
     }
 
     /// The response that reports it.
     pub fn into_reply(self) -> Reply {
-        let mut reply = json(&Problem { error: self.why });
+        let mut reply = json(&ErrorBody { error: self.why });
         *reply.status_mut() = self.status;
         if self.status == StatusCode::UNAUTHORIZED {
             reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -153,29 +153,29 @@ pub fn json(document: &impl Serialize) -> Reply {
     match serde_json::to_vec(document) {
         Ok(body) => reply(StatusCode::OK, JSON, body),
         // A path that is not UTF-8 causes this.
-        Err(error) => Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error).into_reply(),
+        Err(error) => HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error).into_reply(),
     }
 }
 
-/// The sentence in the body of an error, which is a [`Problem`] or plain text.
+/// The sentence in the body of an error, which is a [`ErrorBody`] or plain text.
 pub fn explanation(body: &[u8]) -> String {
     match serde_json::from_slice(body) {
-        Ok(Problem { error }) => error,
+        Ok(ErrorBody { error }) => error,
         Err(_) => String::from_utf8_lossy(body).trim().to_owned(),
     }
 }
 
 /// The body of a successful response.
-pub async fn read_body(reply: Reply) -> Result<Bytes, Failure> {
+pub async fn read_body(reply: Reply) -> Result<Bytes, HttpError> {
     let status = reply.status();
-    let body = reply.into_body().collect().await.map_err(Failure::unavailable)?.to_bytes();
-    if status.is_success() { Ok(body) } else { Err(Failure::new(status, explanation(&body))) }
+    let body = reply.into_body().collect().await.map_err(HttpError::unavailable)?.to_bytes();
+    if status.is_success() { Ok(body) } else { Err(HttpError::new(status, explanation(&body))) }
 }
 
 /// The document in a successful response.
-pub async fn parse<T: DeserializeOwned>(reply: Reply) -> Result<T, Failure> {
+pub async fn parse<T: DeserializeOwned>(reply: Reply) -> Result<T, HttpError> {
     serde_json::from_slice(&read_body(reply).await?)
-        .map_err(|error| Failure::unavailable(format!("cannot parse the server's answer: {error}")))
+        .map_err(|error| HttpError::unavailable(format!("cannot parse the server's answer: {error}")))
 }
 
 /// Seconds since 1970.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use serde::Serialize;
 use status::api::List;
 
-use crate::message::{Failure, Reply, json};
+use crate::message::{HttpError, Reply, json};
 
 const LIMIT_DEFAULT: usize = 1_000;
 const LIMIT_MAX: usize = 5_000;
@@ -22,7 +22,7 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    pub(crate) fn parse(query: &str) -> Result<Parameters, Failure> {
+    pub(crate) fn parse(query: &str) -> Result<Parameters, HttpError> {
         let mut all = Parameters {
             limit: LIMIT_DEFAULT,
             after: String::new(),
@@ -34,7 +34,7 @@ impl Parameters {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decoded(value);
             let invalid = |expected: &str| {
-                Failure::malformed(format!("invalid parameter {pair:?}; expected {expected}"))
+                HttpError::malformed(format!("invalid parameter {pair:?}; expected {expected}"))
             };
             match name {
                 "limit" => {

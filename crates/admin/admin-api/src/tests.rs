@@ -11,7 +11,7 @@ use status::overview::{Claim, Overview, Platform};
 
 use crate::forward::{self, Forwarded};
 use crate::history::History;
-use crate::{Api, Backend, Call, Caller, Failure, Installation, Reply, parse, read_body, reply, routes};
+use crate::{Api, Backend, Call, Caller, HttpError, Installation, Reply, parse, read_body, reply, routes};
 
 #[derive(Default)]
 struct Table {
@@ -26,12 +26,12 @@ impl Backend for Table {
         Installation { platform: Platform::Cluster, command: "holdfast".into(), flags: String::new() }
     }
 
-    async fn send(&self, call: Call) -> Result<Reply, Failure> {
+    async fn send(&self, call: Call) -> Result<Reply, HttpError> {
         self.calls.lock().push(call.clone());
         let claims: Vec<Claim> =
             self.volumes.lock().iter().map(|name| Claim::unknown(name.to_string())).collect();
         Ok(crate::json(&match call.path.as_str() {
-            routes::OVERVIEW if claims.is_empty() => return Err(Failure::unavailable("no leader")),
+            routes::OVERVIEW if claims.is_empty() => return Err(HttpError::unavailable("no leader")),
             routes::OVERVIEW => json!(Overview { claims, ..Overview::empty(0, Platform::Cluster) }),
             routes::SESSIONS => json!([{"id": "a/1", "volume": "a", "node": "n", "shared": true,
                 "contended": [{"ino": 2, "path": "/secret", "recalls": 3}]}]),
@@ -50,7 +50,7 @@ impl Backend for Table {
         Vec::new()
     }
 
-    async fn volume_of(&self, _: &str, claim: &str) -> Result<String, Failure> {
+    async fn volume_of(&self, _: &str, claim: &str) -> Result<String, HttpError> {
         Ok(format!("pvc-{claim}"))
     }
 
@@ -59,7 +59,7 @@ impl Backend for Table {
     }
 }
 
-async fn ask(api: &Arc<Api<Table>>, access: Access, call: Call) -> Result<Value, Failure> {
+async fn ask(api: &Arc<Api<Table>>, access: Access, call: Call) -> Result<Value, HttpError> {
     let caller = Caller { name: "account".into(), user: Some("ada".into()), credential: None, access };
     parse(Arc::clone(api).answer(caller, call).await).await
 }
@@ -156,7 +156,7 @@ async fn without_a_leader_nothing_looks_healthy_or_empty() {
     let overview = ask(&api, Access::Viewer, get("overview", "")).await.unwrap();
     assert_eq!((&overview["health"], &overview["errors"]), (&json!("unknown"), &json!(["no leader"])));
     for route in ["claims", "claims/a", "nodes"] {
-        assert_eq!(ask(&api, Access::Viewer, get(route, "")).await, Err(Failure::unavailable("no leader")));
+        assert_eq!(ask(&api, Access::Viewer, get(route, "")).await, Err(HttpError::unavailable("no leader")));
     }
 }
 

@@ -11,12 +11,12 @@ use status::snapshot::SnapshotRequest;
 use status::{LockReport, SessionReport};
 
 use crate::api::{Api, Backend, Caller, Installation, no_route};
-use crate::message::{Call, Failure, Reply, json};
+use crate::message::{Call, HttpError, Reply, json};
 use crate::paging::{Parameters, decoded};
 use crate::routes::{EVICT, LOCKS, OVERVIEW_OF, SESSIONS};
 
 impl<B: Backend> Api<B> {
-    pub(crate) async fn v1(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, Failure> {
+    pub(crate) async fn v1(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, HttpError> {
         match (&call.method, route) {
             (&Method::POST, "admin") => Ok(json(&self.admin(caller, call.exact_document()?).await?)),
             (&Method::POST, "sessions/evict") => {
@@ -36,25 +36,25 @@ impl<B: Backend> Api<B> {
     }
 
     /// Refuses if the session belongs to another node. A new volume with the same name uses the same session IDs.
-    async fn check_session(&self, id: &str, node: &str) -> Result<(), Failure> {
+    async fn check_session(&self, id: &str, node: &str) -> Result<(), HttpError> {
         let sessions: Vec<SessionReport> = self.fetch(SESSIONS).await?;
         let why = match sessions.iter().find(|session| session.id == id) {
             Some(session) if session.node == node => return Ok(()),
             Some(session) => format!("session {id} belongs to {}, not to {node}", session.node),
             None => format!("session {id} not found"),
         };
-        Err(Failure::refused(format!("{why}; `holdfast session list` shows the open sessions")))
+        Err(HttpError::refused(format!("{why}; `holdfast session list` shows the open sessions")))
     }
 
-    async fn claim(&self, name: &str) -> Result<Reply, Failure> {
+    async fn claim(&self, name: &str) -> Result<Reply, HttpError> {
         let volume = self.volume(name).await?;
         let overview = match self.overview_of(&volume).await {
             Some(overview) => Arc::new(overview),
             None => self.overview(true).await,
         };
         overview.claim(&volume).map(json).ok_or_else(|| match overview.errors.first() {
-            Some(why) => Failure::unavailable(why),
-            None => Failure::new(
+            Some(why) => HttpError::unavailable(why),
+            None => HttpError::new(
                 StatusCode::NOT_FOUND,
                 format!("volume {name} does not exist; `holdfast volume list` shows the volumes"),
             ),
@@ -71,14 +71,14 @@ impl<B: Backend> Api<B> {
         Some(overview)
     }
 
-    async fn read(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, Failure> {
+    async fn read(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, HttpError> {
         let asked = Parameters::parse(&call.query)?;
         let volume = match &asked.volume {
             Some(name) => Some(self.volume(name).await?),
             None => None,
         };
         let is_asked = |name: &String| volume.as_ref().is_none_or(|volume| volume == name);
-        let unexpected = || Failure::unavailable("unexpected answer from the metadata leader");
+        let unexpected = || HttpError::unavailable("unexpected answer from the metadata leader");
         Ok(match route {
             "whoami" => {
                 let Installation { platform, command, flags } = self.backend().installation();
@@ -143,9 +143,9 @@ impl<B: Backend> Api<B> {
 }
 
 /// Refuses to pass off a list that could not be gathered as an empty one.
-fn known<'a, T>(overview: &Overview, list: &'a [T]) -> Result<&'a [T], Failure> {
+fn known<'a, T>(overview: &Overview, list: &'a [T]) -> Result<&'a [T], HttpError> {
     match overview.errors.first() {
-        Some(why) if list.is_empty() => Err(Failure::unavailable(why)),
+        Some(why) if list.is_empty() => Err(HttpError::unavailable(why)),
         _ => Ok(list),
     }
 }

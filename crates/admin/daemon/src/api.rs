@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
-use admin_api::{Backend, Call, Caller, Failure, Installation, Reply, json, shell_word};
+use admin_api::{Backend, Call, Caller, HttpError, Installation, Reply, json, shell_word};
 use anyhow::bail;
 use http_body_util::Either;
 use hyper::{Method, Response};
@@ -61,8 +61,8 @@ pub trait Manager: Send + Sync {
 }
 
 /// Answers a call if its route is one of a [`Manager`].
-pub(crate) async fn manage(pages: &dyn StatusSource, call: &Call) -> Result<Option<Reply>, Failure> {
-    let manager = || pages.manager().ok_or_else(|| Failure::refused(NO_METADATA));
+pub(crate) async fn manage(pages: &dyn StatusSource, call: &Call) -> Result<Option<Reply>, HttpError> {
+    let manager = || pages.manager().ok_or_else(|| HttpError::refused(NO_METADATA));
     let reply = match (&call.method, call.path.as_str()) {
         (&Method::GET, OVERVIEW) => manager()?.overview(Claims::All).await.map(|overview| json(&overview)),
         (&Method::GET, SUMMARY) => manager()?.overview(Claims::None).await.map(|overview| json(&overview)),
@@ -79,7 +79,7 @@ pub(crate) async fn manage(pages: &dyn StatusSource, call: &Call) -> Result<Opti
         }
         _ => return Ok(None),
     };
-    reply.map(Some).map_err(|error| Failure::refused(format!("{error:#}")))
+    reply.map(Some).map_err(|error| HttpError::refused(format!("{error:#}")))
 }
 
 /// The process behind an admin socket.
@@ -109,7 +109,7 @@ impl Backend for Local {
         }
     }
 
-    async fn send(&self, call: Call) -> Result<Reply, Failure> {
+    async fn send(&self, call: Call) -> Result<Reply, HttpError> {
         Ok(http::answer(call, self.pages.as_ref(), true).await)
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use admin_api::{Api, Call, Failure, Reply};
+use admin_api::{Api, Call, HttpError, Reply};
 use anyhow::Context;
 use fuse::OpStats;
 use http_body_util::Either;
@@ -244,7 +244,7 @@ async fn respond(
 /// Answers a call of a plain route. Without `admin`, only the public ones exist.
 pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply {
     if admin && let Some(reply) = manage(pages, &call).await.transpose() {
-        return reply.unwrap_or_else(Failure::into_reply);
+        return reply.unwrap_or_else(HttpError::into_reply);
     }
     let text = "text/plain; charset=utf-8";
     let stopping = (StatusCode::SERVICE_UNAVAILABLE, text, "stopping\n".to_string());

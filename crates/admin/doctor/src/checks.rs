@@ -46,14 +46,14 @@ pub struct Check {
     pub name: &'static str,
     /// Whether it applies only on Kubernetes.
     pub needs_kubernetes: bool,
-    run: fn(&Facts<'_>, &mut Vec<Problem>),
+    run: fn(&Facts<'_>, &mut Vec<Draft>),
 }
 
-const fn everywhere(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Problem>)) -> Check {
+const fn everywhere(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Draft>)) -> Check {
     Check { name, needs_kubernetes: false, run }
 }
 
-const fn on_kubernetes(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Problem>)) -> Check {
+const fn on_kubernetes(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Draft>)) -> Check {
     Check { name, needs_kubernetes: true, run }
 }
 
@@ -89,7 +89,7 @@ pub const CHECKS: &[Check] = &[
 ];
 
 /// A [`Finding`] without the name of its check.
-struct Problem {
+struct Draft {
     severity: Severity,
     summary: String,
     cause: String,
@@ -107,7 +107,7 @@ pub fn examine(facts: &Facts<'_>) -> Vec<Finding> {
         problems.sort_by_key(|problem| Reverse(problem.severity));
         if problems.len() > FINDINGS_MAX + 1 {
             let rest = problems.split_off(FINDINGS_MAX);
-            problems.push(Problem {
+            problems.push(Draft {
                 severity: rest[0].severity,
                 summary: format!("this check has {} more findings", rest.len()),
                 cause: format!("only the first {FINDINGS_MAX} are listed"),
@@ -116,7 +116,7 @@ pub fn examine(facts: &Facts<'_>) -> Vec<Finding> {
                 claims: rest.into_iter().flat_map(|problem| problem.claims).collect(),
             });
         }
-        for Problem { severity, summary, cause, advice, command, claims } in problems {
+        for Draft { severity, summary, cause, advice, command, claims } in problems {
             let claims = BTreeSet::from_iter(claims).into_iter().collect();
             findings.push(Finding {
                 check: check.name.into(),

@@ -50,7 +50,7 @@ pub struct List<T> {
 
 /// The body of every response that is not a success.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Problem {
+pub struct ErrorBody {
     /// What failed, why, and what to do.
     pub error: String,
 }

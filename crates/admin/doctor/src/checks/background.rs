@@ -5,13 +5,13 @@ use status::bucket::BucketState;
 use status::finding::Severity::Warning;
 use status::text::{count, shell_word, span};
 
-use super::{Problem, failure_if};
+use super::{Draft, failure_if};
 use crate::Facts;
 
 /// The scrub is overdue after two periods and this many seconds.
 const SCRUB_GRACE: u64 = 86_400;
 
-pub(super) fn scrub(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn scrub(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some((report, scrub)) = facts.leader().and_then(|report| Some((report, report.scrub.as_ref()?)))
     else {
         return;
@@ -44,7 +44,7 @@ pub(super) fn scrub(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     } else {
         return;
     };
-    found.push(Problem {
+    found.push(Draft {
         severity: Warning,
         summary,
         cause: cause.into(),
@@ -54,7 +54,7 @@ pub(super) fn scrub(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     });
 }
 
-pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(placement) = facts.leader().and_then(|report| report.placement.as_ref()) else { return };
     for job in &placement.jobs {
         let (cause, advice, verb) = match (job.state, &job.message) {
@@ -67,7 +67,7 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             }
             _ => continue,
         };
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!("job {} ({}) makes no progress", job.id, job.kind),
             cause: cause.into(),
@@ -78,7 +78,7 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
     for node in placement.nodes.iter().filter(|node| node.state == NodeState::Draining) {
         let name = shell_word(&node.name);
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!("{} is draining, and must not be turned off yet", node.name),
             cause: node.message.clone().unwrap_or_else(|| "the data would not survive its loss".into()),
@@ -92,7 +92,7 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(bucket) = facts.leader().and_then(|report| report.bucket.as_ref()) else { return };
     let check = match facts.kubernetes {
         Some(kubernetes) => kubernetes.kubectl("describe clusters.holdfast.io"),
@@ -104,7 +104,7 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         }
     };
     let mut add = |is_failure: bool, summary: &str, cause: String, advice: &str, command: &str| {
-        found.push(Problem {
+        found.push(Draft {
             severity: failure_if(is_failure),
             summary: summary.into(),
             cause,

@@ -7,7 +7,7 @@ use status::text::{count, listed, shell_word, span};
 use types::ByteSize;
 
 use super::workloads::{is_about_fuse, is_about_kubelet_dir};
-use super::{Problem, failure_if, leases, percent};
+use super::{Draft, failure_if, leases, percent};
 use crate::Facts;
 use crate::commands::kubectl;
 
@@ -18,7 +18,7 @@ const FULL: u128 = 99;
 /// Provisioning may take this many seconds.
 const PENDING_SECONDS_MAX: u64 = 60;
 
-pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for claim in &facts.overview.claims {
         for mount in &claim.mounts {
             found.extend(mount.stats.as_ref().and_then(|stats| of_mount(facts, claim, &mount.node, stats)));
@@ -39,7 +39,7 @@ pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         let is_served = claims.flat_map(|claim| &claim.mounts).any(|served| {
             served.node == mount.node && served.stats.as_ref().is_some_and(|stats| !stats.session_lost)
         });
-        found.push(Problem {
+        found.push(Draft {
             severity: failure_if(mount.is_lost && !is_served),
             summary: format!("pod {}/{} on {} {what}", mount.namespace, mount.pod, mount.node),
             cause: format!("an event of the pod says: {}", mount.message),
@@ -50,7 +50,7 @@ pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) -> Option<Problem> {
+fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) -> Option<Draft> {
     let mount = format!("the mount of {} on {node}", claim.title());
     if stats.session_lost {
         fenced(facts, claim, node)
@@ -80,10 +80,10 @@ fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) ->
         let summary =
             format!("a request to {mount} has been waiting for {}", span(stats.oldest_request_seconds));
         let (cause, advice) = (cause.into(), advice.into());
-        Some(Problem { severity: Failure, summary, cause, advice, command, claims: vec![claim.title()] })
+        Some(Draft { severity: Failure, summary, cause, advice, command, claims: vec![claim.title()] })
     } else {
         let (advice, command) = remount(facts, claim, node);
-        (stats.lost_files > 0).then(|| Problem {
+        (stats.lost_files > 0).then(|| Draft {
             severity: Warning,
             summary: format!("{mount} has lost unsynced writes to {}", count(stats.lost_files, "file")),
             cause: "the data could not be stored; the client's log says why".into(),
@@ -94,11 +94,11 @@ fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) ->
     }
 }
 
-fn fenced(facts: &Facts<'_>, claim: &Claim, node: &str) -> Option<Problem> {
+fn fenced(facts: &Facts<'_>, claim: &Claim, node: &str) -> Option<Draft> {
     // An event about the same mount is more exact, because it names the pod.
     let mut events = facts.kubernetes.iter().flat_map(|kubernetes| &kubernetes.failed_mounts);
     let (advice, command) = remount(facts, claim, node);
-    (!events.any(|mount| mount.is_lost && mount.node == node && mount.claim == claim.title())).then(|| Problem {
+    (!events.any(|mount| mount.is_lost && mount.node == node && mount.claim == claim.title())).then(|| Draft {
         severity: Failure,
         summary: format!("the mount of {} on {node} returns errors", claim.title()),
         cause: "its session has ended: the node was fenced while it was out of contact, or the session was evicted".into(),
@@ -125,7 +125,7 @@ fn remount(facts: &Facts<'_>, claim: &Claim, node: &str) -> (String, String) {
     }
 }
 
-pub(super) fn full(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn full(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for claim in &facts.overview.claims {
         let Some(volume) = claim.details.as_ref().filter(|volume| !volume.read_only) else { continue };
         let (bytes, inodes) =
@@ -157,7 +157,7 @@ pub(super) fn full(facts: &Facts<'_>, found: &mut Vec<Problem>) {
                 facts.holdfast(&format!("volume resize {} --size {larger_mib}MiB", shell_word(&title))),
             ),
         };
-        found.push(Problem {
+        found.push(Draft {
             // A tenant that fills its own claim is no failure of the cluster.
             severity: failure_if(used >= FULL && claim.namespace.is_none()),
             summary: format!("{title} is {used}% full"),
@@ -176,7 +176,7 @@ pub(super) fn full(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-pub(super) fn pending(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn pending(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(kubernetes) = facts.kubernetes else { return };
     let stopped = ["csi-controller", "operator"].into_iter().find(|component| kubernetes.lacks(component));
     for claim in &kubernetes.pending_claims {
@@ -200,7 +200,7 @@ pub(super) fn pending(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         };
         let title = format!("{}/{}", claim.namespace, claim.name);
         let summary = format!("{title} has been Pending for {}", span(claim.seconds));
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary,
             cause,

@@ -9,7 +9,7 @@ use status::{DiskReport, DiskState, Report, UpState};
 use types::ByteSize;
 
 use super::metadata::{host_of, node_of};
-use super::{Problem, failure_if, percent};
+use super::{Draft, failure_if, percent};
 use crate::Facts;
 
 /// Free space thresholds in percent. Below the first, space is low; below the second, writes are about to fail.
@@ -43,7 +43,7 @@ fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
     (advice, facts.restart("agent", disk.node.as_deref().unwrap_or("NODE")))
 }
 
-pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = facts.leader() else { return };
     let data = &report.data;
     let is_lost = report.state == UpState::Failed && data.copies_now == 0;
@@ -56,7 +56,7 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             _ => None,
         };
         if let Some(place) = place {
-            found.push(Problem {
+            found.push(Draft {
                 severity: Warning,
                 summary: format!("some files have {place}"),
                 cause:
@@ -97,7 +97,7 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         (false, 1..) => "some files are down to their last copy",
         (false, 0) => "some files have fewer copies than they should",
     };
-    found.push(Problem {
+    found.push(Draft {
         severity: failure_if(is_lost || data.groups_on_last_copy > 0),
         summary: summary.into(),
         cause: causes.join("; "),
@@ -107,7 +107,7 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     });
 }
 
-pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = &facts.overview.report else { return };
     for disk in report.disks.iter().filter(is_unavailable) {
         let (advice, command) = remedy(facts, disk);
@@ -115,7 +115,7 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             DiskState::Failed => ("has failed", "a write or a flush failed, or the disk hung"),
             _ => ("is away", "the disk was removed, or the process that serves it cannot be reached"),
         };
-        found.push(Problem {
+        found.push(Draft {
             severity: failure_if(disk.state == DiskState::Failed),
             summary: format!("{} {what}", name_of(disk)),
             cause: cause.into(),
@@ -127,7 +127,7 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     // The leader reports a refused disk only in this phrase.
     for refusal in report.why.iter().flat_map(|why| why.split("a disk of ")) {
         let Some((node, why)) = refusal.split_once(" is not taken: ") else { continue };
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!("a disk on {node} is not used"),
             cause: why.trim_end_matches("; ").into(),
@@ -149,7 +149,7 @@ pub fn capacity_warning(free: u64, all: u64) -> Option<(String, bool)> {
     })
 }
 
-pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = facts.leader() else { return };
     metadata_space(facts, report, found);
     let drained = report.placement.as_ref().map_or(&[][..], |placement| &placement.drained_disks);
@@ -170,7 +170,7 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             .max_by_key(|claim| claim.reclaimable_bytes);
         let words = held_most
             .map_or("volume list".into(), |claim| format!("snapshot list {}", shell_word(&claim.title())));
-        found.push(Problem {
+        found.push(Draft {
             severity: failure_if(is_full),
             summary,
             cause,
@@ -183,7 +183,7 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         return;
     }
     for disk in usable().filter(|disk| capacity_warning(disk.free_bytes, disk.data_bytes).is_some()) {
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!("{} has only {} free", name_of(disk), ByteSize(disk.free_bytes)),
             cause: format!("the disks are used unevenly: together, they are {}% free", percent(free, all)),
@@ -194,7 +194,7 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-fn metadata_space(facts: &Facts<'_>, report: &Report, found: &mut Vec<Problem>) {
+fn metadata_space(facts: &Facts<'_>, report: &Report, found: &mut Vec<Draft>) {
     let replicas = report.metadata.iter().flat_map(|metadata| &metadata.replicas);
     let short = replicas.filter(|replica| replica.short_of_space);
     let nodes: Vec<&str> = short.map(|replica| node_of(facts, replica).unwrap_or(host_of(replica))).collect();
@@ -209,7 +209,7 @@ fn metadata_space(facts: &Facts<'_>, report: &Report, found: &mut Vec<Problem>) 
             format!("its filesystem is nearly full on {}", listed(&nodes)),
         ),
     };
-    found.push(Problem {
+    found.push(Draft {
         severity,
         summary: summary.into(),
         cause,
@@ -225,7 +225,7 @@ fn has_one_copy(claim: &Claim) -> bool {
 }
 
 /// Reports bad copies until a later pass of the scrub has found none.
-pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = facts.leader() else { return };
     let (scrub, data) = (report.scrub.clone().unwrap_or_default(), &report.data);
     let recent: Vec<_> = data
@@ -258,7 +258,7 @@ pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         (false, true) => ("their repair is not confirmed", verify),
         (false, false) => ("all were repaired from good copies", verify),
     };
-    found.push(Problem {
+    found.push(Draft {
         severity: failure_if(is_lost),
         summary: format!(
             "found {}; {outcome}",

@@ -3,19 +3,19 @@
 use status::finding::Severity::Warning;
 use status::text::shell_word;
 
-use super::Problem;
+use super::Draft;
 use crate::Facts;
 use crate::kubernetes::{Kubernetes, Unready};
 
-pub(super) fn gateways(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn gateways(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(kubernetes) = facts.kubernetes else { return };
     found.extend(kubernetes.unready_gateways.iter().map(|one| not_ready(kubernetes, "Gateway", one)));
 }
 
 /// Passes on the operator's reason why a resource of this kind is not ready.
-pub(super) fn not_ready(kubernetes: &Kubernetes, kind: &str, resource: &Unready) -> Problem {
+pub(super) fn not_ready(kubernetes: &Kubernetes, kind: &str, resource: &Unready) -> Draft {
     let Unready { name, reason, message, claims } = resource;
-    Problem {
+    Draft {
         severity: Warning,
         summary: format!("the {kind} {name} is not ready"),
         cause: format!("{reason}: {message}"),

@@ -5,7 +5,7 @@ use status::overview::Claim;
 use status::text::{shell_word, span};
 use status::{LateCause, LateHolderReport, LateOutcome};
 
-use super::{Problem, failure_if};
+use super::{Draft, failure_if};
 use crate::Facts;
 
 /// The name of the check.
@@ -24,7 +24,7 @@ pub(super) fn waits_for_another(facts: &Facts<'_>, claim: &Claim, node: &str) ->
     late_holders(facts).iter().any(|holder| is_awaited(holder) && holder.node != node)
 }
 
-pub(super) fn holders(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn holders(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let is_notable = |holder: &&LateHolderReport| {
         holder.seconds >= NOTABLE_SECONDS
             || !matches!(holder.outcome, Some(LateOutcome::Returned | LateOutcome::Closed))
@@ -32,7 +32,7 @@ pub(super) fn holders(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     found.extend(late_holders(facts).iter().filter(is_notable).map(|holder| problem(facts, holder)));
 }
 
-fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Problem {
+fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
     let LateHolderReport { node, volume, seconds, .. } = holder;
     let claims = facts.claims(|claim| claim.volume == *volume);
     let (title, waited) = (claims.first().unwrap_or(volume), span(*seconds));
@@ -68,5 +68,5 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Problem {
         Some(_) => format!("{check}; this finding clears 10 minutes after the wait"),
     };
     let command = facts.holdfast("session list");
-    Problem { severity: failure_if(is_stalled), summary, cause: cause.into(), advice, command, claims }
+    Draft { severity: failure_if(is_stalled), summary, cause: cause.into(), advice, command, claims }
 }

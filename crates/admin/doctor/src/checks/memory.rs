@@ -5,7 +5,7 @@ use status::members::{MemberRole, MemberStats};
 use status::text::listed;
 use types::ByteSize;
 
-use super::Problem;
+use super::Draft;
 use crate::Facts;
 
 /// A pod may use twice its request and this much more. With the default request, a client's smallest default budget fits.
@@ -24,7 +24,7 @@ fn used_bytes(stats: &MemberStats) -> Option<u64> {
     Some(dirty.fold(stats.sizing?.resident_bytes, u64::saturating_add))
 }
 
-pub(super) fn memory(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn memory(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(kubernetes) = facts.kubernetes else { return };
     for (role, component, key) in COMPONENTS {
         let members = facts.reporting().filter(|(member, _)| member.role == role);
@@ -40,7 +40,7 @@ pub(super) fn memory(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         let mut values = format!("{requests}.memory={}Mi", used.div_ceil(SLACK) * (SLACK >> 20));
         // Any value under `resources` replaces all default requests.
         values.extend(pod.cpu_request.iter().map(|cpu| format!(",{requests}.cpu={cpu}")));
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!(
                 "the {component} on {} uses far more memory than it requests",

@@ -6,7 +6,7 @@ use status::partitions::{PartitionReport, PartitionState};
 use status::text::{count, listed, shell_word, span};
 use status::{ReplicaReport, ReplicaState, UpState};
 
-use super::{Problem, failure_if};
+use super::{Draft, failure_if};
 use crate::Facts;
 use crate::commands::selector;
 use crate::kubernetes::Pod;
@@ -17,7 +17,7 @@ const BACKUP_GRACE: u64 = 600;
 /// The only copy of the metadata should be backed up at least this often, in seconds.
 const UNSCHEDULED_AGE_MAX: u64 = 7 * 86_400;
 
-pub(super) fn api(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn api(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let (report, mut errors) = (facts.overview.report.as_ref(), facts.overview.errors.clone());
     errors.extend(facts.kubernetes.iter().flat_map(|kubernetes| kubernetes.errors.clone()));
     let has_leader = facts.leader().is_some();
@@ -55,7 +55,7 @@ pub(super) fn api(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         true => "some facts are missing, so the checks may have overlooked a problem",
         false => "the state of the data is unknown, because there is no report from the metadata leader",
     };
-    found.push(Problem {
+    found.push(Draft {
         severity: failure_if(!has_leader && report.is_none_or(|report| report.state != UpState::Ready)),
         summary: summary.into(),
         cause: if errors.is_empty() { "the leader was not reached".into() } else { errors.join("; ") },
@@ -65,7 +65,7 @@ pub(super) fn api(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     });
 }
 
-pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(metadata) = facts.metadata() else {
         found.extend(by_pods(facts).or_else(|| leaderless(facts)));
         return;
@@ -90,14 +90,14 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     found.extend(partitions.filter(|one| !is_explained(one)).filter_map(|one| of_partition(facts, one)));
 }
 
-fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Problem> {
+fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Draft> {
     let is_down = partition.state == PartitionState::Unavailable;
     let effect = match partition.state {
         PartitionState::Unavailable => "is unavailable; file operations on its volumes wait",
         PartitionState::Starting => "cannot be added yet",
         _ => "lacks a replica",
     };
-    Some(Problem {
+    Some(Draft {
         severity: failure_if(is_down),
         summary: format!("metadata partition {} {effect}", partition.number),
         cause: partition.problem.clone()?,
@@ -109,14 +109,14 @@ fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Proble
     })
 }
 
-fn missing_votes(facts: &Facts<'_>, up: usize, voters: usize, cause: String, command: String) -> Problem {
+fn missing_votes(facts: &Facts<'_>, up: usize, voters: usize, cause: String, command: String) -> Draft {
     let spare = up.checked_sub(voters / 2 + 1);
     let effect = match spare {
         None => "all file operations wait",
         Some(0) => "one more failure stops all file operations",
         Some(_) => "the cluster tolerates one more failure",
     };
-    Problem {
+    Draft {
         severity: failure_if(spare.is_none()),
         summary: format!("{up} of {voters} metadata replicas are serving; {effect}"),
         cause,
@@ -136,7 +136,7 @@ const RESTORE_MAJORITY: &str = "start the replicas that are down, and nothing is
                                 docs/troubleshooting.md#lost-metadata-quorum";
 
 /// The quorum as the readiness of the metadata pods shows it.
-fn by_pods(facts: &Facts<'_>) -> Option<Problem> {
+fn by_pods(facts: &Facts<'_>) -> Option<Draft> {
     let kubernetes = facts.kubernetes.filter(|kubernetes| kubernetes.pods.is_some())?;
     let voters = kubernetes.clusters.iter().flatten().map(|cluster| cluster.voters).max()?;
     let (up, down): (Vec<&Pod>, Vec<&Pod>) = kubernetes
@@ -156,10 +156,10 @@ fn by_pods(facts: &Facts<'_>) -> Option<Problem> {
 }
 
 /// The quorum as a replica without a leader sees it. It does not know which of the others are down.
-fn leaderless(facts: &Facts<'_>) -> Option<Problem> {
+fn leaderless(facts: &Facts<'_>) -> Option<Draft> {
     let report = facts.overview.report.as_ref().filter(|report| report.state == UpState::Failed)?;
     let hosts = listed(report.metadata.as_ref()?.replicas.iter().map(host_of));
-    Some(Problem {
+    Some(Draft {
         severity: Failure,
         summary: "this metadata replica has no leader; without one, all file operations wait".into(),
         cause: report.why.clone()?,
@@ -182,7 +182,7 @@ pub(super) fn host_of(replica: &ReplicaReport) -> &str {
     replica.address.rsplit_once(':').map_or(&replica.address, |(host, _)| host.trim_matches(['[', ']']))
 }
 
-pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let (Some(report), Some(metadata)) = (facts.leader(), facts.metadata()) else { return };
     found.extend(metadata.snapshots.failing_schedules.iter().map(|why| failing_schedule(facts, why)));
     let protection = metadata.backup_protection.filter(|protection| protection.rewrites_paused);
@@ -207,7 +207,7 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         ),
         _ => return,
     };
-    found.push(Problem {
+    found.push(Draft {
         severity: Warning,
         summary: match age {
             Some(age) => format!("the last backup of the metadata is {} old", span(age)),
@@ -220,8 +220,8 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     });
 }
 
-fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Problem {
-    Problem {
+fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Draft {
+    Draft {
         severity: Warning,
         summary: "compaction is paused for the data that metadata backups need".into(),
         cause: format!(
@@ -237,7 +237,7 @@ fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Problem {
 }
 
 /// `why` begins with the volume's name.
-fn failing_schedule(facts: &Facts<'_>, why: &str) -> Problem {
+fn failing_schedule(facts: &Facts<'_>, why: &str) -> Draft {
     let claim = why.split_once(": ").and_then(|(name, _)| facts.overview.claim(name));
     let title = claim.map(|claim| shell_word(&claim.title())).unwrap_or_default();
     let volume = claim.and_then(|claim| claim.details.as_ref());
@@ -250,7 +250,7 @@ fn failing_schedule(facts: &Facts<'_>, why: &str) -> Problem {
         ),
         None => ("remove the cause; the schedule continues by itself", format!("snapshot list {title}")),
     };
-    Problem {
+    Draft {
         severity: Warning,
         summary: "a scheduled snapshot was not taken".into(),
         cause: why.into(),

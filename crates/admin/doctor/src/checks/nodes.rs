@@ -7,7 +7,7 @@ use status::finding::Severity::Warning;
 use status::members::{Member, MemberRole};
 use status::text::{listed, shell_word, span};
 
-use super::{Problem, failure_if};
+use super::{Draft, failure_if};
 use crate::Facts;
 
 /// A clock may differ from that of most processes by this many milliseconds.
@@ -18,7 +18,7 @@ const KERNEL_MIN: (u32, u32) = (5, 12);
 const KERNEL_SHARED_MAPS: (u32, u32) = (6, 6);
 
 /// Reports NotReady nodes and silent clients. The checks `quorum` and `disks` report the other processes.
-pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let mut down = BTreeSet::new();
     if let Some(kubernetes) = facts.kubernetes {
         down.extend(
@@ -26,7 +26,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         );
     }
     for node in &down {
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!("{node} is NotReady"),
             cause: "it is off or cut off, or its kubelet has stopped".into(),
@@ -44,7 +44,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     };
     for member in silent.into_iter().filter(is_missed) {
         let claims = facts.claims_on(&member.node);
-        found.extend((!claims.is_empty()).then(|| Problem {
+        found.extend((!claims.is_empty()).then(|| Draft {
             severity: Warning,
             summary: format!(
                 "the client on {} has been silent for {}",
@@ -59,7 +59,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     // Silent processes count too: an expired certificate may be why they are silent.
     let of_members =
         facts.overview.members().filter_map(|member| member.stats.as_ref()?.certificate.as_ref());
@@ -97,7 +97,7 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Problem>) {
                     ),
                 ),
             };
-            found.push(Problem {
+            found.push(Draft {
                 severity: failure_if(certificate.expires < now),
                 summary: format!(
                     "the {role} certificate of {node} needs attention; it {}",
@@ -113,7 +113,7 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Problem>) {
                 },
             });
         } else if !certificate.handshake_failures.is_empty() {
-            found.push(Problem {
+            found.push(Draft {
                 severity: Warning,
                 summary: format!(
                     "TLS handshakes of the {role} process on {node} have failed in the last minute"
@@ -125,7 +125,7 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             });
         }
     }
-    found.extend(authority.map(|(cause, expires)| Problem {
+    found.extend(authority.map(|(cause, expires)| Draft {
         severity: failure_if(expires < now),
         summary: format!("the cluster's CA {}", lifetime(expires)),
         cause,
@@ -135,7 +135,7 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }));
 }
 
-pub(super) fn versions(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn versions(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let heard = || facts.overview.members().filter(|member| !member.silent);
     let mut releases: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for member in heard() {
@@ -178,7 +178,7 @@ pub(super) fn versions(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         (None, None) => (install, facts.holdfast("status")),
     };
     let clients = old().filter(|member| member.role == MemberRole::Client);
-    found.push(Problem {
+    found.push(Draft {
         severity: Warning,
         summary: "an upgrade is unfinished, so new features may be unavailable".into(),
         cause: causes.join("; "),
@@ -194,7 +194,7 @@ fn numbers(version: &str) -> Vec<u32> {
 }
 
 /// Compares clocks with the median, because the wrong one may be the leader's.
-pub(super) fn clocks(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn clocks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let mut offsets: Vec<(i64, &String)> =
         facts.reporting().filter_map(|(member, _)| Some((member.clock_offset_ms?, &member.node))).collect();
     offsets.sort_unstable();
@@ -204,7 +204,7 @@ pub(super) fn clocks(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let wrong = offsets.into_iter().filter(|(offset, _)| offset.abs_diff(median) > CLOCK_OFFSET_MAX);
     for (node, offset) in wrong.map(|(offset, node)| (node, offset)).collect::<BTreeMap<_, _>>() {
         let direction = if offset > median { "ahead of" } else { "behind" };
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!(
                 "the clock of {node} is {} {direction} the others",
@@ -219,7 +219,7 @@ pub(super) fn clocks(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let mut kernels = BTreeMap::new();
     if let Some(kubernetes) = facts.kubernetes {
         let nodes = kubernetes.pods.iter().flatten().filter_map(|pod| kubernetes.node(&pod.node));
@@ -238,7 +238,7 @@ pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             _ => continue,
         };
         let has_disks = facts.overview.nodes.iter().any(|one| one.name == *node && one.storage.is_some());
-        found.push(Problem {
+        found.push(Draft {
             severity: failure_if((major, minor) < KERNEL_MIN),
             summary: format!("{node} runs Linux {kernel}"),
             cause: cause.into(),

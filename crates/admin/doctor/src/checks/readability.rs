@@ -5,15 +5,15 @@ use status::damage::{DamagedBackup, LOST_BACKUP_ADVICE};
 use status::finding::Severity::Warning;
 use status::text::{listed, shell_word};
 
-use super::{Problem, failure_if};
+use super::{Draft, failure_if};
 use crate::Facts;
 
-pub(super) fn readability(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn readability(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     unreadable(facts, found);
     below_policy(facts, found);
 }
 
-fn unreadable(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+fn unreadable(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(all) = facts.leader().and_then(|report| report.data.readability.as_ref()) else { return };
     for damage in &all.volumes {
         let (cause, advice) = match damage.fault {
@@ -24,7 +24,7 @@ fn unreadable(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             FileFault::Missing => (all.may_return.join("; "), "delete nothing, because the data may return; list the files"),
             _ => ("the disks that have the data do not answer".into(), "bring those disks back; list the files"),
         };
-        found.push(Problem {
+        found.push(Draft {
             // The check `copies` reports unavailable disks as a failure already.
             severity: failure_if(damage.fault != FileFault::Unavailable),
             summary: damage.to_string(),
@@ -39,7 +39,7 @@ fn unreadable(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             FileFault::Lost => LOST_BACKUP_ADVICE,
             _ => "take a new metadata backup, which does not need that data",
         };
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary,
             cause: "files were compacted or deduplicated after these backups, and their old copies cannot be read".into(),
@@ -50,12 +50,12 @@ fn unreadable(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-fn below_policy(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+fn below_policy(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for claim in &facts.overview.claims {
         let stored = claim.policy.as_ref().and_then(|policy| policy.stored.as_ref());
         let Some(stored) = stored.filter(|stored| stored.is_below_policy) else { continue };
         let name = shell_word(&claim.title());
-        found.push(Problem {
+        found.push(Draft {
             severity: Warning,
             summary: format!("some data of {} has a lower redundancy than its policy", claim.title()),
             cause: format!(

@@ -4,7 +4,7 @@ use status::finding::Severity::{Failure, Warning};
 use status::replication::{ReplicationReport, ReplicationRole, ReplicationState, SiteReport};
 use status::text::{count, span};
 
-use super::Problem;
+use super::Draft;
 use super::gateways::not_ready;
 use crate::Facts;
 use crate::kubernetes::Unready;
@@ -12,7 +12,7 @@ use crate::kubernetes::Unready;
 /// The reasons for which a resource only repeats what the leader reports.
 const FROM_LEADER: [&str; 4] = ["Unreachable", "SplitBrain", "Stalled", "Degraded"];
 
-pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let report = facts.leader().and_then(|leader| leader.replication.as_ref());
     let sites = report.iter().flat_map(|report| &report.sites);
     let sites = sites.filter_map(|site| Some((site.spec.name.as_str(), of_site(facts, site)?)));
@@ -33,10 +33,10 @@ pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Problem>) {
 /// lost its label, and the advice to resume it would not help.
 fn merged(
     facts: &Facts<'_>,
-    mut of_leader: Vec<(&str, Problem)>,
+    mut of_leader: Vec<(&str, Draft)>,
     kind: &str,
     unready: &[Unready],
-) -> Vec<Problem> {
+) -> Vec<Draft> {
     let mut found = Vec::new();
     for one in unready {
         if !FROM_LEADER.contains(&one.reason.as_str()) || of_leader.iter().all(|(name, _)| *name != one.name)
@@ -49,12 +49,12 @@ fn merged(
     found
 }
 
-fn of_site(facts: &Facts<'_>, SiteReport { spec, link }: &SiteReport) -> Option<Problem> {
+fn of_site(facts: &Facts<'_>, SiteReport { spec, link }: &SiteReport) -> Option<Draft> {
     let (summary, advice) = match link.connected {
         true => ("needs attention", "fix the cause, and check the link again"),
         false => ("is unreachable", "check that both replicators run and can reach each other's port"),
     };
-    Some(Problem {
+    Some(Draft {
         severity: Warning,
         summary: format!("site {} {summary}", spec.name),
         cause: link.message.clone()?,
@@ -64,7 +64,7 @@ fn of_site(facts: &Facts<'_>, SiteReport { spec, link }: &SiteReport) -> Option<
     })
 }
 
-fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
+fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
     let behind = match one.lag_seconds {
         Some(lag) => format!("is {} behind, and its objective is {}", span(lag), span(one.spec.rpo_seconds)),
         None => "has not completed its first transfer".to_owned(),
@@ -100,7 +100,7 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
         }
         _ => (Warning, behind.as_str(), "wait, or raise the bandwidth or the objective", "status"),
     };
-    Some(Problem {
+    Some(Draft {
         severity,
         summary: format!("replication {} {summary}", one.spec.name),
         cause: one.message.clone().unwrap_or_else(|| "the changes are still being transferred".into()),
@@ -110,8 +110,8 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
     })
 }
 
-fn conflicts(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
-    (one.conflicts > 0).then(|| Problem {
+fn conflicts(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
+    (one.conflicts > 0).then(|| Draft {
         severity: Warning,
         summary: format!("replication {} has {}", one.spec.name, count(one.conflicts, "unresolved conflict")),
         cause: "both sites changed the same files; the later versions won, and the others were kept".into(),
@@ -121,8 +121,8 @@ fn conflicts(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
     })
 }
 
-fn warning(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
-    Some(Problem {
+fn warning(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
+    Some(Draft {
         severity: Warning,
         summary: format!("a failover of replication {} would land on a smaller volume", one.spec.name),
         cause: one.warning.clone()?,

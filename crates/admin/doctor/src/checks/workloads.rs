@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use status::finding::Severity::{self, Failure, Warning};
 use status::text::{listed, shell_word};
 
-use super::{Problem, failure_if};
+use super::{Draft, failure_if};
 use crate::Facts;
 use crate::kubernetes::Kubernetes;
 
@@ -57,10 +57,10 @@ fn claims_waiting_on(kubernetes: &Kubernetes, node: &str) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn fuse(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn fuse(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(kubernetes) = facts.kubernetes else { return };
     for (node, (severity, error)) in errors_by_node(kubernetes, is_about_fuse) {
-        found.push(Problem {
+        found.push(Draft {
             severity,
             summary: format!("{node} cannot mount volumes without FUSE"),
             cause: error.into(),
@@ -74,7 +74,7 @@ pub(super) fn fuse(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-pub(super) fn kubelet_dir(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn kubelet_dir(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(kubernetes) = facts.kubernetes else { return };
     let mut errors = errors_by_node(kubernetes, is_about_kubelet_dir);
     for pod in kubernetes.pods_of("csi").filter(|pod| pod.ready_seconds >= Some(REGISTRATION_SECONDS)) {
@@ -86,7 +86,7 @@ pub(super) fn kubelet_dir(facts: &Facts<'_>, found: &mut Vec<Problem>) {
     let Some((first, (_, error))) = errors.first_key_value() else { return };
     let usual = kubernetes.node(first).map(|node| node.usual_kubelet_dir.as_str());
     let dir = usual.filter(|dir| *dir != kubernetes.kubelet_dir).unwrap_or("DIR");
-    found.push(Problem {
+    found.push(Draft {
         severity: super::failure_if(errors.values().any(|(severity, _)| *severity == Failure)),
         summary: format!("pods on {} cannot mount volumes", listed(errors.keys())),
         cause: format!("kubelet's directory does not seem to be {}: {error}", kubernetes.kubelet_dir),
@@ -104,14 +104,14 @@ fn follow(next_action: &str, otherwise: String) -> (String, String) {
     }
 }
 
-pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(kubernetes) = facts.kubernetes else { return };
     let deployments = [
         ("operator", "provisioning, pod failover and the renewal of certificates have stopped"),
         ("csi-controller", "claims are not provisioned, expanded or deleted"),
     ];
     for (component, effect) in deployments.into_iter().filter(|(component, _)| kubernetes.lacks(component)) {
-        found.push(Problem {
+        found.push(Draft {
             severity: Failure,
             summary: format!("holdfast-{component} has no pod; {effect}"),
             cause: "its Deployment was scaled to 0 or deleted, or the API server rejects its pods".into(),
@@ -131,7 +131,7 @@ pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Problem>) {
             kubernetes.kubectl(&format!("describe pod {}", shell_word(&pod.name))),
         );
         let claims = if pod.component == "client" { facts.claims_on(&pod.node) } else { Vec::new() };
-        found.push(Problem {
+        found.push(Draft {
             severity: failure_if(!claims.is_empty()),
             summary: format!("pod {} does not run", pod.name),
             cause: format!("{}: {}", problem.reason, problem.message),
@@ -143,13 +143,13 @@ pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Problem>) {
 }
 
 /// Passes on what the operator has found in reconciling, such as an invalid spec.
-pub(super) fn cluster(facts: &Facts<'_>, found: &mut Vec<Problem>) {
+pub(super) fn cluster(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some((kubernetes, clusters)) = facts.kubernetes.and_then(|all| Some((all, all.clusters.as_ref()?)))
     else {
         return;
     };
     if clusters.is_empty() && !kubernetes.is_empty() {
-        found.push(Problem {
+        found.push(Draft {
             severity: Failure,
             summary: format!("the namespace {} has no Cluster", kubernetes.namespace),
             cause: "it was deleted, or the chart was installed without one".into(),
@@ -170,7 +170,7 @@ pub(super) fn cluster(facts: &Facts<'_>, found: &mut Vec<Problem>) {
         let otherwise =
             kubernetes.kubectl(&format!("{verb} clusters.holdfast.io {}", shell_word(&cluster.name)));
         let (advice, command) = follow(next_action, otherwise);
-        found.push(Problem {
+        found.push(Draft {
             severity: if cluster.phase == "Pending" { Failure } else { Warning },
             summary: format!("the Cluster {} is {}", cluster.name, cluster.phase),
             cause: cluster.message.clone(),
