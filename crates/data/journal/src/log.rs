@@ -125,7 +125,7 @@ pub struct Usage {
 }
 
 impl Log {
-    /// Makes an empty log of the region: zeroes it, durably. It is opened from [`LogGeometry::first`] on.
+    /// Creates an empty log by durably zeroing the region. The new log starts at [`LogGeometry::first`].
     pub async fn format(dev: &dyn BlockDev, geometry: &LogGeometry) -> Result<(), OpenError> {
         geometry.check(dev)?;
         blank(dev, geometry).await

@@ -12,7 +12,7 @@ use types::{BLOCK, ByteOffset};
 /// The position from which recovery reads a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// From a known place on, which is where a batch began or ended, or [`LogGeometry::first`].
+    /// Start at a known LSN: the start or end of a batch, or [`LogGeometry::first`].
     At {
         /// The first LSN to recover. Earlier segments may have been freed.
         start: Lsn,
