@@ -1,4 +1,4 @@
-//! The block in front of each fragment: what it is, and the checksum of each of its blocks.
+//! The header block that precedes each fragment. It holds the fragment's identity and its block checksums.
 
 use checksum::crc32c;
 use device::IoBuf;
@@ -7,66 +7,67 @@ use types::{BLOCK, Epoch, FragmentId};
 use crate::bytes::{array_at, put, u16_at, u32_at, u64_at};
 use crate::layout::DiskId;
 
-/// The first bytes of a fragment.
+/// The magic number at the start of a fragment header.
 pub const MAGIC: &[u8; 4] = b"HFFR";
 /// The format version of fragments.
 pub const VERSION: u16 = 1;
-/// Where the block checksums start.
+/// The offset of the block checksums in the header.
 const CRCS_AT: usize = 128;
-/// Room for block checksums.
+/// The maximum number of block checksums in a header.
 const CRCS_MAX: usize = 272;
 /// Where the data of a small fragment starts in the header's block.
 pub const INLINE_AT: usize = CRCS_AT + 4 * CRCS_MAX;
-/// The most data that lies in the header's block, in bytes.
+/// The maximum length in bytes of a fragment whose data is stored inline in its header block.
 pub const INLINE_MAX: u32 = BLOCK as u32 - INLINE_AT as u32;
-/// The most bytes that a fragment may hold: an extent of 1 MiB and what its encoding adds, at most a block.
+/// The maximum length of a fragment in bytes: a 1 MiB extent plus up to one block of encoding overhead.
 pub const STORED_MAX: u32 = (types::EXTENT_MAX + BLOCK) as u32;
-/// The most blocks that a fragment takes, its header among them.
+/// The maximum number of blocks that a fragment occupies, including its header.
 pub const BLOCKS_MAX: u32 = 1 + STORED_MAX / BLOCK as u32;
 
 /// A fragment's header.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// The group's epoch when it was written.
+    /// The placement group's epoch when the fragment was written.
     pub epoch: Epoch,
-    /// Its name.
+    /// The fragment's ID.
     pub id: FragmentId,
-    /// The disk that it was written on.
+    /// The ID of the disk that the fragment was written to.
     pub disk: DiskId,
-    /// The block of the disk that it was written at.
+    /// The disk block at which this header was written.
     pub block: u64,
-    /// Its bytes.
+    /// The fragment's length in bytes.
     pub stored_len: u32,
-    /// CRC-32C of each of its blocks, the last one padded with zeros.
+    /// The CRC-32C of each data block. The last block is padded with zeros.
     pub crcs: Vec<u32>,
     /// The checksum of the whole extent's content.
     pub content_crc: u32,
 }
 
-/// Why a block is not the header that it should be.
+/// Why a block is not a valid fragment header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderError {
-    /// It does not start as a header does.
+    /// The block lacks the header's magic number.
     #[error("not a fragment header")]
     NotHeader,
-    /// Its checksum is wrong.
+    /// The header's checksum does not match.
     #[error("checksum mismatch")]
     BadCrc,
-    /// A newer release wrote it.
+    /// The header has a newer format version than this release supports.
     #[error("written by a newer release (version {0})")]
     Newer(u16),
-    /// Its checksum is right, and a field is out of range.
+    /// The checksum is valid, but a field is out of range.
     #[error("invalid {0}")]
     Malformed(&'static str),
 }
 
-/// How many blocks a fragment of `stored_len` bytes takes, its header among them.
+/// Returns how many blocks a fragment of `stored_len` bytes occupies, including its header.
 pub const fn blocks_of(stored_len: u32) -> u32 {
     if stored_len <= INLINE_MAX { 1 } else { 1 + stored_len.div_ceil(BLOCK as u32) }
 }
 
 impl Header {
-    /// The header's block, with `inline` in it if the fragment is small, and its checksum, which the index keeps.
+    /// Encodes the header block, with the data of a small fragment `inline`. Also returns the block's
+    /// checksum, which the index stores.
     pub fn encode(&self, inline: &[u8]) -> (IoBuf, u32) {
         assert!(self.crcs.len() <= CRCS_MAX, "a fragment has at most {CRCS_MAX} blocks");
         assert!(inline.len() <= INLINE_MAX as usize, "only small data lies in the header's block");
@@ -89,7 +90,7 @@ impl Header {
         (block, crc)
     }
 
-    /// Reads a header's block; the checksum covers small data in it too.
+    /// Decodes and verifies a header block. Its checksum also covers inline data.
     pub fn decode(block: &[u8]) -> Result<Header, HeaderError> {
         if block.len() != BLOCK as usize || block[..4] != MAGIC[..] {
             return Err(HeaderError::NotHeader);
@@ -136,7 +137,7 @@ impl Header {
     }
 }
 
-/// The checksum of a header's block: of all behind the checksum itself.
+/// Computes a header block's checksum, which covers all bytes after the checksum field.
 pub(crate) fn header_crc(block: &[u8]) -> u32 {
     crc32c(&block[8..])
 }

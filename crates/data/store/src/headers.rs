@@ -15,7 +15,8 @@ const SHARDS: usize = 16;
 /// The memory of a cached header without its checksums, in bytes.
 const OVERHEAD: u64 = 192;
 
-/// Where a header is and its checksum. A reused block may have the same checksum by chance, so a hit also compares the ID.
+/// A header's disk block and checksum. A reused block may have the same checksum by chance, so a lookup also
+/// compares the fragment ID.
 type Key = (u64, u32);
 
 /// Verified headers. The oldest is evicted first, but one that was read since its last turn gets a second chance, so that a
@@ -27,7 +28,7 @@ pub(crate) struct HeaderCache {
 
 #[derive(Default)]
 struct Shard {
-    /// Each with whether it was read since its last turn.
+    /// The cached headers, each with a flag that is set by a read and cleared by the eviction scan.
     headers: HashMap<Key, (Arc<Header>, bool)>,
     order: VecDeque<Key>,
     bytes: u64,

@@ -1,9 +1,11 @@
-//! Which fragments a disk has, and where: in memory, no I/O.
+//! The in-memory index from fragment IDs to disk locations. It performs no I/O.
 //!
-//! Cut into 256 shards by a mix of the extent's id, each an ordered map under its own short lock, so that a
-//! checkpoint copies one while puts go on in the others. An id starts with its group, so within a shard the
-//! fragments of a group are one run. A shard also counts the readers of each run of blocks: a run that is freed while
-//! it is read is handed back by its last reader.
+//! The index is split into 256 shards by a hash of the extent ID. Each shard is an ordered map with its own
+//! lock, so a checkpoint can copy one shard while puts continue in the others. An ID starts with its
+//! placement group, so a group's fragments are contiguous within a shard.
+//!
+//! Readers *pin* the blocks that they read. If a pinned fragment is removed, its last reader frees the
+//! blocks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,44 +20,44 @@ use crate::header::{STORED_MAX, blocks_of};
 
 /// How many shards an index has.
 pub const SHARDS: usize = 256;
-/// Bytes of an entry with its id, in a checkpoint.
+/// The size in bytes of an entry and its ID in a checkpoint.
 pub const ENTRY_BYTES: usize = 48;
-/// The bytes of an id that are not zero by definition.
+/// The length of an index key: the bytes of an encoded fragment ID without its zero padding.
 const KEY: usize = 26;
 
-/// Where a fragment is, and what its header must be.
+/// An index entry: a fragment's location, and the values that its header must match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The block of the disk where its header is; 48 bits.
+    /// The disk block of the fragment's header. It fits in 48 bits.
     pub block: u64,
-    /// Its bytes, 1 to [`STORED_MAX`].
+    /// The fragment's length in bytes, from 1 to [`STORED_MAX`].
     pub stored_len: u32,
-    /// CRC-32C of its header's block.
+    /// The CRC-32C of the fragment's header block.
     pub header_crc: u32,
-    /// The group's epoch when it was written.
+    /// The placement group's epoch when the fragment was written.
     pub epoch: Epoch,
-    /// Its [`Heat`]. It is only as durable as a checkpoint.
+    /// The fragment's read statistics ([`Heat`]). Only checkpoints persist them.
     pub heat: u32,
 }
 
 impl Entry {
-    /// Whether its numbers are in range; not whether its blocks are in a disk's data region.
+    /// Returns whether the fields are in range. This does not check that the blocks lie in the data region.
     pub(crate) fn is_sound(&self) -> bool {
         self.block < 1 << 48 && (1..=STORED_MAX).contains(&self.stored_len)
     }
 
-    /// The blocks of the disk that the fragment takes: the first, and how many.
+    /// Returns the disk blocks that the fragment occupies.
     pub fn run(&self) -> Run {
         Run { block: self.block, blocks: blocks_of(self.stored_len) }
     }
 }
 
-/// Blocks behind one another.
+/// A contiguous range of blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
-    /// The first block of the disk.
+    /// The number of the first block.
     pub block: u64,
-    /// How many.
+    /// The number of blocks.
     pub blocks: u32,
 }
 
@@ -117,15 +119,15 @@ struct Pin {
     freed: Option<Run>,
 }
 
-/// What became of the blocks of a fragment that left the index.
+/// Tells the caller what to do with the blocks of a fragment that was removed from the index or replaced.
 #[must_use]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Left {
-    /// The id was not there.
+    /// The ID was not in the index, so there is nothing to free.
     Nothing,
     /// The blocks are not being read: the caller frees them.
     Free(Run),
-    /// Readers have them; the last one is told to free them.
+    /// The blocks are being read. The last reader frees them.
     Pinned,
 }
 
@@ -133,7 +135,7 @@ pub(crate) enum Left {
 pub(crate) struct Index {
     shards: Vec<Mutex<Shard>>,
     count: AtomicU64,
-    /// The totals of each group that has fragments. Changed under the lock of a shard, and never locked before one.
+    /// The totals of each placement group that has fragments. Lock order: a shard first, then this.
     usage: Mutex<BTreeMap<GroupId, GroupUsage>>,
 }
 
@@ -147,7 +149,7 @@ impl Index {
         self.shards[shard].lock()
     }
 
-    /// How many fragments there are.
+    /// Returns the number of fragments.
     pub(crate) fn len(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
@@ -181,7 +183,7 @@ impl Index {
         Some(Heat(entry.heat))
     }
 
-    /// Finds a fragment and keeps its blocks from being handed out until [`Index::unpin`].
+    /// Looks up a fragment, and prevents its blocks from being reused until [`Index::unpin`].
     pub(crate) fn pin(&self, id: &FragmentId) -> Option<Entry> {
         let mut shard = self.shard(shard_of(id));
         let entry = *shard.tree.get(&key_of(id))?;
@@ -189,7 +191,7 @@ impl Index {
         Some(entry)
     }
 
-    /// Ends a reader's hold; answers the blocks to be freed if it was the last one of a fragment that left.
+    /// Releases a reader's pin. Returns the blocks to free if this was the last reader of a removed fragment.
     pub(crate) fn unpin(&self, id: &FragmentId, entry: &Entry) -> Option<Run> {
         let mut shard = self.shard(shard_of(id));
         let pin = shard.pins.get_mut(&entry.block).expect("an unpinned run was pinned");
@@ -200,7 +202,7 @@ impl Index {
         shard.pins.remove(&entry.block).and_then(|pin| pin.freed)
     }
 
-    /// Puts a fragment in; what it replaces has left.
+    /// Inserts or replaces an entry, and returns what to do with the replaced fragment's blocks.
     pub(crate) fn insert(&self, id: &FragmentId, entry: Entry) -> Left {
         let mut shard = self.shard(shard_of(id));
         let old = shard.tree.insert(key_of(id), entry);
@@ -221,7 +223,7 @@ impl Index {
         leave(&mut shard, old)
     }
 
-    /// The fragments of a group behind `after`, in order, at most `max`.
+    /// Lists up to `max` fragments of a placement group with IDs greater than `after`, in ID order.
     pub(crate) fn list(&self, group: GroupId, after: Option<&FragmentId>, max: usize) -> Vec<FragmentInfo> {
         let mut first = [0; KEY];
         put(&mut first, 0, &group.0.to_be_bytes());
@@ -235,7 +237,7 @@ impl Index {
         let from = after.map_or(std::ops::Bound::Included(first), std::ops::Bound::Excluded);
         for shard in 0..SHARDS {
             let shard = self.shard(shard);
-            // Nothing behind the max-th of what was found so far can be in the answer.
+            // Once `max` entries have been found, keys after the last of them cannot be in the result.
             let bound = if found.len() < max { None } else { found.last().map(|(key, _)| *key) };
             let range = shard.tree.range((from, std::ops::Bound::Included(last)));
             let fresh = range.take(max).take_while(|(key, _)| bound.is_none_or(|bound| **key < bound));

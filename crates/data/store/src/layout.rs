@@ -1,16 +1,17 @@
-//! Where the regions of a disk lie, as a function of its size.
+//! Computes the regions of a disk from its size.
 
 use types::{BLOCK, ByteSize};
 
 /// Bytes kept for superblocks at each end of a disk.
 pub const ENDS: u64 = 1 << 20;
 
-/// How a disk is cut up. The defaults are those of the format page; tests shrink them.
+/// The identity and region sizes for formatting a disk. docs/FORMATS/disk.md gives the defaults; tests use
+/// smaller sizes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FormatOptions {
     /// The cluster that the disk will belong to.
     pub cluster: ClusterId,
-    /// The disk's own identity; never used for another one.
+    /// The disk's unique ID, which is never reused.
     pub disk: DiskId,
     /// Bytes of the journal; `None`: 1/512 of the disk, 32 to 512 MiB.
     pub journal_bytes: Option<u64>,
@@ -23,7 +24,7 @@ pub struct FormatOptions {
 }
 
 impl FormatOptions {
-    /// The sizes of the format page.
+    /// Returns options with the default region sizes.
     pub fn new(cluster: ClusterId, disk: DiskId) -> FormatOptions {
         FormatOptions {
             cluster,
@@ -36,12 +37,12 @@ impl FormatOptions {
     }
 }
 
-/// A checkpoint area is this part of the disk: room for the entries of a disk that is full of extents of one block, each
-/// with its header, so that bytes end before the index does.
+/// Each checkpoint area takes this fraction (1/n) of the disk. That fits the index of a disk full of
+/// one-block extents with their headers, so the data region fills up before the index does.
 const CHECKPOINT_PART: u64 = 128;
-/// A journal has at least so many segments.
+/// The minimum number of journal segments.
 const SEGMENTS_MIN: u64 = 4;
-/// Bytes of a journal segment unless a test wants less.
+/// The size of a journal segment in bytes. Only tests use smaller segments.
 pub const SEGMENT_BYTES: u32 = 4 << 20;
 
 macro_rules! uuid {
@@ -71,32 +72,32 @@ uuid!(/// A cluster's UUID.
 uuid!(/// A disk's UUID.
     DiskId);
 
-/// A run of bytes on a disk, both numbers multiples of a block.
+/// A block-aligned byte range of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Region {
-    /// Where it starts.
+    /// The offset in bytes.
     pub at: u64,
-    /// How long it is.
+    /// The length in bytes.
     pub len: u64,
 }
 
 impl Region {
-    /// The byte behind its last one.
+    /// Returns the offset just past the region.
     pub fn end(&self) -> u64 {
         self.at + self.len
     }
 }
 
-/// Where everything but the superblocks lies.
+/// The locations of all regions of a disk except the superblocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Layout {
-    /// Changes of the index.
+    /// The write-ahead log of index changes.
     pub journal: Region,
-    /// Reserved for intents: drawn, and untouched until its first use.
+    /// A region reserved for an intent log. The store does not write to it.
     pub intents: Region,
     /// The two checkpoint areas.
     pub checkpoints: [Region; 2],
-    /// Fragments.
+    /// The region that holds the fragments.
     pub data: Region,
 }
 
@@ -111,7 +112,7 @@ pub struct TooSmall {
 }
 
 impl Layout {
-    /// Cuts a disk of `bytes` up; a rest that is no whole block stays unused.
+    /// Divides a disk of `bytes` into regions. A partial block at the end stays unused.
     pub fn of(bytes: u64, options: &FormatOptions) -> Result<Layout, TooSmall> {
         let segment = u64::from(options.segment_bytes);
         let whole = |n: u64, unit: u64| n.div_ceil(unit) * unit;
@@ -131,7 +132,7 @@ impl Layout {
         };
         let (journal, intents) = (next(journal), next(intents));
         let checkpoints = [next(checkpoint), next(checkpoint)];
-        // The least that makes sense: one fragment of the largest size.
+        // The data region must hold at least one fragment of the maximum size.
         let need = checkpoints[1].end() + ENDS + u64::from(crate::header::BLOCKS_MAX) * BLOCK;
         if bytes < need {
             return Err(TooSmall { have: ByteSize(bytes), need: ByteSize(need) });
@@ -147,7 +148,8 @@ impl Layout {
         Layout { data: Region { at: self.data.at, len: end - self.data.at }, ..*self }
     }
 
-    /// Whether the regions are whole blocks, lie between the ends of a disk of `bytes`, in order, and do not overlap.
+    /// Returns whether the regions are block-aligned, in order and disjoint, and lie between the superblock
+    /// areas of a disk of `bytes`.
     pub fn is_sound(&self, bytes: u64) -> bool {
         let regions = [self.journal, self.intents, self.checkpoints[0], self.checkpoints[1], self.data];
         let mut from = ENDS;

@@ -8,19 +8,19 @@ use types::{BlobRef, ExtentId, ObjectId};
 use crate::fragments::StoreFuture;
 use crate::recode::Source;
 
-/// An extent with what is needed to verify it.
+/// An extent's ID, with the length and checksum that are needed to verify it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Checksummed {
-    /// Its ID.
+    /// The extent's ID.
     pub id: ExtentId,
-    /// Its stored bytes.
+    /// The extent's stored length in bytes.
     pub stored_len: u32,
-    /// CRC-32C over the CRCs of their blocks.
+    /// The CRC-32C of the extent's block CRCs.
     pub content_crc: u32,
 }
 
 impl Checksummed {
-    /// The length of its entry in a blob: its ID and its stored bytes.
+    /// Returns the length of the extent's entry in a blob, which consists of its ID and its stored bytes.
     pub fn entry_len(&self) -> u32 {
         self.stored_len.saturating_add(self.id.to_bytes().len() as u32)
     }
@@ -29,7 +29,7 @@ impl Checksummed {
 /// Where the bytes of an extent come from.
 #[derive(Clone)]
 pub enum Origin {
-    /// From the first of these fragments that give its checksum.
+    /// From the first of these fragments that yield the extent's checksum.
     Disks(Vec<Source>),
     /// From another blob.
     Bucket(BlobRef),
@@ -46,10 +46,10 @@ pub enum Reader {
         start: u32,
         /// Where its last entry ends.
         end: u32,
-        /// How many reads name the run.
+        /// The number of reads that share this run of adjacent extents.
         reads: u32,
     },
-    /// The cluster itself, which needs to know what the bucket has.
+    /// The cluster itself, which must check what the bucket really contains.
     Cluster,
 }
 
@@ -61,7 +61,7 @@ impl Reader {
 /// Why the bucket did not serve a request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BucketError {
-    /// It may succeed later.
+    /// A transient failure. A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
     /// The data is missing or damaged.
@@ -81,7 +81,7 @@ pub struct MoverReport {
     pub damaged: Vec<ObjectId>,
     /// Reads by applications since the last report that needed a GET.
     pub fetched: u64,
-    /// Those that the cache served.
+    /// Reads by applications since the last report that the cache served.
     pub cached: u64,
     /// Why the last GET failed, if that was recently.
     pub error: Option<String>,
@@ -99,14 +99,15 @@ pub trait BucketMover: Send + Sync + 'static {
         reader: Reader,
     ) -> StoreFuture<Result<Bytes, BucketError>>;
 
-    /// Writes a blob with these extents in this order, and verifies that it is there. If some of them cannot be read, it writes nothing
-    /// and returns those, each with whether it may be readable later. So all PUTs of one name have the same content.
+    /// Uploads a blob with these extents in this order, and verifies that it exists. If some extents cannot
+    /// be read, it uploads nothing and returns them, each with whether a retry may succeed. All PUTs of one
+    /// object name therefore have the same content.
     fn upload(
         &self,
         blob: ObjectId,
         extents: Vec<(Checksummed, Origin)>,
     ) -> StoreFuture<Result<Vec<(ExtentId, bool)>, BucketError>>;
 
-    /// What it has seen.
+    /// Returns the statistics and events collected since the last report.
     fn report(&self) -> StoreFuture<Result<MoverReport, BucketError>>;
 }

@@ -1,4 +1,5 @@
-//! Reading fragments: index → header's checksum → block checksums → data.
+//! Verified fragment reads. The index entry holds the header's checksum, and the header holds the checksum of
+//! each data block.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -38,7 +39,7 @@ enum Blocks {
 #[derive(Default)]
 struct Batch {
     reads: Vec<(ByteOffset, IoBuf)>,
-    /// The read of each header, by its block.
+    /// Maps a header's disk block to the index of its read, so that each header is read only once.
     headers: HashMap<u64, usize>,
 }
 
@@ -55,7 +56,7 @@ impl Batch {
     }
 }
 
-/// Checks a header's block against what the index and the disk say of it.
+/// Decodes a header block, and verifies it against the fragment's ID, its index entry and the disk's ID.
 pub(crate) fn verify_header(block: &[u8], id: &FragmentId, entry: &Entry, disk: DiskId) -> Option<Header> {
     if header_crc(block) != entry.header_crc && !planted_bugs::is(planted_bugs::Bug::NoCrc) {
         return None;
@@ -157,7 +158,7 @@ impl Shared {
             }
             Blocks::WithCachedHeader(header, data) => (Arc::clone(header), data),
             Blocks::WithHeader { header, data } => match self.headers.get(&id, &entry) {
-                // An earlier range of the batch has verified it.
+                // An earlier range in this batch has already verified and cached the header.
                 Some(header) => (header, data),
                 None => (self.checked(&done[*header].clone()?, id, entry)?, data),
             },
@@ -175,7 +176,8 @@ impl Shared {
         })
     }
 
-    /// The header's checksum covers small data already; its own checksum shows a writer that was wrong.
+    /// Verifies inline data against its block checksum. The header's checksum already covers this data, so
+    /// this only catches a writer that supplied a wrong checksum.
     fn check_inline(&self, block: &[u8], header: &Header) -> Result<(), ReadError> {
         let data = &block[INLINE_AT..INLINE_AT + header.stored_len as usize];
         if checksum::block_crcs(data) == header.crcs || planted_bugs::is(planted_bugs::Bug::NoCrc) {
@@ -184,7 +186,7 @@ impl Shared {
         Err(ReadError::Damaged { id: header.id, block: 1, at: header.block * BLOCK })
     }
 
-    /// Reads all of a fragment, header and data, past the cache.
+    /// Reads and verifies a fragment's header and data, bypassing the header cache.
     pub(crate) async fn verify_fragment(&self, id: FragmentId, entry: Entry) -> Result<Checked, ReadError> {
         let run = entry.run();
         let at = ByteOffset(run.block * BLOCK);

@@ -1,5 +1,6 @@
-//! Fragments that a store computes from those of other stores: a lost shard from its siblings, or a fragment of one redundancy from
-//! those of another. Both work on stored bytes, so they need no keys.
+//! Reconstructs a fragment from fragments in other stores: a lost erasure-coded shard from the remaining
+//! shards, or a fragment of one redundancy scheme from those of another. Both operate on the stored bytes, so
+//! they need no encryption keys.
 
 use std::sync::Arc;
 
@@ -15,25 +16,29 @@ use crate::fragments::{FragmentStore, Put, ReadError};
 /// A fragment, and a store that may have it.
 pub type Source = (Arc<dyn FragmentStore>, FragmentId);
 
-/// A fragment that a store is to compute.
+/// A request for a store to reconstruct a fragment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Recode {
-    /// Its name, which says what it is: a whole copy, or which shard of which code.
+    /// The ID of the fragment to produce. It specifies either a whole copy, or an erasure code and a shard
+    /// number.
     pub id: FragmentId,
-    /// The epoch of its group.
+    /// The epoch of the fragment's placement group.
     pub epoch: Epoch,
-    /// The stored bytes of the whole extent. Without a row, those of all data shards.
+    /// The stored length of the whole extent. If the extent has no metadata row, the total length of its data
+    /// shards.
     pub stored_len: u32,
-    /// The checksum of the extent's row; `None`: whatever the other stores have verified.
+    /// The expected checksum from the extent's metadata row. `None` accepts any content that the sources have
+    /// verified.
     pub content_crc: Option<u32>,
-    /// Whether it replaces what is here, see [`FragmentStore::replace`].
+    /// Whether to overwrite an existing fragment; see [`FragmentStore::replace`].
     pub replaces: bool,
 }
 
-/// The fragments of one kind with the numbers `indexes`, from the stored bytes of an extent.
+/// Encodes an extent's stored bytes into the copies or shards of `kind` with the given `indexes`.
 ///
 /// # Panics
-/// If `stored` is empty, or the number of a shard is out of range.
+///
+/// If `stored` is empty, or a shard number is out of range.
 pub fn fragments_of(stored: &[u8], kind: FragmentKind, indexes: &[usize]) -> Vec<IoBuf> {
     if kind == FragmentKind::Data {
         return vec![IoBuf::from_bytes(stored); indexes.len()];
@@ -58,10 +63,13 @@ pub fn fragments_of(stored: &[u8], kind: FragmentKind, indexes: &[usize]) -> Vec
     shards
 }
 
-/// The stored bytes of an extent, from the first `sources` that give the checksum. All must be of one kind, and there must be one.
+/// Reassembles an extent's stored bytes from the first `sources` that yield the expected checksum. There must
+/// be at least one source, and all must be of the same kind.
 ///
 /// # Errors
-/// Too few can be read. The error is `Gone` if a store that is away may have one more, and `NotFound` only if none had another error.
+///
+/// Fails if too few sources can be read. The error is `Gone` if an unavailable store may have another
+/// fragment, and `NotFound` only if no source had a different error.
 pub async fn assemble(sources: &[Source], stored_len: u32, crc: Option<u32>) -> Result<Vec<u8>, FetchError> {
     assemble_as(IoClass::Read, sources, stored_len, crc).await
 }
@@ -115,7 +123,8 @@ async fn assemble_as(
     if let Some(stored) = Some(decode(&shards, stored_len)).filter(|stored| is_right(stored)) {
         return Ok(stored);
     }
-    // A fragment is intact but wrong. Each spare one takes the place of each of them in turn.
+    // The extent's checksum is wrong, so some fragment passed its own checksums but has wrong content. Try
+    // each spare fragment in place of each selected one.
     error = worse(error, FetchError::OtherContent(*first));
     for source in left {
         let mut spare = match read(source, len, class).await {
@@ -155,7 +164,8 @@ async fn read((store, id): &Source, len: u32, class: IoClass) -> Result<Bytes, F
     verified.into_bytes().filter(|bytes| bytes.len() == len as usize).ok_or(FetchError::OtherContent(*id))
 }
 
-/// The stored bytes from as many distinct shards as the code has data shards, or from one copy.
+/// Decodes an extent's stored bytes from one copy, or from as many distinct shards as the code has data
+/// shards.
 fn decode(shards: &[(usize, Bytes)], stored_len: u32) -> Vec<u8> {
     let (have, inputs): (Vec<usize>, Vec<&[u8]>) =
         shards.iter().map(|(index, bytes)| (*index, &bytes[..])).unzip();

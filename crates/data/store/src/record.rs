@@ -1,62 +1,63 @@
-//! What the journal says: the bodies of its records.
+//! The encoding of the store's journal records.
 
 use types::{BLOCK, Epoch, FragmentId, GroupId};
 
 use crate::bytes::{array_at, put, u32_at, u64_at};
 use crate::index::{Entry, Run};
 
-/// A change of a disk's index, as the journal holds it.
+/// A journal record: one change to a disk's index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// A fragment was written; of several puts of one id the last one counts.
+    /// A fragment was written. If an ID is put several times, the last put wins.
     Put {
-        /// Its name.
+        /// The fragment's ID.
         id: FragmentId,
-        /// Where it is, and what its header must be.
+        /// The fragment's location, and the values that its header must match.
         entry: Entry,
     },
     /// A fragment was deleted.
     Delete {
-        /// Its name.
+        /// The fragment's ID.
         id: FragmentId,
     },
-    /// A fragment that may still arrive by a fill was deleted.
+    /// A fragment that a backfill may still deliver was deleted. Reserved: this release never writes it.
     Tombstone {
-        /// Its name.
+        /// The fragment's ID.
         id: FragmentId,
     },
-    /// A fill has come so far.
+    /// The progress of a placement group's backfill. Reserved: this release never writes it.
     FillCursor {
-        /// The group that is filled.
+        /// The placement group being backfilled.
         group: GroupId,
-        /// The epoch in which it is.
+        /// The group's epoch during the backfill.
         epoch: Epoch,
-        /// The last fragment that is there.
+        /// The last fragment that has been copied.
         id: FragmentId,
     },
     /// A group's epoch was raised.
     GroupEpoch {
         /// The group.
         group: GroupId,
-        /// Puts below it are refused.
+        /// The new epoch. Puts with a lower epoch are rejected.
         epoch: Epoch,
         /// The state of this disk's slot.
         state: u32,
     },
-    /// Blocks are not to be used any more.
+    /// Blocks were found to be bad, and must not be reused.
     BadBlocks {
-        /// Which, of the disk.
+        /// The bad blocks, numbered from the start of the disk.
         run: Run,
     },
 }
 
-/// Why a record cannot be read. Its batch's checksum was right, so a release wrote it that knows more, or has a bug.
+/// Why a journal record cannot be decoded. Its batch had a valid checksum, so a newer or faulty release wrote
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Its type is unknown.
+    /// The record type is unknown.
     #[error("journal record type {0} is not supported by this release")]
     UnknownType(u16),
-    /// Its body or its flags are not as its type has them.
+    /// The record's body or flags are invalid for its type.
     #[error("a journal record of type {0} is malformed")]
     Malformed(u16),
 }
@@ -148,7 +149,7 @@ impl Record {
     }
 }
 
-/// A run as bytes of the disk: where it starts, and how long it is.
+/// Encodes a run of blocks as a disk offset and a length, both in bytes.
 pub(crate) fn encode_run(run: &Run) -> [u8; 16] {
     let mut bytes = [0; 16];
     put(&mut bytes, 0, &(run.block * BLOCK).to_le_bytes());
@@ -156,7 +157,7 @@ pub(crate) fn encode_run(run: &Run) -> [u8; 16] {
     bytes
 }
 
-/// Reads what [`encode_run`] wrote; `None` if these are not whole blocks of a disk.
+/// Decodes the output of [`encode_run`]. Returns `None` if the range is empty, too long or not block-aligned.
 pub(crate) fn decode_run(bytes: &[u8]) -> Option<Run> {
     let (at, len) = (u64_at(bytes, 0), u64_at(bytes, 8));
     let blocks = u32::try_from(len / BLOCK).ok().filter(|blocks| *blocks > 0)?;

@@ -1,9 +1,22 @@
-//! Opening a disk after a crash, or after an orderly end: both are the same way.
+//! Recovers a disk when it is opened. The same steps run after a crash and after a clean close.
 //!
-//! Checkpoint, then journal. What lies behind the highest mark of durability that was found may never have been
-//! acknowledged, and its data may be missing: each such fragment is read, and what is not whole is taken back by a
-//! record. Replay needs no care for what a shard of the checkpoint already has: each record says what is true of its
-//! fragment from then on, so doing it again changes nothing.
+//! 1. Load the index from the checkpoint, and replay the journal. Each record sets the state of its fragment,
+//!    so replaying a record that the checkpoint already contains is harmless.
+//! 2. Verify the *tail*: the puts above the journal's flushed mark. A put's data and its journal record share
+//!    one flush, so a crash can keep the record and lose the data. Each such fragment is read in full.
+//! 3. Roll back the incomplete puts, which were never acknowledged. If the put replaced a fragment that is
+//!    still intact, that version is restored. Otherwise the fragment is deleted.
+//! 4. Rebuild the allocator's bitmap from the index and the bad blocks. Overlapping fragments are an error.
+//! 5. Repair the superblock's copies, and make the rollback durable: with one journal batch, or with a
+//!    checkpoint if the batch does not fit. The new superblock has a higher incarnation and flushed mark.
+//!
+//! The flushed mark advances only in step 5, together with or after the rollback. If recovery is interrupted
+//! before then, the next open verifies the same tail again.
+//!
+//! A read error in step 2 fails the open. It does not show that the fragment is incomplete, and rolling back
+//! could discard acknowledged data.
+//!
+//! A read-only open skips step 5, and rolls back only in memory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -31,13 +44,15 @@ use crate::shared::{Op, Shared};
 use crate::store::Store;
 use crate::superblock::{OpenState, Superblock};
 
-/// What replay learned.
+/// The state that recovery collects from the checkpoint and the journal, besides the index.
 #[derive(Default)]
 struct Replayed {
     groups: BTreeMap<GroupId, Group>,
-    /// Fragments put behind the mark, each with what it replaced since it was last absent, oldest first.
+    /// The fragments put above the journal's flushed mark, each with the entries that it replaced since its
+    /// last deletion, oldest first.
     tail: HashMap<FragmentId, Vec<Entry>>,
-    /// Runs that are withheld, unless a fragment has them.
+    /// The runs recorded as bad, by first block. A run that a fragment still occupies is dropped from the
+    /// list later.
     bad: BTreeMap<u64, Run>,
     records: u64,
 }
@@ -104,7 +119,7 @@ async fn load_checkpoint(
         checkpoint::read(dev, superblock.disk, area, named, |record| match record {
             CheckpointRecord::Shard(part) => {
                 for (id, entry) in part.entries {
-                    // No block is taken yet, so none is freed.
+                    // The allocator is still empty, so a replaced entry has no blocks to free.
                     let _ = index.insert(&id, entry);
                 }
             }
@@ -159,10 +174,10 @@ fn apply(record: Record, in_tail: bool, index: &Index, replayed: &mut Replayed) 
                 *known = Group { epoch, state };
             }
         }
-        // Drawn for what later releases do; this one would not honour them.
         Record::BadBlocks { run } => {
             replayed.bad.insert(run.block, run);
         }
+        // These types are reserved for later releases. This release cannot apply them, so it refuses the disk.
         Record::Tombstone { .. } | Record::FillCursor { .. } => {
             return Err(OpenError::NewerJournal(RecordError::UnknownType(record.encode().0)));
         }
@@ -199,7 +214,7 @@ fn assemble(
         groups: Mutex::new(std::mem::take(&mut replayed.groups)),
         admission: Arc::new(Semaphore::new((options.in_flight_bytes / BLOCK) as usize)),
         queue,
-        // A delete is 40 bytes, and 24 more where blocks are withheld.
+        // A delete record takes 40 bytes, plus 24 if it needs a bad-block record.
         delete_ids_max: ((batch_bytes - 64) / 64).min(1024),
         read_only,
         poisoned: AtomicBool::new(false),
@@ -208,7 +223,8 @@ fn assemble(
     }
 }
 
-/// Reads every fragment that may not have been acknowledged; answers the records that take back what is not whole.
+/// Verifies every fragment whose put may be unacknowledged. Rolls back the incomplete ones in the index, and
+/// returns the journal records for that rollback.
 async fn verify_tail(
     shared: &Shared,
     tail: HashMap<FragmentId, Vec<Entry>>,
@@ -223,7 +239,8 @@ async fn verify_tail(
             continue;
         }
         undone.push(id);
-        // The last earlier place that is whole: its blocks were not free before this put was acknowledged.
+        // Restore the newest earlier version that is intact. Its blocks would have been freed only after this
+        // put was acknowledged.
         let mut earlier = None;
         while let Some(entry) = before.pop() {
             if is_whole(shared, id, entry).await? {
@@ -248,13 +265,14 @@ async fn verify_tail(
 async fn is_whole(shared: &Shared, id: FragmentId, entry: Entry) -> Result<bool, OpenError> {
     match shared.verify_fragment(id, entry).await {
         Ok(_) => Ok(true),
-        // A disk that does not answer does not say that it is not there.
+        // A read error does not prove that the fragment is incomplete, so fail the open instead of rolling
+        // back.
         Err(ReadError::Io(error)) => Err(OpenError::Io(error)),
         Err(_) => Ok(false),
     }
 }
 
-/// The allocator knows just what the index has, and what is withheld: nothing can leak.
+/// Rebuilds the allocator's bitmap from the index and the bad runs alone, so that no blocks can leak.
 fn build_bitmap(shared: &Shared) -> Result<(), OpenError> {
     for shard in 0..SHARDS {
         for (id, entry) in shared.index.copy_shard(shard) {
@@ -264,7 +282,8 @@ fn build_bitmap(shared: &Shared) -> Result<(), OpenError> {
         }
     }
     for run in shared.bad.runs() {
-        // A cut took back that its fragment left, or the fragment was undone: the index is what counts.
+        // A fragment still occupies this bad run, because a crash or the rollback undid its removal. The
+        // index takes precedence.
         if !shared.mark(run) {
             shared.bad.forgive(run);
         }
@@ -272,8 +291,8 @@ fn build_bitmap(shared: &Shared) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Makes what was found, and what was taken back, the durable state: only then may anything be acknowledged. The
-/// journal has flushed what was found when it was opened.
+/// Makes the rollback durable and writes a new superblock. Nothing may be acknowledged before this completes.
+/// The replayed batches were already flushed when the journal was opened.
 async fn resolve_tail(
     shared: &Arc<Shared>,
     log: &Log,
@@ -293,7 +312,7 @@ async fn resolve_tail(
     if fits {
         roots.name(next).await?;
     } else {
-        // The journal has no room: a checkpoint says the same.
+        // The rollback records do not fit in the journal, so persist the corrected index with a checkpoint.
         roots.superblock = Superblock { sequence: found.sequence, ..next };
         roots.take(OpenState::Open).await?;
     }

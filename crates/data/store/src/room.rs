@@ -1,9 +1,19 @@
-//! Room for a disk that grows by itself: a file with its full length, of which its filesystem has set only parts aside.
+//! Preallocation for a growing disk: a sparse file that has its full length but only some of its blocks.
 //!
-//! Nothing is written where there is no room yet. Superblocks and journal get theirs when the disk is formatted. The rest comes in steps,
-//! ahead of what is used: blocks for fragments, and before them as much of both checkpoint areas as an index of so many blocks may
-//! take. What has room is asked of the filesystem at each open, so nothing on the disk says it, and a copy of the file may have
-//! more holes or fewer. On all other disks everything has room.
+//! A write to a hole can fail with `ENOSPC`, and a failed write poisons the disk. The store therefore writes
+//! only to preallocated ranges:
+//!
+//! - The superblocks and the journal are preallocated when the disk is formatted.
+//! - The areas for large and for small fragments grow separately, in steps, whenever less than half a step is
+//!   free. The allocator holds back their remaining blocks.
+//! - Before each step, both checkpoint areas grow in proportion, so that the index always fits.
+//!
+//! If the filesystem cannot provide a whole step, the step is halved, down to 2 MiB. Below that, puts fail
+//! with `NoSpace` and the disk stays healthy.
+//!
+//! The preallocated ranges are not recorded on the disk. Each open queries the filesystem, because a copy of
+//! the file may have different holes. Block devices and fully preallocated files have no holes, so none of
+//! this affects them.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,37 +25,38 @@ use crate::fragments::Space;
 use crate::layout::{ENDS, Layout, Region};
 use crate::shared::Shared;
 
-/// The smallest step, in blocks: the largest fragment fits, and what always stays free.
+/// The smallest preallocation step, in blocks. It fits the largest fragment plus the allocator's reserve.
 const STEP_MIN: u64 = (2 << 20) / BLOCK;
 
-/// Room for an index of few fragments, in bytes of a checkpoint area.
+/// The minimum preallocated size of a checkpoint area, in bytes.
 const CHECKPOINT_MIN: u64 = 4 << 20;
 
-/// The steps of small fragments are this part of the others.
+/// The area for small fragments grows in steps that are smaller by this factor.
 const SMALL_STEP: u64 = 4;
 
-/// What of a disk has room.
+/// Tracks how much of a disk file is preallocated.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
-    /// Blocks of a step.
+    /// The size of a preallocation step, in blocks.
     step: u64,
-    /// Of each part of the data region: the block from which on it has none.
+    /// The first block that is not preallocated, for the large-fragment and the small-fragment area.
     marks: [AtomicU64; 2],
-    /// Bytes of each checkpoint area.
+    /// The preallocated bytes of each checkpoint area.
     index: AtomicU64,
-    /// One step at a time.
+    /// Serializes preallocation steps.
     growing: tokio::sync::Mutex<()>,
 }
 
 impl Room {
-    /// For steps of so many bytes; everything has room, as far as is known.
+    /// Creates the state for steps of `step_bytes`. Until the file is examined, everything counts as
+    /// preallocated.
     pub(crate) fn new(step_bytes: u64, layout: &Layout) -> Room {
         let index = AtomicU64::new(layout.checkpoints[0].len);
         Room { step: (step_bytes / BLOCK).max(STEP_MIN), index, ..Room::default() }
     }
 }
 
-/// Reserves what is written before anything grows. Fails with `ENOSPC` if there is no room.
+/// Preallocates the superblock areas and the journal. Fails with `ENOSPC` if the filesystem is full.
 pub(crate) async fn reserve_fixed(dev: &dyn BlockDev, layout: &Layout) -> Result<(), IoError> {
     let end = layout.data.end();
     for part in [0..layout.journal.end(), end..end + ENDS] {
@@ -57,16 +68,17 @@ pub(crate) async fn reserve_fixed(dev: &dyn BlockDev, layout: &Layout) -> Result
     Ok(())
 }
 
-/// Whether a part has room, or gets it.
+/// Preallocates a byte range if necessary, and returns whether it is now fully preallocated.
 async fn has_room(dev: &dyn BlockDev, part: Range<u64>) -> Result<bool, IoError> {
     Ok(dev.reserved_end(part.clone())? == part.end || dev.reserve(part).await?)
 }
 
 impl Shared {
-    /// Finds out what has room, and holds back the blocks that have none. Before anything is put.
+    /// Finds the preallocated ranges of the disk file, and keeps the other blocks out of allocation. Call it
+    /// before the first put.
     pub(crate) async fn look_for_room(&self) -> Result<(), IoError> {
         let parts = self.alloc.parts();
-        // Before anything is held back, which looks as if it were taken.
+        // Find the allocated ranges first, because held-back blocks look allocated in the bitmap.
         let taken = parts.each_ref().map(|part| part.start..self.alloc.taken_end(part));
         for ((part, mark), taken) in parts.iter().zip(&self.room.marks).zip(&taken) {
             let reserved =
@@ -77,7 +89,8 @@ impl Shared {
             }
             mark.store(from, Ordering::Release);
         }
-        // Only a copy whose holes are not those of the original has less than it needs. It is served, as far as that goes.
+        // Ranges in use lack preallocation only if the file is a sparse copy. Try to preallocate them, and
+        // serve the disk even if that fails.
         let fixed = reserve_fixed(&*self.dev, &self.layout).await;
         let mut is_whole = fixed.is_ok() && self.make_room_for_index(self.alloc.held()).await?;
         for part in taken.iter().filter(|part| !part.is_empty()) {
@@ -90,7 +103,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Takes the next steps while there is less than half a step free for fragments of some kind.
+    /// Preallocates another step for each fragment area that has less than half a step free.
     pub(crate) async fn grow_ahead(&self) {
         for (which, part) in self.alloc.parts().iter().enumerate() {
             let is_due = || {
@@ -106,7 +119,8 @@ impl Shared {
         }
     }
 
-    /// Takes another step, unless one was taken since `held` blocks were held back; `false` if no room is to be had.
+    /// Preallocates another step, unless the disk has grown since the caller saw `held` unavailable blocks.
+    /// Returns `false` if the disk cannot grow.
     pub(crate) async fn grow(&self, held: u64) -> bool {
         if held == 0 {
             return false;
@@ -136,28 +150,29 @@ impl Shared {
         self.alloc.free_with(self.growth())
     }
 
-    /// So many of the blocks that are held back may find room now.
+    /// Returns how many more blocks the filesystem could preallocate now.
     fn growth(&self) -> u64 {
         let held = self.alloc.held();
         if held == 0 {
             return 0;
         }
-        // Each block of data needs its part of both checkpoint areas.
+        // Each data block also needs its share of both checkpoint areas.
         let index = (2 * self.layout.checkpoints[0].len).div_ceil(self.alloc.blocks());
         held.min(self.dev.unreserved() / (BLOCK + index))
     }
 
-    /// Bytes of each checkpoint area that have room.
+    /// Returns the preallocated bytes of each checkpoint area.
     pub(crate) fn index_room_bytes(&self) -> u64 {
         self.room.index.load(Ordering::Acquire)
     }
 
-    /// A step, or what is left of the room for one. The caller has the lock.
+    /// Preallocates one step for a fragment area, or a smaller one if the filesystem is nearly full. The
+    /// caller must hold the `growing` lock.
     async fn grow_part(&self, which: usize, part: &Range<u64>) -> bool {
         let mark = &self.room.marks[which];
         let from = mark.load(Ordering::Acquire);
         let mut step = self.step_of(which).min(part.end - from);
-        // What is less than a step is asked for only where there may be so much.
+        // Try only while the filesystem reports enough free space for the smallest step.
         while step > 0 && step.min(STEP_MIN) * BLOCK <= self.dev.unreserved() {
             let run = from..from + step;
             let grown = async {
@@ -181,7 +196,8 @@ impl Shared {
         false
     }
 
-    /// Has both checkpoint areas hold an index of the disk with `held` blocks held back.
+    /// Preallocates enough of both checkpoint areas for the index of a disk that still has `held` unavailable
+    /// blocks.
     async fn make_room_for_index(&self, held: u64) -> Result<bool, IoError> {
         let bytes = self.index_bytes(held);
         for Region { at, .. } in self.layout.checkpoints {
@@ -193,7 +209,8 @@ impl Shared {
         Ok(true)
     }
 
-    /// What an index may take of a checkpoint area while `held` blocks are held back: its part of the blocks.
+    /// Returns how many bytes of a checkpoint area the index may use while `held` blocks are unavailable. The
+    /// result is proportional to the available blocks.
     fn index_bytes(&self, held: u64) -> u64 {
         let (len, blocks) = (self.layout.checkpoints[0].len, self.alloc.blocks());
         let part = (u128::from(len) * u128::from(blocks - held)).div_ceil(u128::from(blocks)) as u64;

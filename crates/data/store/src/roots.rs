@@ -1,4 +1,22 @@
-//! Reading and writing the four copies of a disk's superblock.
+//! Reads and writes the four copies of a disk's superblock.
+//!
+//! Two copies lie at the start of the disk and two at its end. An open uses the newest superblock on which
+//! two copies agree, so it tolerates the loss of any two copies, and never trusts a single one.
+//!
+//! # Updates
+//!
+//! An update writes and flushes the pair at the start, and then the pair at the end. A crash can tear only
+//! the pair being written, and the other pair then holds either the old or the new version. This requires all
+//! four copies to agree beforehand, so an open first repairs the copies that differ, without touching the
+//! others.
+//!
+//! Growing a disk moves its end. It writes the pair at the new end first, so after a crash there may be
+//! copies at two ends, and both are read.
+//!
+//! # Without agreement
+//!
+//! If no two copies agree, their content decides the error: the disk is blank, foreign, half formatted,
+//! truncated, from a newer release, or damaged.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +27,13 @@ use crate::error::OpenError;
 use crate::layout::ENDS;
 use crate::superblock::{Superblock, SuperblockError, choose};
 
-/// Why a place holds no copy of a superblock.
+/// Why a superblock location does not hold a valid copy.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CopyError {
-    /// What is there is none.
+    /// The block is not a valid superblock.
     #[error(transparent)]
     Invalid(#[from] SuperblockError),
-    /// It is the copy of another place.
+    /// The block is a valid copy that belongs at another location.
     #[error("found copy {found} in the location of copy {expected}")]
     Misplaced {
         /// The copy that was found.
@@ -23,24 +41,24 @@ pub enum CopyError {
         /// The copy that belongs there.
         expected: u32,
     },
-    /// It could not be read.
+    /// The block could not be read.
     #[error(transparent)]
     Io(#[from] IoError),
 }
 
-/// One place of a superblock and what is there.
+/// One superblock location and the result of reading it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Copy {
-    /// Where it is, in bytes.
+    /// The disk offset in bytes.
     pub at: u64,
     /// Which copy belongs there, 0 to 3.
     pub number: u32,
-    /// What was found.
+    /// The decoded superblock, or the reason why there is none.
     pub found: Result<Superblock, CopyError>,
 }
 
-/// Reads every copy that there may be: both at the start, and those at the ends that a copy at the start names or
-/// that the device has. After a growth that was cut these are two ends.
+/// Reads every possible superblock location: both at the start, the pair at the end of the device, and the
+/// pair at the end that a start copy records. The two ends differ after an interrupted grow.
 pub async fn read_copies(dev: &dyn BlockDev) -> Vec<Copy> {
     let bytes = dev.geometry().bytes;
     let mut copies: BTreeMap<u64, Copy> = BTreeMap::new();
@@ -63,7 +81,7 @@ pub async fn read_copies(dev: &dyn BlockDev) -> Vec<Copy> {
     copies.into_values().collect()
 }
 
-/// Reads one place; `None` if the device ends before it.
+/// Reads one superblock location. Returns `None` if it is past the end of the device.
 async fn read_copy(dev: &dyn BlockDev, at: u64, number: u32) -> Option<Copy> {
     if at + BLOCK > dev.geometry().bytes {
         return None;
@@ -80,8 +98,8 @@ async fn read_copy(dev: &dyn BlockDev, at: u64, number: u32) -> Option<Copy> {
     Some(Copy { at, number, found })
 }
 
-/// Whether the ends of a disk, where only superblocks of ours ever are, are zeros: others have their roots in the same
-/// ends but at other places, so blank copies alone do not make a disk blank.
+/// Returns whether the first and last MiB of a disk are all zeros. Other formats keep their labels in these
+/// areas at different offsets, so blank superblock locations alone do not prove that a disk is blank.
 pub(crate) async fn ends_are_blank(dev: &dyn BlockDev) -> Result<bool, IoError> {
     let bytes = dev.geometry().bytes / BLOCK * BLOCK;
     let len = bytes.min(ENDS);
@@ -96,11 +114,11 @@ pub(crate) async fn ends_are_blank(dev: &dyn BlockDev) -> Result<bool, IoError> 
     Ok(true)
 }
 
-/// The superblock that counts, or why the disk cannot be opened.
+/// Selects the current superblock from the copies, or returns why the disk cannot be opened.
 pub(crate) fn pick(copies: &[Copy], device_bytes: u64) -> Result<Superblock, OpenError> {
     let valid: Vec<Superblock> = copies.iter().filter_map(|copy| copy.found.as_ref().ok().copied()).collect();
     let agreed = choose(&valid);
-    // A single valid copy of a file that was cut off is enough to say so.
+    // One valid copy is enough to report a truncated disk.
     if let Some(need) = agreed.or(valid.first().copied()).map(|superblock| superblock.disk_bytes)
         && need > device_bytes
     {
@@ -122,7 +140,8 @@ pub(crate) fn pick(copies: &[Copy], device_bytes: u64) -> Result<Superblock, Ope
             Ok(_) | Err(_) => (blank, foreign) = (false, false),
         }
     }
-    // Formatting writes the copies at the start first and those at the end last; no other cut leaves these blank.
+    // Formatting writes the copies at the start before those at the end. Only an interrupted format leaves
+    // the end copies blank.
     let unfinished = copies.iter().all(|copy| match &copy.found {
         Ok(superblock) => copy.number < 2 && superblock.sequence == 1,
         Err(CopyError::Invalid(SuperblockError::Blank)) => true,
@@ -143,7 +162,7 @@ pub(crate) async fn write(dev: &dyn BlockDev, superblock: &Superblock) -> Result
     write_pair(dev, superblock, [2, 3]).await
 }
 
-/// Which copies are not `superblock`, 0 to 3.
+/// Returns the numbers (0 to 3) of the copies that differ from `superblock`.
 pub(crate) fn stray(copies: &[Copy], superblock: &Superblock) -> Vec<u32> {
     let places = Superblock::places(superblock.disk_bytes);
     let intact = |number: &u32| {
@@ -153,8 +172,8 @@ pub(crate) fn stray(copies: &[Copy], superblock: &Superblock) -> Vec<u32> {
     (0..4).filter(|number| !intact(number)).collect()
 }
 
-/// Writes stray copies anew and touches no other: an update relies on the pair that it does not write. Durable on
-/// return.
+/// Durably rewrites only the stale or corrupt copies. A later update relies on the pair that it is not
+/// writing being valid.
 pub(crate) async fn heal(dev: &dyn BlockDev, superblock: &Superblock, stray: &[u32]) -> Result<(), IoError> {
     if stray.is_empty() {
         return Ok(());

@@ -20,10 +20,12 @@ use crate::index::{Entry, Index, Left, Run};
 use crate::layout::{DiskId, Layout};
 use crate::room::Room;
 
-/// Groups whose epochs may arrive when the checkpoint has no room for fragments any more.
+/// The checkpoint space reserved for new placement groups, so that epochs can be recorded even when the index
+/// is full.
 const GROUPS_SPARE: u64 = 256;
 
-/// What waits for its place in the journal. Each holds a part of the admission bound until it is answered.
+/// An operation queued for the journal. Puts, deletes and epoch changes hold admission permits until they are
+/// acknowledged.
 pub(crate) enum Op {
     /// A fragment whose data is being written.
     Put {
@@ -50,7 +52,7 @@ pub(crate) enum Op {
     },
 }
 
-/// A put between its admission and its answer.
+/// A put that has been admitted but not yet acknowledged, with the callers that wait for it.
 pub(crate) struct InFlight {
     pub(crate) content_crc: u32,
     pub(crate) stored_len: u32,
@@ -74,7 +76,8 @@ pub(crate) struct Shared {
     pub(crate) admission: Arc<Semaphore>,
     /// Bounded by `admission`: senders hold permits.
     pub(crate) queue: mpsc::UnboundedSender<Op>,
-    /// The most ids of one delete that are admitted at once, so that they fit a batch; more go one after another.
+    /// The maximum number of IDs in one delete operation, so that it fits a journal batch. Larger deletes are
+    /// split.
     pub(crate) delete_ids_max: usize,
     pub(crate) read_only: bool,
     pub(crate) poisoned: AtomicBool,
@@ -84,7 +87,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Whether the disk still serves.
+    /// Fails if the disk has failed or the store is closed.
     pub(crate) fn check(&self) -> Result<(), IoError> {
         if self.poisoned.load(Ordering::Acquire) || self.closed.load(Ordering::Acquire) {
             return Err(IoError::Gone);
@@ -92,7 +95,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends all service: what is on the disk is not known any more.
+    /// Marks the disk as failed and rejects all further I/O, because its content is now uncertain.
     pub(crate) fn poison(&self, why: &IoError) {
         if !self.poisoned.swap(true, Ordering::AcqRel) {
             tracing::error!(disk = %self.disk, error = %why, "the disk failed; its store rejects all further I/O");
@@ -114,7 +117,7 @@ impl Shared {
         self.groups.lock()
     }
 
-    /// The epoch below which puts of a group are refused.
+    /// Returns a placement group's fencing epoch. Puts with a lower epoch are rejected.
     pub(crate) fn epoch_of(&self, group: GroupId) -> Epoch {
         self.groups().get(&group).map_or(Epoch(0), |group| group.epoch)
     }
@@ -124,42 +127,44 @@ impl Shared {
         self.layout.data.at / BLOCK
     }
 
-    /// A run of the disk as the allocator counts; the run has been checked to lie in the data region.
+    /// Converts disk block numbers to the allocator's numbering. The run must lie in the data region.
     fn to_alloc(&self, run: Run) -> Run {
         Run { block: run.block - self.first_block(), ..run }
     }
 
-    /// Takes a run of blocks of the disk.
+    /// Allocates a contiguous run, and returns it in disk block numbers.
     pub(crate) fn claim(&self, blocks: u32) -> Option<Run> {
         let block = self.alloc.claim(blocks)?;
         Some(Run { block: block + self.first_block(), blocks })
     }
 
-    /// Frees a run that nothing has any more, unless it is withheld.
+    /// Frees an unreferenced run, unless it is retired as bad.
     pub(crate) fn release(&self, run: Run) {
         if self.bad.may_free(run) {
             self.alloc.free_run(self.to_alloc(run));
         }
     }
 
-    /// Takes the run of an entry that was read from the disk; `false` if it cannot be.
+    /// Marks a recovered run as allocated. Returns `false` if it is outside the data region or already
+    /// allocated.
     pub(crate) fn mark(&self, run: Run) -> bool {
         run.block >= self.first_block() && self.alloc.mark(self.to_alloc(run))
     }
 
-    /// Whether a run is taken.
+    /// Returns whether every block of a run is allocated.
     pub(crate) fn is_taken(&self, run: Run) -> bool {
         run.block >= self.first_block() && self.alloc.is_taken(self.to_alloc(run))
     }
 
-    /// Frees the blocks of a fragment that left the index, unless a reader has them.
+    /// Frees the blocks of a removed fragment, unless a reader has pinned them.
     pub(crate) fn left(&self, left: Left) {
         if let Left::Free(run) = left {
             self.release(run);
         }
     }
 
-    /// Passes on what a read of a fragment came to; a failure makes its blocks suspect. The caller has them pinned.
+    /// Returns `read` unchanged, and marks the fragment's blocks as suspect if it failed. The caller must
+    /// have them pinned.
     pub(crate) fn judged<T>(&self, entry: &Entry, read: Result<T, ReadError>) -> Result<T, ReadError> {
         if let Err(ReadError::Damaged { .. } | ReadError::Io(IoError::Failed { .. })) = read {
             self.bad.suspect(entry.run());
@@ -167,14 +172,16 @@ impl Shared {
         read
     }
 
-    /// The fragment on a run is to leave: whether its blocks are withheld from now on.
+    /// Retires the blocks of a fragment that is about to be removed, if they are suspect. Returns whether
+    /// they are retired.
     pub(crate) fn withhold(&self, run: Run) -> bool {
-        // Under the lock under which puts look for room: it takes some of the checkpoint's too.
+        // A bad-block record uses checkpoint space, so take the lock under which puts check that space.
         let in_flight = self.in_flight();
         self.index_has_room(in_flight.len(), 1) && self.bad.withhold(run)
     }
 
-    /// Whether the checkpoint area has room for `more` fragments on top of those there and in flight.
+    /// Returns whether the checkpoint area can hold `more` fragments in addition to those stored and in
+    /// flight.
     pub(crate) fn index_has_room(&self, in_flight: usize, more: u64) -> bool {
         more <= self.index_left(in_flight, self.index_room_bytes())
     }
@@ -188,7 +195,7 @@ impl Shared {
     /// How many more fragments `area` bytes of a checkpoint area have room for.
     pub(crate) fn index_left(&self, in_flight: usize, area: u64) -> u64 {
         let groups = self.groups().len() as u64 + self.bad.count();
-        // More groups than there are: putting never adds one, but epochs may arrive.
+        // Reserve space for extra groups: puts never add a group record, but fencing can.
         let taken = checkpoint::bytes_needed(self.index.len() + in_flight as u64, groups + GROUPS_SPARE);
         let left = checkpoint::capacity(area).saturating_sub(taken);
         left / checkpoint::bytes_needed(1, 0)
@@ -201,7 +208,7 @@ impl Shared {
     }
 }
 
-/// Keeps the blocks of a fragment from being handed out.
+/// A guard that prevents a fragment's blocks from being reused while they are read.
 pub(crate) struct Pinned {
     shared: Arc<Shared>,
     id: FragmentId,

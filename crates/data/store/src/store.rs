@@ -1,4 +1,4 @@
-//! An open disk as its callers see it.
+//! The API of an open disk, and the admission of puts and deletes.
 
 use std::collections::hash_map;
 use std::ops::Range;
@@ -26,7 +26,8 @@ use crate::shared::{InFlight, Op, Pinned, Shared};
 use crate::superblock::Superblock;
 use heat::Temperature;
 
-/// Reads since the last checkpoint are forgotten at a start, so nothing counts as cold for this long after it.
+/// For this long after a start, no fragment is reported as cold, because a restart loses the read statistics
+/// since the last checkpoint.
 const WARMING_UP: std::time::Duration = std::time::Duration::from_secs(24 * 3_600);
 
 /// The fragments of one open disk. Clones are the same store.
@@ -38,21 +39,21 @@ pub struct Store {
     pub(crate) opened: Superblock,
 }
 
-/// What admission found.
+/// The outcome of trying to admit a put.
 enum Admitted {
-    /// The put is on its way; the answer comes from the driver.
+    /// The put is queued, or has joined an identical one. The driver will send the result.
     Waiting(oneshot::Receiver<Result<(), IoError>>, PutAck),
-    /// A fragment of that name is there: its content has to be compared. Data and permit come back.
-    Exists(Pinned, Handed),
-    /// There is no room for it now.
-    Full(Handed),
+    /// A fragment with this ID exists, so its content must be compared. The data and permit are returned.
+    Exists(Pinned, PutResources),
+    /// The disk or its index is full.
+    Full(PutResources),
 }
 
 /// Checks the data of a put: [`verified`] or [`cut_to_length`].
 type Accept = fn(&Put, IoVec) -> Result<IoVec, PutError>;
 
-/// What a put brings along.
-type Handed = (Payload, OwnedSemaphorePermit);
+/// A put's data and its admission permit.
+type PutResources = (Payload, OwnedSemaphorePermit);
 
 /// The checked data of a put.
 pub(crate) enum Payload {
@@ -80,12 +81,13 @@ impl Store {
         self.opened.cluster
     }
 
-    /// Which disk this is.
+    /// Returns the disk's ID.
     pub fn disk(&self) -> DiskId {
         self.opened.disk
     }
 
-    /// How often the disk was opened: a disk that comes back with less was rolled back.
+    /// Returns how many times the disk has been opened. A lower number than seen before means that the disk
+    /// was rolled back.
     pub fn incarnation(&self) -> u64 {
         self.opened.incarnation
     }
@@ -95,27 +97,28 @@ impl Store {
         &self.opened
     }
 
-    /// How many fragments there are.
+    /// Returns the number of stored fragments.
     pub fn fragments(&self) -> u64 {
         self.shared.index.len()
     }
 
-    /// Bytes that fragments may take in all, headers and what is kept free included.
+    /// Returns the size of the data region in bytes, including fragment headers and the allocator's reserve.
     pub fn capacity(&self) -> u64 {
         self.shared.alloc.blocks() * BLOCK
     }
 
-    /// Bytes that fragments take, headers and puts in flight included.
+    /// Returns the bytes that fragments occupy, including headers and puts in flight.
     pub fn used(&self) -> u64 {
         self.shared.alloc.used() * BLOCK
     }
 
-    /// Bytes that fragments may still take, those among them that the disk has to grow for.
+    /// Returns the bytes available for fragments, including space that a growing disk file can still
+    /// preallocate.
     pub fn free(&self) -> u64 {
         self.shared.free_when_grown() * BLOCK
     }
 
-    /// Bytes that are out of use, because what was read from there was not what had been written.
+    /// Returns the bytes that were retired as bad after failed or corrupt reads.
     pub fn withheld(&self) -> u64 {
         self.shared.bad.bytes()
     }
@@ -125,12 +128,13 @@ impl Store {
         self.shared.checkpoints.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk failed: everything answers [`IoError::Gone`] until it is opened anew.
+    /// Returns whether the disk has failed. All operations then return [`IoError::Gone`] until it is
+    /// reopened.
     pub fn is_poisoned(&self) -> bool {
         self.shared.poisoned.load(Ordering::Acquire)
     }
 
-    /// Where a fragment is, if it is here.
+    /// Returns a fragment's index entry, if the store has the fragment.
     pub fn entry(&self, id: &FragmentId) -> Option<Entry> {
         self.shared.index.get(id)
     }
@@ -142,8 +146,8 @@ impl Store {
         self.shared.read_header(id, pinned.entry).await.map(|header| Header::clone(&header))
     }
 
-    /// Ends the store: what was handed over before is finished, then the index is written to the disk, so that the
-    /// next open is quick. The driver ends; everything later answers [`IoError::Gone`].
+    /// Closes the store. It commits the queued operations and writes a checkpoint, so that the next open is
+    /// fast. The driver then exits, and all later operations return [`IoError::Gone`].
     pub async fn close(&self) -> Result<(), CloseError> {
         self.shared.check()?;
         let (answer, answered) = oneshot::channel();
@@ -152,8 +156,8 @@ impl Store {
         answered.await.unwrap_or(Err(IoError::Gone)).map_err(CloseError::from)
     }
 
-    /// Refuses puts of a group below `epoch` from now on. Durable on return; a smaller epoch than the one known
-    /// changes nothing.
+    /// Durably raises a placement group's fencing epoch, so that puts with a lower epoch are rejected. An
+    /// epoch below the current one has no effect.
     pub async fn set_group_epoch(&self, group: GroupId, epoch: Epoch, state: u32) -> Result<(), IoError> {
         self.shared.check()?;
         self.shared.check_writable()?;
@@ -166,10 +170,11 @@ impl Store {
 }
 
 impl Shared {
-    /// How full the disk is with so many free bytes, and room for so many more fragments in the index.
+    /// Computes the space to report from the free bytes and the number of entries that the index can still
+    /// take.
     pub(crate) fn space_of(&self, free: u64, entries: u64) -> Space {
-        // A fragment that the index has no room for finds no blocks either. The smallest that a full disk is made of
-        // has a block of data and one of header.
+        // Cap the free bytes by the free index entries, assuming small fragments of one data block and one
+        // header block.
         let free = free.min(entries.saturating_mul(2 * BLOCK));
         Space { total: (self.alloc.blocks() - self.alloc.reserve()) * BLOCK, free }
     }
@@ -215,13 +220,13 @@ impl Shared {
                     return Err(PutError::Conflict(put.id));
                 }
                 Err(ReadError::Io(IoError::Gone)) => return Err(IoError::Gone.into()),
-                // What is there is lost, so this put repairs it.
+                // The existing fragment is unreadable or corrupt, so this put replaces it.
                 Err(_) => damaged = Some(pinned.entry),
             }
         }
     }
 
-    /// Puts over what is there. A put of the same name that comes meanwhile has done it.
+    /// Overwrites a fragment. If a concurrent put of the same ID replaces it first, that counts as success.
     async fn replace(self: Arc<Self>, put: Put, data: IoVec) -> Result<(), PutError> {
         self.check()?;
         self.check_writable()?;
@@ -243,7 +248,7 @@ impl Shared {
     async fn admit_or_grow(
         self: &Arc<Self>,
         put: &Put,
-        mut handed: Handed,
+        mut handed: PutResources,
         damaged: Option<Entry>,
     ) -> Result<Admitted, PutError> {
         loop {
@@ -258,20 +263,21 @@ impl Shared {
         }
     }
 
-    /// Starts a put, unless a fragment of that name is there that is not known to be `damaged`.
+    /// Starts a put, unless a fragment with this ID exists and is not the `damaged` entry.
     ///
-    /// From the look at what is there to the hand-over to the driver nothing waits: a caller that is dropped leaves
-    /// either nothing, or a put that runs to its end. Otherwise blocks could be handed out anew while a write to
-    /// them is still under way.
+    /// There is no await between the index lookup and queueing the put for the driver. A cancelled caller
+    /// therefore leaves either nothing or a put that runs to completion. Otherwise blocks could be
+    /// reallocated while a write to them is still in flight.
     fn admit(
         self: &Arc<Self>,
         put: &Put,
-        (data, admitted): Handed,
+        (data, admitted): PutResources,
         damaged: Option<Entry>,
     ) -> Result<Admitted, PutError> {
         let (answer, answered) = oneshot::channel();
         let mut in_flight = self.in_flight();
-        // Under the lock under which an epoch is raised: a put that passes here is in the queue before it is.
+        // Check the epoch under the lock that raising it also takes, so that an accepted put is queued before
+        // the epoch rises.
         let current = self.epoch_of(put.id.group);
         if put.epoch < current {
             return Err(PutError::StaleEpoch { sent: put.epoch, current });
@@ -313,10 +319,10 @@ impl Shared {
             stored_len: put.stored_len,
             waiting: vec![answer],
         });
-        // The order in the queue is the order in the journal, so it is sent under the lock.
+        // Send under the lock, because the queue order determines the journal order.
         if self.send(Op::Put { id: put.id, entry, write, _admitted: admitted }).is_err() {
             in_flight.remove(&put.id);
-            // The blocks stay taken: a write to them may be under way. Nothing is handed out any more anyway.
+            // Do not free the blocks, because a write to them may be in flight. The store has stopped anyway.
             return Err(IoError::Gone.into());
         }
         Ok(Admitted::Waiting(answered, PutAck::Stored))
@@ -344,7 +350,8 @@ impl Shared {
         (entry, header, bufs)
     }
 
-    /// `known`: a group, and the epoch in which the caller knows it.
+    /// Deletes fragments. If `known` gives a placement group and an epoch, fails when the store has a later
+    /// epoch for it.
     async fn delete(
         self: Arc<Self>,
         ids: Vec<FragmentId>,
@@ -357,7 +364,8 @@ impl Shared {
             let _admitted = permit.map_err(|_| IoError::Gone)?;
             let (answer, answered) = oneshot::channel();
             {
-                // As for puts: a delete that passes here is in the queue before an epoch is raised.
+                // As for puts, check the epoch under the lock, so that an accepted delete is queued before
+                // the epoch rises.
                 let _raising = self.in_flight();
                 if let Some((group, sent)) = known
                     && sent < self.epoch_of(group)
@@ -377,21 +385,21 @@ fn same_content(header: &Header, put: &Put) -> bool {
         && header.crcs == put.block_crcs
 }
 
-/// Compares data with its checksums and cuts it to the blocks that it needs.
+/// Trims a put's data to the blocks that it needs, and verifies their checksums.
 fn verified(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
     let cut = cut_to_length(put, data)?;
     let crcs = cut.iter().flat_map(|buf| buf.chunks(BLOCK as usize)).map(crc32c);
     if crcs.eq(put.block_crcs.iter().copied()) { Ok(cut) } else { Err(PutError::Damaged(put.id)) }
 }
 
-/// Cuts data to the blocks that it needs, and checks that it has a checksum for each.
+/// Trims a put's data to the blocks that it needs, and checks that the put has one checksum for each block.
 pub(crate) fn cut_to_length(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
     let damaged = PutError::Damaged(put.id);
     if put.stored_len == 0 || put.stored_len > STORED_MAX {
         return Err(damaged);
     }
     let count = put.stored_len.div_ceil(BLOCK as u32) as usize;
-    // Whole copies only, as long as nothing is cut into shards: then a shard cannot be compared with the whole.
+    // The content checksum must match this fragment's own block checksums.
     if put.block_crcs.len() != count || checksum::content_crc(&put.block_crcs) != put.content_crc {
         return Err(damaged);
     }
@@ -409,7 +417,8 @@ pub(crate) fn cut_to_length(put: &Put, data: IoVec) -> Result<IoVec, PutError> {
     if rest > 0 {
         return Err(damaged);
     }
-    // Small data is moved into the header's block, so it has to be in one buffer: it is at most one block.
+    // Inline data is copied into the header block from the first buffer. It is at most one block, so it never
+    // spans buffers.
     assert!(put.stored_len > INLINE_MAX || cut.len() == 1, "one block lies in one buffer");
     Ok(cut)
 }
@@ -443,7 +452,8 @@ impl FragmentStore for Store {
         let store = self.clone();
         Box::pin(async move {
             store.set_group_epoch(group, epoch, 0).await?;
-            // Puts that passed before stand in the queue before this second one.
+            // Queue a second epoch change as a barrier. Puts that passed the old epoch check are ahead of it
+            // in the queue.
             store.set_group_epoch(group, epoch, 0).await
         })
     }
@@ -485,7 +495,7 @@ impl FragmentStore for Store {
     fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
         let (now, shared) = (self.seconds(), &self.shared);
         let least = if shared.clock.elapsed() < WARMING_UP { Temperature::Warm } else { Temperature::Cold };
-        // A fragment that was never read begins to cool when it is first asked for.
+        // A fragment that was never read starts to cool down when its temperature is first queried.
         let heat = |id| shared.index.update_heat(id, |heat| heat.or_new(now));
         let temperature = |id| heat(id).map_or(Temperature::Cold, |heat| heat.temperature(now).max(least));
         let known = shared.check().map(|()| ids.iter().map(temperature).collect());

@@ -1,4 +1,4 @@
-//! The root of a disk: one block in four copies, of which two that agree suffice.
+//! The superblock: one block, stored in four copies, of which two must agree.
 
 use checksum::crc32c_of;
 use device::IoBuf;
@@ -7,45 +7,46 @@ use types::BLOCK;
 use crate::bytes::{array_at, put, u32_at, u64_at};
 use crate::layout::{ClusterId, DiskId, ENDS, Layout, Region};
 
-/// The first bytes of a superblock.
+/// The magic number at the start of a superblock.
 pub const MAGIC: &[u8; 8] = b"HFDISK01";
 /// The format version that this release writes, and the newest that it reads.
 pub const VERSION: u32 = 2;
-/// Features without which a disk must not be opened, known to this release: none.
+/// The incompatible feature flags that this release supports: none. A disk with other flags cannot be opened.
 pub const INCOMPAT_KNOWN: u64 = 0;
-/// Features without which a disk must not be written, known to this release: none.
+/// The read-only-compatible feature flags that this release supports: none. A disk with other flags cannot be
+/// written.
 pub const RO_COMPAT_KNOWN: u64 = 0;
-/// The bytes in use; all behind them are zero.
+/// The number of bytes that a superblock uses. The rest of its block is zero.
 const USED: usize = 256;
-/// How far the last superblocks are from the ends of a disk.
+/// The distance in bytes of the second copy from the start of the disk, and of the fourth from its end.
 const SECOND: u64 = 64 << 10;
 
-/// Whether a disk was closed in order.
+/// Whether a disk was closed cleanly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum OpenState {
-    /// It was opened and not closed since: the journal holds what the checkpoint lacks.
+    /// The disk is open or crashed. The journal may hold changes that the checkpoint lacks.
     Open = 1,
-    /// It was closed: the checkpoint is complete.
+    /// The disk was closed cleanly, and the checkpoint is complete.
     Closed = 2,
 }
 
-/// Which checkpoint counts, and where the journal carries on.
+/// The superblock's reference to the current checkpoint, and the position at which journal replay starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CheckpointRef {
-    /// Its area: 0 or 1.
+    /// The checkpoint area, 0 or 1.
     pub slot: u32,
-    /// CRC-32C of its bytes.
+    /// The CRC-32C of the CRCs of the checkpoint's chunks.
     pub crc: u32,
-    /// Its bytes; 0: there is none, the index starts empty.
+    /// The checkpoint's length in bytes. 0 means that there is no checkpoint, and the index starts empty.
     pub len: u64,
-    /// The lsn from which on the journal is replayed.
+    /// The LSN at which journal replay starts.
     pub journal_from: u64,
-    /// How many fragments it holds.
+    /// The number of fragments in the checkpoint.
     pub entries: u64,
 }
 
-/// What a disk says of itself.
+/// A disk's identity, layout and recovery state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
     /// The version of the format.
@@ -54,49 +55,49 @@ pub struct Superblock {
     pub incompat: u64,
     /// Features that a writer must know.
     pub ro_compat: u64,
-    /// Whose disk it is.
+    /// The cluster that the disk belongs to.
     pub cluster: ClusterId,
-    /// Which disk it is.
+    /// The disk's ID.
     pub disk: DiskId,
-    /// Raised by each update.
+    /// Incremented by each update of the superblock.
     pub sequence: u64,
-    /// Raised by each open.
+    /// Incremented each time the disk is opened for writing.
     pub incarnation: u64,
-    /// Whether it was closed in order.
+    /// Whether the disk was closed cleanly.
     pub state: OpenState,
-    /// The bytes of the disk that are used; the device may have more, never less.
+    /// The formatted size in bytes. The device may be larger, but never smaller.
     pub disk_bytes: u64,
     /// Where the regions lie.
     pub layout: Layout,
-    /// The checkpoint that counts.
+    /// The current checkpoint.
     pub checkpoint: CheckpointRef,
-    /// All of the journal below this lsn was durable when this was written.
+    /// The journal was durable below this LSN when the superblock was written.
     pub journal_flushed: u64,
     /// Bytes of a journal segment.
     pub segment_bytes: u32,
 }
 
-/// Why a block is no superblock.
+/// Why a block is not a valid superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SuperblockError {
-    /// All of it is zero.
+    /// The block is all zeros.
     #[error("blank superblock")]
     Blank,
-    /// It does not start as a superblock does.
+    /// The block lacks the superblock's magic number.
     #[error("not a superblock")]
     NotSuperblock,
-    /// It starts as one, and its checksum is wrong.
+    /// The magic number is correct, but the checksum does not match.
     #[error("checksum mismatch")]
     BadCrc,
-    /// A newer release wrote it.
+    /// A newer release wrote the superblock.
     #[error("written by a newer release (version {version}, features {incompat:#x})")]
     Newer {
-        /// Its version.
+        /// The superblock's format version.
         version: u32,
-        /// Its features that this release does not know.
+        /// The incompatible feature flags that this release does not know.
         incompat: u64,
     },
-    /// Its checksum is right, and it contradicts itself.
+    /// The checksum is valid, but the fields are inconsistent.
     #[error("invalid {0}")]
     Malformed(&'static str),
 }
@@ -108,7 +109,7 @@ impl Superblock {
         [0, SECOND, end - ENDS, end - SECOND]
     }
 
-    /// The block of copy `copy`, 0 to 3.
+    /// Encodes the superblock as copy number `copy`, 0 to 3.
     pub fn encode(&self, copy: u32) -> IoBuf {
         let mut block = IoBuf::zeroed(BLOCK as usize);
         put(&mut block, 0, MAGIC);
@@ -141,9 +142,10 @@ impl Superblock {
         block
     }
 
-    /// Reads a block and says which copy it was.
+    /// Decodes a superblock, and returns it with its copy number.
     ///
-    /// A superblock of a newer release is told from a damaged one by its checksum, which no release moves.
+    /// The checksum is at the same position in every release, so a newer format can be distinguished from
+    /// corruption.
     pub fn decode(block: &[u8]) -> Result<(Superblock, u32), SuperblockError> {
         if block.len() != BLOCK as usize {
             return Err(SuperblockError::NotSuperblock);
@@ -220,13 +222,14 @@ impl Superblock {
 }
 
 impl Superblock {
-    /// Features of it without which a disk must not be written, and which this release does not know.
+    /// Returns the read-only-compatible feature flags that this release does not know. If any is set, the
+    /// disk must not be written.
     pub fn unknown_ro_compat(&self) -> u64 {
         self.ro_compat & !RO_COMPAT_KNOWN
     }
 }
 
-/// Whether segments may have this size: a power of two of 8 KiB to 4 MiB.
+/// Returns whether a journal segment size is valid: a power of two from 8 KiB to 4 MiB.
 pub(crate) fn segment_is_sound(bytes: u32) -> bool {
     bytes.is_power_of_two() && (8 << 10..=4 << 20).contains(&bytes)
 }
@@ -235,8 +238,8 @@ fn crc_of(block: &[u8]) -> u32 {
     crc32c_of([&block[..12], &[0; 4], &block[16..]])
 }
 
-/// Among valid copies the superblock of the highest sequence on which two agree. A growth that was cut and the open
-/// after it may have the same sequence: the open has the higher incarnation.
+/// Selects the superblock with the highest sequence number on which two valid copies agree. An interrupted
+/// grow and the following open can have the same sequence number; the open wins by its higher incarnation.
 pub(crate) fn choose(copies: &[Superblock]) -> Option<Superblock> {
     copies
         .iter()

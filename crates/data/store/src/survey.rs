@@ -1,4 +1,4 @@
-//! What a disk shows to have been given out: for a restore, which must not give it out again.
+//! Reports the fragment IDs and epochs on a disk, so that a metadata restore does not issue them again.
 
 use types::{Epoch, FragmentId};
 
@@ -6,7 +6,8 @@ use crate::index::{Entry, SHARDS};
 use crate::store::Store;
 
 impl Store {
-    /// Visits every fragment, in no order. Those that are put or deleted meanwhile are visited or not.
+    /// Visits every fragment, in no particular order. Fragments that are put or deleted concurrently may be
+    /// missed or included.
     pub fn each_fragment(&self, each: &mut dyn FnMut(&FragmentId, &Entry)) {
         for shard in 0..SHARDS {
             for (id, entry) in self.shared.index.copy_shard(shard) {
@@ -15,7 +16,7 @@ impl Store {
         }
     }
 
-    /// The highest epoch below which puts of any group are refused; 0 if none was ever set.
+    /// Returns the highest fencing epoch of any placement group, or 0 if none was ever set.
     pub fn highest_epoch(&self) -> Epoch {
         self.shared.groups().values().map(|group| group.epoch).max().unwrap_or(Epoch(0))
     }

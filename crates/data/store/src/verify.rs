@@ -7,12 +7,12 @@ use crate::fragments::ReadError;
 use crate::index::SHARDS;
 use crate::store::Store;
 
-/// How far a verification is.
+/// The progress of a verification.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     /// Fragments that were read.
     pub fragments: u64,
-    /// Fragments in all, as far as known when it began.
+    /// The number of fragments when the verification started.
     pub fragments_total: u64,
     /// Bytes that were read, headers included.
     pub bytes: u64,
@@ -25,17 +25,17 @@ pub struct VerifyReport {
     pub fragments: u64,
     /// Bytes that were read, headers included.
     pub bytes: u64,
-    /// Fragments that are not what was written, or cannot be read, each with why.
+    /// The fragments that are corrupt or unreadable, each with its error.
     pub damaged: Vec<(FragmentId, ReadError)>,
-    /// Fragments whose blocks the allocator takes for free: a bug of ours.
+    /// The fragments whose blocks the allocator considers free. Any entry indicates a bug in the store.
     pub not_allocated: Vec<FragmentId>,
-    /// Blocks that the allocator takes for used and that no fragment has and that are not withheld: a bug of ours. Only meaningful while nothing is
-    /// put or deleted.
+    /// The number of allocated blocks that are neither in a fragment nor retired as bad. Any such block
+    /// indicates a bug in the store. The count is meaningful only without concurrent puts or deletes.
     pub blocks_leaked: u64,
 }
 
 impl VerifyReport {
-    /// Whether everything is as it should be.
+    /// Returns whether the verification found no problems.
     pub fn is_clean(&self) -> bool {
         self.damaged.is_empty() && self.not_allocated.is_empty() && self.blocks_leaked == 0
     }

@@ -23,7 +23,7 @@ proptest! {
                     }
                     runs.push(Run { block, blocks: len });
                 } else {
-                    // It may only fail if no shard has such a run.
+                    // An allocation may fail only if no shard has a free run of that length.
                     let size = (shard_blocks.div_ceil(64) * 64) as usize;
                     for shard in taken.chunks(size) {
                         let longest = shard.split(|t| *t).map(<[bool]>::len).max().unwrap_or(0);
@@ -37,7 +37,7 @@ proptest! {
             }
             assert_eq!(allocator.used(), taken.iter().filter(|t| **t).count() as u64);
         }
-        // The same from the runs alone, as an open does it.
+        // Rebuild the allocator from the runs alone, as recovery does.
         let rebuilt = Allocator::new(blocks, shard_blocks, 0);
         assert!(runs.iter().all(|run| rebuilt.mark(*run)));
         assert!(runs.iter().all(|run| !rebuilt.mark(*run)), "a run can be marked only once");
@@ -137,7 +137,8 @@ fn fresh_blocks_lie_ahead_of_small_claims_and_are_taken_once() {
         runs
     };
     assert_eq!(fill(&allocator), 16, "16 MiB");
-    // What is claimed from now on is filled, also after a large claim has gone elsewhere.
+    // All later small allocations must get pre-zeroed blocks, even after a large allocation in
+    // another shard.
     let mut claimed = vec![allocator.claim(7 * 64).expect("room")];
     let mut small = Vec::new();
     for _ in 0..2_000 {
@@ -150,7 +151,7 @@ fn fresh_blocks_lie_ahead_of_small_claims_and_are_taken_once() {
     claimed.dedup();
     assert_eq!(claimed.len(), 2_001);
     assert!(small.iter().all(|block| filled[*block as usize].get() && filled[*block as usize + 6].get()));
-    // What was used once is not filled again.
+    // Blocks that have been used once are not zeroed again.
     small.iter().for_each(|block| allocator.free_run(Run { block: *block, blocks: 7 }));
     assert_eq!(fill(&allocator), 0);
 }

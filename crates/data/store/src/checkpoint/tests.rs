@@ -74,7 +74,7 @@ async fn damage_anywhere_is_noticed() {
         let before = disk.peek(AREA.at + at, 1)[0];
         disk.poke(AREA.at + at, &[before ^ 0x10]);
         let found = entries(&disk, &named).await;
-        // What is behind a chunk's end, up to whole blocks, is not covered and not read.
+        // The padding after a chunk's end is not checksummed, so corruption there goes unnoticed.
         let padding = at > named.len - 4096 && found.is_ok();
         assert!(padding || matches!(found, Err(CheckpointError::Damaged { .. })), "byte {at}");
         disk.poke(AREA.at + at, &[before]);

@@ -31,7 +31,7 @@ fn sample() -> Superblock {
     }
 }
 
-/// A block with a right checksum in which `value` was put at `at`.
+/// Returns a superblock with `value` written at offset `at`, and a recomputed checksum.
 fn altered(at: usize, value: &[u8]) -> Vec<u8> {
     let mut block = sample().encode(0).to_vec();
     put(&mut block, at, value);
@@ -41,7 +41,8 @@ fn altered(at: usize, value: &[u8]) -> Vec<u8> {
     block
 }
 
-/// The first 256 bytes of copy 2 of the sample, as docs/FORMATS/disk.md draws them; all behind is zero.
+/// The first 256 bytes of copy 2 of the sample superblock, as shown in docs/FORMATS/disk.md. The rest is
+/// zero.
 const FIXTURE: &str = "\
     48464449534b3031 02000000 CRC_____ 0000000000000000 0000000000000000 \
     11111111111111111111111111111111 22222222222222222222222222222222 \

@@ -1,4 +1,4 @@
-//! Blocks that did not give back what was written are not used again.
+//! Tests that blocks which returned corrupt data are never reused.
 
 use crate::bench::{Gated, assert_clean, content, formatted, get, id, open, put, put_of};
 use device::{Fault, Keep, SimDisk};
@@ -10,7 +10,7 @@ use store::{FragmentStore, OpenOptions, PutError, ReadError, Run, Store};
 use types::ByteOffset;
 
 const BLOCK: u64 = 4096;
-/// The most runs that are withheld.
+/// The maximum number of block runs that the store retires as bad.
 const RUNS_MAX: u64 = 256;
 
 fn run_of(store: &Store, counter: u64) -> Run {
@@ -30,7 +30,7 @@ fn overlap(one: Run, other: Run) -> bool {
     one.block < other.block + u64::from(other.blocks) && other.block < one.block + u64::from(one.blocks)
 }
 
-/// Fills the disk, looks that no fragment has a block of `bad`, and empties it again.
+/// Fills the disk, asserts that no fragment uses a block in `bad`, and empties the disk again.
 async fn assert_unused(store: &Store, bad: &[Run]) {
     let mut filled = 1_000_000..;
     let first = filled.start;
@@ -78,7 +78,8 @@ async fn the_blocks_of_a_bad_copy_are_withheld_when_it_is_replaced_or_deleted_at
             for (seed, keep) in [(0, Keep::Nothing), (0, Keep::Everything), (1, Keep::Any)] {
                 let Some(cut) = disk.cut_at(op, seed, keep) else { continue };
                 let after = open(&cut).await;
-                // Either nothing has happened, or the blocks are out of use: never free.
+                // After the cut, the bad blocks are either still in the old fragment or retired.
+                // They are never free.
                 if after.store.withheld() == 0 {
                     before += 1;
                     assert_eq!(after.store.entry(&id(2)).map(|entry| entry.run()), Some(bad), "op {op}");
@@ -89,7 +90,8 @@ async fn the_blocks_of_a_bad_copy_are_withheld_when_it_is_replaced_or_deleted_at
             }
         }
         assert!(before > 0, "no cut came before the end");
-        // By the journal, then by two checkpoints.
+        // The bad blocks must survive three restarts: the first recovers them from the journal, the
+        // others from checkpoints.
         running.kill().await;
         let mut disk = disk;
         for _ in 0..3 {

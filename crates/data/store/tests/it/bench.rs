@@ -1,4 +1,4 @@
-//! What the tests stand on: small disks, fragments, and a store with its driver.
+//! Test helpers: small disks, fragments, and a store with its driver.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -48,13 +48,13 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Closes in order.
+    /// Closes the store cleanly.
     pub(crate) async fn close(self) {
         self.store.close().await.expect("close");
         self.driver.await.expect("no panic").expect("an orderly end");
     }
 
-    /// Ends as a crash of the process does.
+    /// Stops the store as a process crash would.
     pub(crate) async fn kill(self) {
         self.driver.abort();
         let _ = self.driver.await;
@@ -81,7 +81,7 @@ pub(crate) fn id(counter: u64) -> FragmentId {
     }
 }
 
-/// Bytes that no other fragment, version or length has.
+/// Generates content that is unique to this fragment, version and length.
 pub(crate) fn content(counter: u64, version: u8, len: usize) -> Vec<u8> {
     let mut random = random::Random::new(counter << 32 | u64::from(version) << 24 | len as u64);
     let mut bytes = Vec::with_capacity(len);
@@ -104,7 +104,7 @@ pub(crate) async fn put(store: &Store, counter: u64, bytes: &[u8]) -> Result<sto
     store.put(put, data).await
 }
 
-/// All of a fragment.
+/// Reads a whole fragment.
 pub(crate) async fn get(store: &Store, counter: u64) -> Result<Vec<u8>, store::ReadError> {
     let len = store.entry(&id(counter)).map_or(1, |entry| entry.stored_len);
     get_range(store, counter, 0..len).await
@@ -120,7 +120,7 @@ pub(crate) async fn get_range(
     Ok(all[verified.range].to_vec())
 }
 
-/// No damage, no leak, no overlap.
+/// Asserts that the store has no corrupt fragments, leaked blocks or unallocated fragments.
 pub(crate) async fn assert_clean(store: &Store) {
     let report = store.verify(|_| ()).await.expect("a disk that answers");
     assert!(report.is_clean(), "{report:?}");

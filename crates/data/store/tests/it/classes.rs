@@ -17,7 +17,7 @@ const LEN: usize = 100_000;
 /// A disk that records its submissions of reads, and can hold back its background writes.
 struct Observed {
     disk: SimDisk,
-    /// The class and the blocks of each read of each submission.
+    /// The priority class of each read submission, and the length in blocks of each of its reads.
     reads: Mutex<Vec<(IoClass, Vec<usize>)>>,
     holds_background: watch::Sender<bool>,
 }

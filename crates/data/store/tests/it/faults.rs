@@ -17,7 +17,8 @@ async fn a_failed_write_or_flush_ends_all_service_and_what_was_acknowledged_stay
         let disk = formatted(4 << 20).await;
         let running = open(&disk).await;
         put(&running.store, 1, &content(1, 0, 5000)).await.expect("put");
-        // A put is a write of the fragment, a write of the batch and a flush; a stamp may come before it.
+        // A put makes three disk operations: the data write, the journal write and a flush. An empty journal
+        // batch may precede them.
         tokio::task::yield_now().await;
         let next = disk.operations()
             + ["fragment", "journal", "flush"].iter().position(|k| *k == kind).unwrap() as u64;
@@ -68,7 +69,7 @@ async fn every_rotten_byte_of_a_fragment_is_noticed_and_named() {
         for at in (0..u64::from(run.blocks) * BLOCK).step_by(61) {
             let place = ByteOffset(run.block * BLOCK + at);
             disk.inject(Fault::Rot(place, 0x04));
-            // With a cold cache, as after an open.
+            // Reopen the disk, so that the header cache is empty.
             let read_only = OpenOptions { read_only: true, ..OpenOptions::default() };
             let cold = open_with(&disk.fork(), read_only).await.expect("open");
             let block = (at / BLOCK) as u32;
@@ -103,7 +104,7 @@ async fn lost_and_misdirected_writes_show_on_read_and_a_put_repairs() {
         assert!(is_damaged(get(&running.store, 2).await));
         assert_eq!(is_damaged(get(&running.store, 1).await), misdirected);
         running.close().await;
-        // After an open no header is cached: what is there is found to be damaged, and is put again.
+        // After a reopen no header is cached, so the put finds the existing fragment corrupt and rewrites it.
         let running = open(&disk).await;
         assert_eq!(put(&running.store, 2, &content(2, 0, 9000)).await, Ok(PutAck::Stored));
         if misdirected {

@@ -1,4 +1,4 @@
-//! A disk that gets its room step by step from a filesystem that others fill too.
+//! Tests a disk file that preallocates space in steps, on a filesystem that other users also fill.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::bench::{assert_clean, content, get, id, put, small};
 
 const MIB: u64 = 1 << 20;
 
-/// A file that has room only where it was reserved. A write to a hole fails the test: the filesystem may be full.
+/// A simulated sparse file. A write to a range that was not preallocated fails the test, because it could hit
+/// `ENOSPC`.
 #[derive(Clone)]
 struct Growing {
     disk: SimDisk,
@@ -38,7 +39,7 @@ impl Growing {
         work(&mut self.filesystem.lock())
     }
 
-    /// Bytes of the filesystem that the disk takes.
+    /// Returns the bytes that the disk file occupies on its filesystem.
     fn takes(&self) -> u64 {
         self.with(|fs| fs.reserved.iter().filter(|reserved| **reserved).count() as u64 * BLOCK)
     }
@@ -108,7 +109,7 @@ impl BlockDev for Growing {
     }
 }
 
-/// Puts fragments until one is refused; answers how many there are then.
+/// Puts fragments until the disk is full, and returns the counter of the first rejected one.
 async fn fill(store: &Store, from: u64, len: usize) -> u64 {
     for n in from.. {
         match put(store, n, &content(n, 0, len)).await {
@@ -153,12 +154,12 @@ async fn what_others_leave_is_used_and_what_has_room_keeps_it() {
     let took = (there - first) * 204_800;
     assert!(took + MIB > said, "{took} of {said} bytes that were said to be free");
     assert!(dev.unreserved() < 2 * MIB && store.grown_space().free < 2 * MIB);
-    // What is deleted can be used again, even if the rest of the filesystem is taken.
+    // Space freed by deletes can be reused, even if the filesystem is full.
     store.delete((0..10).map(id).collect()).await.expect("delete");
     dev.with(|fs| fs.free = 0);
     assert_eq!(fill(&store, there, 200_000).await, there + 10);
 
-    // A crash, and a start on a filesystem that is still full; then room is made.
+    // Crash, restart while the filesystem is still full, and then free space on it.
     driver.abort();
     let _ = driver.await;
     let free = store.space().free;

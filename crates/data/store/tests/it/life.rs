@@ -82,7 +82,8 @@ async fn an_id_has_one_content() {
     assert_eq!(put(store, 1, &bytes).await, Ok(PutAck::AlreadyHave));
     assert_eq!(put(store, 1, &content(1, 1, 9000)).await, Err(PutError::Conflict(id(1))));
     assert_eq!(store.used(), used);
-    // While one is in flight the same is joined, another refused.
+    // While a put is in flight, an identical put joins it, and a put with different content is
+    // rejected.
     let (first, data) = put_of(id(2), &bytes);
     let (second, same) = put_of(id(2), &bytes);
     let (third, other) = put_of(id(2), &content(2, 1, 9000));
@@ -113,7 +114,7 @@ async fn damaged_and_stale_puts_are_refused() {
         }
         cases.push((put, put_of(id(1), &bytes).1));
     }
-    // Bytes behind the end that are not zero.
+    // Nonzero bytes after the fragment's end must be rejected.
     let mut long = bytes.clone();
     long.push(7);
     cases.push((good.clone(), put_of(id(1), &long).1));
@@ -125,7 +126,7 @@ async fn damaged_and_stale_puts_are_refused() {
     data.push(device::IoBuf::zeroed(8192));
     assert_eq!(store.put(put, data).await, Ok(PutAck::Stored));
     assert_eq!(get(store, 1).await, Ok(bytes.clone()));
-    // So is a buffer that is longer.
+    // A buffer that is longer than needed is accepted too.
     let longer = [&bytes[..], &[0; 8192]].concat();
     assert_eq!(store.put(put_of(id(3), &bytes).0, put_of(id(3), &longer).1).await, Ok(PutAck::Stored));
     assert_eq!(get(store, 3).await, Ok(bytes));
@@ -182,7 +183,7 @@ async fn a_dropped_call_does_not_disturb_the_others() {
     let leaver = store.put(leaving, data);
     let other = content(2, 0, 5000);
     let stayer = put(&store, 2, &other);
-    // Polled once, so it is handed over, then dropped.
+    // Poll the put once, so that it is queued for the driver, and then drop it.
     {
         let mut leaver = leaver;
         let mut polled = false;

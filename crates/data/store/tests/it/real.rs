@@ -1,4 +1,4 @@
-//! The same store on a file, by both ways to the kernel.
+//! Tests the store on a real file, with both io_uring and the thread backend.
 
 use crate::bench::{assert_clean, content, get, id, put, small};
 use clock::SystemClock;
@@ -48,7 +48,7 @@ async fn live(backend: Backend) {
         writer.await.expect("a writer");
     }
     assert_clean(&store).await;
-    // As a process that is killed: the driver goes, nothing is closed.
+    // Simulate a killed process: abort the driver without closing the store.
     driver.abort();
     assert!(driver.await.is_err());
     drop(store);

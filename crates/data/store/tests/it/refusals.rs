@@ -1,4 +1,4 @@
-//! Disks that must not be opened, each with its own reason, and superblocks that heal.
+//! Tests the error for each kind of disk that must not be opened, and the repair of superblock copies.
 
 use crate::bench::{CLUSTER, DISK, assert_clean, content, formatted, get, id, open, open_with, put, small};
 use checksum::crc32c;
@@ -31,7 +31,7 @@ fn forge(disk: &SimDisk, copies: &[usize], at: usize, value: &[u8]) {
     }
 }
 
-/// The first `bytes` of a disk, zeros behind them.
+/// Copies a disk into a new one of `bytes`, truncating it or padding it with zeros.
 fn resized(disk: &SimDisk, bytes: u64) -> SimDisk {
     let other = SimDisk::new(bytes);
     let have = disk.geometry().bytes.min(bytes) as usize;
@@ -46,7 +46,8 @@ async fn blank_foreign_half_formatted_and_truncated_disks_are_told_apart() {
     let foreign = SimDisk::new(BYTES);
     foreign.poke(0, b"\xeb\x3c\x90mkfs.fat");
     assert_eq!(why(&foreign).await, OpenError::NotHoldfast);
-    // Others have their roots elsewhere in the ends: a RAID member at 4 KiB or 8 KiB before the end, ZFS at 16 KiB.
+    // Other formats keep their labels at other offsets near the ends: a RAID member at 4 KiB or 8 KiB before
+    // the end, and ZFS at 16 KiB.
     for at in [4096, 16 << 10, (1 << 20) - 1, BYTES - (1 << 20), BYTES - 8192, BYTES - 1] {
         let foreign = SimDisk::new(BYTES);
         foreign.poke(at, b"\xfc");
@@ -68,7 +69,7 @@ async fn blank_foreign_half_formatted_and_truncated_disks_are_told_apart() {
     let torn = SimDisk::new(BYTES);
     torn.poke(0, &disk.peek(0, 100));
     assert_eq!(why(&torn).await, OpenError::HalfFormatted);
-    // One copy of a disk that was in use is damage: it had been formatted to its end.
+    // A lone superblock copy of a disk that has been opened means corruption, not an interrupted format.
     open(&disk).await.close().await;
     let used = SimDisk::new(BYTES);
     used.poke(0, &disk.peek(0, 4096));
@@ -161,12 +162,13 @@ async fn a_damaged_checkpoint_or_journal_is_refused_and_nothing_is_changed() {
     let hurt = disk.fork();
     hurt.poke(layout.checkpoints[slot].at + 100, &[0xff]);
     assert_eq!(why(&hurt).await, OpenError::Damaged(Damage::Checkpoint { at: layout.checkpoints[slot].at }));
-    // The other area is idle.
+    // Corruption in the inactive checkpoint area is harmless.
     let idle = disk.fork();
     idle.poke(layout.checkpoints[1 - slot].at + 100, &[0xff]);
     assert_eq!(open(&idle).await.report.fragments, 23);
 
-    // A put that a later batch vouches for. Its record is in the block where its id is found.
+    // Corrupt the record of a put that a later batch marks as durable. Find it by searching the journal for
+    // its ID.
     let needle = id(21).to_bytes();
     let journal = disk.peek(layout.journal.at, layout.journal.len as usize);
     let at = journal.windows(32).position(|window| window == needle).expect("the record of a put");

@@ -1,4 +1,4 @@
-//! A bad copy gives way to a good one, and a group's epoch shuts earlier writers out.
+//! Tests replacing a corrupt fragment, and fencing out writers with an old placement group epoch.
 
 use crate::bench::{assert_clean, content, formatted, get, id, open, put, put_of};
 use device::{Fault, Keep, SimDisk};
@@ -40,7 +40,8 @@ async fn a_bad_copy_is_replaced_and_no_power_cut_leaves_another_content() {
             let after = open(&cut).await;
             match get(&after.store, 1).await {
                 Ok(found) => assert_eq!(found, bytes, "op {op} seed {seed} {keep:?}"),
-                // Not yet: still the bad one, or none if the new one was cut off and the old one is not whole.
+                // The replacement is not durable yet. The corrupt copy remains, or recovery dropped both it
+                // and the incomplete new copy.
                 Err(ReadError::Damaged { .. } | ReadError::NotFound(_)) => {}
                 Err(error) => panic!("op {op}: {error}"),
             }
