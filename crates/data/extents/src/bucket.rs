@@ -17,21 +17,23 @@ use crate::placement::Placement;
 /// The movers that one read tries.
 const TRIED: usize = 3;
 
-/// A run includes gaps of up to this many bytes, which cost less than another GET.
+/// Reads are merged into one GET across gaps of up to this many bytes, which cost less than another request.
 const GAP_MAX: u32 = 128 << 10;
 
-/// The blob of an extent that is only in the bucket, and the number of its span there. A stream should read all extents of a span
-/// with one call of [`Extents::read_ranges`](crate::Extents::read_ranges).
+/// Returns the blob of an extent that is only in the bucket, and the index of the blob's span that contains
+/// it. A sequential reader should read all extents of a span with one call of
+/// [`Extents::read_ranges`](crate::Extents::read_ranges).
 pub fn bucket_span(row: &ExtentRow) -> Option<(ObjectId, u32)> {
     row.blob.filter(|_| row.is_offloaded()).map(|at| (at.object, at.offset / Reader::RUN_SPAN))
 }
 
-/// What is needed to verify an extent.
+/// Returns the ID, length and checksum that are needed to verify an extent.
 pub fn checksummed(row: &ExtentRow) -> Checksummed {
     Checksummed { id: row.id, stored_len: row.stored_len, content_crc: row.content_crc }
 }
 
-/// For reads of these extents that are sent together, the reader of each: it names the run of those that share a GET.
+/// Groups concurrent reads of nearby extents into runs that can share one GET. Returns the [`Reader`] for
+/// each extent, which names its run.
 pub(crate) fn readers(rows: &[&ExtentRow]) -> Vec<Reader> {
     let place = |(position, row): (usize, &&ExtentRow)| {
         let start = row.blob?.offset;
@@ -69,7 +71,7 @@ pub async fn read_from_bucket(
         match mover.read(checksummed(row), at, range.clone(), reader).await {
             Ok(bytes) => return Ok(bytes),
             Err(unavailable @ BucketError::Unavailable(_)) => error = Some(unavailable),
-            // This agent may have the wrong prefix.
+            // Try the next agent, because this one may be configured with the wrong bucket prefix.
             Err(lost) => error = error.or(Some(lost)),
         }
     }

@@ -1,11 +1,11 @@
-//! Extent counters of a session: which are handed out, and which are settled.
+//! Allocates a session's extent counters, and tracks which are *settled*: committed or abandoned.
 
 use std::collections::BTreeSet;
 
 /// The largest counter that an extent id can carry.
 const COUNTER_MAX: u64 = (1 << 48) - 1;
 
-/// Counters in order, and those that a commit may still name.
+/// The next extent counter, and the counters that are in flight and may still be committed.
 #[derive(Debug)]
 pub(crate) struct Counters {
     next: u64,
@@ -13,13 +13,14 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Counters from `first` on.
+    /// Creates an allocator whose first counter is `first`.
     pub(crate) fn from(first: u64) -> Counters {
         assert!(first >= 1, "counters start at 1");
         Counters { next: first, in_flight: BTreeSet::new() }
     }
 
-    /// The next counter, in flight from now on; `None` when 2^48 have been used.
+    /// Allocates the next counter and marks it as in flight. Returns `None` once all 2^48 have been
+    /// used.
     pub(crate) fn take(&mut self) -> Option<u64> {
         if self.next > COUNTER_MAX {
             return None;
@@ -30,18 +31,18 @@ impl Counters {
         Some(counter)
     }
 
-    /// A counter is committed or given up for ever. Repeated, it has no effect.
+    /// Marks a counter as committed or permanently abandoned. Idempotent.
     pub(crate) fn settle(&mut self, counter: u64) {
         assert!(counter < self.next, "an extent counter was settled before it was handed out");
         self.in_flight.remove(&counter);
     }
 
-    /// Every counter below it is settled.
+    /// Returns the mark below which every counter is committed or abandoned.
     pub(crate) fn settled(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.next)
     }
 
-    /// How many are in flight.
+    /// Returns the number of counters in flight.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.len()
     }

@@ -7,7 +7,7 @@ use codec::VolumeKey;
 use namespace::{IntentCipher, LoggedWrite};
 use types::Ino;
 
-/// An intent's tag does not match its data.
+/// The authentication tag of an encrypted logged write does not match its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("cannot decrypt an intent of inode {0}: it is corrupt, or was encrypted with another key")]
 pub struct DecryptIntentError(pub Ino);

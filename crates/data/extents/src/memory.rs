@@ -1,5 +1,5 @@
-//! A fragment store in memory, for tests: same promises as a disk, except that it forgets with the process; and groups
-//! that change when a test says so.
+//! Test doubles: an in-memory fragment store with the semantics of a disk except persistence, and placement
+//! groups that a test can change.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -19,10 +19,10 @@ use types::{BLOCK, Epoch, FragmentId, GroupId};
 
 use crate::placement::{BadCopy, Group, Placement};
 
-/// How much a store that grows takes at once, in bytes.
+/// How many bytes a growing store adds to its capacity in each step.
 const STEP: u64 = 1 << 20;
 
-/// Fragments in memory, with a capacity and with faults on request.
+/// An in-memory fragment store with a fixed or growing capacity, and injectable faults.
 #[derive(Debug)]
 pub struct MemoryStore {
     state: Mutex<State>,
@@ -31,22 +31,22 @@ pub struct MemoryStore {
 #[derive(Clone, Debug)]
 struct State {
     capacity: u64,
-    /// What the capacity may become, and how much of that may still be had.
+    /// The maximum capacity, and how many more bytes the store can still grow by.
     total: u64,
     left: u64,
     used: u64,
     broken: bool,
     hung: bool,
-    /// What reads fail with.
+    /// The error that all reads return, if any.
     unread: Option<IoError>,
     before_reads: Option<ReadHook>,
-    /// The longest fragment that is taken.
+    /// The length of the longest fragment that the store accepts.
     longest: u32,
     /// Calls of `grown_space`.
     measurements: usize,
     fragments: BTreeMap<FragmentId, Fragment>,
     epochs: BTreeMap<GroupId, Epoch>,
-    /// That of all fragments.
+    /// The temperature reported for every fragment.
     temperature: Temperature,
 }
 
@@ -67,14 +67,14 @@ struct Fragment {
     stored: Vec<u8>,
 }
 
-/// What a fragment takes of the capacity: a header block and its data in whole blocks.
+/// Returns the capacity that a fragment uses: a header block, plus its data rounded up to whole blocks.
 fn footprint(stored_len: u64) -> u64 {
     BLOCK + stored_len.next_multiple_of(BLOCK)
 }
 
 impl MemoryStore {
-    /// An empty store that holds fragments of at most `capacity` bytes, each counted as a block more than its data in
-    /// whole blocks.
+    /// Creates an empty store of `capacity` bytes. Each fragment uses a header block, plus its data rounded
+    /// up to whole blocks.
     pub fn new(capacity: u64) -> MemoryStore {
         MemoryStore::growing(capacity, capacity)
     }
@@ -84,7 +84,7 @@ impl MemoryStore {
         self.state.lock().temperature = temperature;
     }
 
-    /// The same, which grows by itself up to `total` bytes.
+    /// Creates an empty store of `capacity` bytes that can grow to `total` bytes.
     pub fn growing(capacity: u64, total: u64) -> MemoryStore {
         let (fragments, epochs) = (BTreeMap::new(), BTreeMap::new());
         MemoryStore {
@@ -111,17 +111,19 @@ impl MemoryStore {
         MemoryStore { state: Mutex::new(self.state.lock().clone()) }
     }
 
-    /// From now on every operation fails with [`IoError::Gone`], or no longer.
+    /// Sets whether every operation fails with [`IoError::Gone`].
     pub fn set_broken(&self, broken: bool) {
         self.state.lock().broken = broken;
     }
 
-    /// From now on every operation fails as those of a disk that hangs, which may recover, or no longer.
+    /// Sets whether the store acts like a hung disk: every operation fails, but the store reports that it may
+    /// recover.
     pub fn set_hung(&self, hung: bool) {
         self.state.lock().hung = hung;
     }
 
-    /// From now on reads fail: with [`IoError::Gone`] as those of a disk that cannot be reached; or no longer.
+    /// Makes all reads fail with this error, or succeed again with `None`. [`IoError::Gone`] simulates an
+    /// unreachable disk.
     pub fn fail_reads(&self, with: Option<IoError>) {
         self.state.lock().unread = with;
     }
@@ -140,12 +142,12 @@ impl MemoryStore {
         })
     }
 
-    /// From now on there is no run of blocks for a fragment of more stored bytes than this.
+    /// Simulates fragmentation: puts of fragments longer than `bytes` fail for lack of space.
     pub fn set_longest(&self, bytes: u32) {
         self.state.lock().longest = bytes;
     }
 
-    /// Other files take the room that the store could have grown by, but for so many bytes.
+    /// Simulates other files filling the filesystem, so that the store can grow by at most `bytes` more.
     pub fn leave(&self, bytes: u64) {
         let mut state = self.state.lock();
         state.left = state.left.min(bytes);
@@ -159,12 +161,12 @@ impl MemoryStore {
         self.state.lock().fragments.get_mut(&id).expect("a fragment to damage").stored[at] ^= 1;
     }
 
-    /// How often it was asked how far it can grow.
+    /// Returns how many times `grown_space` was called.
     pub fn measurements(&self) -> usize {
         self.state.lock().measurements
     }
 
-    /// How many fragments there are.
+    /// Returns the number of stored fragments.
     pub fn fragments(&self) -> usize {
         self.state.lock().fragments.len()
     }
@@ -367,7 +369,7 @@ impl FragmentStore for MemoryStore {
     }
 }
 
-/// Groups that a test changes. Failed operations wait for that.
+/// Placement groups that a test can change. Failed operations wait for the next change.
 #[derive(Default)]
 pub struct MemoryPlacement {
     now: watch::Sender<Arc<Vec<Group>>>,
@@ -375,19 +377,19 @@ pub struct MemoryPlacement {
 }
 
 impl MemoryPlacement {
-    /// These, until others are [`set`](MemoryPlacement::set).
+    /// Creates a placement with these groups, which stay until [`set`](MemoryPlacement::set) replaces them.
     pub fn of(groups: Vec<Group>) -> Arc<MemoryPlacement> {
         let placement = MemoryPlacement::default();
         placement.set(groups);
         Arc::new(placement)
     }
 
-    /// The groups from now on. Also if they are the same, waiters try again.
+    /// Replaces the groups. Waiting operations retry, even if the new groups are equal to the old ones.
     pub fn set(&self, groups: Vec<Group>) {
         self.now.send_replace(Arc::new(groups));
     }
 
-    /// The disks that were told of as lost, in their order.
+    /// Returns the disks that were reported as failed, in the order of the reports.
     pub fn lost_disks(&self) -> Vec<DiskId> {
         self.lost.lock().clone()
     }

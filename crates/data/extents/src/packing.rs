@@ -1,23 +1,39 @@
-//! How much data fits into placement groups that share disks, and how to spread it over them. Pure.
+//! Computes how much data fits into placement groups that share disks, and how to spread it over them.
+//! Performs no I/O.
 //!
-//! A byte in a group takes a byte of each of its disks. Unless every combination of disks has a group, less may fit than
-//! [`capacity`] says, and only if each group gets the right share. The best shares are the solution of a linear program, which
-//! [`Packing`] approximates from below by iterative scaling.
+//! # Problem
+//!
+//! A byte in a group takes a byte on each of its disks. [`capacity`] is an upper bound that assumes a group
+//! for every combination of disks. With fewer groups less may fit, and only if each group gets the right
+//! share. The best shares solve a linear program: maximize their sum without overfilling any disk.
+//!
+//! # Method
+//!
+//! [`Packing`] approximates the solution from below by iterative scaling. A disk's *slack* is its free space
+//! divided by the load that the current shares put on it. Starting from equal shares, each round:
+//!
+//! 1. scales each share by the geometric mean of its disks' slack, which shifts load to emptier disks;
+//! 2. scales a copy of each share by the least slack of its disks, which makes the shares feasible.
+//!
+//! The best feasible result is kept, so the estimate never relies on overfilling a disk. The search ends
+//! after a fixed number of rounds, or at 99% of the upper bound, which is then reported as the full bound.
 
-/// The most rounds of scaling, and the steps in each.
+/// The maximum number of scaling rounds, and the number of steps in each.
 const ROUNDS: usize = 8;
 const STEPS: usize = 4;
 
-/// A packing that reaches this part of [`capacity`] counts as perfect. The reserve on the disks covers the difference.
+/// A packing that reaches this fraction of [`capacity`] counts as optimal. The reserve on the disks covers
+/// the difference.
 const PERFECT: f64 = 0.99;
 
-/// How many bytes fit on disks of these sizes in so many copies, each on another disk: the largest `x` with
-/// `copies * x <= sum(min(disk, x))`.
+/// Returns how many bytes fit on disks of these sizes if each of the `copies` is on a different disk: the
+/// largest `x` with `copies * x <= sum(min(disk, x))`.
 pub fn capacity(mut disks: Vec<u64>, copies: usize) -> u64 {
     disks.sort_unstable_by(|a, b| b.cmp(a));
     let mut copies = copies as u64;
     let mut rest: u64 = disks.iter().sum();
-    // A disk larger than its share of what is left takes one copy of everything, whatever its size.
+    // A disk that is larger than its even share can hold only one copy of all data, so set it aside with that
+    // copy.
     for disk in disks {
         if copies <= 1 || disk <= rest / copies {
             break;
@@ -30,19 +46,19 @@ pub fn capacity(mut disks: Vec<u64>, copies: usize) -> u64 {
 
 /// The share of new data that each group should get, so that all disks fill up together.
 pub(crate) struct Packing {
-    /// The bytes of each disk that it was computed for.
+    /// The free bytes of each disk when this packing was computed.
     disks: Vec<u64>,
     /// For each group, the sum of its share and all earlier shares.
     sums: Vec<f64>,
     /// A change of a disk by up to this many bytes is negligible next to what fits.
     negligible: u64,
-    /// The part of [`capacity`] that the groups can use, from 0 to 1.
+    /// The fraction of [`capacity`] that the groups can use, from 0 to 1.
     usable: f64,
 }
 
 impl Packing {
-    /// For disks with room for so many bytes, and groups of `width` disks each. `members` lists the disks of all groups, as
-    /// indexes into `disks`. `width` is not 0.
+    /// Computes the packing for disks with the given free bytes, and groups of `width` disks each. `members`
+    /// lists the disks of all groups in turn, as indexes into `disks`. `width` must not be 0.
     pub(crate) fn of(disks: &[u64], members: &[usize], width: usize) -> Packing {
         let problem = Problem { room: disks.iter().map(|bytes| *bytes as f64).collect(), members, width };
         let bound = capacity(disks.to_vec(), width) as f64;
@@ -70,14 +86,15 @@ impl Packing {
         Packing { disks: disks.to_vec(), sums: best, negligible, usable }
     }
 
-    /// Whether it is still close enough for disks that now have room for so many bytes. Small changes of a nearly full disk do
-    /// not count, so that they do not cause a new packing for each write. They are small in relation to what fits, not to the
-    /// free space: full disks may make all of that unusable.
+    /// Returns whether this packing is still accurate enough for the disks' current free bytes. Small changes
+    /// of a nearly full disk are ignored, so that not every write triggers a recomputation. "Small" is
+    /// relative to the data that fits, not to the total free space, all of which full disks may make
+    /// unusable.
     pub(crate) fn suits(&self, disks: &[u64]) -> bool {
         self.disks.iter().zip(disks).all(|(then, now)| then.abs_diff(*now) <= (then / 8).max(self.negligible))
     }
 
-    /// How many bytes fit into the groups, on disks that it [suits](Packing::suits).
+    /// Returns how many bytes fit into the groups. The packing must still [suit](Packing::suits) these disks.
     pub(crate) fn fits(&self, disks: Vec<u64>, width: usize) -> u64 {
         let bound = capacity(disks, width);
         if self.usable < 1.0 { (bound as f64 * self.usable) as u64 } else { bound }
@@ -97,7 +114,7 @@ struct Problem<'a> {
 }
 
 impl Problem<'_> {
-    /// For each disk, its room divided by what these shares put on it.
+    /// Returns each disk's slack: its free bytes divided by the load that these shares put on it.
     fn slack(&self, shares: &[f64]) -> Vec<f64> {
         let mut loads = vec![0.0; self.room.len()];
         for (group, share) in self.members.chunks_exact(self.width).zip(shares) {
@@ -115,7 +132,8 @@ impl Problem<'_> {
         }
     }
 
-    /// Scales each share by the least slack of its disks. No disk is overloaded afterwards, and a repeat only adds data.
+    /// Scales each share by the least slack of its disks. Afterwards no disk is overloaded, and repeating
+    /// this can only increase the shares.
     fn fit(&self, shares: &mut [f64]) {
         let slack = self.slack(shares);
         for (group, share) in self.members.chunks_exact(self.width).zip(shares) {

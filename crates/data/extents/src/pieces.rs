@@ -1,4 +1,4 @@
-//! Where long runs of blocks are missing, what should be one extent becomes several shorter ones.
+//! Splits data into several shorter extents when the disks are too fragmented to store it as one.
 
 use device::IoBuf;
 use namespace::ExtentRow;
@@ -6,7 +6,8 @@ use types::{BLOCK, PathPolicy};
 
 use crate::extents::{Extents, SealError};
 
-/// Extents that are sealed and not yet handed to the caller: given up if the rest cannot be.
+/// The extents stored so far. Dropping this abandons them, as is needed if the remaining data cannot be
+/// stored.
 struct Sealed<'a> {
     extents: &'a Extents,
     pieces: Vec<ExtentRow>,
@@ -21,10 +22,11 @@ impl Drop for Sealed<'_> {
 }
 
 impl Extents {
-    /// As [`Extents::seal`], in several extents if there is space but no run of blocks that one would need: they hold
-    /// the plaintext's parts in order, none but the last shorter than `least` bytes, which is at least a block.
+    /// Like [`Extents::seal`], but splits the data into several extents if no disk has a contiguous free run
+    /// for one. The extents are returned in order. All but the last are at least `least` bytes long, and at
+    /// least one block.
     ///
-    /// A disk that is full of holes takes smaller extents until compaction has made long runs again, instead of none.
+    /// A fragmented disk thus keeps accepting writes until compaction has restored long free runs.
     pub async fn seal_in_pieces(
         &self,
         policy: PathPolicy,
@@ -34,8 +36,8 @@ impl Extents {
         self.seal_buffer_in_pieces(policy, &IoBuf::from_bytes(plaintext), plaintext.len(), least).await
     }
 
-    /// As [`Extents::seal_in_pieces`], of the first `len` bytes of `buffer`, which is padded with zeros to the next whole block. As
-    /// one extent they are not copied.
+    /// Like [`Extents::seal_in_pieces`], for the first `len` bytes of `buffer`, which is zero-padded to a
+    /// whole block. The data is not copied if it fits in one extent.
     pub async fn seal_buffer_in_pieces(
         &self,
         policy: PathPolicy,

@@ -1,5 +1,5 @@
-//! Placement groups as a process sees them now, and the border to the placement driver, which changes them when disks
-//! fail.
+//! A process's current view of the placement groups, and the interface to the placement driver, which changes
+//! them when disks fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,31 +14,32 @@ use crate::sharing::Sharing;
 /// A slot of a placement group.
 #[derive(Clone)]
 pub struct Slot {
-    /// The disk whose it is.
+    /// The disk assigned to this slot.
     pub disk: DiskId,
-    /// What it is for.
+    /// Whether the slot is complete, being rebuilt, or absent.
     pub state: SlotState,
-    /// The disk's fragments; `None` while this process cannot reach it.
+    /// The disk's fragment store, or `None` while this process cannot reach it.
     pub store: Option<Arc<dyn FragmentStore>>,
 }
 
 /// A placement group.
 #[derive(Clone)]
 pub struct Group {
-    /// Its id.
+    /// The group's ID.
     pub id: GroupId,
-    /// Its epoch, as this process knows it.
+    /// The group's epoch, as last seen by this process.
     pub epoch: Epoch,
-    /// A fragment goes to each present one; at least one, at most 256.
+    /// The group's slots, from 1 to 256. Each extent has one fragment on every present slot.
     pub slots: Vec<Slot>,
-    /// How many slots give the data: 1 for whole copies, or the data shards of an erasure code.
+    /// How many slots are needed to read an extent: 1 for replication, or the number of data shards of an
+    /// erasure code.
     pub needed: u8,
 }
 
 /// Disks that can be reached, by their ids.
 pub type Stores = BTreeMap<DiskId, Arc<dyn FragmentStore>>;
 
-/// The groups of rows, joined with the disks that can be reached.
+/// Builds placement groups from their metadata rows, attaching the stores of the reachable disks.
 pub fn join(rows: Vec<GroupRow>, stores: &Stores) -> Vec<Group> {
     let slot = |slot: GroupSlot| {
         let disk = DiskId(slot.disk);
@@ -58,8 +59,9 @@ pub fn find_group(groups: &[Group], id: GroupId) -> Option<&Group> {
     groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &groups[at])
 }
 
-/// The fewest present slots with which a group is written: one for up to two copies, else more than half. An erasure code needs all,
-/// because whole copies on other disks protect new data better than a degraded code does.
+/// Returns the minimum number of present slots for writing to a group: one for up to two copies, otherwise a
+/// majority. An erasure code needs all slots, because whole copies on other disks protect new data better
+/// than a degraded code does.
 pub fn min_present(redundancy: Redundancy) -> usize {
     match redundancy.width() {
         width if redundancy.is_coded() => width,
@@ -77,14 +79,14 @@ pub struct Discarded {
     pub group: GroupId,
 }
 
-/// A copy that is not what it should be, although another one is.
+/// A corrupt or missing copy of an extent that could be read from elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadCopy {
-    /// Of which extent.
+    /// The extent's metadata row.
     pub row: ExtentRow,
-    /// In which slot of its group.
+    /// The index of the bad copy's slot in the placement group.
     pub index: usize,
-    /// On which disk.
+    /// The disk that holds the bad copy.
     pub disk: DiskId,
 }
 
@@ -95,7 +97,8 @@ pub struct MetadataFeatures {
     pub level: u32,
     /// Whether mounts should use the intent log. This is advice: an intent that is sent later is still stored.
     pub intents: bool,
-    /// Whether that includes encrypted volumes and shared mounts, which needs feature level 2 on every running client.
+    /// Whether encrypted volumes and shared mounts should use the intent log too. That needs feature level 2
+    /// on every running client.
     pub extended_intents: bool,
 }
 
@@ -104,16 +107,18 @@ pub trait Placement: Send + Sync + 'static {
     /// The groups as they are now, sorted by ID. The same `Arc` as long as nothing changes.
     fn groups(&self) -> Arc<Vec<Group>>;
 
-    /// Resolves when it is worth to try again what failed with the groups `seen`: they are others now, or a disk that did
-    /// not answer may do so again. `false`, at once: neither will come by itself, and the failure is final. Dropping the
-    /// future is safe.
+    /// Resolves to `true` when an operation that failed with the groups `seen` is worth retrying: the groups
+    /// have changed, or an unresponsive disk may be back. Resolves to `false` immediately if neither can
+    /// happen, which makes the failure final. Dropping the future is safe.
     fn changed(&self, seen: &Arc<Vec<Group>>) -> StoreFuture<bool>;
 
-    /// These disks did not take a put. Resolves when their slots are Absent, as far as others have what is on them and
-    /// the trouble is not only ours, and [`Placement::groups`] shows it. Dropping the future is safe.
+    /// Reports disks that failed a put. Resolves when [`Placement::groups`] shows their slots as absent,
+    /// which happens only if other disks hold their data and the fault is not local to this process. Dropping
+    /// the future is safe.
     fn lost(&self, disks: Vec<DiskId>) -> StoreFuture<()>;
 
-    /// A copy is bad and another one served. Does not wait; may be forgotten when there are too many.
+    /// Reports a bad copy of an extent that was read from elsewhere. Does not block, and may drop reports if
+    /// there are too many.
     fn bad_copy(&self, copy: BadCopy);
 
     /// Resolves when [`Placement::groups`] is at least as new as the placement driver's groups were at the time of the call.
@@ -137,7 +142,8 @@ pub trait Placement: Send + Sync + 'static {
         None
     }
 
-    /// The ways to the bucket that work now, each under a disk of its node; `None` if there will be none.
+    /// Returns the agents that can access the bucket now, each identified by a disk of its node. Returns
+    /// `None` if no bucket is configured.
     fn movers(&self) -> Option<Vec<(DiskId, Arc<dyn BucketMover>)>> {
         None
     }
@@ -147,7 +153,7 @@ pub trait Placement: Send + Sync + 'static {
         false
     }
 
-    /// The other clients of the disks.
+    /// Returns how many other clients share the disks' free space.
     fn sharing(&self) -> Sharing {
         Sharing::default()
     }
@@ -156,16 +162,16 @@ pub trait Placement: Send + Sync + 'static {
     fn note_write(&self) {}
 }
 
-/// Groups that never change: for a look at a stopped cluster, and for tests.
+/// Placement groups that never change, for inspecting a stopped cluster and for tests.
 pub struct FixedPlacement(Arc<Vec<Group>>, MetadataFeatures);
 
 impl FixedPlacement {
-    /// Just these.
+    /// Creates a placement with exactly these groups.
     pub fn of(groups: Vec<Group>) -> Arc<FixedPlacement> {
         FixedPlacement::with_features(groups, MetadataFeatures::default())
     }
 
-    /// These groups, of a metadata service with these features.
+    /// Creates a placement with these groups, which reports the given metadata features.
     pub fn with_features(mut groups: Vec<Group>, features: MetadataFeatures) -> Arc<FixedPlacement> {
         groups.sort_by_key(|group| group.id);
         Arc::new(FixedPlacement(Arc::new(groups), features))
@@ -193,25 +199,25 @@ impl Placement for FixedPlacement {
 }
 
 impl Slot {
-    /// A slot that holds everything, on a store that can be reached.
+    /// Creates a complete slot on a reachable store.
     pub fn held(disk: DiskId, store: Arc<dyn FragmentStore>) -> Slot {
         Slot { disk, state: SlotState::In, store: Some(store) }
     }
 
-    /// Whether it must be written.
+    /// Returns whether the slot is complete or being rebuilt, and must therefore receive new writes.
     pub fn is_present(&self) -> bool {
         self.state != SlotState::Absent
     }
 }
 
 impl Group {
-    /// A group whose slots all hold everything, on `stores`; their disks are numbered. For tests.
+    /// Creates a test group with one complete slot for each store, and numbered disk IDs.
     pub fn numbered(id: GroupId, stores: Vec<Arc<dyn FragmentStore>>) -> Group {
         let slot = |(at, store)| Slot::held(DiskId([at as u8; 16]), store);
         Group { id, epoch: Epoch(1), slots: stores.into_iter().enumerate().map(slot).collect(), needed: 1 }
     }
 
-    /// How it protects its extents.
+    /// Returns the group's redundancy scheme.
     pub fn redundancy(&self) -> Redundancy {
         Redundancy::of_group(self.slots.len(), self.needed)
     }
@@ -221,19 +227,20 @@ impl Group {
         self.slots.iter().enumerate().filter(|(_, slot)| slot.is_present())
     }
 
-    /// How many slots hold everything, on disks that are here and work.
+    /// Returns how many slots are complete and on reachable, working disks.
     pub fn held(&self) -> usize {
         let works = |slot: &&Slot| slot.store.as_ref().is_some_and(|store| !store.has_failed());
         self.slots.iter().filter(|slot| slot.state == SlotState::In).filter(works).count()
     }
 
-    /// The number of whole copies that would survive as many further losses as the [held](Group::held) slots do. 0: it cannot be read.
+    /// Returns the number of replicas that would tolerate as many further losses as the [complete,
+    /// working](Group::held) slots do. 0 means that the group is unreadable.
     pub fn copies_held(&self) -> usize {
         (self.held() + 1).saturating_sub(self.needed.into())
     }
 
-    /// Whether it takes no new extents. Writers are given epoch 0 for such a group, which its fenced disks reject, so that
-    /// clients of release 0.1 move on to another group too.
+    /// Returns whether the group accepts no new extents. Writers see epoch 0 for such a group. Its fenced
+    /// disks reject that epoch, so clients of release 0.1 also move on to another group.
     pub fn is_closed(&self) -> bool {
         self.epoch == Epoch(0)
     }
@@ -243,19 +250,20 @@ impl Group {
         self.slots.iter().all(Slot::is_present)
     }
 
-    /// Whether every slot that must be written has its disk here, failed or not.
+    /// Returns whether this process can reach the disk of every present slot, whether or not it has failed.
     pub fn is_reachable(&self) -> bool {
         self.present().all(|(_, slot)| slot.store.is_some())
     }
 
-    /// With fewer present slots than this nothing is written.
+    /// Returns the minimum number of present slots that the group needs to accept writes.
     pub fn min_present(&self) -> usize {
         min_present(self.redundancy())
     }
 
-    /// The name of the fragment of an extent in the slot at `index`.
+    /// Returns the ID of an extent's fragment in the slot at `index`.
     ///
     /// # Panics
+    ///
     /// If `index` is over 255.
     pub fn fragment(&self, extent: ExtentId, layout: LayoutId, index: usize) -> FragmentId {
         let index = u8::try_from(index).expect("a group has at most 256 slots");

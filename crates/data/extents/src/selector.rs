@@ -27,7 +27,7 @@ use self::scoreboard::{Scoreboard, Ticket};
 pub(crate) use self::stats::{HedgeResult, count_bucket_read, count_hedge};
 pub use self::stats::{ReadCount, ReadStats, read_stats};
 
-/// The longest wait before a hedge that was over the limit is tried again.
+/// The maximum delay before retrying a hedged read that the rate limit rejected.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// A read of some ranges from one disk. It borrows nothing, so it can outlive its reader.
@@ -40,12 +40,13 @@ struct Shared {
     scoreboard: Mutex<Scoreboard>,
     buffers: Buffers,
     started: Instant,
-    /// Reads are also polled on threads without a runtime.
+    /// The runtime for timers and background tasks, stored because reads are also polled on threads without
+    /// one.
     runtime: Handle,
 }
 
 impl Shared {
-    /// The scoreboard, and the time after it was locked, which therefore never runs back.
+    /// Locks the scoreboard and then reads the clock, so that the scoreboard never sees time go backward.
     fn lock(&self) -> (MutexGuard<'_, Scoreboard>, Duration) {
         let scoreboard = self.scoreboard.lock();
         (scoreboard, self.started.elapsed())
@@ -53,7 +54,8 @@ impl Shared {
 }
 
 impl CopySelector {
-    /// A selector for which every disk is on this node. `runtime` must have its timer enabled.
+    /// Creates a selector that treats every disk as local until told otherwise. `runtime` must have its timer
+    /// enabled.
     pub fn new(runtime: Handle) -> CopySelector {
         let (scoreboard, buffers) = (Mutex::default(), Buffers::default());
         CopySelector(Arc::new(Shared { scoreboard, buffers, started: Instant::now(), runtime }))
@@ -143,7 +145,7 @@ pub(crate) struct HedgeTimer<'a> {
     peers: Peers<'a>,
     disk: DiskId,
     request: Request,
-    /// The next delay, once the first has passed.
+    /// The delay before the next attempt to hedge, once the first delay has expired.
     retry: Option<Duration>,
 }
 
@@ -162,7 +164,8 @@ impl HedgeTimer<'_> {
         self.retry = Some((delay * 2).min(RETRY_MAX));
     }
 
-    /// Charges a hedge of so many calls and bytes to the limit. `false` if it does not fit.
+    /// Charges a hedged read of this many calls and bytes to the rate limit. Returns `false` if that would
+    /// exceed it.
     pub(crate) fn try_hedge(&self, calls: usize, bytes: u64) -> bool {
         let is_allowed = self.shared.lock().0.try_hedge(calls, bytes);
         if !is_allowed {

@@ -7,7 +7,7 @@
 use store::Space;
 use types::{BLOCK, EXTENT_MAX};
 
-/// The margin that each writing client leaves free: a part of the disks, up to a maximum.
+/// Each writing client leaves a margin free: this fraction (1/n) of the disks, up to a maximum.
 const MARGIN_PART: u64 = 64;
 const MARGIN_MAX: u64 = 16 << 20;
 
@@ -23,9 +23,9 @@ pub fn margin_of(total: u64) -> u64 {
 /// The other clients of the disks. The default is that there are none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sharing {
-    /// How many there are. Each may start to write at any time.
+    /// The number of other clients. Each may start writing at any time.
     pub others: u32,
-    /// How many of them have written recently.
+    /// The number of other clients that have written recently.
     pub other_writers: u32,
 }
 

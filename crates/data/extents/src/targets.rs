@@ -1,7 +1,7 @@
-//! The placement groups that take new extents, the choice among them, and their space.
+//! Selects the placement groups that take new extents, and computes their free space.
 //!
-//! The work that is linear in the number of groups is done only when the groups change, a disk fails or recovers, or the free
-//! space of a disk has changed by an eighth. In between, a call costs one look at each disk.
+//! Work that is linear in the number of groups happens only when the groups change, a disk fails or recovers,
+//! or a disk's free space has changed by an eighth. Otherwise a call queries each disk once.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,35 +14,38 @@ use types::Redundancy;
 use crate::packing::Packing;
 use crate::placement::Group;
 
-/// How many groups are drawn in search of one with room, before all are sorted.
+/// How many groups are drawn at random to find one with free space, before falling back to sorting all of
+/// them.
 const DRAWS: usize = 4;
 
-/// With this many free bytes, no write depends on the exact figure.
+/// With this many free bytes, a slightly stale free-space figure cannot affect any write.
 const PLENTY: u64 = 64 << 30;
 
-/// While there is plenty of space, each call of [`Targets::space`] pays for a look at this many disks.
+/// While space is plentiful, [`Targets::space`] caches its result so that it queries this many disks per call
+/// on average.
 const DISKS_PER_CALL: usize = 8;
 
-/// How many choices of a group rely on one measurement of how far the disks can grow, which asks their filesystems.
+/// How many group choices reuse one measurement of how far the disk files can grow. Measuring queries their
+/// filesystems.
 const CHOICES_PER_MEASUREMENT: usize = 64;
 
-/// Whether a group has this redundancy; without one, whether it holds whole copies.
+/// Returns whether a group has the given redundancy. With `None`, any replicated group matches.
 pub(crate) fn takes(group: &Group, redundancy: Option<Redundancy>) -> bool {
     redundancy.map_or(group.needed == 1, |redundancy| group.redundancy() == redundancy)
 }
 
-/// An open group whose present slots are reachable, and enough to be written.
+/// A writable placement group: it is not closed, and has enough present slots, all of them reachable.
 struct Open {
-    /// Its index among all groups.
+    /// The group's index in the list of all groups.
     at: usize,
     /// The disks of its present slots, as indexes into [`Targets::disks`].
     disks: Vec<usize>,
 }
 
-/// The groups that take extents of one redundancy. It holds only indexes, so that it keeps no store alive; each method must be given
-/// the groups that it was made of.
+/// The placement groups that accept extents of one redundancy scheme. It stores only indexes, so that it
+/// keeps no store alive. Each method must be given the same group list that it was built from.
 pub(crate) struct Targets {
-    /// For each disk, the indexes of a group and of its slot there.
+    /// For each distinct disk, the index of one group that contains it and of its slot in that group.
     disks: Vec<(usize, usize)>,
     open: Vec<Open>,
     /// Which disks had failed when `best` was chosen.
@@ -54,27 +57,27 @@ pub(crate) struct Targets {
     growth: (Vec<u64>, usize),
 }
 
-/// The groups that get all extents while they have room: those without a failed disk, and of these the ones with the most present
-/// slots.
+/// The preferred placement groups, which get all extents while they have space. Groups without a failed disk
+/// rank first, and then those with the most present slots.
 #[derive(Default)]
 struct Best {
     /// Indexes into [`Targets::open`].
     groups: Vec<usize>,
-    /// Their present slots.
+    /// The number of present slots in each preferred group.
     width: usize,
-    /// Their disks, as indexes into [`Targets::disks`].
+    /// The distinct disks of the preferred groups, as indexes into [`Targets::disks`].
     disks: Vec<usize>,
     /// The disks of each group in turn, as indexes into `disks`.
     members: Vec<usize>,
-    /// Whether their disks work.
+    /// Whether no disk of the preferred groups has failed.
     works: bool,
-    /// Whether a whole group works. Degraded groups are not written then.
+    /// Whether some working group has no absent slot. If so, degraded groups are not written.
     has_whole: bool,
-    /// By [`Measure`].
+    /// The cached packings, indexed by [`Measure`].
     packings: [Option<Packing>; 3],
 }
 
-/// Which bytes of the disks are packed.
+/// The disk size that a packing is computed for: total, free, or free after growing.
 #[derive(Clone, Copy)]
 enum Measure {
     Total,
@@ -83,7 +86,7 @@ enum Measure {
 }
 
 impl Targets {
-    /// Among `groups`, for extents of this redundancy; without, of any number of copies.
+    /// Selects the writable groups with this redundancy. With `None`, replicated groups of any width qualify.
     pub(crate) fn of(groups: &[Group], redundancy: Option<Redundancy>) -> Targets {
         let (mut numbers, mut disks, mut open) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (at, group) in groups.iter().enumerate() {
@@ -103,8 +106,9 @@ impl Targets {
         Targets { disks, open, failed, best, recent, growth }
     }
 
-    /// How much plaintext the best groups can hold in all, and still take. Groups with a failed disk count only if all have one: a put
-    /// will say what is wrong with them, and it is not that they are full.
+    /// Returns the total and free capacity of the preferred groups, in bytes of file data. Groups with a
+    /// failed disk count only if all groups have one, so that a put then reports the disk's error instead of
+    /// a lack of space.
     pub(crate) fn space(&mut self, groups: &[Group]) -> Space {
         if let (space, left @ 1..) = self.recent {
             self.recent.1 = left - 1;
@@ -115,7 +119,7 @@ impl Targets {
         space
     }
 
-    /// The same once all disks have grown as far as they may now.
+    /// Returns the total and free capacity of the preferred groups if all disk files grew as far as they can.
     pub(crate) fn grown_space(&mut self, groups: &[Group]) -> Space {
         self.measure(groups, Measure::FreeWhenGrown, |store| store.grown_space())
     }
@@ -126,14 +130,14 @@ impl Targets {
         self.best.works
     }
 
-    /// The disks of the best groups.
+    /// Returns the disks of the preferred groups.
     pub(crate) fn written_disks(&mut self, groups: &[Group]) -> Vec<Arc<dyn FragmentStore>> {
         self.note_failures(groups);
         self.best.disks.iter().map(|disk| Arc::clone(self.store(groups, *disk))).collect()
     }
 
-    /// Draws one of the best groups, each with the probability that fills all disks evenly. `None` if no group turns up whose
-    /// disks work and have `bytes` free.
+    /// Randomly picks a preferred group, weighted so that all disks fill evenly. Returns `None` if a few
+    /// draws find no group whose disks work and have `bytes` free.
     pub(crate) fn draw<'a>(
         &mut self,
         groups: &'a [Group],
@@ -201,7 +205,7 @@ impl Targets {
         }
     }
 
-    /// Chooses the best groups again if a disk has failed or recovered.
+    /// Recomputes the preferred groups if a disk has failed or recovered.
     fn note_failures(&mut self, groups: &[Group]) {
         let failed = (0..self.disks.len()).map(|disk| self.store(groups, disk).has_failed());
         let failed: Vec<bool> = failed.collect();
@@ -228,6 +232,7 @@ impl Targets {
                 best.members.push(number);
             }
         }
+        debug_assert_eq!(best.members.len(), best.groups.len() * width, "the best groups have equal width");
         self.best = best;
     }
 
@@ -239,7 +244,8 @@ impl Targets {
         open.disks.iter().any(|disk| self.failed[*disk])
     }
 
-    /// Lower is better.
+    /// Returns a group's sort key, lower being better: working groups first, then those with more present
+    /// slots.
     fn rank(&self, open: &Open) -> (bool, Reverse<usize>) {
         (self.has_failed(open), Reverse(open.disks.len()))
     }

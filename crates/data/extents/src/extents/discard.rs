@@ -1,18 +1,21 @@
-//! Frees the space of extents that will never be committed, long before the next sweep would.
+//! Promptly frees the space of extents that will never be committed, instead of leaving it to the periodic
+//! garbage sweep.
 
 use namespace::ExtentRow;
 
 use super::Extents;
 use crate::placement::{Discarded, find_group};
 
-/// The most extents that wait to be reported. Further ones are left to the sweep.
+/// The maximum number of discarded extents that wait to be reported. The garbage sweep frees any others.
 const DISCARDED_MAX: usize = 4_096;
 
 impl Extents {
-    /// Gives up an extent of this session that no row names and none ever will, and frees its space: at once on local disks, and
-    /// after [`Extents::report_discarded`] on other nodes. Fragments on a disk that is away are left to the sweep.
+    /// Abandons an extent of this session that will never be committed, and frees its space: immediately on
+    /// local disks, and after [`Extents::report_discarded`] on other nodes. The garbage sweep frees fragments
+    /// on unavailable disks.
     pub async fn discard(&self, extent: &ExtentRow) {
-        // While it counts as in flight, reclaim does not touch its fragments.
+        // Delete before abandoning the ID: garbage collection does not touch the fragments of an extent in
+        // flight.
         self.delete_fragments(extent).await;
         self.abandoned(extent.id);
     }
@@ -27,7 +30,8 @@ impl Extents {
         }
     }
 
-    /// Deletes the fragments of an extent that is in flight, or notes it for the placement driver.
+    /// Deletes the fragments of an extent that is in flight. If a delete fails, queues the extent for the
+    /// placement driver.
     pub(super) async fn delete_fragments(&self, extent: &ExtentRow) {
         let groups = self.placement.groups();
         let Some(group) = find_group(&groups, extent.group) else { return };

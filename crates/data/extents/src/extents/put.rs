@@ -1,4 +1,23 @@
 //! Stores an extent on all present slots of one placement group.
+//!
+//! # One round
+//!
+//! A round first tries a group drawn at random, weighted so that the disks fill evenly, and then all other
+//! candidates in order. A put succeeds only if every present slot of the group has stored its fragment.
+//! Groups that contain a disk which failed or was full earlier in the round are skipped. The round stops
+//! early if the writer is fenced, or if many groups reject its epochs as stale.
+//!
+//! For an erasure-coded volume, the round tries the code's groups first and falls back to whole copies. It
+//! does not fall back after a stale epoch, because a newer map may make the code work.
+//!
+//! A failed round tells the caller which disks failed and whether the failure is transient. The caller then
+//! waits for new placement groups and starts another round.
+//!
+//! # Partial writes
+//!
+//! A failed put can leave fragments on some disks. No metadata refers to them, so garbage collection removes
+//! them. If a disk was full, they are deleted at once, and the extent continues under a new ID. A late delete
+//! of the old ID can then never remove a committed fragment.
 
 use checksum::{block_crcs, content_crc};
 use device::{IoBuf, IoError};
@@ -12,14 +31,15 @@ use super::{Extents, InFlight, SealError, Seen};
 use crate::placement::{Group, Slot};
 use crate::targets::Targets;
 
-/// After this many groups have rejected their epoch, the map is too old to try the others.
+/// After this many placement groups have rejected a put for a stale epoch, the map is too old to try the
+/// others.
 const STALE_MAX: usize = 8;
 
 /// An extent that is being stored.
 pub(super) struct Sealing<'a> {
     pub(super) row: ExtentRow,
     pub(super) copy: Fragment,
-    /// Once a group with this erasure code was tried.
+    /// The extent's shards and their erasure code, cached after the first attempt on a group with that code.
     pub(super) shards: Option<(Redundancy, Vec<Fragment>)>,
     pub(super) in_flight: InFlight<'a>,
 }
@@ -28,7 +48,7 @@ pub(super) struct Sealing<'a> {
 pub(super) type Fragment = (IoBuf, Vec<u32>);
 
 impl Sealing<'_> {
-    /// Computes the shards of a code, unless they are known.
+    /// Computes the extent's shards for an erasure code, unless they are already cached.
     async fn encode(&mut self, code: Redundancy) {
         if self.shards.as_ref().is_some_and(|(known, _)| *known == code) {
             return;
@@ -39,7 +59,8 @@ impl Sealing<'_> {
     }
 }
 
-/// The shards of `len` stored bytes. Whole data shards reuse the checksums of the copy.
+/// Erasure-codes `len` stored bytes into shards. Full data shards reuse the block checksums of the whole
+/// extent.
 fn shards_of((stored, crcs): &Fragment, len: usize, code: Redundancy) -> Vec<Fragment> {
     let indexes: Vec<usize> = (0..code.width()).collect();
     let checksummed = |(index, shard): (usize, IoBuf)| {
@@ -55,7 +76,7 @@ fn shards_of((stored, crcs): &Fragment, len: usize, code: Redundancy) -> Vec<Fra
 /// Why one round over the groups did not store an extent.
 pub(super) struct Unsealed {
     pub(super) error: SealError,
-    /// Other groups, or the same ones later, may take it.
+    /// Whether the failure is transient, so that a retry after the placement groups change may succeed.
     pub(super) passes: bool,
     /// Disks that failed a put.
     pub(super) lost: Vec<DiskId>,
@@ -69,7 +90,7 @@ struct Round {
     /// Disks that failed a put, and disks without space. Their other groups are skipped.
     lost: Vec<DiskId>,
     full: Vec<DiskId>,
-    /// Groups that rejected their epoch.
+    /// The number of placement groups that rejected a put for a stale epoch.
     stale: usize,
 }
 
@@ -104,7 +125,8 @@ impl Extents {
         let passes = round.stale > 0 || !round.lost.is_empty();
         let (error, passes) = match is_stored {
             Some(true) => {
-                // Otherwise each extent would try the code's failed disk first.
+                // Report the failed disks even though the put succeeded. Otherwise every extent would try the
+                // erasure code's failed disk first.
                 if code.is_some() && !round.lost.is_empty() {
                     self.placement.lost(round.lost).await;
                 }
@@ -116,8 +138,8 @@ impl Extents {
         Err(Unsealed { error, passes, lost: round.lost })
     }
 
-    /// Tries a randomly drawn group of this redundancy, and then all candidates. Returns whether one has stored the extent, or `None`
-    /// if there is none.
+    /// Tries a randomly drawn placement group with this redundancy, and then all other candidates. Returns
+    /// whether one stored the extent, or `None` if there are no candidates.
     async fn put_as(
         &self,
         redundancy: Option<Redundancy>,
@@ -151,10 +173,10 @@ impl Extents {
         Some(false)
     }
 
-    /// Whether every present slot of the group has stored the extent.
+    /// Writes the extent to one placement group, and returns whether every present slot stored it.
     ///
-    /// Slots that seem to be full are tried first, one at a time, so that the others store nothing in vain. All puts are awaited:
-    /// one that is in flight may still take effect.
+    /// Disks that look full are tried first, one at a time, so that the others do not store useless
+    /// fragments. All puts are awaited, because a put in flight may still take effect.
     async fn put_in(&self, group: &Group, sealing: &mut Sealing<'_>, round: &mut Round) -> bool {
         sealing.row.group = group.id;
         if group.redundancy().is_coded() {
@@ -192,8 +214,8 @@ impl Extents {
             }
             round.error = Some(SealError::Put { extent: sealing.row.id, group: group.id, source });
         }
-        // The fragments would take the last space of a nearly full cluster. The extent goes on under a new ID, so that the old one
-        // is plain garbage, whenever it is deleted.
+        // Delete the partial fragments now, because they could use up the last space of a nearly full
+        // cluster. Retry under a new ID, so that the old one is garbage no matter when the delete happens.
         if is_full
             && has_fragments
             && let Some(id) = self.next_id()
@@ -235,7 +257,8 @@ fn footprint(row: &ExtentRow, redundancy: Option<Redundancy>) -> u64 {
     u64::from(len).next_multiple_of(BLOCK) + BLOCK
 }
 
-/// Numbers that differ from writer to writer and from extent to extent, and that a simulation can repeat.
+/// Returns a random number generator seeded from the extent ID, so that choices differ between writers and
+/// extents but are deterministic in simulations.
 fn random_for(extent: ExtentId) -> Random {
     let mix = |seed: u64, part: u64| Random::new(seed ^ part).draw();
     Random::new([extent.volume.0.into(), extent.session.0, extent.counter].into_iter().fold(0, mix))

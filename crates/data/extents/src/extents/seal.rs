@@ -1,4 +1,5 @@
-//! Makes plaintext an extent: encodes and checksums it, and tries placement groups until one stores it.
+//! *Seals* data into an extent: compresses, encrypts and checksums it, and tries placement groups until one
+//! stores it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use types::{Codec, Compression, EXTENT_MAX, ExtentId, GroupId, LayoutId, PathPol
 use super::put::{Fragment, Sealing, Unsealed};
 use super::{Extents, InFlight, SealError};
 
-/// All that encoding one extent needs, so that another thread can do it.
+/// The inputs for encoding one extent, owned so that another thread can do the work.
 struct Encoder {
     id: ExtentId,
     len: usize,
@@ -22,7 +23,8 @@ struct Encoder {
 }
 
 impl Encoder {
-    /// The row, still without a group, and the stored bytes.
+    /// Compresses and encrypts the plaintext. Returns the extent's row, still without a placement group, and
+    /// its stored bytes.
     fn encode(&self, plaintext: &IoBuf) -> (ExtentRow, Fragment) {
         process::simulate_work(self.len);
         let (codec, stored, stored_len) =
@@ -46,12 +48,14 @@ impl Encoder {
 }
 
 impl Extents {
-    /// Makes `plaintext` an extent. On return it is durable on every present slot of one group, and a commit may name it.
+    /// Stores `plaintext` as a new extent. On return it is durable on every present slot of one placement
+    /// group, and may be committed.
     ///
-    /// Where a slot fails another whole group takes the extent; if there is none, the slot's disk is given up first. While
-    /// no group can take it and the placement says that this passes, it waits. The id is in flight until
-    /// [`Extents::committed`] or [`Extents::abandoned`] is told of it. On an error, or if the future is dropped, it is given
-    /// up: a fragment that was stored is garbage.
+    /// If a disk fails, another group with all its disks takes the extent. If there is none, the failed disk
+    /// is first reported and dropped from its groups. While no group is temporarily able to take the extent,
+    /// this waits. The ID stays in flight until it is passed to [`Extents::committed`] or
+    /// [`Extents::abandoned`]. On an error, or if the future is dropped, the ID is abandoned and any stored
+    /// fragments are garbage.
     pub async fn seal(&self, plaintext: &[u8]) -> Result<ExtentRow, SealError> {
         self.seal_as(PathPolicy::INHERIT, plaintext).await
     }
@@ -74,10 +78,11 @@ impl Extents {
         sealed.map(|(row, _)| row)
     }
 
-    /// As [`Extents::seal`], of the `len` bytes that `source` returns, padded with zeros to a whole block. It runs on the thread
-    /// that encodes them. Also returns that plaintext; the outer error is the source's.
+    /// Like [`Extents::seal`], for the `len` bytes that `source` returns, zero-padded to a whole block.
+    /// `source` runs on the encoding thread. The plaintext is returned too, and the outer error comes from
+    /// `source`.
     ///
-    /// The ID is taken at the first poll, so that the extents of a stream are numbered in file order.
+    /// The ID is allocated at the first poll, so that the extents of a stream are numbered in file order.
     pub async fn seal_from<E: Send + 'static>(
         &self,
         policy: PathPolicy,

@@ -2,6 +2,19 @@
 //!
 //! Its stored bytes are cut into one contiguous run for each data shard, so a small read touches one disk. If that disk fails, is
 //! known to be slow or answers late, the same range of enough other shards is read, and only that range is decoded.
+//!
+//! # Steps
+//!
+//! 1. Split the range into *pieces*, one for each data shard that it touches.
+//! 2. If their disks all work and none is slow, read the pieces directly. If a read is late, race it against
+//!    a decode from other shards (a hedge).
+//! 3. Otherwise, or if a piece fails, read the same *span* of as many shards as the code has data shards. The
+//!    span is the smallest shard range that covers all pieces. Working, complete and fast disks are
+//!    preferred, and each failed read is replaced by another shard until none is left.
+//! 4. Copy the pieces that were read, and compute the others.
+//!
+//! The stores verify block checksums. A read of a whole extent is also checked against its row, which catches
+//! a shard that is intact but has the wrong content. Other combinations of shards are then tried.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -23,7 +36,7 @@ use crate::selector::{CopySelector, HedgeResult, Peers, Purpose, Rank, Request, 
 /// The index of a shard, and a range of it.
 type Piece = (usize, Range<u32>);
 
-/// Pieces that were read.
+/// The shard ranges that have been read, with their bytes.
 type Shards = Vec<(Piece, Bytes)>;
 
 /// Reads of pieces that are in flight.
@@ -36,7 +49,7 @@ struct ShardRead<'a, 'r> {
     row: &'r ExtentRow,
     /// The pieces of data shards that make up the range, in order.
     pieces: Vec<Piece>,
-    /// The range of a shard that includes those of all pieces.
+    /// The smallest range within a shard that covers the ranges of all pieces.
     span: Range<u32>,
     /// The size of the call for the longest piece.
     request: Request,
@@ -45,7 +58,7 @@ struct ShardRead<'a, 'r> {
     ranks: Vec<Rank>,
 }
 
-/// A range of the stored bytes.
+/// Reads a range of an erasure-coded extent's stored bytes, and adds the slots that fail to `failed`.
 pub(super) async fn read_shards<'a>(
     caller: Caller<'_>,
     group: &'a Group,
@@ -182,12 +195,13 @@ impl<'a, 'r> ShardRead<'a, 'r> {
         decoded
     }
 
-    /// Those of `shards` that a decode need not read again.
+    /// Returns the pieces already read that cover the whole span, so that a decode can reuse them.
     fn reusable(&self, shards: &Shards) -> Shards {
         shards.iter().filter(|((_, range), _)| *range == self.span).cloned().collect()
     }
 
-    /// The range, from `shards` and any others that have not failed and are not `excluded`.
+    /// Reconstructs the range from `shards`, reading more as needed from slots that have not failed and are
+    /// not `excluded`.
     async fn decode(
         &self,
         mut shards: Shards,
@@ -202,7 +216,8 @@ impl<'a, 'r> ShardRead<'a, 'r> {
                 && failed.iter().all(|(other, ..)| other != index)
                 && shards.iter().all(|((other, _), _)| other != index)
         });
-        // Other extents start with other shards, so that the disks share the work.
+        // Rotate by extent ID, so that different extents start with different shards and the disks share the
+        // load.
         let first = self.row.id.counter as usize % left.len().max(1);
         left.rotate_left(first);
         left.sort_by_cached_key(|index| {
@@ -222,7 +237,8 @@ impl<'a, 'r> ShardRead<'a, 'r> {
         self.assemble(&shards)
     }
 
-    /// Joins the pieces. One that is not among `shards` is computed, for which these must be enough and all have the span.
+    /// Concatenates the pieces of the range. A missing piece is computed from `shards`, which must then be
+    /// enough to decode and must all cover the span.
     fn assemble(&self, shards: &Shards) -> Option<Bytes> {
         let part = |((_, has), bytes): &(Piece, Bytes), range: &Range<u32>| {
             bytes.slice((range.start - has.start) as usize..(range.end - has.start) as usize)
@@ -252,7 +268,8 @@ impl<'a, 'r> ShardRead<'a, 'r> {
     }
 }
 
-/// All stored bytes, although a shard is intact but has the wrong content. The scrub finds out which.
+/// Reassembles a whole extent when a shard passes its own checksums but has the wrong content. The scrub
+/// later identifies that shard.
 async fn without_wrong_shard<'a>(
     group: &'a Group,
     row: &ExtentRow,

@@ -24,7 +24,7 @@ mod spread;
 
 const MIB: usize = 1 << 20;
 
-/// Every group has disks of its own.
+/// Creates a placement group whose disk IDs are unique to it.
 fn group(id: u32, slots: &[&Arc<MemoryStore>]) -> Group {
     let slots = slots.iter().map(|store| Arc::clone(store) as Arc<dyn FragmentStore>).collect();
     let mut group = Group::numbered(GroupId(id), slots);
@@ -101,7 +101,7 @@ async fn a_full_group_sends_the_extent_to_the_next() {
     let large = Arc::new(MemoryStore::new(40 << 10));
     let extents = over(vec![group(1, &[&small]), group(2, &[&large])]);
     assert_eq!(extents.space(), Space { total: 60 << 10, free: 60 << 10 });
-    // 8 KiB with their header.
+    // Each extent takes 8 KiB, including its header block.
     let mut groups = Vec::new();
     let full = loop {
         match extents.seal(&[1; 4096]).await {
@@ -166,7 +166,7 @@ async fn every_slot_holds_a_copy_or_the_extent_is_not_sealed() {
     let extents = over(vec![group(1, &[&a, &b])]);
     let sealed = extents.seal(&[5; 9000]).await.expect("sealed");
     assert_eq!((a.fragments(), b.fragments()), (1, 1));
-    // One copy rots: the other one serves.
+    // Corrupt one copy. The other copy serves the read.
     a.rot(fragment(&sealed, 0), 5000);
     assert_eq!(extents.read(&row(&sealed), 4990..5010).await.expect("read"), [5; 20]);
     b.rot(fragment(&sealed, 1), 5000);
@@ -219,7 +219,7 @@ async fn a_row_that_does_not_fit_is_told() {
     assert_eq!(extents.read(&good, 10..20).await, Err(ReadExtentError::Io { extent, source: IoError::Gone }));
 }
 
-/// Acknowledges a put only when the gate lets it.
+/// A store that acknowledges a put only when the test adds a permit to `gate`.
 struct Slow {
     inner: MemoryStore,
     gate: Arc<Semaphore>,
@@ -298,13 +298,13 @@ async fn an_extent_is_not_committed_before_it_is_durable_in_every_slot() {
     assert_eq!(extents.in_flight(), 1, "a dropped seal is given up");
 }
 
-/// Extents whose groups change, and that know of it.
+/// Creates an extent writer whose placement groups the test can change.
 fn moving(groups: Vec<Group>) -> (Extents, Arc<MemoryPlacement>) {
     let placement = MemoryPlacement::of(groups);
     (Extents::new(VolumeId(3), SessionId(9), 1, placement.clone(), None), placement)
 }
 
-/// Polls a few times: it does not end while nothing changes.
+/// Polls a future several times and asserts that it stays pending.
 macro_rules! waits {
     ($future:expr) => {
         for _ in 0..10 {
@@ -319,14 +319,14 @@ async fn a_put_waits_for_a_group_that_takes_it() {
     let (extents, placement) = moving(vec![]);
     let mut seal = Box::pin(extents.seal(b"hold fast"));
     waits!(seal);
-    // Its group is there, but one of its disks is not.
+    // The group exists, but one of its disks is unreachable.
     let mut pair = group(1, &[&a, &b]);
     let away = pair.slots[1].store.take();
     placement.set(vec![pair.clone()]);
     waits!(seal);
     assert_eq!(a.fragments(), 0);
     pair.slots[1].store = away;
-    // It is there, but knows more of its group than we do.
+    // The disk is reachable again, but has a newer epoch for the group than the writer.
     b.fence(GroupId(1), Epoch(2)).await.expect("fenced");
     placement.set(vec![pair.clone()]);
     waits!(seal);
@@ -335,7 +335,7 @@ async fn a_put_waits_for_a_group_that_takes_it() {
     let sealed = seal.await.expect("sealed");
     assert_eq!((a.fragments(), b.fragments(), placement.lost_disks()), (1, 1, vec![]));
 
-    // A disk is gone, which is told, and comes back.
+    // A disk fails, is reported, and then recovers.
     b.set_broken(true);
     let mut seal = Box::pin(extents.seal(b"again"));
     waits!(seal);
@@ -344,7 +344,7 @@ async fn a_put_waits_for_a_group_that_takes_it() {
     placement.set(vec![pair.clone()]);
     seal.await.expect("sealed");
 
-    // Another whole group takes what this one does not, at once.
+    // When a disk fails, another complete group takes the extent immediately.
     b.set_broken(true);
     let other = Arc::new(MemoryStore::new(1 << 16));
     placement.set(vec![pair, group(2, &[&other, &other])]);
@@ -366,7 +366,8 @@ async fn a_read_waits_for_a_disk_that_may_have_it() {
     b.set_broken(true);
     placement.set(vec![pair.clone()]);
     waits!(read);
-    // One is back, and its copy is bad: the other one may still be good.
+    // One disk is back with a corrupt copy. The read keeps waiting, because the other disk may have
+    // a good one.
     a.set_broken(false);
     a.rot(fragment(&sealed, 0), 5000);
     placement.set(vec![pair.clone()]);
@@ -374,7 +375,7 @@ async fn a_read_waits_for_a_disk_that_may_have_it() {
     b.set_broken(false);
     placement.set(vec![pair]);
     assert_eq!(read.await, Ok(vec![5; 9000]));
-    // What no disk will have is no reason to wait.
+    // If all copies are corrupt, the read fails instead of waiting.
     b.rot(fragment(&sealed, 1), 5000);
     let damaged = extents.read(&row, 0..9000).await;
     assert!(matches!(damaged, Err(ReadExtentError::Damaged { at: 4096, .. })), "{damaged:?}");
@@ -421,7 +422,7 @@ async fn disks_that_are_away_are_not_full() {
     let store = Arc::new(MemoryStore::growing(1 << 20, 8 << 20));
     let (extents, placement) = moving(vec![group(1, &[&store])]);
     assert_eq!(extents.space().free, 1 << 20);
-    // The group is not known for a moment, as to a new leader; then its disk does not answer.
+    // First the group is briefly unknown, as after a leader change. Then its disk does not respond.
     placement.set(vec![]);
     let mut growth = Box::pin(extents.make_free(4 << 20));
     waits!(growth);

@@ -27,7 +27,7 @@ struct Pool {
 }
 
 struct State {
-    /// The memory budget for seals bounds them.
+    /// The queued jobs. The memory budget for extents being written bounds their number.
     jobs: VecDeque<Job>,
     threads: usize,
     idle: usize,
@@ -39,7 +39,8 @@ impl Extents {
         Extents { has_threads: true, ..self }
     }
 
-    /// Runs work on so many bytes, on another thread if that is worthwhile. Dropping the future does not cancel it.
+    /// Runs `work`, which processes about `bytes` bytes, on a pool thread if it is large enough to be worth
+    /// it. Dropping the future does not cancel it.
     pub async fn compute<T: Send + 'static>(
         &self,
         bytes: usize,

@@ -3,7 +3,7 @@
 /// Tokens are counted in hundredths, so that a share in percent is exact.
 const PERCENT: u64 = 100;
 
-/// The limit of one kind of duplicate reads.
+/// The rate limit for one kind of duplicate read: hedges or probes.
 #[derive(Debug)]
 pub(super) struct Allowance {
     percent: u64,
@@ -18,17 +18,19 @@ struct Tokens {
 }
 
 impl Allowance {
-    /// The limit of hedges. The first bytes pay for a burst of small reads; a burst of large ones must be earned.
+    /// Creates the rate limit for hedges. The initial tokens allow a burst of small reads; tokens for large
+    /// ones must first be earned by ordinary reads.
     pub(super) fn for_hedges() -> Allowance {
         Allowance { percent: 5, calls: Tokens::new(64, 64), bytes: Tokens::new(1 << 20, 4 << 20) }
     }
 
-    /// The limit of probes. It is separate so that hedges cannot keep a disk that has recovered out of use.
+    /// Creates the rate limit for probes. It is separate, so that hedges cannot starve the probes that detect
+    /// a recovered disk.
     pub(super) fn for_probes() -> Allowance {
         Allowance { percent: 2, calls: Tokens::new(8, 8), bytes: Tokens::new(64 << 10, 2 << 20) }
     }
 
-    /// Notes an ordinary call.
+    /// Adds the tokens that one ordinary read call earns.
     pub(super) fn earn(&mut self, bytes: u64) {
         self.calls.add(self.percent);
         self.bytes.add(self.percent * bytes);

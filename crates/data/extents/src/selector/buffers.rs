@@ -12,8 +12,8 @@ use tokio::sync::Semaphore;
 
 use super::{Call, Request};
 
-/// The most bytes of one disk's started reads. It exceeds what a disk has in flight, so reads that are stuck in a failed disk
-/// cannot keep later ones from failing.
+/// The limit on bytes of started reads for one disk. It exceeds what the disk itself keeps in flight, so
+/// reads stuck in a failed disk cannot block later reads from starting and failing.
 const BYTES_MAX: u32 = 64 << 20;
 
 /// For each disk, one permit for each byte. A slow disk therefore delays only its own reads.

@@ -1,28 +1,29 @@
-//! The size of a call to a disk, and how long it may take before anyone calls it slow.
+//! The size of a read call to a disk, and the latency up to which it never counts as slow.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// Each further range of a call costs a disk about as much as this many bytes.
+/// Each additional range in a read call costs a disk about as much as reading this many bytes.
 const RANGE_COST: u64 = 16 << 10;
 
-/// The largest weight of each size class but the last.
+/// The upper bounds of the size classes of read calls, in weighted bytes. The last class is unbounded.
 const CLASS_LIMITS: [u64; Request::CLASSES - 1] = [32 << 10, 256 << 10, 2 << 20];
 
-/// No call counts as slow before this much time, plus [`PATIENCE_PER_MIB`].
+/// A read call never counts as slow before this much time, plus [`PATIENCE_PER_MIB`] for each MiB.
 const PATIENCE: Duration = Duration::from_millis(2);
 
-/// The same for read-ahead. Nobody waits for it yet, and leaving the node at each pause of a busy agent would move many bytes.
+/// The base latency allowance for read-ahead. It is higher because no application is waiting yet, and
+/// switching to a remote disk at every pause of a busy agent would cause much network traffic.
 const STREAM_PATIENCE: Duration = Duration::from_millis(100);
 
 const PATIENCE_PER_MIB: Duration = Duration::from_millis(40);
 
-/// Why ranges are read.
+/// The access pattern of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// A reader waits for them.
+    /// An application is waiting for the data.
     Random,
-    /// They are read ahead of a stream.
+    /// The data is read ahead for a sequential reader.
     Stream,
 }
 
@@ -47,7 +48,7 @@ impl Request {
         Request { bytes: self.bytes + range.len() as u64, ranges: self.ranges + 1, ..self }
     }
 
-    /// The work for a disk, in bytes; never 0.
+    /// Estimates the call's cost for a disk, in bytes. The result is never 0.
     pub(crate) fn weight(self) -> u64 {
         self.bytes.max(types::BLOCK) + self.ranges.saturating_sub(1) * RANGE_COST
     }
@@ -56,7 +57,7 @@ impl Request {
         CLASS_LIMITS.partition_point(|limit| *limit < self.weight())
     }
 
-    /// The time within which the call is fast enough, however fast other disks are.
+    /// Returns the latency up to which this call never counts as slow, however fast other disks are.
     pub(super) fn patience(self) -> Duration {
         let base = match self.access {
             Access::Random => PATIENCE,

@@ -29,13 +29,14 @@ const SLOW_FACTOR: u32 = 3;
 /// A read is hedged after this many times the usual latency of the best copy.
 const HEDGE_FACTOR: u32 = 4;
 
-/// The delay of a hedge before any latency is known. A first call includes the handshake with its agent.
+/// The delay before hedging a read while no latency is known. It allows for the connection handshake of a
+/// first call.
 const FIRST_HEDGE_DELAY: Duration = Duration::from_millis(100);
 
 /// The samples that are kept for each size class. Their median is the usual latency.
 const SAMPLES: usize = 5;
 
-/// The slow samples in a row after which a disk is passed over.
+/// A disk is avoided after this many consecutive slow latency samples.
 const STRIKES: usize = 3;
 
 /// The samples of a class are forgotten this long after the last one.
@@ -44,11 +45,12 @@ const EXPIRY: Duration = Duration::from_secs(30);
 /// Small reads overlap on a disk and on the network, so a deep queue excuses at most this many times the latency.
 const SMALL_SCALE_MAX: f64 = 16.0;
 
-/// A disk is probed after this many times its last latency, so that a brief slowdown ends soon; but at least once a second.
+/// A slow disk is probed again after this multiple of its last latency, but at least once a second, so that
+/// it is soon used again after a brief slowdown.
 const PROBE_FACTOR: u32 = 8;
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Where a disk is, as seen from this process. Nearer is less.
+/// The location of a disk relative to this process. Nearer locations sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Locality {
     /// On this node.
@@ -64,16 +66,17 @@ pub enum Locality {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peers<'a> {
     pub(crate) disks: &'a [DiskId],
-    /// How many of them can replace one: 1 for copies, or the data shards of an erasure code.
+    /// How many of these disks are needed to serve a read: 1 for replication, or the number of data shards of
+    /// an erasure code.
     pub(crate) needed: usize,
 }
 
-/// The order in which disks are asked. Less is better.
+/// The sort key for choosing among disks. Lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Rank {
     pub(crate) is_slow: bool,
     pub(crate) locality: Locality,
-    /// The weight of its open calls.
+    /// The total cost of the disk's outstanding read calls, in bytes.
     pub(crate) queued: u64,
 }
 
@@ -85,7 +88,7 @@ pub(crate) enum Purpose {
     Probe,
 }
 
-/// Names an open call.
+/// Identifies an outstanding read call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ticket(DiskId, u64);
 
@@ -100,9 +103,9 @@ pub(super) struct Scoreboard {
 #[derive(Default)]
 struct Disk {
     locality: Locality,
-    /// By ticket, and so the oldest first.
+    /// The outstanding calls by ticket number, oldest first.
     open: BTreeMap<u64, OpenCall>,
-    /// The weight of the open calls.
+    /// The total cost of the outstanding calls, in bytes.
     queued: u64,
     last_answer: Duration,
     last_probe: Duration,
@@ -112,13 +115,14 @@ struct Disk {
 struct OpenCall {
     began: Duration,
     request: Request,
-    /// The weight of the queue that it joined, itself included, in multiples of its own.
+    /// The queue depth when the call started: the cost of all outstanding calls including this one, divided
+    /// by its own cost.
     depth: f64,
 }
 
 #[derive(Default)]
 struct History {
-    /// The newest first.
+    /// The recent latency samples, newest first.
     samples: VecDeque<Sample>,
     last_sampled: Duration,
 }
@@ -193,10 +197,12 @@ impl Scoreboard {
         self.hedges.spend(calls, bytes)
     }
 
-    /// The idle peer that should get a duplicate of a read that was just sent, if any. The probe is charged to its limit.
+    /// Returns an idle disk that should receive a duplicate of the read just sent, to measure its latency.
+    /// The probe is charged to its rate limit.
     ///
-    /// That is a slow disk that may have recovered. While another peer takes long, it is also a disk without samples: a nearer
-    /// disk that was always slow has nothing to be compared with otherwise.
+    /// The target is a slow disk that may have recovered. While some disk has high latency, a disk without
+    /// samples also qualifies, because a nearby disk that was always slow would otherwise have nothing to be
+    /// compared with.
     pub(super) fn probe(&mut self, peers: Peers<'_>, request: Request, now: Duration) -> Option<DiskId> {
         let known = || peers.disks.iter().filter_map(|id| Some((*id, self.disks.get(id)?)));
         if !known().any(|(_, disk)| disk.has_strikes(request, now, |_| true)) {
@@ -231,12 +237,13 @@ impl Scoreboard {
         Ticket(id, self.next_ticket)
     }
 
-    /// Notes that a call has ended. One that failed or was dropped says nothing about its disk's speed.
+    /// Records the end of a call. A failed or dropped call yields no latency sample.
     pub(super) fn end(&mut self, Ticket(id, number): Ticket, has_succeeded: bool, now: Duration) {
         // The disk may have left the cluster map meanwhile.
         let Some(disk) = self.disks.get_mut(&id) else { return };
         let Some(OpenCall { began, request, depth }) = disk.open.remove(&number) else { return };
         disk.queued -= request.weight();
+        debug_assert_eq!(disk.queued == 0, disk.open.is_empty(), "`queued` is the weight of the open calls");
         if !has_succeeded {
             return;
         }
@@ -258,13 +265,14 @@ impl Disk {
         history.samples.iter().copied().filter(move |_| is_current)
     }
 
-    /// Whether the last [`STRIKES`] samples all took long, and meet a further condition.
+    /// Returns whether the last [`STRIKES`] samples all exceeded the request's latency allowance and satisfy
+    /// `is_bad`.
     fn has_strikes(&self, request: Request, now: Duration, is_bad: impl Fn(Sample) -> bool) -> bool {
         let last = self.samples(request, now).take(STRIKES);
         last.take_while(|sample| sample.latency > request.patience() && is_bad(*sample)).count() == STRIKES
     }
 
-    /// The median latency, had the queue been `depth` deep.
+    /// Returns the disk's median latency, scaled to a queue of `depth`.
     fn usual(&self, request: Request, depth: f64, now: Duration) -> Option<Duration> {
         let (mut latencies, mut count) = ([Duration::ZERO; SAMPLES], 0);
         for sample in self.samples(request, now) {
@@ -275,14 +283,15 @@ impl Disk {
         (count > 0).then(|| latencies[(count - 1) / 2])
     }
 
-    /// As [`Disk::usual`], or longer if the disk has just become slower. Reads leave another disk only for this latency.
+    /// Returns a pessimistic latency estimate: the largest of the median, the newest sample and the current
+    /// stall. Reads move here from another disk only if this estimate beats it.
     fn cautious(&self, request: Request, depth: f64, now: Duration) -> Option<Duration> {
         let newest = self.samples(request, now).next()?.scaled(request, depth);
         let stall = self.stall(now).map_or(Duration::ZERO, |(stall, _)| stall);
         Some(self.usual(request, depth, now)?.max(newest).max(stall))
     }
 
-    /// How long it has had open calls without answering any, and the oldest of them.
+    /// Returns how long the disk has had outstanding calls without completing any, and the oldest such call.
     fn stall(&self, now: Duration) -> Option<(Duration, Request)> {
         let (_, oldest) = self.open.first_key_value()?;
         Some((now.saturating_sub(oldest.began.max(self.last_answer)), oldest.request))
@@ -290,7 +299,8 @@ impl Disk {
 }
 
 impl Sample {
-    /// The latency behind a queue of `depth`, if the disk serves one call at a time. A shorter queue promises nothing.
+    /// Scales this sample's latency to a queue of `depth`, assuming that the disk serves one call at a time.
+    /// It is never scaled down for a shorter queue.
     fn scaled(self, request: Request, depth: f64) -> Duration {
         let most = if request.class() == 0 { SMALL_SCALE_MAX } else { f64::MAX };
         self.latency.mul_f64((depth / self.depth).clamp(1.0, most))

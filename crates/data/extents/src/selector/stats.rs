@@ -20,14 +20,14 @@ pub(crate) enum HedgeResult {
     Limited,
 }
 
-/// What was requested from one locality, including hedges and probes.
+/// The reads sent to one locality, including hedges and probes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadCount {
     /// `node`, `zone`, `remote` or `bucket`.
     pub locality: &'static str,
-    /// The ranges of extents.
+    /// The number of extent ranges requested.
     pub ranges: u64,
-    /// Their stored bytes.
+    /// The stored bytes requested.
     pub bytes: u64,
 }
 

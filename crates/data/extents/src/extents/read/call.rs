@@ -1,4 +1,4 @@
-//! One call to the disk of a slot, and the checks of its answer.
+//! Sends one read call to a disk, and validates the response.
 
 use std::ops::Range;
 
@@ -16,7 +16,8 @@ use crate::selector::{Access, Call, CopySelector, Peers, Purpose, Rank, Request}
 /// The slots that have failed a read, each with its index.
 pub(in crate::extents) type Failed<'a> = Vec<(usize, &'a Slot, ReadExtentError)>;
 
-/// How one read calls disks. Without a selector, all disks rank equally and nothing is hedged.
+/// The disk selector and access pattern of one read. Without a selector, all disks rank equally and nothing
+/// is hedged.
 #[derive(Clone, Copy)]
 pub(in crate::extents) struct Caller<'a> {
     pub(in crate::extents) selector: Option<&'a CopySelector>,
@@ -61,17 +62,17 @@ impl Caller<'_> {
     }
 }
 
-/// Whether a slot must be written, and its disk is here and has not failed.
+/// Returns whether a slot is present in its group, and its disk is reachable and has not failed.
 pub(in crate::extents) fn works(slot: &Slot) -> bool {
     slot.is_present() && slot.store.as_ref().is_some_and(|store| !store.has_failed())
 }
 
-/// Whether a slot works and has all fragments of its group.
+/// Returns whether a slot's disk is working and holds all fragments of its placement group.
 pub(in crate::extents) fn is_complete(slot: &Slot) -> bool {
     slot.state == SlotState::In && works(slot)
 }
 
-/// The bytes of a disk's answer for a range of a fragment.
+/// Extracts the bytes from a disk's response to a range read, and checks their length.
 pub(in crate::extents) fn bytes_of(
     extent: ExtentId,
     range: &Range<u32>,
@@ -83,8 +84,8 @@ pub(in crate::extents) fn bytes_of(
     bytes.filter(|bytes| bytes.len() == range.len()).ok_or(damaged)
 }
 
-/// Compares a range of the stored bytes with the row, if it is all of them. `known` is their content checksum, if a store has
-/// just verified them against it.
+/// If `range` covers the whole extent, verifies the bytes against the checksum in its row. `known` is their
+/// content checksum, if a store has just verified it.
 pub(in crate::extents) fn verified(
     row: &ExtentRow,
     range: &Range<u32>,
@@ -102,7 +103,8 @@ fn read_error(extent: ExtentId, from: u32, error: ReadError) -> ReadExtentError 
     match error {
         ReadError::Io(source) => ReadExtentError::Io { extent, source },
         ReadError::Damaged { block, .. } => {
-            // Block 0 is the header, so it loses all of the fragment.
+            // Convert the fragment's block number to a data offset. Block 0 is the header, whose loss affects
+            // the whole fragment.
             let at = block.saturating_sub(1).saturating_mul(types::BLOCK as u32);
             ReadExtentError::Damaged { extent, at, source: Some(error) }
         }

@@ -17,7 +17,7 @@ use super::call::{Caller, Failed, bytes_of, is_complete, verified};
 use crate::placement::{Group, Slot};
 use crate::selector::{Call, CopySelector, HedgeResult, Peers, Purpose, Rank, Request, count_hedge};
 
-/// The most bytes of a call with several ranges, and the most ranges. Further ranges go in further calls.
+/// The limits on bytes and ranges in one multi-range read call. Larger reads are split into several calls.
 const CALL_BYTES: u64 = 1 << 20;
 const CALL_RANGES: u64 = 256;
 
@@ -30,7 +30,7 @@ pub(super) struct Wanted<'a> {
     pub(super) bytes: Option<Bytes>,
 }
 
-/// A wanted range, by its position, and the index of the slot that is asked for it.
+/// Assigns one requested range, by its position in the request, to the slot that will be asked for it.
 #[derive(Clone, Copy)]
 struct Pick {
     at: usize,
@@ -42,16 +42,16 @@ struct Batch {
     disk: DiskId,
     picks: Vec<Pick>,
     request: Request,
-    /// The disks among which the copy of the first range was chosen.
+    /// The disks that were candidates for the first range of this call.
     peers: Vec<DiskId>,
     /// Whether each range has another complete copy.
     can_hedge: bool,
 }
 
-/// The slot that is asked for a range next.
+/// The slot that will be asked for a range next.
 struct Choice {
     slot: usize,
-    /// The complete copies that have not failed.
+    /// The disks that hold a complete copy and have not failed this read.
     peers: Vec<DiskId>,
 }
 
@@ -86,8 +86,8 @@ impl<'a> Wanted<'a> {
         }
     }
 
-    /// The slots that may have the range. Those that have everything come first, starting at another one for each extent so that
-    /// equal disks share the work. Those that are being filled are the last resort.
+    /// Returns the untried slots that may have the range. Complete slots come first, rotated by extent ID so
+    /// that equal disks share the load. Slots that are still being rebuilt come last.
     fn untried(&self) -> Vec<(usize, &'a Slot)> {
         let (mut held, filling): (Vec<_>, Vec<_>) =
             self.group.present().partition(|(_, slot)| slot.state == SlotState::In);
@@ -98,7 +98,8 @@ impl<'a> Wanted<'a> {
         held
     }
 
-    /// The best slot that is not on the disk `late`. `planned` is the weight that the disks are about to get.
+    /// Chooses the best slot that is not on the disk `late`. `planned` is the load already assigned to each
+    /// disk in this round.
     fn choose(
         &self,
         caller: Caller<'_>,
@@ -134,7 +135,7 @@ fn plan(caller: Caller<'_>, wanted: &[Wanted<'_>], positions: &[usize], late: Op
     let typical = growing.take_while(fits).last().unwrap_or(empty);
 
     let mut batches: Vec<Batch> = Vec::new();
-    // By disk: the weight of its batches, and the position of the last one.
+    // For each disk: the total load of its calls, and the index of its most recent call.
     let (mut planned, mut open) = (BTreeMap::new(), BTreeMap::<DiskId, usize>::new());
     // Ranges of one extent stay together, so that only one disk reads the fragment's header.
     let is_alike = |a: &usize, b: &usize| {
@@ -169,13 +170,17 @@ fn plan(caller: Caller<'_>, wanted: &[Wanted<'_>], positions: &[usize], late: Op
     batches
 }
 
-/// Starts the call for picks that are all on one disk.
+/// Starts one read call for ranges that are all assigned to the same disk.
 fn start(caller: Caller<'_>, wanted: &[Wanted<'_>], picks: &[Pick], purpose: Purpose) -> Call {
     let read = |pick: &Pick| {
         let Wanted { group, row, stored, .. } = &wanted[pick.at];
         (group.fragment(row.id, row.layout, pick.slot), stored.clone())
     };
     let slot = &wanted[picks[0].at].group.slots[picks[0].slot];
+    debug_assert!(
+        picks.iter().all(|pick| wanted[pick.at].group.slots[pick.slot].disk == slot.disk),
+        "one call goes to one disk"
+    );
     caller.call(slot, picks.iter().map(read).collect(), purpose)
 }
 
@@ -195,7 +200,7 @@ async fn read_batch(caller: Caller<'_>, wanted: &[Wanted<'_>], batch: &Batch) ->
             let slot = wanted[pick.at].group.slots.iter().position(|slot| slot.disk == disk)?;
             Some(Pick { slot, ..*pick })
         };
-        // The peers are those of the first range, so there is at least one.
+        // The probed disk holds at least the first range, so this list is not empty.
         let picks: Vec<Pick> = batch.picks.iter().filter_map(on_disk).collect();
         selector.abandon(start(caller, wanted, &picks, Purpose::Probe));
     }
@@ -212,7 +217,8 @@ async fn read_batch(caller: Caller<'_>, wanted: &[Wanted<'_>], batch: &Batch) ->
     }
 }
 
-/// Races a late call against calls to other copies of the same ranges. The loser is no bad copy.
+/// Races a late call against calls to other copies of the same ranges. The slower copy is not reported as
+/// bad.
 async fn hedge(
     caller: Caller<'_>,
     selector: &CopySelector,

@@ -9,7 +9,7 @@ use types::{Compression, Encryption, GroupId, Redundancy, SessionId, VolumeId, V
 use crate::memory::MemoryStore;
 use crate::{Extents, FixedPlacement, Group, ReadExtentError, SealError, VolumeKey};
 
-/// The group of the code, and that of its copies.
+/// Creates an erasure-coded group, and the replicated group that it falls back to.
 fn groups(code: Redundancy) -> Vec<Group> {
     let stores: Vec<Arc<dyn FragmentStore>> =
         (0..code.width()).map(|_| Arc::new(MemoryStore::new(64 << 20)) as _).collect();

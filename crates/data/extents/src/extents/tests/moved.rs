@@ -28,7 +28,7 @@ async fn store(disk: &MemoryStore, row: &ExtentRow) {
     disk.put(put, vec![IoBuf::from_bytes(BYTES)]).await.expect("stored");
 }
 
-/// Reads while the service answers `current`. The read must not wait.
+/// Reads an extent while the metadata service reports `current` for it. The read must not block.
 async fn read(extents: &Extents, row: &ExtentRow, current: CurrentRow) -> Result<Vec<u8>, ReadExtentError> {
     poll_immediate(extents.read_following(row, 0..9, || ready(current)))
         .await
@@ -81,7 +81,7 @@ async fn a_read_follows_a_relocated_extent() {
         );
     }
 
-    // A read that already waits for the disk notices too.
+    // A read that is already waiting for the old disk also notices the move.
     let current = Mutex::new(row);
     let current_row = || ready(CurrentRow::Live(*current.lock()));
     let mut waiting = Box::pin(extents.read_following(&row, 0..9, current_row));

@@ -65,7 +65,7 @@ impl Placement for Map {
     }
 }
 
-/// One group on disks that take a millisecond, and some extents of 1 MiB.
+/// A test cluster: one placement group on disks with 1 ms latency, and a few 1 MiB extents.
 struct Cluster {
     disks: Vec<Arc<Disk>>,
     map: Arc<Map>,
@@ -194,7 +194,7 @@ async fn ranges_of_one_disk_share_a_call_and_fail_alone() {
     let file = |number: usize| &cluster.files[number % 3];
     let mut ranges: Vec<_> = (0..200).map(|at| (file(at as usize).0, at * 4096..at * 4096 + 100)).collect();
     ranges.push((file(0).0, 0..MIB as u32 + 1));
-    // The first range is on the other disk, and the second is lost.
+    // Corrupt the first range on one disk only, and the second range on both.
     for (disk, number) in [(0, 0), (0, 1), (1, 1)] {
         cluster.disks[disk].inner.rot(super::fragment(&file(number).0, disk), number * 4096);
     }

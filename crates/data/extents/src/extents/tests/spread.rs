@@ -11,10 +11,10 @@ use super::{group, moving, over};
 use crate::memory::{MemoryPlacement, MemoryStore};
 use crate::{Extents, FixedPlacement, Group, SealError, Slot};
 
-/// What a one-byte extent takes of each disk.
+/// The bytes that a one-byte extent occupies on each disk.
 const UNIT: u64 = 8192;
 
-/// Disks with room for so many one-byte extents.
+/// Creates disks whose capacities are the given numbers of one-byte extents.
 fn disks(units: &[u64]) -> Vec<Arc<MemoryStore>> {
     units.iter().map(|units| Arc::new(MemoryStore::new(units * UNIT))).collect()
 }
@@ -114,7 +114,7 @@ async fn the_free_space_can_be_written_whatever_the_groups() {
 #[tokio::test]
 async fn a_put_that_meets_a_full_disk_leaves_no_garbage() {
     let disks = disks(&[1000, 1000, 10]);
-    // It reports free space, but takes nothing.
+    // This disk reports free space but rejects every put.
     disks[1].set_longest(0);
     let extents = over(groups(&disks, [vec![0, 1], vec![0, 2]]));
     for _ in 0..5 {
