@@ -1,36 +1,27 @@
 //! One connection of a link, which reconnects with backoff, and the calls that go over it.
 
 mod carry;
+mod reconnect;
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use identity::Role;
 use parking_lot::{Mutex, MutexGuard};
 use rdma::Window;
 use request_id::RequestId;
 use tokio::sync::{Notify, Semaphore, watch};
-use types::Backoff;
 
 use crate::calls::{Calls, Charge};
 use crate::liveness::Liveness;
 use crate::message::{CallError, Message, RetryPolicy};
-use crate::peer::{CONNECT_WITHIN, ConnectError, Peer, find};
+use crate::peer::{CONNECT_WITHIN, ConnectError, Peer};
 use crate::share::Admitted;
 use crate::transports::{Counters, LaneState, Transport};
 use crate::wire::Broken;
-
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// The longest pause where the peer is one of several: if it is gone, another one serves soon.
-const SEEK_PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// A connection that lived as long was a good one: the backoff begins anew.
-const GOOD_LIFE: Duration = Duration::from_secs(1);
 
 /// How long a link opens no extra lane after one has failed.
 const EXTRA_PAUSE: Duration = Duration::from_secs(5);
@@ -232,104 +223,6 @@ impl Lane {
         drop(ending);
         tracing::debug!(%address, role = %peer.role, %why, "an extra connection failed; using the others");
         tokio::time::sleep(EXTRA_PAUSE).await;
-    }
-
-    /// Connects, again and again, and carries calls. Never returns; dropping it ends all calls.
-    pub(crate) async fn run(self: Arc<Lane>, mut peer: Peer) {
-        let _ending = Ending(self.clone());
-        let mut backoff =
-            Backoff::new(PAUSE_MIN, if peer.seek.is_some() { SEEK_PAUSE_MAX } else { PAUSE_MAX });
-        let mut within = peer.connects_within();
-        let (mut told, mut failing_since) = (false, None);
-        loop {
-            while self.is_on_demand() && self.calls().idle_after().is_some() {
-                failing_since = None;
-                self.more[Transport::Tcp as usize].notified().await;
-            }
-            let address = *peer.to.borrow_and_update();
-            let Some(address) = address else {
-                self.calls().unreachable();
-                tokio::select! {
-                    () = changed(&mut peer.to) => {}
-                    () = self.more[Transport::Tcp as usize].notified() => {}
-                }
-                continue;
-            };
-            let mut to = peer.to.clone();
-            let connected = tokio::select! {
-                connected = tokio::time::timeout(within, peer.connect(address)) => connected,
-                () = moved(&mut to, address), if self.is_on_demand() => continue,
-            };
-            match connected.unwrap_or(Err(ConnectError::Late(within))) {
-                Ok(connection) => {
-                    tracing::debug!(%address, role = %peer.role, "connected");
-                    (told, failing_since) = (false, None);
-                    if let Some(seek) = &peer.seek {
-                        seek.reached(address);
-                    }
-                    let began = Instant::now();
-                    self.mistrust.send_replace(None);
-                    self.connected.send_replace(true);
-                    let end = self.carry(connection, address, &mut peer).await;
-                    self.connected.send_replace(false);
-                    self.state.disconnected();
-                    self.calls().connection_lost();
-                    if began.elapsed() >= GOOD_LIFE {
-                        backoff.reset();
-                        within = peer.connects_within();
-                    }
-                    let mut told = Vec::new();
-                    match end {
-                        Err(Broken::Idle) => continue,
-                        Err(Broken::Elsewhere(place)) => {
-                            tracing::debug!(%address, role = %peer.role, place, "redirected to another server");
-                            told = find(&place).await;
-                        }
-                        Err(why) => {
-                            tracing::info!(%address, role = %peer.role, %why, "lost a connection");
-                            if matches!(why, Broken::Silent) {
-                                peer.is_silent(address);
-                            }
-                        }
-                        Ok(()) => {}
-                    }
-                    peer.not_at(address, &told);
-                }
-                Err(why) => {
-                    let is_late = matches!(why, ConnectError::Late(_));
-                    if is_late {
-                        within = (within * 2).min(CONNECT_WITHIN);
-                    }
-                    self.calls().unreachable();
-                    let (is_mistrust, why) = (why.is_mistrust(), why.report(&peer.who, address));
-                    self.mistrust.send_replace(is_mistrust.then(|| why.clone()));
-                    if !told {
-                        tracing::warn!(%address, role = %peer.role, %why, "cannot connect; retrying");
-                        told = true;
-                    }
-                    let is_overdue =
-                        failing_since.get_or_insert_with(Instant::now).elapsed() >= peer.limits.silence;
-                    match &self.kind {
-                        // Pings over an older connection must not hide that the peer accepts no new one.
-                        Kind::OnDemand { lasting, .. } if is_mistrust || is_overdue => {
-                            lasting.reconnect.notify_waiters();
-                            failing_since = None;
-                        }
-                        Kind::OnDemand { .. } | Kind::Extra { .. } => {}
-                        Kind::Lasting if is_late => peer.is_silent(address),
-                        Kind::Lasting => peer.not_at(address, &[]),
-                    }
-                }
-            }
-            if peer.seek.is_some() {
-                tokio::time::sleep(backoff.next_pause()).await;
-                continue;
-            }
-            tokio::select! {
-                () = tokio::time::sleep(backoff.next_pause()) => {}
-                () = changed(&mut peer.to) => backoff.reset(),
-            }
-        }
     }
 }
 
