@@ -4,7 +4,7 @@
 //! | module | has |
 //! |---|---|
 //! | `lead` | leadership: the lease within which reads need no quorum, and when a leader without a quorum steps down |
-//! | `open` | election timeout and heartbeat interval, log retention; recovery |
+//! | `open`, `tasks` | election timeout and heartbeat interval, recovery; the start of the background tasks, log retention |
 //! | `batcher` | group commit of commands; backpressure while the log is nearly full |
 //! | `checkpointer` | checkpoints of the rows, and the log purge that follows |
 //! | `membership`, `bootstrap` | membership changes: learners, voters, removal; how a group begins, and how a replica joins it |
@@ -21,6 +21,7 @@ mod level;
 mod membership;
 mod open;
 mod space;
+mod tasks;
 
 pub use answers::LeaveError;
 pub use checkpointer::CheckpointPolicy;

@@ -1,23 +1,20 @@
-//! Opens a partition: checks that the log and the rows are consistent, starts Raft to replay the log, and spawns the
-//! background tasks.
+//! Opens a partition: checks that the log and the rows are consistent, starts Raft to replay the log, and has `tasks`
+//! spawn the background tasks.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clock::Clock;
 use openraft::{Config, Raft, SnapshotPolicy, StepDownPolicy};
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, RwLock, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
-use super::answers::{ASKS, Answers, votes_from};
-use super::batcher::{Batcher, IN_FLIGHT};
-use super::checkpointer::Checkpointer;
+use super::answers::votes_from;
 use super::lead::{LEASE, Leadership};
-use super::space::OwnSpace;
-use super::{CALLS, CheckpointPolicy, Counts, Partition, bootstrap, lead, membership};
+use super::tasks::{Settings, Tasks};
+use super::{CheckpointPolicy, Partition};
 use crate::log::{Contents, GroupLog, LogBackend, LogError, LogShared, QUEUE, Recovered, write_log};
 use crate::machine::{Machine, Progress, StateMachine};
 use crate::members::Members;
@@ -25,8 +22,7 @@ use crate::network::{ClientFactory, Moved, PeerClient, Peers};
 use crate::raft_types::{Types, members_set_by, payload_of};
 use crate::record::{HEAD, Payload, Position};
 use crate::rows::RowStore;
-use crate::runtime::{Rt, now};
-use crate::snapshot::Receiving;
+use crate::runtime::Rt;
 use crate::stop::{OnFailure, Stop, Stopped};
 
 /// The replica ID of a standalone partition.
@@ -139,10 +135,6 @@ pub(crate) fn check_fit(
     Ok(())
 }
 
-/// How many checkpoints' worth of entries stay in the log for replicas that were away. They are purged anyway if the
-/// log fills.
-const KEPT_BEATS: u64 = 5;
-
 fn config(has_others: bool) -> Config {
     let lease = LEASE.as_millis() as u64;
     Config {
@@ -174,25 +166,20 @@ fn config(has_others: bool) -> Config {
 pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
     setup: Setup<R, M, B>,
 ) -> Result<Partition<R>, OpenError> {
-    let Setup { group, id, others, rows, machine, mut log, records, clock, checkpoint_policy, on_failure } =
+    let Setup { group, id, others, rows, machine, log, records, clock, checkpoint_policy, on_failure } =
         setup;
     let end = records.last().map_or(0, |last| last.lsn);
     let contents = Contents::read(group, records)?;
     let applied = rows.applied();
-    let fresh = applied.position.is_none();
+    let (fresh, is_alone) = (applied.position.is_none(), others.is_none());
     check_fit(applied.position, rows.installed(), &contents)?;
     let members = members_now(&applied.members, &contents);
-    check_members(id, others.is_some(), &members)?;
+    check_members(id, !is_alone, &members)?;
 
-    // Freeing log space is not recorded on disk, so recovery finds freed records again. Free them once more.
-    log.free_before(contents.needed_from().min(end)).await?;
-    let stop = Stop::new(on_failure);
     // Leave room for the timestamp and the command count that precede an entry's commands.
-    let entry_max = log.record_max() - HEAD - 64;
-    let log_shared = LogShared::new(group, contents, log.used(), log.capacity());
-    let (jobs, job_queue) = mpsc::channel(QUEUE);
-    Rt::spawn(write_log(log, log_shared.clone(), job_queue, stop.clone()));
-
+    let command_max = log.record_max() - HEAD - 64;
+    let stop = Stop::new(on_failure);
+    let storage = start_log(group, log, contents, end, &stop).await?;
     // The recovered rows are durable, so the log may be purged up to their position.
     let progress = Arc::new(Progress {
         applied: watch::Sender::new(applied.position),
@@ -203,97 +190,18 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
         rows: rows.clone(),
         machine: machine.clone(),
         progress: progress.clone(),
-        log: log_shared.clone(),
-        has_others: others.is_some(),
+        log: storage.shared.clone(),
+        has_others: !is_alone,
         stop: stop.clone(),
     };
-    let config = config(others.is_some()).validate().map_err(|error| OpenError::Raft(error.to_string()))?;
-    let storage = GroupLog { shared: log_shared.clone(), queue: jobs };
-    let votes_from = votes_from(&log_shared);
+    let votes_from = votes_from(&storage.shared);
     let peers = others.as_ref().map(|others| Arc::clone(&others.peers));
     let client = PeerClient { peers, group, from: id, moved: Moved::default() };
-    let clients = ClientFactory { client: client.clone(), log: log_shared.clone(), of: PhantomData };
-    let raft: Raft<Types, Machine<R, M>> = Raft::new(id, Arc::new(config), clients, storage.clone(), adapter)
-        .await
-        .map_err(|error| OpenError::Raft(error.to_string()))?;
-    let leads = match &others {
-        Some(_) => Leadership::new(id),
-        None => {
-            lead_alone(&raft, id, &stop).await?;
-            Leadership::alone(id)
-        }
-    };
+    let (raft, leads) = start_raft(id, &client, &storage, adapter).await?;
 
-    let (calls, call_queue) = mpsc::channel(CALLS);
-    let (orders, order_queue) = mpsc::channel(16);
-    let (counts, pressed) = (Arc::new(Counts::default()), Arc::new(Notify::new()));
-    let slots = Arc::new(Semaphore::new(IN_FLIGHT));
-    let batcher = Batcher {
-        raft: raft.clone(),
-        machine,
-        clock,
-        calls: call_queue,
-        entry_max,
-        space: log_shared.space.subscribe(),
-        pressed: pressed.clone(),
-        counts: counts.clone(),
-        slots: slots.clone(),
-        stop: stop.clone(),
-    };
-    let checkpointer = Checkpointer {
-        raft: raft.clone(),
-        rows: rows.clone(),
-        storage: storage.clone(),
-        progress: progress.clone(),
-        counts: counts.clone(),
-        orders: order_queue,
-        pressed,
-        slots,
-        checkpoint_policy,
-        kept: if others.is_some() { checkpoint_policy.commands.saturating_mul(KEPT_BEATS) } else { 0 },
-        stop: stop.clone(),
-    };
-    Rt::spawn(batcher.run());
-    Rt::spawn(checkpointer.run());
-    Rt::spawn(watch_raft(raft.clone(), stop.clone()));
-    let (asks, ask_queue) = mpsc::channel(ASKS);
-    let space = OwnSpace::default();
-    let answers = Answers {
-        space: space.clone(),
-        raft: raft.clone(),
-        id,
-        client: client.clone(),
-        leads: leads.clone(),
-        log: log_shared.clone(),
-        rows: rows.clone(),
-        receiving: Receiving::new(rows.clone()),
-        appending: RwLock::default(),
-        votes_from,
-        was_member: !members.configs.is_empty(),
-    };
-    Rt::spawn(answers.run(ask_queue));
-    let is_alone = others.is_none();
-    if let Some(others) = others {
-        Rt::spawn(enable_elections_later(raft.clone(), votes_from));
-        Rt::spawn(lead::follow(raft.metrics(), leads.clone(), stop.clone()));
-        Rt::spawn(membership::run(raft.clone(), leads.clone()));
-        Rt::spawn(bootstrap::run(raft.clone(), rows.clone(), log_shared.clone(), client, others));
-    }
-    let partition = Partition {
-        rows,
-        log: log_shared,
-        progress,
-        counts,
-        calls,
-        orders,
-        command_max: entry_max,
-        id,
-        raft: raft.metrics(),
-        leads,
-        asks,
-        space,
-        stop,
-    };
+    let tasks = Tasks { id, raft, leads, rows, machine, storage, progress, client, stop, votes_from };
+    let was_member = !members.configs.is_empty();
+    let partition = tasks.spawn(Settings { others, clock, checkpoint_policy, command_max, was_member });
     if fresh && is_alone {
         // Record in the rows that the log has entries, so that a log that loses all its content is never mistaken for
         // a new one.
@@ -302,14 +210,40 @@ pub async fn open<R: RowStore, M: StateMachine, B: LogBackend>(
     Ok(partition)
 }
 
-/// Enables elections once this replica may vote. A candidate votes for itself, which could break the lease of a
-/// leader that the replica acknowledged just before its restart.
-async fn enable_elections_later<R: RowStore, M: StateMachine>(
-    raft: Raft<Types, Machine<R, M>>,
-    votes_from: Duration,
-) {
-    Rt::sleep(votes_from.saturating_sub(now())).await;
-    raft.runtime_config().elect(true);
+/// Starts the task that writes the log. `end` is the position of the last recovered record.
+async fn start_log<B: LogBackend>(
+    group: u32,
+    mut log: B,
+    contents: Contents,
+    end: u64,
+    stop: &Stop,
+) -> Result<GroupLog, OpenError> {
+    // Freeing log space is not recorded on disk, so recovery finds freed records again. Free them once more.
+    log.free_before(contents.needed_from().min(end)).await?;
+    let shared = LogShared::new(group, contents, log.used(), log.capacity());
+    let (queue, jobs) = mpsc::channel(QUEUE);
+    Rt::spawn(write_log(log, shared.clone(), jobs, stop.clone()));
+    Ok(GroupLog { shared, queue })
+}
+
+/// Starts Raft. A standalone replica leads and has replayed its log on return.
+async fn start_raft<R: RowStore, M: StateMachine>(
+    id: u64,
+    client: &PeerClient,
+    storage: &GroupLog,
+    adapter: Machine<R, M>,
+) -> Result<(Raft<Types, Machine<R, M>>, Arc<Leadership>), OpenError> {
+    let (has_others, stop) = (adapter.has_others, adapter.stop.clone());
+    let config = config(has_others).validate().map_err(|error| OpenError::Raft(error.to_string()))?;
+    let clients = ClientFactory { client: client.clone(), log: storage.shared.clone(), of: PhantomData };
+    let raft: Raft<Types, Machine<R, M>> = Raft::new(id, Arc::new(config), clients, storage.clone(), adapter)
+        .await
+        .map_err(|error| OpenError::Raft(error.to_string()))?;
+    if has_others {
+        return Ok((raft, Leadership::new(id)));
+    }
+    lead_alone(&raft, id, &stop).await?;
+    Ok((raft, Leadership::alone(id)))
 }
 
 /// Waits until a standalone replica has become the leader and replayed its log.
@@ -355,21 +289,6 @@ fn check_members(id: u64, has_others: bool, members: &Members) -> Result<(), Ope
         return Err(OpenError::Stranger { id });
     }
     Ok(())
-}
-
-/// Stops the partition when Raft stops, for whatever reason.
-async fn watch_raft<R: RowStore, M: StateMachine>(raft: Raft<Types, Machine<R, M>>, stop: Stop) {
-    let mut all = raft.metrics();
-    loop {
-        use openraft_rt::WatchReceiver;
-        let running = all.borrow_watched().running_state.clone();
-        if let Err(error) = running {
-            return stop.fail(format!("Raft stopped: {error}"));
-        }
-        if all.changed().await.is_err() {
-            return stop.fail("Raft stopped");
-        }
-    }
 }
 
 /// Returns the log entries after position `applied`, in order. These are the entries that opening the partition would
