@@ -28,7 +28,7 @@ pub fn keep_context_in_text(text: &mut String, options: &KubeOptions) {
 
 /// The same for an error. One that suggests no command keeps its type.
 pub fn keep_context_in_error(error: anyhow::Error, options: &KubeOptions) -> anyhow::Error {
-    let original = crate::sentence(&error);
+    let original = crate::text::sentence(&error);
     let mut text = original.clone();
     keep_context_in_text(&mut text, options);
     if text == original { error } else { anyhow::Error::msg(text) }

@@ -48,7 +48,7 @@ impl Backend for Server {
         body: Bytes,
     ) -> Result<Response<Incoming>, String> {
         let sending = async { Server::send(self, method, path_and_query, resolved(body)?).await };
-        sending.await.map_err(|error| crate::sentence(&error))
+        sending.await.map_err(|error| crate::text::sentence(&error))
     }
 
     fn complete(&self, path_and_query: &str, answer: Bytes) -> Bytes {

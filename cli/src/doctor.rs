@@ -18,9 +18,9 @@ use status::text::{count, listed, shell_word};
 use crate::advice::{keep_context, keep_context_in_text};
 use crate::args::DoctorArgs;
 use crate::output::{note, print};
-use crate::sentence;
 use crate::server::{Server, print_json};
 use crate::text::escaped;
+use crate::text::sentence;
 
 /// How long the server may take for one answer.
 const PATIENCE: Duration = Duration::from_secs(25);

@@ -14,12 +14,14 @@
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
 //! | `links` | the table of links in `holdfast status` |
 //! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
+//! | `local` | the status of the server on a data directory, or why it does not answer |
 //! | `console` | `holdfast console`; the pages are in the crate `admin-api` |
 //! | `site`, `replication`, `conflict` | the commands that connect sites and replicate volumes between them |
 //! | `token`, `join` | `holdfast token`; the flags `--init` and `--join` |
 //! | `commits`, `upgrade` | `holdfast bench-commits`; `holdfast client upgrade` |
 //! | `backup`, `restore`, `export`, `replicas`, `partitions` | `holdfast metadata`: backup, restore, export; listing, removal and recovery of replicas; partitions |
 //! | `bucket`, `heat`, `rebuild` | the commands of these names; the flags of a bucket as options |
+//! | `recovery` | the steps that a restore and a rebuild share |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, unreadable files and snapshots as text |
 //! | `doctor`, `support_bundle` | the commands that diagnose an installation |
 //! | `advice` | the user's context in suggested commands |
@@ -50,6 +52,7 @@ pub mod heat;
 pub mod job;
 mod join;
 mod links;
+mod local;
 pub mod locks;
 pub mod logging;
 pub mod node;
@@ -60,6 +63,7 @@ pub mod policy;
 pub mod progress;
 pub mod quota;
 pub mod rebuild;
+mod recovery;
 pub mod replicas;
 pub mod replication;
 pub mod restore;
@@ -156,36 +160,8 @@ pub fn run() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             // This is the only place that prints a command's error.
-            output::note(sentence(&error));
+            output::note(text::sentence(&error));
             ExitCode::FAILURE
         }
-    }
-}
-
-/// Formats an error and its causes as one line, omitting causes that the text already contains.
-fn sentence(error: &anyhow::Error) -> String {
-    let mut text = String::new();
-    for cause in error.chain().map(ToString::to_string) {
-        if text.is_empty() {
-            text = cause;
-        } else if !text.contains(&cause) {
-            text.push_str(": ");
-            text.push_str(&cause);
-        }
-    }
-    crate::text::escaped(&text.replace('\n', " "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::sentence;
-    use anyhow::anyhow;
-
-    #[test]
-    fn an_error_is_told_once_and_in_one_line() {
-        let error =
-            anyhow!("no entry (os error 2)").context("read a: no entry (os error 2)").context("open\nit");
-        assert_eq!(sentence(&error), "open it: read a: no entry (os error 2)");
-        assert_eq!(sentence(&anyhow!("why").context("what")), "what: why");
     }
 }

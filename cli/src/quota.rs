@@ -18,10 +18,10 @@ use tokio::runtime::Runtime;
 use types::ByteSize;
 
 use crate::args::{Limit, QuotaArgs, QuotaWhat};
+use crate::local::not_serving;
 use crate::output::{print, print_line};
 use crate::progress::Progress;
 use crate::server::Server;
-use crate::status::not_serving;
 use crate::table::Table;
 
 /// The polling interval while a quota's usage is being counted.

@@ -5,9 +5,6 @@
 
 pub(crate) mod blobs;
 mod outcome;
-mod points;
-pub(crate) mod takeover;
-mod unpack;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,11 +25,10 @@ use uuid::Uuid;
 use volumes::FixedSizes;
 
 use self::outcome::{Origin, Outcome};
-pub(crate) use self::points::Points;
 use crate::args::RebuildArgs;
 use crate::output::print;
 use crate::progress::Progress;
-use crate::restore::{NO_NODE, Seen, advance, runtime};
+use crate::recovery::{NO_NODE, Points, Seen, advance, runtime, takeover};
 use crate::server::print_json;
 
 /// What is rebuilt.

@@ -20,8 +20,8 @@ use status::overview::{Claim, Overview};
 
 use crate::advice::keep_context_in_error;
 use crate::args::ServerArg;
+use crate::local::not_serving;
 use crate::output::print_line;
-use crate::status::not_serving;
 use crate::table::Table;
 
 /// The error for an answer of the wrong type.
@@ -126,7 +126,7 @@ impl Server {
     /// The status document.
     pub async fn report(&self) -> anyhow::Result<Report> {
         match self {
-            Server::Local(data) => crate::status::ask(data).await,
+            Server::Local(data) => crate::local::ask(data).await,
             Server::Kubernetes(_) => self.fetch(STATUS).await,
         }
     }

@@ -23,8 +23,8 @@ use self::archive::Archive;
 use crate::args::SupportBundleArgs;
 use crate::doctor::{Diagnosis, answer, applicable, diagnose, for_people};
 use crate::output::print_line;
-use crate::sentence;
 use crate::server::Server;
+use crate::text::sentence;
 use crate::text::{count, escaped};
 
 /// The lists of the API that a bundle contains.

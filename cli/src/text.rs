@@ -14,6 +14,20 @@ pub fn escaped(text: &str) -> String {
     out
 }
 
+/// Formats an error and its causes as one line, omitting causes that the text already contains.
+pub fn sentence(error: &anyhow::Error) -> String {
+    let mut text = String::new();
+    for cause in error.chain().map(ToString::to_string) {
+        if text.is_empty() {
+            text = cause;
+        } else if !text.contains(&cause) {
+            text.push_str(": ");
+            text.push_str(&cause);
+        }
+    }
+    escaped(&text.replace('\n', " "))
+}
+
 /// Seconds since 1970 as a date and time in UTC.
 pub fn time(seconds: u64) -> String {
     let [year, month, day, hour, minute, second] = types::calendar(seconds);
@@ -22,7 +36,17 @@ pub fn time(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{escaped, span, time};
+    use anyhow::anyhow;
+
+    use super::{escaped, sentence, span, time};
+
+    #[test]
+    fn an_error_is_told_once_and_in_one_line() {
+        let error =
+            anyhow!("no entry (os error 2)").context("read a: no entry (os error 2)").context("open\nit");
+        assert_eq!(sentence(&error), "open it: read a: no entry (os error 2)");
+        assert_eq!(sentence(&anyhow!("why").context("what")), "what: why");
+    }
 
     #[test]
     fn a_span_is_shown_in_the_unit_that_fits() {

@@ -37,7 +37,7 @@ pub fn run(args: &TopArgs) -> anyhow::Result<ExitCode> {
             tokio::time::sleep(INTERVAL).await;
             text = match busiest(&server, args).await {
                 Ok(overview) => screen(&overview),
-                Err(error) => format!("retrying: {}\n", crate::sentence(&error)),
+                Err(error) => format!("retrying: {}\n", crate::text::sentence(&error)),
             };
         }
         print(text)

@@ -158,23 +158,6 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
-    /// Whether this process is a client of a cluster.
-    pub fn is_client(&self) -> bool {
-        self.cluster.is_some() || self.joining.join.is_some() || crate::join::is_client(&self.data)
-    }
-
-    /// Checks the flags whose validity depends on whether the data directory has joined a cluster.
-    pub fn check_usage(&self) -> Result<(), clap::Error> {
-        let why = match self.is_client() {
-            false if self.joining.node.is_some() => "--node requires --join\n",
-            true if self.store.bucket.is_some() || self.allow_missing_disks => {
-                "--bucket and --allow-missing-disks cannot be used on a client of a cluster\n"
-            }
-            _ => return Ok(()),
-        };
-        Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, why))
-    }
-
     /// The limit of the file cache; 0 if there is none.
     pub fn file_cache_bytes(&self) -> u64 {
         self.file_cache.map_or(0, |size| size.0)

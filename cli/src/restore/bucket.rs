@@ -8,10 +8,10 @@ use metadata::Options;
 use status::text::listed;
 use types::Epoch;
 
-use super::{Disks, advance, cluster, install, must_be_of_cluster, runtime};
+use super::{Disks, cluster, install, must_be_of_cluster};
 use crate::args::RestoreArgs;
 use crate::output::print;
-use crate::rebuild::{Points, takeover};
+use crate::recovery::{Points, advance, runtime, takeover};
 use crate::text::time;
 
 pub(super) fn run(

@@ -11,10 +11,11 @@ use daemon::data_dir::{DataDir, SetupState};
 use metadata::{Options, Reader, Restored, owner};
 use uuid::Uuid;
 
-use super::{NO_NODE, Seen, advance, must_be_of_cluster, runtime};
+use super::must_be_of_cluster;
 use crate::backup::{STANDARD_STREAM, verify};
 use crate::output::{note, write};
 use crate::progress::Progress;
+use crate::recovery::{NO_NODE, Seen, advance, runtime};
 
 /// Restores into the directory of a stopped replica, or into a missing or empty one.
 pub(super) fn run(file: &Path, data: &Path, options: Options) -> anyhow::Result<()> {

@@ -11,9 +11,9 @@ use placement::check::offline::Faults;
 use status::admin::FileFault;
 use store::DiskId;
 
-use super::Seen;
 use crate::damage::{self, Damage};
 use crate::progress::Progress;
+use crate::recovery::Seen;
 use crate::text::count;
 
 /// The disks of a stopped data directory, opened without changing them.

@@ -26,7 +26,7 @@ use daemon::tuning::Tuning;
 use node_agent::disks;
 
 use crate::args::{MountArg, UpArgs};
-use crate::status;
+use crate::local;
 
 pub use self::engine::serve;
 pub use self::holding::hold;
@@ -54,6 +54,26 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     // The holder lives as long as the mounts, and a fresh process uses the least memory.
     let error = Command::new(program).arg("holder").args(begin).args(words()).exec();
     Err(error).context("cannot start the holder")
+}
+
+// These methods are not in `args`, because they read the data directory.
+impl UpArgs {
+    /// Whether this process is a client of a cluster.
+    fn is_client(&self) -> bool {
+        self.cluster.is_some() || self.joining.join.is_some() || crate::join::is_client(&self.data)
+    }
+
+    /// Checks the flags whose validity depends on whether the data directory has joined a cluster.
+    fn check_usage(&self) -> Result<(), clap::Error> {
+        let why = match self.is_client() {
+            false if self.joining.node.is_some() => "--node requires --join\n",
+            true if self.store.bucket.is_some() || self.allow_missing_disks => {
+                "--bucket and --allow-missing-disks cannot be used on a client of a cluster\n"
+            }
+            _ => return Ok(()),
+        };
+        Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, why))
+    }
 }
 
 /// Joins by token before anything is mounted, so that engines only have to load the certificate.
@@ -94,7 +114,7 @@ fn is_without_holder(data: &Path) -> bool {
 
 /// Checks that the arguments include every mount of the running engine, which the new holder will adopt.
 fn is_mounted_there(args: &UpArgs) -> anyhow::Result<()> {
-    let report = on_this_thread()?.block_on(status::ask(&args.data))?;
+    let report = on_this_thread()?.block_on(local::ask(&args.data))?;
     if report.mounts.is_empty() {
         bail!(
             "{} is in use by process {}, which serves a cluster from it; choose another --data directory, \

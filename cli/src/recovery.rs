@@ -1,0 +1,112 @@
+//! The steps that `holdfast metadata restore` and `holdfast rebuild` share.
+//!
+//! Both build metadata from a backup or from a recovery point ([`Points`]), advance it past all IDs that were used since
+//! ([`advance`]), and may take the bucket over ([`takeover`]).
+
+mod points;
+pub(crate) mod takeover;
+mod unpack;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use meta_client::MetaService;
+use metadata::{Offline, Options, Restored, Service};
+use namespace::{Answer, Command, Envelope, Query, Reply};
+use tokio::runtime::Runtime;
+use types::{Epoch, Nanos, SessionId, VolumeId};
+
+pub(crate) use self::points::Points;
+
+/// How long data written since the backup stays on the disks: long enough to notice that the wrong backup was restored.
+pub(crate) const KEEP: Duration = Duration::from_secs(24 * 3600);
+
+/// The node of a new directory until `metadata serve` reads the real one from its certificate.
+pub(crate) const NO_NODE: u64 = 0;
+
+/// The runtime of a restore or a rebuild.
+pub(crate) fn runtime() -> anyhow::Result<Runtime> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    runtime.context("cannot start a runtime")
+}
+
+/// The highest session IDs and epoch found on the disks.
+#[derive(Default)]
+pub(crate) struct Seen {
+    /// The newest session of each volume.
+    pub(crate) sessions: BTreeMap<VolumeId, SessionId>,
+    /// The highest epoch of any group.
+    pub(crate) epoch: Epoch,
+}
+
+/// Makes restored metadata ready for use: it skips the IDs in `seen`, and applies `commands`. Returns its new generation.
+pub(crate) fn advance(
+    runtime: &Runtime,
+    restored: &Restored,
+    options: Options,
+    seen: Seen,
+    commands: Vec<Command>,
+) -> anyhow::Result<u32> {
+    let clock = Arc::clone(&options.clock);
+    let service = Service::open(restored.path(), options).context("cannot open the restored metadata")?;
+    runtime.block_on(async {
+        pass_over(&service, seen, clock.now()).await?;
+        for command in commands {
+            let cannot = "cannot change the restored metadata";
+            let reply = service.call(Envelope { slot: None, command }).await.context(cannot)?;
+            ensure!(
+                reply == Reply::Done,
+                "{cannot}: unexpected response from the metadata service: {reply:?}"
+            );
+        }
+        let stopped = service.close().await;
+        ensure!(stopped.closed, "the restored metadata service failed: {stopped}");
+        Ok(())
+    })?;
+    drop(service);
+    let rows = Offline::open(restored.path()).context("cannot read the restored metadata")?;
+    Ok(namespace::generation(&rows)?.0)
+}
+
+/// Advances the restored metadata past the IDs in `seen`, so that none is reused.
+async fn pass_over(service: &Service, seen: Seen, now: Nanos) -> anyhow::Result<()> {
+    let Seen { sessions, epoch } = seen;
+    // A takeover of the bucket may have raised its generation above that of the metadata.
+    let ((question, parse), cannot) =
+        (namespace::bucket_counters(), "cannot read the generation of the bucket");
+    let epoch = match service.read(question).await.context(cannot)? {
+        Answer::Rows(rows) => epoch.max(Epoch(parse(&rows).context(cannot)?.generation)),
+        other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),
+    };
+    let cannot = "cannot read the time of the last change";
+    // The grace period is measured in the metadata's time, which may be ahead of this machine's clock. An empty command
+    // lets it step back first, if it is going to.
+    let nothing = Command::DropExtents { ids: Vec::new() };
+    service.call(Envelope { slot: None, command: nothing }).await.context(cannot)?;
+    let now = match service.read(Query::Time).await.context(cannot)? {
+        Answer::Time(last) => now.max(last),
+        other => bail!("{cannot}: unexpected response from the metadata service: {other:?}"),
+    };
+    let keep_until = Nanos(now.0.saturating_add(KEEP.as_nanos() as i64));
+    let command = Command::Restored { epoch, sessions: sessions.into_iter().collect(), keep_until };
+    let passed = "cannot skip the session IDs and epochs used since the backup";
+    match service.call(Envelope { slot: None, command }).await.context(passed)? {
+        Reply::Done => {}
+        other => bail!("{passed}: unexpected response from the metadata service: {other:?}"),
+    }
+    // Data deleted before the backup may have been freed since. Reclaim its rows too, or it would be reported as lost.
+    let cleared = "cannot reclaim files deleted before the backup";
+    for volume in service.volumes().context(cleared)? {
+        loop {
+            let command = Command::Reclaim { volume: volume.id, steps: 1000 };
+            match service.call(Envelope { slot: None, command }).await.context(cleared)? {
+                Reply::Left(0) => break,
+                Reply::Left(_) => {}
+                other => bail!("{cleared}: unexpected response from the metadata service: {other:?}"),
+            }
+        }
+    }
+    Ok(())
+}
