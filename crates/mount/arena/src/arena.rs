@@ -1,4 +1,25 @@
-//! An arena: writes are accepted, shown, and freed when they are in the rows.
+//! The arena's API: accepts writes, serves them to reads, and frees them once they are committed.
+//!
+//! # Life of a record
+//!
+//! Each write becomes a *record* with a data sequence number (*dseq*), which orders it in the session.
+//!
+//! 1. [`Arena::accept`] writes the record's header and data, and then its state word. That last write is
+//!    atomic, so a killed engine leaves the record either complete or invisible.
+//! 2. The record is *live*. Reads overlay it on the file's committed data, with later records on top.
+//! 3. After the caller has committed the data to the metadata, [`Arena::mapped`] hides the record.
+//! 4. The record's memory is freed once its FUSE request has also been answered. Until then the kernel may
+//!    resend the request to a new engine, which must recognize it instead of applying it again.
+//!
+//! # Invariants
+//!
+//! - One writer appends at a time, so only the last record of the open chunk can be incomplete after a crash.
+//! - The arena's header stores an upper bound for all dseqs, which is raised before a dseq is used. A new
+//!   engine starts at that bound, so it never reuses the number of a freed record.
+//! - The records of an inode are accepted and freed in dseq order.
+//!
+//! A crash while freeing can bring committed records back. The next engine detects them by comparing their
+//! grant and dseq with those in the inode's metadata row.
 
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -18,18 +39,20 @@ use crate::layout::{self, Geometry, Header, Owner, STATE_TIMES_SET};
 use crate::memory::{Memory, MemoryFailed};
 use crate::state::State;
 
-/// How many dseqs one write of the header sets aside.
+/// How many write sequence numbers (dseqs) each update of the arena's header reserves.
 const DSEQ_STEP: u64 = 1 << 16;
-/// The most bytes of one record: an extent, so that a whole one can be sealed from it.
+/// The maximum data length of a record. It equals the extent size, so that one record can fill a whole
+/// extent.
 pub const RECORD_MAX: usize = EXTENT_MAX as usize;
 
-/// How large an arena is.
+/// The size parameters of an arena.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The most bytes of memory that records may take, their heads included; whole pages, at least two chunks.
+    /// The memory limit for records and their headers, in bytes. It must be whole pages and at least two
+    /// chunks.
     pub capacity: u64,
-    /// Bytes of a chunk, the unit in which memory is given back: whole pages, at most 64 MiB. A record is at most as
-    /// long, and at most 1 MiB.
+    /// The size in bytes of a chunk, the unit in which memory is released: whole pages, at most 64 MiB. A
+    /// record's data cannot exceed a chunk or 1 MiB.
     pub chunk_bytes: u32,
 }
 
@@ -44,50 +67,51 @@ impl Default for Options {
 pub struct Write<'a> {
     /// The file.
     pub ino: Ino,
-    /// The write grant that allows it.
+    /// The write grant under which the mount may modify the file.
     pub grant: Grant,
-    /// First byte in the file.
+    /// The file offset of the write.
     pub offset: u64,
-    /// The kernel's number of the request, without its resend bit; 0 for none. With a number [`Arena::answered`] has
-    /// to be called at last, or the record stays for ever.
+    /// The FUSE request's unique ID without its resend bit, or 0 if there is none. If it is not 0,
+    /// [`Arena::answered`] must eventually be called, or the record is never freed.
     pub unique: u64,
-    /// Now.
+    /// The time of the write.
     pub time: Nanos,
-    /// The writer may not keep set-id bits and capabilities.
+    /// Whether the write must clear the file's setuid and setgid bits and its capabilities.
     pub kill_priv: bool,
-    /// The bytes, 1 to 1 MiB.
+    /// The data to write, from 1 byte to 1 MiB.
     pub data: &'a [u8],
 }
 
-/// Why an arena was not made.
+/// Why an arena could not be created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CreateError {
-    /// The sizes are out of their ranges.
+    /// The capacity or chunk size is out of range.
     #[error("arena capacity {} or chunk size {} is out of range (whole pages, two chunks to 1 TiB)", .0.capacity, .0.chunk_bytes)]
     Options(Options),
-    /// There is no memory for it.
+    /// The shared memory could not be allocated.
     #[error(transparent)]
     Memory(#[from] MemoryFailed),
 }
 
-/// Why a write was not accepted. Nothing of it shows.
+/// Why a write was not accepted. No part of it is visible.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AcceptError {
-    /// There is no room until records are freed (see [`Arena::on_freed`]). At least one record is live.
+    /// The arena is full until records are freed (see [`Arena::on_freed`]). At least one record is live, so a
+    /// flush will free space.
     #[error("the arena is full")]
     ArenaFull,
-    /// A record holds 1 byte to 1 MiB, and no more than a chunk.
+    /// The data is empty, or longer than 1 MiB or a chunk.
     #[error("record length {0} is out of range (1 byte to one chunk)")]
     Length(usize),
-    /// It reaches over the largest offset of a file, 2^63 - 1.
+    /// The write extends past the maximum file offset, 2^63 - 1.
     #[error("write offset {0} is out of range (the write must end at or before 2^63 - 1)")]
     Offset(u64),
-    /// There is no memory for it, although the arena has room.
+    /// The kernel could not provide memory, although the arena is below its capacity.
     #[error(transparent)]
     Memory(#[from] MemoryFailed),
 }
 
-/// The accepted writes of one mount. All methods can be called from any thread and block only on memory copies.
+/// A mount's write-back buffer. All methods can be called from any thread, and block only on memory copies.
 pub struct Arena {
     pub(crate) state: RwLock<State>,
     journal: Arc<CommandJournal>,
@@ -98,10 +122,12 @@ pub struct Arena {
 }
 
 impl Arena {
-    /// The memory with which any record finds room as soon as what was accepted before is freed: two chunks of 1 MiB.
+    /// The minimum memory that guarantees space for any record once all earlier records are freed: two 1 MiB
+    /// chunks.
     pub const LEAST: u64 = 2 * (RECORD_MAX as u64 + layout::PAGE);
 
-    /// Makes an empty arena. It takes no memory but for its header, the journal's and the slot.
+    /// Creates an empty arena. It initially uses memory only for its header, the journal's marks and the
+    /// command slot.
     pub fn create(owner: Owner, options: Options) -> Result<Arena, CreateError> {
         let geometry = Geometry { capacity: options.capacity, chunk_bytes: options.chunk_bytes };
         if !geometry.is_sound() {
@@ -125,8 +151,8 @@ impl Arena {
         Ok(Arena::from_state(state, journal))
     }
 
-    /// Makes an empty arena of the same size for the mount's next session. It counts the same engines, and has the same late errors
-    /// if it `keeps_errors`.
+    /// Creates an empty arena of the same size for the mount's next session. It inherits the count of
+    /// previous engines and, if `keeps_errors` is set, the pending write-back errors.
     pub fn successor(&self, owner: Owner, keeps_errors: bool) -> Result<Arena, CreateError> {
         let Geometry { capacity, chunk_bytes } = self.geometry;
         let next = Arena::create(owner, Options { capacity, chunk_bytes })?;
@@ -149,28 +175,30 @@ impl Arena {
         Arena { state: RwLock::new(state), journal, fd, owner, geometry, freed: OnceLock::new() }
     }
 
-    /// Whose it is.
+    /// Returns the volume and session that the arena belongs to.
     pub fn owner(&self) -> Owner {
         self.owner
     }
 
-    /// The commands that the mount has run itself.
+    /// Returns the journal of metadata commands that the mount has executed locally.
     pub fn journal(&self) -> &Arc<CommandJournal> {
         &self.journal
     }
 
-    /// How many engines have had it before this one: what each of them alone has numbered can be told apart by it.
+    /// Returns how many engine processes have used this arena before. It distinguishes the IDs that each
+    /// engine assigns independently.
     pub fn engines_before(&self) -> u64 {
         self.read().header.engines_before
     }
 
-    /// Raises the format to the version that allows logged writes and grant 0. An engine of release 0.1, which would
-    /// mishandle both, refuses the arena from then on.
+    /// Raises the arena's format version to allow intent-logged writes and records with grant 0. An engine of
+    /// release 0.1 would mishandle both, and now rejects the arena.
     pub fn allow_intents(&self) -> Result<(), MemoryFailed> {
         self.raise_version(layout::WITH_INTENTS)
     }
 
-    /// The same for the intents of encrypted volumes and shared mounts, which an engine of release 0.2 would mishandle.
+    /// Raises the arena's format version to allow intents on encrypted volumes and shared mounts, which an
+    /// engine of release 0.2 would mishandle.
     pub fn allow_extended_intents(&self) -> Result<(), MemoryFailed> {
         self.raise_version(layout::WITH_EXTENDED_INTENTS)
     }
@@ -184,14 +212,17 @@ impl Arena {
         state.set_header(header)
     }
 
-    /// Copies a write into the arena. On return it survives the engine and shows in [`Arena::overlay`].
+    /// Copies a write into the arena. On return it survives an engine crash, and is visible through
+    /// [`Arena::overlay`].
     pub fn accept(&self, write: Write<'_>) -> Result<Dseq, AcceptError> {
         self.add(write, None)
     }
 
-    /// As [`Arena::accept`], for a write that an earlier session has numbered. Later writes get higher numbers.
+    /// Like [`Arena::accept`], for a write whose sequence number was assigned by an earlier session. Later
+    /// writes get higher numbers.
     ///
     /// # Panics
+    ///
     /// If the file has a live record at or above `dseq`.
     pub fn restore(&self, write: Write<'_>, dseq: Dseq) -> Result<(), AcceptError> {
         self.allow_intents()?;
@@ -229,20 +260,21 @@ impl Arena {
         Ok(dseq)
     }
 
-    /// The live records of an inode up to `through`, in dseq order.
+    /// Returns an inode's buffered writes with sequence numbers up to `through`, in order.
     pub fn records(&self, ino: Ino, through: Dseq) -> Vec<Record> {
         self.read().index.records(ino).take_while(|record| record.dseq <= through).copied().collect()
     }
 
-    /// The first `max` live records of an inode above `after`, in dseq order.
+    /// Returns an inode's first `max` buffered writes with sequence numbers above `after`, in order.
     pub fn records_after(&self, ino: Ino, after: Dseq, max: usize) -> Vec<Record> {
         self.read().index.records_after(ino, after).take(max).copied().collect()
     }
 
-    /// Copies the bytes of a record into `buf`, which is as long. `false` if it is live no more.
+    /// Copies a record's data into `buf`. Returns `false` if the record has been freed.
     ///
     /// # Panics
-    /// If `buf` has another length.
+    ///
+    /// If `buf` is not exactly as long as the record.
     pub fn read_record(&self, record: &Record, buf: &mut [u8]) -> Result<bool, MemoryFailed> {
         assert_eq!(buf.len(), record.len as usize, "the buffer is as long as the record");
         let state = self.read();
@@ -252,13 +284,13 @@ impl Arena {
         }
     }
 
-    /// Lays all live records of an inode over `buf`, which holds the file's bytes from `offset` on; a later record
-    /// lies on top. Answers how many bytes of `buf` they are.
+    /// Copies an inode's buffered writes over `buf`, which holds the file's content starting at `offset`.
+    /// Later writes take precedence. Returns how many bytes of `buf` were overwritten.
     pub fn overlay(&self, ino: Ino, offset: u64, buf: &mut [u8]) -> Result<u64, MemoryFailed> {
         self.read().overlay(ino, offset, buf)
     }
 
-    /// As [`Arena::overlay`], with the records up to `through` only.
+    /// Like [`Arena::overlay`], but applies only the writes with sequence numbers up to `through`.
     pub fn overlay_through(
         &self,
         ino: Ino,
@@ -282,8 +314,8 @@ impl Arena {
         Ok(())
     }
 
-    /// The times of a file are set: its newest record, as it is now, does not move them when it is committed. For the next
-    /// engine, which finds it in [`Record::times_set`].
+    /// Records that a file's timestamps were set explicitly after its newest buffered write, so that
+    /// committing the write must not update them. The next engine finds this in [`Record::times_set`].
     pub fn times_are_set(&self, ino: Ino) -> Result<(), MemoryFailed> {
         let mut state = self.write();
         let State { memory, index, .. } = &mut *state;
@@ -291,24 +323,26 @@ impl Arena {
         newest.map_or(Ok(()), |record| memory.write(record.at, &STATE_TIMES_SET.to_le_bytes(), &[]))
     }
 
-    /// Whether records hide every byte of the file from `offset` on for `len` bytes: then the map need not be read.
+    /// Returns whether buffered writes cover all `len` bytes at `offset`, in which case a read needs no
+    /// stored data.
     pub fn covers(&self, ino: Ino, offset: u64, len: u64) -> bool {
         let range = offset..offset.saturating_add(len);
         let shown: u64 = self.read().index.shown(ino, range.clone()).map(|(r, _)| r.end - r.start).sum();
         shown == range.end - range.start
     }
 
-    /// Whether records have any byte of the file in `range`.
+    /// Returns whether any buffered write overlaps `range` of the file.
     pub fn has_any(&self, ino: Ino, range: Range<u64>) -> bool {
         self.read().index.shown(ino, range).next().is_some()
     }
 
-    /// The records of an inode up to `through` are in the rows, or are not wanted any more: they show no more, and go
-    /// unless their request may come again. A chunk without live records gives its memory back, but for the one where
-    /// the next record goes. Answers the bytes of data that show no more.
+    /// Hides an inode's records up to `through`, because they are committed or no longer wanted. Returns
+    /// their bytes of data. Each record is freed, unless the kernel may still resend its request. A chunk
+    /// without live records releases its memory, except the one being filled.
     ///
-    /// If the engine dies meanwhile any of them may still be there for the next one, which compares them with the
-    /// inode row's `(grant, applied)`. On an error they are gone for this engine all the same.
+    /// If the engine dies during this call, the next engine may find any of the records again, and must
+    /// compare them with `(grant, applied)` in the inode's row. After an error, they are still gone for this
+    /// engine.
     pub fn mapped(&self, ino: Ino, through: Dseq) -> Result<u64, MemoryFailed> {
         let (bytes, freed) = self.write().free(ino, through);
         if bytes > 0 {
@@ -317,12 +351,13 @@ impl Arena {
         freed.map(|()| bytes)
     }
 
-    /// A request has its reply, or will not come again for another reason: what is kept of it may go.
+    /// Records that a FUSE request was answered or cannot be resent, so that its committed records can be
+    /// freed.
     pub fn answered(&self, unique: u64) -> Result<(), MemoryFailed> {
         self.end(|evidence| evidence.end(unique))
     }
 
-    /// No request of an earlier engine comes again but for these.
+    /// Records that the kernel will resend no more requests from earlier engines, except those in `running`.
     pub fn resends_ended(&self, running: &[u64]) -> Result<(), MemoryFailed> {
         self.end(|evidence| evidence.end_found(running))
     }
@@ -345,26 +380,26 @@ impl Arena {
         }
     }
 
-    /// `tell` is called each time that records were freed, by the thread that did it, with no lock held. Only the first
-    /// call of this counts.
+    /// Registers a callback for whenever records are freed. It runs on the freeing thread with no lock held.
+    /// Only the first registration takes effect.
     pub fn on_freed(&self, tell: impl Fn() + Send + Sync + 'static) {
-        // A second caller would take the wake-ups of the first.
+        // Ignore later registrations, which would take the wake-ups away from the first.
         drop(self.freed.set(Box::new(tell)));
     }
 
-    /// The last record of a request that is not [`Arena::answered`]: it was accepted and is to be answered, not applied
-    /// again.
+    /// Finds the last record of a FUSE request that is not yet [`Arena::answered`]. If there is one, the
+    /// request was already applied and only needs its reply.
     pub fn find_unique(&self, unique: u64) -> Option<Record> {
         let state = self.read();
         state.index.find_unique(unique).or_else(|| state.evidence.find(unique))
     }
 
-    /// The live records of an inode in sum, `None` if it has none.
+    /// Returns the totals of an inode's buffered writes, or `None` if it has none.
     pub fn summary(&self, ino: Ino) -> Option<Summary> {
         self.read().index.summary(ino)
     }
 
-    /// At most `max` inodes with live records, the one with the oldest record first.
+    /// Returns up to `max` inodes with buffered writes, starting with the one that has the oldest write.
     pub fn dirty(&self, max: usize) -> Vec<Summary> {
         let state = self.read();
         state.index.by_age().take(max).filter_map(|ino| state.index.summary(ino)).collect()
@@ -375,30 +410,31 @@ impl Arena {
         self.read().index.bytes()
     }
 
-    /// How many records are live.
+    /// Returns the number of buffered writes that are not yet committed.
     pub fn record_count(&self) -> usize {
         self.read().index.count()
     }
 
-    /// Bytes of memory that records take of [`Arena::capacity`]: their heads, and what is freed but shares a chunk
-    /// with live ones, included. Flush before it gets near.
+    /// Returns how many bytes of [`Arena::capacity`] are in use, including record headers and freed records
+    /// in chunks that still have live ones. Flush before this approaches the capacity.
     pub fn used(&self) -> u64 {
         self.read().chunks.used()
     }
 
-    /// Takes memory for records from what all arenas have together, from now on: also for those that are there. Each needs a
-    /// part of its own there, of [`Arena::LEAST`] bytes.
+    /// Charges this arena's existing and future records to a memory budget shared with other arenas. The
+    /// budget must guarantee each arena [`Arena::LEAST`] bytes.
     pub fn share(&self, budget: &Arc<Budget>) {
         self.write().chunks.share(budget.join());
     }
 
-    /// The most bytes that [`Arena::used`] may reach now: no more than [`Arena::capacity`], and less while others use much of
-    /// what they share with this one.
+    /// Returns the current limit for [`Arena::used`]. It is at most [`Arena::capacity`], and lower while
+    /// other arenas use much of the shared budget.
     pub fn room(&self) -> u64 {
         self.read().chunks.room()
     }
 
-    /// Gives back memory that is kept for later records, if none was accepted since the last call or other arenas need it.
+    /// Releases the memory kept for future records, if no write was accepted since the last call or other
+    /// arenas need it.
     pub fn trim(&self) -> Result<(), MemoryFailed> {
         let mut state = self.write();
         let next = state.next;
@@ -412,22 +448,23 @@ impl Arena {
         Ok(())
     }
 
-    /// The most bytes that [`Arena::used`] may ever reach.
+    /// Returns the fixed upper limit for [`Arena::used`].
     pub fn capacity(&self) -> u64 {
         self.geometry.capacity
     }
 
-    /// Bytes of memory that the whole takes of the machine, as the kernel counts them.
+    /// Returns the physical memory that the whole arena uses, in bytes, as the kernel reports it.
     pub fn resident(&self) -> Result<u64, MemoryFailed> {
         self.read().memory.resident()
     }
 
-    /// What went wrong with accepted writes of an inode so far.
+    /// Returns an inode's write-back error count and its most recent error.
     pub fn late_error(&self, ino: Ino) -> LateError {
         self.read().errors.get(ino)
     }
 
-    /// An accepted write of an inode was lost: each open handle gets the error once. Survives the engine.
+    /// Records that an accepted write to an inode was lost. Each open handle then reports the error once. The
+    /// record survives an engine crash.
     pub fn raise_late_error(&self, ino: Ino, errno: Errno) -> Result<LateError, MemoryFailed> {
         let mut state = self.write();
         let State { memory, errors, .. } = &mut *state;
@@ -435,26 +472,29 @@ impl Arena {
         Ok(errors.get(ino))
     }
 
-    /// Changes the last late error of an inode without raising it again.
+    /// Changes an inode's last write-back error code without counting it as a new error.
     pub fn replace_late_error(&self, ino: Ino, errno: Errno) -> Result<(), MemoryFailed> {
         let State { memory, errors, .. } = &mut *self.write();
         errors.replace(memory, ino, errno)
     }
 
-    /// Takes back the last late error of an inode, which no handle may have seen. `previous` is the error before it.
+    /// Undoes an inode's last write-back error, which no handle may have reported yet. `previous` is the
+    /// error code before it.
     pub fn withdraw_late_error(&self, ino: Ino, previous: Errno) -> Result<(), MemoryFailed> {
         let State { memory, errors, .. } = &mut *self.write();
         errors.withdraw(memory, ino, previous)
     }
 
-    /// Notes that the mount has begun to leave this arena for a new one. Returns whether an earlier engine had begun already.
+    /// Records that the mount has started moving to a new arena. Returns whether an earlier engine had
+    /// already started that.
     pub fn abandon(&self) -> Result<bool, MemoryFailed> {
         crate::inherited::abandon(&mut self.write().memory)
     }
 
-    /// Stores the replies of earlier sessions in a new arena.
+    /// Stores the FUSE replies from earlier sessions in a new arena.
     ///
     /// # Panics
+    ///
     /// If they are longer than [`INHERITED_MAX`](crate::INHERITED_MAX).
     pub fn set_inherited_replies(&self, replies: &[u8]) -> Result<(), MemoryFailed> {
         crate::inherited::write(&mut self.write().memory, replies)
@@ -465,7 +505,7 @@ impl Arena {
         crate::inherited::read(&self.read().memory)
     }
 
-    /// The inodes whose last late error is `errno`.
+    /// Returns the inodes whose last write-back error is `errno`.
     pub fn files_with_late_error(&self, errno: Errno) -> Vec<Ino> {
         self.read().errors.with_errno(errno)
     }
@@ -480,7 +520,8 @@ impl Arena {
 }
 
 impl AsFd for Arena {
-    /// The memory's descriptor, for keepers: [`Arena::recover`] takes a duplicate of it.
+    /// Returns the memfd, for the processes that keep it open across engine restarts. [`Arena::recover`]
+    /// takes a duplicate of it.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
     }

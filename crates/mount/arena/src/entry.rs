@@ -1,27 +1,29 @@
-//! The bytes of a journal's entries and marks, and of the command slot: docs/FORMATS/arena.md draws them.
+//! The encoding of the command journal's entries and marks, and of the command slot. See
+//! docs/FORMATS/arena.md.
 
 use checksum::{crc32c, crc32c_of};
 
 use crate::layout::{u32_at, u64_at};
 use crate::ring::{END, RING_END};
 
-/// Bytes of an entry before its command.
+/// The size of a journal entry's header in bytes.
 pub(crate) const ENTRY_HEAD: u64 = 48;
-/// The most bytes of an entry with its head: two of them fit behind one another wherever the ring's head is.
+/// The maximum size of a journal entry, including its header. Two such entries fit in the ring wherever its
+/// head is.
 pub(crate) const ENTRY_MAX: u64 = 1 << 20;
-/// Where, in an entry, length and checksum of the reply are.
+/// The offset of the reply's length and checksum within an entry.
 pub(crate) const REPLY_AT: u64 = 40;
 
-/// Nothing follows.
+/// The terminator after the last journal entry.
 pub(crate) const END_MARK: [u8; END as usize] = [0; END as usize];
-/// The ring goes on at its start.
+/// The state word which says that the next entry is at the start of the ring.
 pub(crate) const WRAPS: u32 = u32::from_le_bytes(*b"WRAP");
-/// A command in the order.
+/// The state word of a valid journal entry.
 pub(crate) const IN_ORDER: u32 = u32::from_le_bytes(*b"LIVE");
-/// A command that was taken back: its place in the order does nothing.
+/// The state word of a withdrawn entry. It keeps its sequence number but has no effect.
 pub(crate) const WITHDRAWN: u32 = u32::from_le_bytes(*b"GONE");
 
-/// What is found of an entry.
+/// A decoded journal entry.
 #[derive(Debug)]
 pub(crate) struct Parsed<'a> {
     pub(crate) is_withdrawn: bool,
@@ -31,17 +33,17 @@ pub(crate) struct Parsed<'a> {
     pub(crate) command: &'a [u8],
 }
 
-/// What an entry takes of the ring.
+/// Returns the bytes that an entry occupies in the ring.
 pub(crate) fn size(command: usize, room: usize) -> u64 {
     ENTRY_HEAD + (command as u64).next_multiple_of(8) + (room as u64).next_multiple_of(8)
 }
 
-/// Where, behind the start of an entry, its reply lies.
+/// Returns the offset of an entry's reply from the start of the entry.
 pub(crate) fn reply_at(command: usize) -> u64 {
     ENTRY_HEAD + (command as u64).next_multiple_of(8)
 }
 
-/// Lays an entry into `out`, with the end mark behind it.
+/// Encodes a journal entry into `out`, followed by the terminator.
 pub(crate) fn write(
     out: &mut Vec<u8>,
     (state, at, jseq, unique): (u32, u64, u64, u64),
@@ -67,7 +69,7 @@ pub(crate) fn write(
     out.resize((size(command.len(), room) + END) as usize, 0);
 }
 
-/// Length and checksum of a reply; zeros for none.
+/// Encodes a reply's length and checksum, or zeros if there is no reply.
 pub(crate) fn reply_head(reply: &[u8]) -> [u8; 8] {
     let mut bytes = [0; 8];
     if !reply.is_empty() {
@@ -77,8 +79,8 @@ pub(crate) fn reply_head(reply: &[u8]) -> [u8; 8] {
     bytes
 }
 
-/// Reads the entry `jseq` that lies at `at`, which is at the start of `bytes`; `None` if it is not what was written.
-/// Its state must be one of an entry.
+/// Decodes entry number `jseq` from the start of `bytes`, which were read at offset `at`. Returns `None` if
+/// it is corrupt. The caller must have checked its state word.
 pub(crate) fn read(bytes: &[u8], at: u64, jseq: u64) -> Option<Parsed<'_>> {
     if bytes.len() < (ENTRY_HEAD + END) as usize || u64_at(bytes, 8) != jseq || u64_at(bytes, 24) != at {
         return None;
@@ -105,10 +107,10 @@ pub(crate) fn read(bytes: &[u8], at: u64, jseq: u64) -> Option<Parsed<'_>> {
     Some(Parsed { is_withdrawn, unique, size, room, command })
 }
 
-/// Bytes of a mark.
+/// The size of an encoded journal mark in bytes.
 pub(crate) const MARK: usize = 24;
 
-/// A mark: two numbers and their checksum, in one store.
+/// Encodes a journal mark: an offset, a sequence number and their checksum, which are written atomically.
 pub(crate) fn mark(place: u64, jseq: u64) -> [u8; MARK] {
     let mut bytes = [0; MARK];
     bytes[..8].copy_from_slice(&place.to_le_bytes());
@@ -118,23 +120,23 @@ pub(crate) fn mark(place: u64, jseq: u64) -> [u8; MARK] {
     bytes
 }
 
-/// The numbers of a mark, or `None` if it is none.
+/// Decodes a journal mark into its offset and sequence number. Returns `None` if it is corrupt.
 pub(crate) fn read_mark(bytes: &[u8]) -> Option<(u64, u64)> {
     let (place, jseq) = (u64_at(bytes, 0), u64_at(bytes, 8));
     (bytes[..MARK] == mark(place, jseq)).then_some((place, jseq))
 }
 
-/// Bytes of a command slot that holds a range.
+/// The size in bytes of a command slot that describes a range of journal entries.
 pub(crate) const SLOT: usize = 48;
-/// A range of the journal.
+/// The slot type for a range of journal entries.
 const KIND_RANGE: u32 = 1;
 
-/// The word of a slot.
+/// Encodes a command slot's first word: its sequence number and its busy flag.
 pub(crate) fn slot_word(seq: u64, is_busy: bool) -> u64 {
     seq << 1 | u64::from(is_busy)
 }
 
-/// A busy slot: the entries `first` to `last` under the sequence `seq`.
+/// Encodes a busy command slot: entries `first` to `last` are in flight under the sequence number `seq`.
 pub(crate) fn slot(seq: u64, first: u64, last: u64) -> [u8; SLOT] {
     let mut bytes = [0; SLOT];
     let mut put = |at: usize, field: &[u8]| bytes[at..at + field.len()].copy_from_slice(field);
@@ -148,7 +150,8 @@ pub(crate) fn slot(seq: u64, first: u64, last: u64) -> [u8; SLOT] {
     bytes
 }
 
-/// The sequence of a slot, and the range that it is busy with. `None` if it is not what was written.
+/// Decodes a command slot into its sequence number and the range of entries in flight, if any. Returns `None`
+/// if it is corrupt.
 pub(crate) fn read_slot(bytes: &[u8; SLOT]) -> Option<(u64, Option<(u64, u64)>)> {
     let word = u64_at(bytes, 0);
     let seq = word >> 1;

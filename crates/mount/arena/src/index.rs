@@ -1,4 +1,4 @@
-//! The live records, by inode, by age and by request.
+//! The in-memory index of buffered writes, by inode, by age and by FUSE request.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
@@ -8,33 +8,34 @@ use types::{Dseq, Grant, Ino, Nanos};
 use crate::layout::HEAD;
 use crate::pieces::Pieces;
 
-/// An accepted write. Its bytes are read with `Arena::read_record`.
+/// The metadata of an accepted write. Read its data with `Arena::read_record`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record {
     /// The file.
     pub ino: Ino,
-    /// The write grant under which it was accepted.
+    /// The write grant under which the write was accepted.
     pub grant: Grant,
-    /// Its place in the session's order.
+    /// The write's sequence number within the session.
     pub dseq: Dseq,
-    /// First byte in the file.
+    /// The file offset of the write.
     pub offset: u64,
-    /// Bytes, 1 to 1 MiB.
+    /// The length of the write, from 1 byte to 1 MiB.
     pub len: u32,
-    /// The kernel's number of the request that brought it; 0 for none.
+    /// The unique ID of the FUSE request that made the write, or 0 if there is none.
     pub unique: u64,
-    /// When it was accepted, as the caller's clock had it.
+    /// When the write was accepted, by the caller's clock.
     pub time: Nanos,
-    /// The writer may not keep set-id bits and capabilities.
+    /// Whether the write must clear the file's setuid and setgid bits and its capabilities.
     pub kill_priv: bool,
-    /// The file's times were set after it, as far as an engine before this one has told ([`crate::Arena::times_are_set`]).
+    /// Whether an earlier engine recorded that the file's timestamps were set after this write
+    /// ([`crate::Arena::times_are_set`]).
     pub times_set: bool,
-    /// Where its head lies in the arena.
+    /// The offset of the record's header in the arena.
     pub(crate) at: u64,
 }
 
 impl Record {
-    /// The range of the file.
+    /// Returns the byte range of the file that the write covers.
     pub fn range(&self) -> Range<u64> {
         self.offset..self.offset + u64::from(self.len)
     }
@@ -44,26 +45,26 @@ impl Record {
     }
 }
 
-/// The live records of one inode, in sum.
+/// The totals of one inode's buffered writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Summary {
     /// The file.
     pub ino: Ino,
-    /// How many records.
+    /// The number of buffered writes.
     pub records: usize,
-    /// Bytes of all of them; what was written twice counts twice.
+    /// The total length of the writes. Overlapping bytes count once for each write.
     pub bytes: u64,
-    /// One past the last byte that any of them writes: the file is at least so long.
+    /// The highest end offset of any write, and so a lower bound for the file's size.
     pub end: u64,
-    /// The oldest record.
+    /// The sequence number of the oldest write.
     pub first: Dseq,
-    /// The newest record.
+    /// The sequence number of the newest write.
     pub last: Dseq,
-    /// When the oldest was accepted.
+    /// When the oldest write was accepted.
     pub oldest: Nanos,
-    /// When the newest was accepted: the file's mtime.
+    /// When the newest write was accepted, which is the file's mtime.
     pub newest: Nanos,
-    /// The grant of the newest.
+    /// The write grant of the newest write.
     pub grant: Grant,
 }
 
@@ -80,16 +81,17 @@ pub(crate) struct Index {
 
 #[derive(Debug, Default)]
 struct InodeRecords {
-    /// In dseq order.
+    /// The inode's buffered writes in sequence number order.
     records: VecDeque<Record>,
-    /// Ends that no later record reaches, with the record that reaches each: descending, so the first is the largest.
+    /// A monotonic queue that tracks the highest end offset: the records whose end no later record reaches,
+    /// with those ends. The first entry is the maximum.
     ends: VecDeque<(Dseq, u64)>,
     bytes: u64,
     pieces: Pieces,
 }
 
 impl Index {
-    /// Adds a record whose dseq is above all others.
+    /// Adds a record. Its sequence number must exceed those of the inode's other records.
     pub(crate) fn push(&mut self, record: Record) {
         let inode = self.inodes.entry(record.ino).or_default();
         assert!(
@@ -107,7 +109,7 @@ impl Index {
         inode.push(record);
     }
 
-    /// Takes out the records of an inode up to `through`, oldest first.
+    /// Removes and returns an inode's records up to `through`, oldest first.
     pub(crate) fn pop_through(&mut self, ino: Ino, through: Dseq) -> Vec<Record> {
         let Some(inode) = self.inodes.get_mut(&ino) else { return Vec::new() };
         let mut popped = Vec::new();
@@ -125,7 +127,8 @@ impl Index {
             }
         }
         for record in &popped {
-            // A request that was split or repeated may have a later record under the same number.
+            // A split or repeated request may have a later record with the same unique ID, whose entry must
+            // stay.
             if self.by_unique.get(&record.unique) == Some(&(ino, record.dseq)) {
                 self.by_unique.remove(&record.unique);
             }
@@ -181,7 +184,8 @@ impl Index {
         self.by_age.values().copied()
     }
 
-    /// What shows of an inode's records in `range`.
+    /// Returns the visible parts of an inode's buffered writes within `range`, as file ranges and arena
+    /// offsets.
     pub(crate) fn shown(&self, ino: Ino, range: Range<u64>) -> impl Iterator<Item = (Range<u64>, u64)> {
         self.inodes.get(&ino).into_iter().flat_map(move |inode| inode.pieces.within(range.clone()))
     }

@@ -5,15 +5,16 @@ use checksum::crc32c;
 use crate::layout::{INHERITED, u32_at};
 use crate::memory::{Memory, MemoryFailed};
 
-/// The mark of an abandoned arena, and then the length and the checksum of the replies.
+/// The offsets of the flag that marks an abandoned arena, of the replies' length and checksum, and
+/// of the replies.
 const MARK_AT: u64 = INHERITED.0;
 const HEAD_AT: u64 = INHERITED.0 + 8;
 const REPLIES_AT: u64 = INHERITED.0 + 16;
 
-/// The most bytes of inherited replies.
+/// The maximum size in bytes of the replies that are carried over to a new session.
 pub const INHERITED_MAX: usize = (INHERITED.1 - 16) as usize;
 
-/// Sets the mark, and returns whether it was set before.
+/// Marks the arena as abandoned, and returns whether it was already marked.
 pub(crate) fn abandon(memory: &mut Memory) -> Result<bool, MemoryFailed> {
     let mut mark = [0; 4];
     memory.read(MARK_AT, &mut mark)?;
@@ -27,7 +28,8 @@ pub(crate) fn write(memory: &mut Memory, replies: &[u8]) -> Result<(), MemoryFai
     memory.write(HEAD_AT, &head, replies)
 }
 
-/// Empty if there are none, or if they are damaged.
+/// Reads the replies from earlier sessions. The result is empty if there are none or they are
+/// corrupt.
 pub(crate) fn read(memory: &Memory) -> Result<Vec<u8>, MemoryFailed> {
     let mut head = [0; 8];
     memory.read(HEAD_AT, &mut head)?;

@@ -1,4 +1,24 @@
-//! The commands that an exclusive mount has run itself, and the batch of them that is on its way to the service.
+//! The write-back journal of metadata commands that an exclusive mount has executed locally.
+//!
+//! The mount replies to the kernel before the metadata service has a command, so the command must survive an
+//! engine crash. Entries are stored in a ring, and numbered consecutively (`jseq`).
+//!
+//! # Life of an entry
+//!
+//! 1. [`CommandJournal::append`] stores the command, with its FUSE request's unique ID and its reply.
+//! 2. [`CommandJournal::set_busy`] records in the *command slot* which entries are about to be sent, and
+//!    under which sequence number. A new engine resends exactly that batch, so the service can deduplicate
+//!    it.
+//! 3. [`CommandJournal::ack`] records that the service has stored the entries.
+//! 4. The ring's head moves past an entry once it is acknowledged and its request has been answered. Until
+//!    then, a resent request gets the stored reply instead of being executed again.
+//!
+//! # Crash atomicity
+//!
+//! A killed process can leave a prefix of a write, but never part of a write within one page. Every change
+//! therefore becomes visible through one such write. An entry that fits in a page is written at once. A
+//! longer one is written with a state word of zero, which is set afterwards. An entry that wraps to the start
+//! of the ring becomes visible when the wrap marker is written at the old tail.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -9,45 +29,47 @@ use crate::layout::{JOURNAL, PAGE, SLOTS};
 use crate::memory::{Memory, MemoryFailed};
 use crate::ring::{RING_END, RING_START, Ring};
 
-/// Where the marks lie: what is first in the ring, and what is at the service.
+/// The offsets of the journal's two marks: the ring's first entry, and the last entry that the metadata
+/// service has acknowledged.
 pub(crate) const HEAD_MARK: u64 = JOURNAL.0;
 pub(crate) const ACKED_MARK: u64 = JOURNAL.0 + 64;
 
-/// A command to put into the order.
+/// A metadata command to append to the journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry<'a> {
-    /// The kernel's number of the request whose effect it is, without its resend bit; 0: of none.
+    /// The unique ID of the FUSE request that caused the command, without its resend bit, or 0 if there is
+    /// none.
     pub unique: u64,
-    /// The command, as the caller reads it again.
+    /// The command, in the caller's encoding.
     pub command: &'a [u8],
-    /// What the request is answered, if that is known; else empty.
+    /// The reply to the FUSE request, or empty if it is not known yet.
     pub reply: &'a [u8],
-    /// Bytes that a reply may take that comes later; at least those of `reply`.
+    /// The bytes to reserve for a reply that is stored later. It must be at least the length of `reply`.
     pub reply_room: usize,
 }
 
-/// Why a command is not in the order. Nothing of it shows.
+/// Why a command was not appended. No part of it is visible.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendError {
-    /// There is no room until entries are acked and answered.
+    /// The journal is full until older entries are acknowledged and their requests are answered.
     #[error("the command journal is full")]
     Full,
-    /// There is no memory for it.
+    /// The kernel could not provide memory for the entry.
     #[error(transparent)]
     Memory(#[from] MemoryFailed),
 }
 
-/// The entry of a request.
+/// The journal entry of a FUSE request that has already been executed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RanEntry {
-    /// Its place in the order.
+    /// The entry's journal sequence number.
     pub jseq: u64,
-    /// What the request is to be answered; `None` until it is known.
+    /// The reply to send, or `None` if it is not known yet.
     pub reply: Option<Vec<u8>>,
 }
 
-/// See the module. Entries have consecutive numbers, `jseq`, from 1 on. All methods can be called from any thread and
-/// each is one store, or leaves nothing to be seen until its last.
+/// A mount's journal of locally executed commands, numbered consecutively from 1 (`jseq`). All methods can be
+/// called from any thread, and each is atomic with respect to an engine crash.
 #[derive(Debug)]
 pub struct CommandJournal(Mutex<State>);
 
@@ -55,14 +77,14 @@ pub struct CommandJournal(Mutex<State>);
 pub(crate) struct State {
     pub(crate) memory: Memory,
     pub(crate) ring: Ring,
-    /// The entries from the head on.
+    /// The entries in the ring, oldest first.
     pub(crate) held: VecDeque<Held>,
-    /// The `jseq` of the first of them.
+    /// The sequence number of the oldest entry in the ring.
     pub(crate) first: u64,
     pub(crate) acked: u64,
-    /// Requests that have an entry here and may come again.
+    /// Maps the unique ID of each request that may be resent to the sequence number of its entry.
     pub(crate) awaited: HashMap<u64, u64>,
-    /// Where entries are put together.
+    /// A reusable buffer for encoding entries.
     pub(crate) scratch: Vec<u8>,
 }
 
@@ -72,12 +94,13 @@ pub(crate) struct Held {
     pub(crate) at: u64,
     pub(crate) command: u32,
     pub(crate) room: u32,
-    /// 0 once its request cannot come again.
+    /// The FUSE request's unique ID, or 0 once the request can no longer be resent.
     pub(crate) unique: u64,
 }
 
 impl CommandJournal {
-    /// An empty journal, and a free slot that was never used. Takes the pages of the marks and of the slot.
+    /// Creates an empty journal and an unused command slot. This allocates the pages for the marks and the
+    /// slot.
     pub(crate) fn create(mut memory: Memory) -> Result<CommandJournal, MemoryFailed> {
         memory.write(SLOTS.0, &entry::slot_word(0, false).to_le_bytes(), &[])?;
         memory.write(ACKED_MARK, &entry::mark(0, 0), &[])?;
@@ -97,25 +120,29 @@ impl CommandJournal {
         CommandJournal(Mutex::new(state))
     }
 
-    /// Puts a command behind all others, and answers its `jseq`. On return it survives the engine.
+    /// Appends a command and returns its sequence number. On return it survives an engine crash.
     ///
     /// # Panics
-    /// If the whole is longer than 1 MiB, or the reply than its room.
+    ///
+    /// If the entry is longer than 1 MiB, or the reply is longer than its reserved space.
     pub fn append(&self, entry: Entry<'_>) -> Result<u64, AppendError> {
         self.state().append(entry)
     }
 
-    /// Whether a command of so many bytes, its reply's room included, would find no room now.
+    /// Returns whether the journal lacks space for an entry of `bytes`, including the space reserved for its
+    /// reply.
     pub fn is_full_for(&self, bytes: usize) -> bool {
         let (mut state, size) = (self.state(), entry::size(bytes, 0) + 8);
-        // If the mark cannot be moved the next try will.
+        // If advancing the head fails, report the journal as full. The next call retries.
         state.ring.place(size).is_none() && (state.advance().is_err() || state.ring.place(size).is_none())
     }
 
-    /// The reply to a command that only the service could run. To be stored before the command is acked.
+    /// Stores the reply to a command that only the metadata service could execute. Call it before
+    /// acknowledging the command.
     ///
     /// # Panics
-    /// If it is longer than the room that the entry has for it, or the entry is not there.
+    ///
+    /// If the reply exceeds its reserved space, or the entry is not in the journal.
     pub fn set_reply(&self, jseq: u64, reply: &[u8]) -> Result<(), MemoryFailed> {
         let mut state = self.state();
         let held = state.held_at(jseq);
@@ -124,11 +151,12 @@ impl CommandJournal {
         state.memory.write(held.at + entry::REPLY_AT, &entry::reply_head(reply), &[])
     }
 
-    /// A command was refused after all: its place in the order stays and does nothing, and its request is not known here
-    /// any more. It must not be in the range of a busy slot.
+    /// Withdraws a command that was rejected. The entry keeps its sequence number but has no effect, and its
+    /// request is forgotten. It must not be part of the batch in flight.
     ///
     /// # Panics
-    /// If the entry is not there.
+    ///
+    /// If the entry is not in the journal.
     pub fn withdraw(&self, jseq: u64) -> Result<(), MemoryFailed> {
         let mut state = self.state();
         let held = state.held_at(jseq);
@@ -137,18 +165,20 @@ impl CommandJournal {
         Ok(())
     }
 
-    /// The entries `first` to `last` are sent under the sequence `seq`: to be called before they are.
+    /// Records that entries `first` to `last` will be sent under the sequence number `seq`. Call it before
+    /// sending them.
     pub fn set_busy(&self, seq: u64, first: u64, last: u64) -> Result<(), MemoryFailed> {
         self.state().memory.write(SLOTS.0, &entry::slot(seq, first, last), &[])
     }
 
-    /// The last sequence that was used is `seq`, and nothing is on its way: its reply is here and what it acks is
-    /// [`CommandJournal::ack`]d, or the one after it was refused without being logged.
+    /// Records that no batch is in flight, and that `seq` is the last sequence number used. Either that batch
+    /// has been acknowledged ([`CommandJournal::ack`]), or the service rejected the next batch without
+    /// logging it.
     pub fn set_free(&self, seq: u64) -> Result<(), MemoryFailed> {
         self.state().memory.write(SLOTS.0, &entry::slot_word(seq, false).to_le_bytes(), &[])
     }
 
-    /// All entries up to `last` are at the service.
+    /// Records that the metadata service has stored all entries up to `last`.
     pub fn ack(&self, last: u64) -> Result<(), MemoryFailed> {
         let mut state = self.state();
         state.memory.write(ACKED_MARK, &entry::mark(0, last), &[])?;
@@ -156,19 +186,19 @@ impl CommandJournal {
         Ok(())
     }
 
-    /// Gives room back: the head moves over entries that are acked and whose requests cannot come again.
+    /// Frees ring space by advancing the head past acknowledged entries whose requests cannot be resent.
     pub fn reclaim(&self) -> Result<(), MemoryFailed> {
         self.state().advance()
     }
 
-    /// A request has its reply, or will not come again for another reason. Whether it had an entry.
+    /// Records that a FUSE request was answered or cannot be resent. Returns whether it had a journal entry.
     pub fn answered(&self, unique: u64) -> bool {
         let mut state = self.state();
         let entry = state.awaited.get(&unique).copied();
         entry.inspect(|jseq| state.forget_unique(*jseq)).is_some()
     }
 
-    /// No request of an entry up to `last` can come again, but for these.
+    /// Records that the requests of all entries up to `last` cannot be resent, except those in `but`.
     pub fn answered_through(&self, last: u64, but: &[u64]) {
         let mut state = self.state();
         let State { held, awaited, first, .. } = &mut *state;
@@ -178,7 +208,8 @@ impl CommandJournal {
         }
     }
 
-    /// The entry of a request: it was run and is to be answered, not run again.
+    /// Finds the journal entry of a FUSE request. If there is one, the request was already executed and only
+    /// needs its reply.
     pub fn find_unique(&self, unique: u64) -> Result<Option<RanEntry>, MemoryFailed> {
         let state = self.state();
         let Some(&jseq) = state.awaited.get(&unique) else { return Ok(None) };
@@ -191,12 +222,12 @@ impl CommandJournal {
         Ok(Some(RanEntry { jseq, reply: (len > 0).then_some(reply) }))
     }
 
-    /// The last entry that is at the service, with all before it.
+    /// Returns the sequence number up to which the metadata service has stored all entries.
     pub fn acked(&self) -> u64 {
         self.state().acked
     }
 
-    /// The last entry, or what would be the one before the first.
+    /// Returns the sequence number of the last entry appended, or 0 if there has been none.
     pub fn last(&self) -> u64 {
         let state = self.state();
         state.first + state.held.len() as u64 - 1
@@ -225,7 +256,8 @@ impl State {
             }
         };
         let jseq = self.first + self.held.len() as u64;
-        // What shows it: its state, or the word that leads to it where the ring's end is passed.
+        // Make the entry visible with one atomic write: the whole entry if it fits in a page, the wrap marker
+        // if it wraps, and otherwise its state word.
         let wraps = at != self.ring.tail;
         let is_one_store = at / PAGE == (at + size + END_MARK.len() as u64 - 1) / PAGE;
         let is_last_store = !wraps && !is_one_store;
@@ -238,6 +270,7 @@ impl State {
             self.memory.write(at, &IN_ORDER.to_le_bytes(), &[])?;
         }
         self.ring.tail = at + size;
+        debug_assert_ne!(self.ring.tail, self.ring.head, "head and tail meet only in an empty ring");
         self.held.push_back(Held { at, command: command.len() as u32, room: room as u32, unique });
         if unique != 0 {
             self.awaited.insert(unique, jseq);
@@ -274,7 +307,7 @@ impl State {
     }
 }
 
-/// Whether a place can hold an entry's head or end mark.
+/// Returns whether `at` is a valid ring offset for an entry or the terminator.
 pub(crate) fn is_place(at: u64) -> bool {
     (RING_START..=RING_END - END_MARK.len() as u64).contains(&at) && at.is_multiple_of(8)
 }

@@ -1,4 +1,4 @@
-//! Write-back errors: errors of writes that had been accepted, until every open handle of the file has returned them.
+//! Write-back errors of accepted writes, kept so that every open handle of the file reports them once.
 
 use std::collections::HashMap;
 
@@ -10,22 +10,22 @@ use crate::memory::{Memory, MemoryFailed};
 const ENTRY: u64 = 16;
 const ENTRIES: u64 = ERRORS.1 / ENTRY;
 
-/// What went wrong with an inode's accepted writes. A file handle that was opened under a smaller count has not heard
-/// of the last error yet.
+/// An inode's write-back error state. A file handle that last saw a different count has not reported the
+/// latest error yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LateError {
-    /// How often something went wrong since the arena was made; wraps around.
+    /// The number of errors since the arena was created. It wraps around.
     pub count: u32,
     /// The last error, if there was one.
     pub errno: Option<Errno>,
 }
 
-/// The table of late errors. When it is full, its entries are folded into one that counts for every inode: then an
-/// error may be reported once too often, never once too little.
+/// The table of write-back errors. When it is full, its entries are merged into one that applies to every
+/// inode. An error may then be reported spuriously, but is never missed.
 #[derive(Debug, Default)]
 pub(crate) struct LateErrors {
     own: HashMap<Ino, (u64, LateError)>,
-    /// The unused entries below the highest that was used.
+    /// The indexes of unused table entries below the highest one used.
     free: Vec<u64>,
     shared: LateError,
 }
@@ -70,7 +70,7 @@ impl LateErrors {
         Ok(())
     }
 
-    /// Undoes the last [`LateErrors::raise`] of an inode that has an entry.
+    /// Undoes the last [`LateErrors::raise`] for an inode, if it has its own table entry.
     pub(crate) fn withdraw(
         &mut self,
         memory: &mut Memory,
@@ -84,7 +84,7 @@ impl LateErrors {
         }
     }
 
-    /// Changes the last error of an inode that has an entry, but not its count.
+    /// Changes an inode's last error code but not its error count, if it has its own table entry.
     pub(crate) fn replace(
         &mut self,
         memory: &mut Memory,

@@ -1,4 +1,4 @@
-//! The bytes of an arena: docs/FORMATS/arena.md draws them. Little-endian.
+//! The arena's memory layout, which is little-endian. See docs/FORMATS/arena.md.
 
 use checksum::{crc32c, crc32c_of};
 use types::{Dseq, Epoch, Grant, Ino, Nanos, SessionId, VolumeId};
@@ -8,38 +8,38 @@ use crate::index::Record;
 const MAGIC: &[u8; 8] = b"HFARENA1";
 /// The version of a new arena, which release 0.1 reads too.
 pub(crate) const VERSION: u32 = 2;
-/// The version of an arena that may have logged writes or records under grant 0.
+/// The format version of an arena that may contain intent-logged writes or records with grant 0.
 pub(crate) const WITH_INTENTS: u32 = 3;
-/// The version of an arena whose mount may have encrypted or shared intents.
+/// The format version of an arena whose mount may use intents on an encrypted volume or a shared mount.
 pub(crate) const WITH_EXTENDED_INTENTS: u32 = 4;
 
-/// The unit in which memory is taken and freed.
+/// The page size, the unit in which memory is allocated and released.
 pub(crate) const PAGE: u64 = 4096;
-/// Bytes of the header.
+/// The size of the arena's header in bytes.
 pub(crate) const HEADER: usize = 256;
-/// Bytes of a record's head.
+/// The size of a record's header in bytes.
 pub(crate) const HEAD: u64 = 80;
-/// Where the late errors lie, and how many bytes they take.
+/// The offset and length of the table of write-back errors.
 pub(crate) const ERRORS: (u64, u64) = (0x91_0000, 0x1_0000);
-/// Where the first chunk lies.
+/// The offset of the first chunk.
 pub(crate) const CHUNKS_AT: u64 = 0x100_0000;
-/// Where the replies of earlier sessions lie.
+/// The offset and length of the area for replies from earlier sessions.
 pub(crate) const INHERITED: (u64, u64) = (0x1_0000, 0x10_0000);
-/// Where the command slots lie; an exclusive mount uses the first.
+/// The offset and length of the command slots. An exclusive mount uses only the first.
 pub(crate) const SLOTS: (u64, u64) = (0x11_0000, 0x40_0000);
-/// Where the journal lies.
+/// The offset and length of the command journal.
 pub(crate) const JOURNAL: (u64, u64) = (0x51_0000, 0x40_0000);
 
-/// Nothing is here, or a record that was never accepted.
+/// The state word of unused space, or of a record that was never completed.
 pub(crate) const STATE_NONE: u32 = 0;
-/// A record that was accepted.
+/// The state word of a complete, accepted record.
 pub(crate) const STATE_ACCEPTED: u32 = u32::from_le_bytes(*b"LIVE");
-/// As [`STATE_ACCEPTED`], and the file's times were set after it.
+/// The state word of an accepted record after which the file's timestamps were set explicitly.
 pub(crate) const STATE_TIMES_SET: u32 = u32::from_le_bytes(*b"LIVT");
-/// A record that is in the rows.
+/// The state word of a record that has been committed and freed.
 pub(crate) const STATE_FREED: u32 = u32::from_le_bytes(*b"FREE");
 
-/// Whose arena it is.
+/// The volume and session that an arena belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {
     /// The mounted volume.
@@ -50,35 +50,35 @@ pub struct Owner {
     pub epoch: Epoch,
 }
 
-/// What the header says.
+/// The decoded header of an arena.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     pub(crate) version: u32,
     pub(crate) owner: Owner,
     /// Unused, but part of the format.
     pub(crate) init_flags: u64,
-    /// Every dseq that was given out is below it.
+    /// An exclusive upper bound for all write sequence numbers assigned so far.
     pub(crate) dseq_below: u64,
-    /// How many engines have had it before.
+    /// How many engine processes have used this arena before.
     pub(crate) engines_before: u64,
     pub(crate) geometry: Geometry,
 }
 
-/// Sizes that follow from how the arena was made.
+/// The arena's size parameters, from which its chunk layout follows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Geometry {
-    /// The most bytes of chunks that may be in use.
+    /// The limit on the bytes of chunk memory in use.
     pub(crate) capacity: u64,
     pub(crate) chunk_bytes: u32,
 }
 
-/// Why memory is not an arena that this release can use.
+/// Why shared memory is not an arena that this release can use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LayoutError {
-    /// It does not begin as an arena does.
+    /// The memory lacks the arena's magic number.
     #[error("the shared memory has no arena header")]
     NotAnArena,
-    /// Another release made it.
+    /// The arena has a format version that this release does not support.
     #[error(
         "unsupported arena version {0} (this release reads versions {VERSION} to {WITH_EXTENDED_INTENTS})"
     )]
@@ -86,40 +86,41 @@ pub enum LayoutError {
     /// The header does not match its checksum.
     #[error("the arena header is corrupt")]
     Damaged,
-    /// A reserved field is in use, or sizes and places do not fit one another.
+    /// A reserved field is not zero, or the sizes and offsets are inconsistent.
     #[error("a field of the arena header is out of range")]
     Unknown,
 }
 
 impl Geometry {
-    /// From the start of one chunk to the next: a page more than a chunk's bytes, so that a record of as many bytes
-    /// fits with its head.
+    /// Returns the distance between chunks: the chunk size plus one page, so that a record with a full chunk
+    /// of data fits with its header.
     pub(crate) fn stride(&self) -> u64 {
         u64::from(self.chunk_bytes) + PAGE
     }
 
-    /// How many chunks there are. Twice what the capacity needs: two neighbours hold more than one stride together,
-    /// however badly records fit, so that bytes are the limit and not places.
+    /// Returns the number of chunks, about twice what the capacity needs. Two consecutive chunks always hold
+    /// more than one chunk's worth of records, however badly those fit, so the arena reaches its byte limit
+    /// before it runs out of chunks.
     pub(crate) fn chunks(&self) -> u32 {
         (2 * self.capacity.div_ceil(u64::from(self.chunk_bytes)) + 2) as u32
     }
 
-    /// Where a chunk starts.
+    /// Returns the offset at which a chunk starts.
     pub(crate) fn chunk_at(&self, chunk: u32) -> u64 {
         CHUNKS_AT + u64::from(chunk) * self.stride()
     }
 
-    /// Which chunk a place is in.
+    /// Returns the chunk that contains offset `at`.
     pub(crate) fn chunk_of(&self, at: u64) -> u32 {
         ((at - CHUNKS_AT) / self.stride()) as u32
     }
 
-    /// Bytes of the whole.
+    /// Returns the total length of the arena's memfd in bytes.
     pub(crate) fn total(&self) -> u64 {
         self.chunk_at(self.chunks())
     }
 
-    /// Whether an arena of these sizes can be.
+    /// Returns whether the capacity and chunk size are valid.
     pub(crate) fn is_sound(&self) -> bool {
         let chunk = u64::from(self.chunk_bytes);
         (PAGE..=64 << 20).contains(&chunk)
@@ -180,7 +181,7 @@ impl Header {
             engines_before: u64_at(bytes, 144),
             geometry: Geometry { capacity: u64_at(bytes, 48), chunk_bytes: u32_at(bytes, 56) },
         };
-        // Writing it again covers every place, every length and every reserved byte.
+        // Re-encode the header and compare, which validates every offset, length and reserved byte.
         let known = header.geometry.is_sound() && header.dseq_below >= 1;
         if !known || header.geometry.total() != total || header.to_bytes() != *bytes {
             return Err(LayoutError::Unknown);
@@ -189,7 +190,8 @@ impl Header {
     }
 }
 
-/// The head of a record that is not accepted yet. Its data follows, and zeros to a multiple of 8.
+/// Encodes a record's header with a state word of zero, so that it is not yet visible. The data follows it,
+/// zero-padded to a multiple of 8 bytes.
 pub(crate) fn head_to_bytes(record: &Record, data_crc: u32) -> [u8; HEAD as usize] {
     let mut bytes = [0; HEAD as usize];
     let mut put = |at: usize, field: &[u8]| bytes[at..at + field.len()].copy_from_slice(field);
@@ -208,7 +210,8 @@ pub(crate) fn head_to_bytes(record: &Record, data_crc: u32) -> [u8; HEAD as usiz
     bytes
 }
 
-/// The record and its data's checksum, or `None` if the head is not what was written at `at`.
+/// Decodes a record's header and its data checksum. Returns `None` if it is corrupt or was not written at
+/// offset `at`.
 pub(crate) fn head_from_bytes(bytes: &[u8; HEAD as usize], at: u64) -> Option<(Record, u32)> {
     let sound = u32_at(bytes, 4) == crc32c(&bytes[8..]) && u64_at(bytes, 64) == at && u64_at(bytes, 72) <= 1;
     sound.then(|| {
@@ -228,12 +231,12 @@ pub(crate) fn head_from_bytes(bytes: &[u8; HEAD as usize], at: u64) -> Option<(R
     })
 }
 
-/// What a record takes of a chunk.
+/// Returns the bytes that a record with `len` bytes of data occupies in a chunk.
 pub(crate) fn footprint(len: u32) -> u64 {
     HEAD + u64::from(len).next_multiple_of(8)
 }
 
-/// The state of a record's head.
+/// Returns the state word of a record's header.
 pub(crate) fn state(head: &[u8; HEAD as usize]) -> u32 {
     u32_at(head, 0)
 }

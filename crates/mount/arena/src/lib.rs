@@ -12,7 +12,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `arena`, `state` | accepted writes: append, read, free; the stores that do it |
+//! | `arena`, `state` | accepted writes: append, read, free; the memory writes behind them |
 //! | `index`, `pieces` | the live records; which record is visible at each byte of a file |
 //! | `chunks`, `memory` | allocation; the memfd |
 //! | `journal`, `ring` | the journal of commands (write-back log); the ring of its entries |

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
 use rustix::io::Errno;
 
-/// The kernel refused an operation on the arena's memory: there is none left, or the descriptor is not what it was.
+/// A system call on the arena's memfd failed, because memory ran out or the descriptor is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{op} on the arena's memory failed: {errno}")]
 pub struct MemoryFailed {
     /// `creation`, `read`, `write` or `freeing`.
     pub op: &'static str,
-    /// With what.
+    /// The error code.
     pub errno: types::Errno,
 }
 
@@ -23,7 +23,7 @@ impl MemoryFailed {
     }
 }
 
-/// Memory behind a descriptor; every process that has the descriptor sees the same bytes.
+/// Shared memory backed by a memfd. Every process that has the descriptor sees the same bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
     fd: Arc<OwnedFd>,
@@ -31,7 +31,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Makes zeroed memory of `len` bytes that takes no pages yet and whose length is sealed.
+    /// Creates a zero-filled memfd of `len` bytes with a sealed size. It uses no pages yet.
     pub(crate) fn create(len: u64) -> Result<Memory, MemoryFailed> {
         let failed = MemoryFailed::of("creation");
         let fd = rustix::fs::memfd_create("holdfast-arena", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)
@@ -42,29 +42,29 @@ impl Memory {
         Ok(Memory { fd: Arc::new(fd), len })
     }
 
-    /// Takes over memory that another process made.
+    /// Wraps a memfd that another process created.
     pub(crate) fn from_fd(fd: OwnedFd) -> Result<Memory, MemoryFailed> {
         let stat = rustix::fs::fstat(&fd).map_err(MemoryFailed::of("read"))?;
         Ok(Memory { fd: Arc::new(fd), len: stat.st_size as u64 })
     }
 
-    /// Its descriptor.
+    /// Returns the memfd's descriptor.
     pub(crate) fn fd(&self) -> Arc<OwnedFd> {
         Arc::clone(&self.fd)
     }
 
-    /// Its length in bytes.
+    /// Returns the memfd's length in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Bytes of pages that it takes now.
+    /// Returns the bytes of the memfd's resident pages.
     pub(crate) fn resident(&self) -> Result<u64, MemoryFailed> {
         let stat = rustix::fs::fstat(&self.fd).map_err(MemoryFailed::of("read"))?;
         Ok(stat.st_blocks as u64 * 512)
     }
 
-    /// Fills `buf` from `at` on.
+    /// Fills `buf` with the bytes that start at offset `at`.
     pub(crate) fn read(&self, mut at: u64, mut buf: &mut [u8]) -> Result<(), MemoryFailed> {
         while !buf.is_empty() {
             match rustix::io::pread(&self.fd, &mut *buf, at) {
@@ -80,13 +80,13 @@ impl Memory {
         Ok(())
     }
 
-    /// Writes `head` and `tail` behind one another from `at` on. A process that is killed meanwhile leaves any prefix
-    /// of them, but a piece that lies within one page is there whole or not at all.
+    /// Writes `head` followed by `tail` at offset `at`. If the process is killed, any prefix may remain, but
+    /// the part within each page is written either completely or not at all.
     pub(crate) fn write(&mut self, at: u64, head: &[u8], tail: &[u8]) -> Result<(), MemoryFailed> {
         self.write_parts(at, [head, tail, &[]])
     }
 
-    /// As [`Memory::write`], of three parts.
+    /// Like [`Memory::write`], for three contiguous parts.
     pub(crate) fn write_parts(&mut self, mut at: u64, parts: [&[u8]; 3]) -> Result<(), MemoryFailed> {
         #[cfg(test)]
         crate::tests::stored(at, &parts);
@@ -107,7 +107,8 @@ impl Memory {
         Ok(())
     }
 
-    /// Makes `len` bytes from `at` on zeros that take no pages; both are whole pages.
+    /// Releases the pages of `len` bytes at offset `at`, which then read as zeros. Both values must be
+    /// page-aligned.
     pub(crate) fn punch(&mut self, at: u64, len: u64) -> Result<(), MemoryFailed> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         rustix::fs::fallocate(&self.fd, flags, at, len).map_err(MemoryFailed::of("freeing"))

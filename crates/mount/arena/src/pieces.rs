@@ -1,27 +1,27 @@
-//! Which record shows at each byte of a file.
+//! An interval map that tracks which buffered write is visible at each byte of a file.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use types::Dseq;
 
-/// A run of bytes of one record that no later record hides.
+/// A contiguous part of one record that no later record has overwritten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Piece {
-    /// One past its last byte in the file.
+    /// The exclusive end offset in the file.
     pub(crate) end: u64,
-    /// Whose bytes they are.
+    /// The sequence number of the record that the bytes belong to.
     pub(crate) dseq: Dseq,
-    /// Where its first byte lies in the arena.
+    /// The arena offset of the piece's first byte.
     pub(crate) at: u64,
 }
 
-/// Pieces by their first byte in the file; none overlap.
+/// The visible pieces, keyed by their start offset in the file. They never overlap.
 #[derive(Debug, Default)]
 pub(crate) struct Pieces(BTreeMap<u64, Piece>);
 
 impl Pieces {
-    /// The bytes of a new record hide what was there.
+    /// Adds a new record's range, trimming or removing the pieces that it overwrites.
     pub(crate) fn cover(&mut self, range: Range<u64>, dseq: Dseq, at: u64) {
         if let Some((start, piece)) = self.0.range_mut(..range.start).next_back()
             && piece.end > range.start
@@ -34,17 +34,19 @@ impl Pieces {
             self.0.remove(&start);
             self.keep_behind(range.end, start, whole);
         }
+        debug_assert!(self.within(range.clone()).next().is_none(), "pieces never overlap");
         self.0.insert(range.start, Piece { end: range.end, dseq, at });
     }
 
-    /// What of `piece`, which began at `start`, lies behind `end` stays.
+    /// Reinserts the part of `piece` that extends past `end`. The piece originally began at
+    /// `start`.
     fn keep_behind(&mut self, end: u64, start: u64, piece: Piece) {
         if piece.end > end {
             self.0.insert(end, Piece { at: piece.at + (end - start), ..piece });
         }
     }
 
-    /// The oldest record goes: what shows of it shows no more. Nothing lies below it.
+    /// Removes the visible pieces of the oldest record. No older record can lie beneath them.
     pub(crate) fn uncover(&mut self, range: Range<u64>, dseq: Dseq) {
         let gone: Vec<u64> =
             self.0.range(range).filter(|(_, piece)| piece.dseq == dseq).map(|(start, _)| *start).collect();
@@ -53,7 +55,8 @@ impl Pieces {
         }
     }
 
-    /// What shows in `range`, in order: range of the file, place in the arena.
+    /// Returns the visible pieces within `range` in order, each as a file range and an arena
+    /// offset.
     pub(crate) fn within(&self, range: Range<u64>) -> impl Iterator<Item = (Range<u64>, u64)> {
         let before = self.0.range(..range.start).next_back();
         let inside = self.0.range(range.clone());

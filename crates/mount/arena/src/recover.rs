@@ -1,4 +1,22 @@
-//! An arena is found again after its engine died.
+//! Recovers an arena from its memfd after the engine died.
+//!
+//! Only the shared memory survives, so all in-memory state is rebuilt from it:
+//!
+//! 1. Validate the header, and recover the command journal and the write-back errors.
+//! 2. Increment the header's count of engines.
+//! 3. In each chunk, follow the records from the start up to the first state word of zero. Skip freed
+//!    records, and verify the checksums of the others.
+//! 4. Zero the rest of the chunk, or all of it if it has no live records. Recovered chunks are not appended
+//!    to.
+//! 5. Sort the live records by sequence number and index them. Each counts as a request that the kernel may
+//!    resend.
+//!
+//! A record that was being written at the crash has no state word yet. It is ignored, which is safe because
+//! its request was never answered.
+//!
+//! A corrupt record is reported and dropped. If its header is corrupt, its length is unknown, and the rest of
+//! its chunk is lost too. A corrupt command journal fails the recovery, because commands cannot be replayed
+//! with a gap.
 
 use std::os::fd::OwnedFd;
 
@@ -18,17 +36,17 @@ use crate::memory::{Memory, MemoryFailed};
 use crate::recover_journal::FoundCommandJournal;
 use crate::state::State;
 
-/// Why an arena was not found again.
+/// Why an arena could not be recovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The memory is not an arena of this release.
     #[error(transparent)]
     Layout(#[from] LayoutError),
-    /// An entry, a mark or the slot of the journal is not what was written: what lies behind it cannot be found, and an
-    /// order with a gap is none.
+    /// A journal entry, a mark or the command slot is corrupt. Later entries cannot be located, and commands
+    /// cannot be replayed with a gap.
     #[error("the arena's command journal is corrupt at offset {at:#x}")]
     JournalDamaged {
-        /// Where in the arena, in bytes.
+        /// The byte offset of the corruption in the arena.
         at: u64,
     },
     /// The memory cannot be read.
@@ -36,27 +54,28 @@ pub enum RecoverError {
     Memory(#[from] MemoryFailed),
 }
 
-/// What was found.
+/// The result of recovering an arena.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovery {
-    /// Live records.
+    /// The number of buffered writes that were recovered.
     pub records: usize,
-    /// Records that had been accepted and are not what was written. They are left out; their bytes are lost.
+    /// The accepted writes that are corrupt. They are dropped, and their data is lost.
     pub damaged: Vec<DamagedRecord>,
-    /// What was run and may not be at the service.
+    /// The locally executed commands that the metadata service may not have yet.
     pub journal: FoundCommandJournal,
 }
 
-/// An accepted record that is lost.
+/// An accepted write that was lost to corruption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DamagedRecord {
-    /// Where its head lies in the arena, in bytes.
+    /// The byte offset of the record's header in the arena.
     pub at: u64,
-    /// Which write it was, if its head can be trusted. If not, what lies behind it in its chunk is lost too.
+    /// The write's inode and sequence number, if its header is intact. If not, all later records in its chunk
+    /// are lost too.
     pub record: Option<(Ino, Dseq)>,
 }
 
-/// What a walk over one chunk met.
+/// The records found by scanning one chunk.
 #[derive(Default)]
 struct Walk {
     tail: u64,
@@ -65,9 +84,11 @@ struct Walk {
 }
 
 impl Arena {
-    /// Rebuilds an arena from its memory, whatever its engine was doing when it died. That engine must be dead.
+    /// Rebuilds an arena from its memfd, no matter when its engine died. That engine must no longer be
+    /// running.
     ///
-    /// Records that were mapped just before may be live again: compare each inode's with its row's `(grant, applied)`.
+    /// Records that were committed just before the crash may reappear. Compare each inode's records with
+    /// `(grant, applied)` in its metadata row.
     pub fn recover(fd: OwnedFd) -> Result<(Arena, Recovery), RecoverError> {
         let memory = Memory::from_fd(fd)?;
         if memory.len() < HEADER as u64 {
@@ -87,7 +108,8 @@ impl Arena {
             header,
             memory,
         };
-        // Before this engine does anything: what it numbers must not be taken for the work of an earlier one.
+        // Increment the engine count first, so that IDs assigned by this engine cannot be confused with those
+        // of an earlier one.
         state.set_header(Header { engines_before: header.engines_before + 1, ..header })?;
         let recovery = Recovery { journal: found, ..state.find_records()? };
         Ok((Arena::from_state(state, journal), recovery))
@@ -102,7 +124,8 @@ impl State {
             let walk = self.walk(chunk)?;
             recovery.damaged.extend(&walk.damaged);
             if walk.live.is_empty() {
-                // Freed, spoilt or never used: zeros again before anything is laid here.
+                // The chunk has no live records. Zero it before it is reused, in case it contains freed or
+                // partial ones.
                 self.memory.punch(self.header.geometry.chunk_at(chunk), self.header.geometry.stride())?;
             } else {
                 self.clear_behind(chunk, walk.tail)?;
@@ -130,8 +153,9 @@ impl State {
         Ok(recovery)
     }
 
-    /// Zeroes a chunk behind its first `tail` bytes. An incomplete record may be there, or the records of an earlier use. Only the dead
-    /// engine knew how far those reach, and after the chunk's next reuse a walk would run into them.
+    /// Zeroes a chunk after its first `tail` bytes, where an incomplete record or records from an earlier use
+    /// may remain. Only the dead engine knew how far they extend, and a recovery after the chunk's next reuse
+    /// would run into them.
     fn clear_behind(&mut self, chunk: u32, tail: u64) -> Result<(), MemoryFailed> {
         let (from, stride) = (self.header.geometry.chunk_at(chunk), self.header.geometry.stride());
         let page_end = tail.next_multiple_of(PAGE);
@@ -139,7 +163,7 @@ impl State {
         if page_end < stride { self.memory.punch(from + page_end, stride - page_end) } else { Ok(()) }
     }
 
-    /// Follows the records of a chunk to the first place where none was accepted.
+    /// Scans a chunk's records from the start, up to the first position without a completed record.
     fn walk(&self, chunk: u32) -> Result<Walk, MemoryFailed> {
         let geometry = self.header.geometry;
         let from = geometry.chunk_at(chunk);

@@ -1,4 +1,4 @@
-//! The journal of an engine that died.
+//! Recovers the command journal after the engine died.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -9,35 +9,35 @@ use crate::memory::Memory;
 use crate::recover::RecoverError;
 use crate::ring::{RING_START, Ring};
 
-/// What an engine had run itself, and what of it was on its way.
+/// The recovered command journal: the locally executed commands, and the batch that was in flight.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FoundCommandJournal {
-    /// Entries whose requests may come again or that may not be at the service, in their order, without a gap.
+    /// The entries that may be unacknowledged or whose requests may be resent, in order and without gaps.
     pub entries: Vec<FoundEntry>,
-    /// Entries up to this one are at the service.
+    /// The metadata service has stored all entries up to this sequence number.
     pub acked: u64,
-    /// The last sequence of the slot that was used.
+    /// The last sequence number that the command slot used.
     pub seq: u64,
-    /// The first and the last entry of what was sent under it, if its fate is not known. It may have arrived, and is to be
-    /// sent again with the same sequence and the same bytes before anything else is.
+    /// The first and last entry of the batch sent under `seq`, if its outcome is unknown. It may have
+    /// arrived, so it must be resent first, with the same sequence number and the same bytes.
     pub busy: Option<(u64, u64)>,
 }
 
-/// An entry of a journal.
+/// A recovered journal entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FoundEntry {
-    /// Its place in the order.
+    /// The entry's journal sequence number.
     pub jseq: u64,
-    /// The request whose effect it is; 0: of none.
+    /// The unique ID of the FUSE request that caused the command, or 0 if there is none.
     pub unique: u64,
     /// The command.
     pub command: Vec<u8>,
-    /// It was taken back: it keeps its place and does nothing.
+    /// Whether the command was withdrawn. It keeps its sequence number but has no effect.
     pub is_withdrawn: bool,
 }
 
 impl CommandJournal {
-    /// Rebuilds a journal from its memory, whatever its engine was doing when it died.
+    /// Rebuilds the command journal from the arena's memory, no matter when the engine died.
     pub(crate) fn recover(memory: Memory) -> Result<(CommandJournal, FoundCommandJournal), RecoverError> {
         let damaged = |at| RecoverError::JournalDamaged { at };
         let mut bytes = vec![0; JOURNAL.1 as usize];
@@ -56,7 +56,8 @@ impl CommandJournal {
                 0 => break,
                 WRAPS if !wrapped => {
                     (at, wrapped) = (RING_START, true);
-                    // It shows only once what it leads to is whole.
+                    // The wrap marker is written only after the entry at the ring's start is complete, so
+                    // that entry must exist.
                     if u32_at(&bytes[(at - JOURNAL.0) as usize..], 0) == 0 {
                         return Err(damaged(at));
                     }
@@ -80,14 +81,15 @@ impl CommandJournal {
             entries.push(FoundEntry { jseq, unique, command, is_withdrawn });
         }
         let last = first + held.len() as u64 - 1;
-        // The head does not pass what is not acked.
+        // The head never passes an unacknowledged entry, and only existing entries can be acknowledged.
         if acked < first - 1 || acked > last {
             return Err(damaged(ACKED_MARK));
         }
         let mut slot = [0; SLOT];
         memory.read(SLOTS.0, &mut slot)?;
         let (seq, busy) = entry::read_slot(&slot).ok_or(damaged(SLOTS.0))?;
-        // What is on its way begins where what is acked ends. It may be acked already, and not freed.
+        // The batch in flight must start right after the acknowledged entries, unless it was acknowledged and
+        // the slot was not yet freed.
         if busy.is_some_and(|(from, to)| from > to || to > last || (from != acked + 1 && to != acked)) {
             return Err(damaged(SLOTS.0));
         }

@@ -1,16 +1,16 @@
-//! Where the entries of a journal lie.
+//! Space allocation in the command journal's ring buffer.
 
 use crate::layout::JOURNAL;
 
-/// Where the first entry of a new journal lies: behind the page of the marks.
+/// The offset of the ring's start, after the page that holds the journal's marks.
 pub(crate) const RING_START: u64 = JOURNAL.0 + crate::layout::PAGE;
-/// One past the last byte for entries.
+/// The exclusive end offset of the ring.
 pub(crate) const RING_END: u64 = JOURNAL.0 + JOURNAL.1;
-/// Bytes behind the last entry that say that nothing follows.
+/// The size in bytes of the terminator that follows the last entry.
 pub(crate) const END: u64 = 8;
 
-/// A ring: entries behind one another from `head` to `tail`, and behind them the end mark. No entry wraps; one that does
-/// not fit before the ring's end lies at its start. Head and tail are the same place only while there is no entry.
+/// A ring buffer whose entries run from `head` to `tail`, followed by a terminator. An entry is never split:
+/// if it does not fit before the end, it goes at the start. `head` equals `tail` only when the ring is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Ring {
     pub(crate) head: u64,
@@ -18,7 +18,8 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// Where an entry of `size` bytes can be laid, if there is room. Nothing is taken until `tail` is moved behind it.
+    /// Returns the offset at which an entry of `size` bytes can be written, if there is space. The space is
+    /// not allocated until `tail` is advanced.
     pub(crate) fn place(&self, size: u64) -> Option<u64> {
         let needed = size + END;
         if self.tail < self.head {

@@ -1,4 +1,4 @@
-//! The state behind an arena's lock, and the stores that change its memory.
+//! The state protected by an arena's lock, and the writes that change its shared memory.
 
 use types::{Dseq, Ino};
 
@@ -9,10 +9,12 @@ use crate::late_errors::LateErrors;
 use crate::layout::{self, Header, STATE_ACCEPTED, STATE_FREED, STATE_NONE};
 use crate::memory::{Memory, MemoryFailed};
 
-/// The zeros behind a record in reused memory: its padding, and the state at which a walk over the chunk ends.
+/// The zeros written after a record in a reused chunk: its padding, and the zero state word that ends a
+/// recovery scan.
 const ZEROS: [u8; 16] = [0; 16];
 
-/// One writer at a time: so the only record that can be incomplete after a crash is the last of the open chunk.
+/// The mutable state of an arena. There is one writer at a time, so after a crash only the last record of the
+/// open chunk can be incomplete.
 pub(crate) struct State {
     pub(crate) memory: Memory,
     pub(crate) header: Header,
@@ -21,20 +23,21 @@ pub(crate) struct State {
     pub(crate) index: Index,
     pub(crate) evidence: Evidence,
     pub(crate) errors: LateErrors,
-    /// The next dseq when [`Arena::trim`](crate::Arena::trim) was called last.
+    /// The value of `next` at the last call of [`Arena::trim`](crate::Arena::trim), used to detect an idle
+    /// arena.
     pub(crate) rested: Dseq,
 }
 
 impl State {
     pub(crate) fn set_header(&mut self, header: Header) -> Result<(), MemoryFailed> {
-        // Within one page, so a kill leaves the old one or the new one.
+        // The header fits in one page, so a kill leaves either the old or the new version.
         self.memory.write(0, &header.to_bytes(), &[])?;
         self.header = header;
         Ok(())
     }
 
-    /// Writes a record, and accepts it by the store of its state: a page holds a state whole, and the kernel makes
-    /// the stores of one process visible in their order.
+    /// Writes a record, and then commits it by writing its state word. That word lies within one page, so its
+    /// write is atomic, and the kernel makes a process's writes visible in order.
     pub(crate) fn lay(&mut self, record: &Record, crc: u32, data: &[u8]) -> Result<(), MemoryFailed> {
         let size = layout::footprint(record.len);
         let stale = self.chunks.stale_bytes_behind(record.at, layout::HEAD + u64::from(record.len));
@@ -44,7 +47,8 @@ impl State {
         self.memory.write(record.at, &STATE_ACCEPTED.to_le_bytes(), &[])
     }
 
-    /// Where the next record goes. Before another chunk is begun, one in which nothing is live gives its memory back.
+    /// Finds the offset for the next record. Before a new chunk is opened, the current one is released if it
+    /// has no live records.
     pub(crate) fn place(&mut self, size: u64) -> Result<Option<u64>, MemoryFailed> {
         let place = self.chunks.place(size);
         if place.is_some_and(|at| self.chunks.is_open(at)) {
@@ -61,10 +65,10 @@ impl State {
         Ok(self.chunks.place(size))
     }
 
-    /// Gives up a place where a record could not be written whole.
+    /// Abandons the space of a record whose write failed.
     pub(crate) fn give_up(&mut self, at: u64, size: u64) {
         if let Some(chunk) = self.chunks.spoilt(at, size) {
-            // If this fails too the chunk stays out of use; the error that the caller gets is the first.
+            // If releasing the chunk fails too, it stays unused. The caller gets the original error.
             let _ = self.punch(chunk);
         }
     }
@@ -76,7 +80,7 @@ impl State {
         (bytes, self.let_go(&gone))
     }
 
-    /// Gives back the room of records that are not needed any more.
+    /// Frees the space of records that are no longer needed.
     pub(crate) fn let_go(&mut self, gone: &[Record]) -> Result<(), MemoryFailed> {
         let mut result = Ok(());
         let mut shared = Vec::new();

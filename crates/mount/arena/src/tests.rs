@@ -1,4 +1,4 @@
-//! The arena against a model, and after a death at every store.
+//! Tests the arena against a model, and with a simulated engine crash at every memory write.
 
 mod accept;
 mod fixture;
@@ -18,26 +18,26 @@ use crate::{Arena, Options, Owner, Write};
 const OWNER: Owner = Owner { volume: VolumeId(3), session: SessionId(9), epoch: Epoch(2) };
 const SMALL: Options = Options { capacity: 256 << 10, chunk_bytes: 16 << 10 };
 
-/// The most that the open chunk of a small arena keeps.
+/// The most memory that the open chunk of a small test arena can keep.
 const OPEN_MAX: u64 = SMALL.chunk_bytes as u64 + 4096;
 
 thread_local! {
-    /// What this thread has stored since it was asked last, one after the other.
+    /// This thread's writes to arena memory since they were last collected, in order.
     static STORES: RefCell<Vec<(u64, Vec<u8>)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A store of this thread: place and bytes.
+/// Logs a write to arena memory by this thread, with its offset and bytes.
 pub(crate) fn stored(at: u64, parts: &[&[u8]]) {
     STORES.with_borrow_mut(|stores| stores.push((at, parts.concat())));
 }
 
-/// What this thread has stored since this was asked last. A kill can leave any number of them, from the first on, and
-/// of the last one any number of pages.
+/// Returns and clears this thread's log of memory writes. A kill can leave any prefix of them, including a
+/// prefix of the last write's pages.
 fn stores() -> Vec<(u64, Vec<u8>)> {
     STORES.take()
 }
 
-/// The pieces of a store that are there whole or not at all.
+/// Splits a memory write at page boundaries into the pieces that are written atomically.
 fn pages((at, bytes): &(u64, Vec<u8>)) -> Vec<(u64, &[u8])> {
     let (mut at, mut rest, mut pieces) = (*at, bytes.as_slice(), Vec::new());
     while !rest.is_empty() {
@@ -68,7 +68,7 @@ fn fd_of(arena: &Arena) -> OwnedFd {
     arena.as_fd().try_clone_to_owned().expect("another descriptor")
 }
 
-/// The memory as it is now, in a memfd of its own: what a new engine finds if the old one dies here.
+/// Copies the arena into a new memfd, to capture what a new engine would find if this one died now.
 fn frozen(arena: &Arena) -> OwnedFd {
     copy_of(&fd_of(arena))
 }
@@ -78,7 +78,7 @@ fn copy_of(from: &OwnedFd) -> OwnedFd {
     let to = rustix::fs::memfd_create("frozen", rustix::fs::MemfdFlags::CLOEXEC).expect("memfd");
     rustix::fs::ftruncate(&to, len).expect("ftruncate");
     let mut at = 0;
-    // Only what holds data: the memory is sparse.
+    // Copy only the ranges that hold data, because the memfd is sparse.
     while let Ok(data) = rustix::fs::seek(from, rustix::fs::SeekFrom::Data(at)) {
         let end = rustix::fs::seek(from, rustix::fs::SeekFrom::Hole(data)).expect("a hole behind data");
         let mut bytes = vec![0; (end - data) as usize];

@@ -1,4 +1,4 @@
-//! Limits, freeing, and what is known of live records.
+//! Tests the arena's limits, the freeing of records, and the statistics of buffered writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -39,7 +39,7 @@ fn a_later_write_lies_on_top_and_a_request_is_found() {
     assert_eq!(arena.mapped(Ino(7), Dseq(1)), Ok(20));
     assert_eq!(arena.read_record(&record, &mut bytes), Ok(false));
     assert_eq!(arena.records(Ino(7), ALL).len(), 1);
-    // Its request may come again until it is answered.
+    // The committed record is still found, because its request may be resent until it is answered.
     assert_eq!(arena.find_unique(100), Some(record));
     arena.answered(100).expect("freed");
     assert_eq!(arena.find_unique(100), None);
@@ -111,7 +111,7 @@ fn full_is_full_until_something_is_freed() {
         accepted += 1;
     }
     assert_eq!(arena.accept(write(7, 0, 0, &data)), Err(AcceptError::ArenaFull));
-    // One record of 9,080 bytes in each chunk of 20,480 takes three pages, a second one five in all.
+    // In a chunk of 20,480 bytes, one record of 9,080 bytes occupies three pages, and two occupy five.
     assert!(accepted * 9080 > SMALL.capacity * 8 / 10, "{accepted} records in {} bytes", SMALL.capacity);
     assert_eq!(told.load(Ordering::Relaxed), 0);
     assert_eq!(arena.mapped(Ino(9), ALL), Ok(0));
@@ -137,7 +137,7 @@ fn freed_chunks_give_their_memory_back_and_are_used_again() {
         let full = arena.resident().expect("fstat");
         assert!(full >= empty + count * 9000, "{full} of {empty}");
         arena.mapped(Ino(7), last).expect("freed");
-        // The header may have taken no more pages meanwhile.
+        // Only the open chunk may keep its pages. The header must not have grown.
         let kept = arena.resident().expect("fstat") - empty;
         assert!(kept <= OPEN_MAX, "round {round}: {kept}");
     }
@@ -151,7 +151,7 @@ fn small_writes_are_limited_by_bytes_only() {
     while arena.accept(write(7, count * 10, 0, &[count as u8; 10])).is_ok() {
         count += 1;
     }
-    // 80 bytes of head and 16 of data each.
+    // Each record takes an 80-byte header and 16 bytes of padded data.
     assert!(count * 96 > options.capacity * 98 / 100, "{count} records");
     let mut buf = vec![0; 1000];
     arena.overlay(Ino(7), (count - 100) * 10, &mut buf).expect("overlay");
@@ -164,7 +164,8 @@ fn small_writes_are_limited_by_bytes_only() {
 
 #[test]
 fn an_open_chunk_that_holds_nothing_makes_room_for_what_does_not_fit_it() {
-    // As much as there can be but for what the open chunk keeps, which nothing that is freed could give back.
+    // An empty open chunk must release its pages when a record does not fit it, because freeing records could
+    // never release them.
     let arena = small();
     for round in 0..100 {
         arena.accept(write(7, 0, 0, &[1; 10_000])).expect("room");
@@ -197,7 +198,7 @@ fn late_errors_count_and_share_an_entry_when_the_table_is_full() {
     let counts = [7, 9, 100].map(|ino| arena.late_error(Ino(ino)).count);
     assert_eq!(counts, [3; 3], "every inode has a count that it never had before");
 
-    // The entries are free again, also for the next engine.
+    // The error table's entries are free again, also after a recovery.
     let (arena, _) = crate::Arena::recover(super::fd_of(&arena)).expect("an arena");
     for ino in 10_000..10_000 + 4093 {
         assert_eq!(arena.raise_late_error(Ino(ino), Errno::EIO).expect("raised").count, 4);

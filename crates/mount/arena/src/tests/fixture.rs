@@ -1,4 +1,4 @@
-//! The bytes of version 2, as docs/FORMATS/arena.md draws them.
+//! Checks the encoding of version 2 against the example in docs/FORMATS/arena.md.
 
 use types::{Dseq, Errno, Ino};
 
@@ -40,7 +40,7 @@ fn unhex(text: &str) -> Vec<u8> {
     hex::decode(text.replace(' ', "")).expect("hexadecimal")
 }
 
-/// An arena with something in each part.
+/// Creates an arena with sample content in each of its areas.
 fn sample() -> Arena {
     let arena = small();
     let header = Header { init_flags: 0x0102_0304_0506_0708, ..arena.state.read().header };

@@ -1,4 +1,4 @@
-//! The journal against a model, dead after every page of every store.
+//! Tests the command journal against a model, with a simulated crash after every page of every memory write.
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
@@ -31,7 +31,7 @@ enum Step {
     Send {
         most: u64,
     },
-    /// The service refused: commands without a reply go.
+    /// The metadata service rejects the batch in flight. With `withdraw`, the last command is withdrawn.
     Refused {
         withdraw: bool,
     },
@@ -68,7 +68,7 @@ struct Ran {
 
 #[derive(Clone, PartialEq, Debug, Default)]
 struct Model {
-    /// All that was ever appended; the first has `jseq` 1.
+    /// Every command ever appended. The first has sequence number 1.
     all: Vec<Ran>,
     acked: u64,
     seq: u64,
@@ -81,7 +81,7 @@ impl Model {
         self.all.len() as u64
     }
 
-    /// Whether this is what an engine may find.
+    /// Returns whether a recovered journal is consistent with this model.
     fn shows(&self, found: &FoundCommandJournal) -> bool {
         let first = found.entries.first().map_or(self.last() + 1, |entry| entry.jseq);
         let expected = self.all.iter().zip(1..).skip(first as usize - 1);
@@ -98,7 +98,7 @@ impl Model {
     }
 }
 
-/// An arena whose journal is empty and begins here, with the number 1.
+/// Creates an arena whose empty journal starts at offset `place`, with sequence number 1.
 fn beginning_at(place: u64) -> Arena {
     let fd = fd_of(&small());
     poke(&fd, HEAD_MARK, &mark(place, 1));
@@ -193,7 +193,8 @@ proptest! {
                 Step::Recover => {
                     let (again, recovery) = Arena::recover(fd_of(&arena)).expect("an arena");
                     prop_assert!(model.shows(&recovery.journal));
-                    // Which requests were answered is not known any more; the kernel does not send them again.
+                    // Recovery forgets which requests were answered, so mark them again. The kernel would not
+                    // resend them.
                     for ran in &model.all {
                         if !model.awaited.contains(&ran.unique) {
                             again.journal().answered(ran.unique);
@@ -217,8 +218,8 @@ proptest! {
     }
 }
 
-/// Dies after every page of every store since the last call: what is found is one of the two, and never the first again
-/// after the second.
+/// Simulates a crash after each page of each memory write since the last call. Recovery must yield the state
+/// `before` or `after`, and never `before` again once it has yielded `after`.
 fn check(dead: &OwnedFd, before: &Model, after: &Model) -> Result<(), proptest::test_runner::TestCaseError> {
     let mut is_after = false;
     for store in stores() {
@@ -293,7 +294,7 @@ fn any_flipped_bit_that_matters_is_told() {
             match Arena::recover(fd.try_clone().expect("another descriptor")) {
                 Err(RecoverError::JournalDamaged { .. }) => told += 1,
                 Err(error) => panic!("{at:#x}: {error}"),
-                // Bytes between a command and the next field mean nothing.
+                // The padding between a command and the next field is not checksummed.
                 Ok((_, recovery)) => assert_eq!(recovery.journal, sound, "{at:#x}"),
             }
             poke(&fd, at, &[was]);

@@ -81,34 +81,36 @@ fn a_death_at_any_byte_of_an_accept_leaves_all_of_it_or_nothing() {
     let (was, is) = (peek(&old, at, size as usize), peek(&new, at, size as usize));
     assert_ne!(was[..4], is[..4], "the state is stored last");
 
-    // The first store: head and data, cut anywhere, with no state.
+    // Cut the first write (header and data, without the state word) at every byte.
     for cut in 4..=size as usize {
         let dead = frozen(&Arena::recover(frozen_copy(&old)).expect("an arena").0);
         poke(&dead, at + 4, &is[4..cut]);
         let (found, recovery) = Arena::recover(dead).expect("an arena");
         assert_eq!((recovery.records, recovery.damaged.len()), (3, 0), "cut at {cut}");
         assert_eq!(found.find_unique(99), None, "cut at {cut}");
-        // Life goes on, and nothing of the torso is met later.
+        // The recovered arena accepts new writes, and a later recovery finds no trace of the
+        // partial record.
         let dseq = found.accept(write(7, 0, 98, &[8; 60])).expect("room");
         assert!(dseq > Dseq(3));
         let (again, recovery) = Arena::recover(fd_of(&found)).expect("an arena");
         assert_eq!((recovery.records, recovery.damaged.len()), (4, 0), "cut at {cut}");
         assert_eq!(shown(&again), shown(&found), "cut at {cut}");
     }
-    // The second store.
+    // After the second write, which sets the state word, the record is recovered.
     let (found, recovery) = Arena::recover(new).expect("an arena");
     assert_eq!((recovery.records, recovery.damaged.len()), (4, 0));
     assert_eq!(found.find_unique(99).map(|record| record.len), Some(60));
 }
 
-/// None of the requests that brought what is there comes again.
+/// Marks the requests of all the test file's records as answered.
 fn answer_all(arena: &Arena) {
     for record in arena.records(Ino(7), ALL) {
         arena.answered(record.unique).expect("nothing is freed by it");
     }
 }
 
-/// A write that is mapped before its reply is out shows no more, and its next engine knows of it.
+/// A write that is committed before its reply is sent is hidden from reads, but the next engine
+/// still recognizes its request.
 #[test]
 fn what_shows_that_a_write_was_run_outlives_its_engine() {
     let arena = three_records();
@@ -142,7 +144,8 @@ fn a_death_while_freeing_leaves_each_record_live_or_gone() {
         1,
         "a freed record does not come back while its chunk lives"
     );
-    // Between the stores of the two states: the younger one is live again, and is freed anew.
+    // Crash between marking the first and the second record as freed. The second reappears, and is
+    // freed again.
     let first = peek(&after, head_at(0, 100), 4);
     poke(&before, head_at(0, 100), &first);
     let (found, recovery) = Arena::recover(before).expect("an arena");
@@ -173,7 +176,7 @@ fn any_flipped_bit_of_a_record_is_seen_and_the_others_stay() {
 fn bytes_that_look_like_a_record_are_no_record() {
     let arena = three_records();
     let fd = frozen(&arena);
-    // A whole accepted record, where another one could begin.
+    // Copy a complete, valid record to the offset at which the next record would start.
     let record = peek(&fd, head_at(0, 100), footprint(100) as usize);
     poke(&fd, head_at(3, 100), &record);
     let (found, recovery) = Arena::recover(fd).expect("an arena");
@@ -213,7 +216,7 @@ fn a_foreign_header_is_refused() {
         let was = peek(&fd_of(&arena), at, 1)[0];
         assert_eq!(case(at, &[was ^ 1]), Some(RecoverError::Layout(LayoutError::Damaged)), "byte {at}");
     }
-    // A reserved byte in use, under a right checksum.
+    // Set a reserved byte, with a valid checksum.
     let mut header = peek(&fd_of(&arena), 0, 256);
     header[200] = 1;
     assert_eq!(case(0, &with_checksum(header)), Some(RecoverError::Layout(LayoutError::Unknown)));

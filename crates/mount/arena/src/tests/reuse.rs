@@ -1,4 +1,4 @@
-//! Chunks that keep their pages, and records that keep their numbers.
+//! Tests the reuse of chunks that keep their pages, and restored records that keep their sequence numbers.
 
 use types::{Dseq, Ino};
 
@@ -30,7 +30,7 @@ fn a_death_at_any_store_into_a_reused_chunk_revives_no_stale_record() {
     let arena = with_spares();
     let resident = arena.resident();
     let mut accepted = Vec::new();
-    // The first ones end exactly where a stale record begins.
+    // The first few lengths make a record end exactly where a stale record begins.
     for len in [5320, 1000, 1000, 2080, 993, 1, 7000, 4000, 1000] {
         let before = frozen(&arena);
         stores();
@@ -53,7 +53,8 @@ fn a_chunk_that_is_reused_after_a_failover_shows_no_stale_bytes_at_the_next() {
     first.accept(write(3, 0, 0, &[3; 5_000])).expect("room");
     let (second, _) = Arena::recover(frozen(&first)).expect("an arena");
     second.mapped(Ino(3), Dseq(u64::MAX)).expect("freed");
-    // It ends beyond the record that the second engine found, among the stale ones of the first.
+    // This record extends past the one that the second engine recovered, into the first engine's stale
+    // records.
     let dseq = second.accept(write(1, 0, 0, &[1; 6_000])).expect("room");
     assert_eq!(found(frozen(&second)), [dseq]);
 }

@@ -23,7 +23,7 @@ fn resident(arenas: &[Arena]) -> u64 {
     arenas.iter().map(|arena| arena.resident().expect("its size")).sum()
 }
 
-/// Accepts records of a file until there is no room. How many.
+/// Writes records to a file until the arena is full, and returns their number.
 fn fill(arena: &Arena, ino: u64) -> usize {
     (0..).take_while(|at| arena.accept(write(ino, at * RECORD as u64, 0, &[1; RECORD])).is_ok()).count()
 }
@@ -35,14 +35,14 @@ fn forty_arenas_at_full_speed_stay_in_the_budget_and_a_stuck_one_blocks_no_other
     let arenas: Vec<Arena> = (0..40).map(|_| Arena::create(OWNER, SIZES).expect("an arena")).collect();
     let bare = resident(&arenas);
     arenas.iter().for_each(|arena| arena.share(&budget));
-    // The first takes what it gets, and its flushes fail for ever.
+    // The first arena takes all the memory that it can get, and never flushes.
     let stuck = fill(&arenas[0], 1);
     assert!(stuck * RECORD > 1 << 20, "one that is busy alone gets most of it: {stuck}");
     let mut most = 0;
     for round in 1..=200 {
         for (n, arena) in arenas.iter().enumerate().skip(1) {
             if fill(arena, round) == 0 {
-                // Full of what was written before: its own flush is enough.
+                // The arena is full of its own earlier writes, so flushing those must make space.
                 arena.mapped(Ino(round - 1), ALL).expect("freed");
                 assert!(fill(arena, round) > 0, "arena {n} got nothing in round {round}");
             }
@@ -53,7 +53,7 @@ fn forty_arenas_at_full_speed_stay_in_the_budget_and_a_stuck_one_blocks_no_other
     }
     assert!(most <= total && most > total * 3 / 4, "{most} of {total}");
 
-    // Idle ones give everything back.
+    // Idle arenas release all their memory.
     for arena in &arenas {
         for dirty in arena.dirty(usize::MAX) {
             arena.mapped(dirty.ino, ALL).expect("freed");
@@ -77,7 +77,7 @@ fn an_older_arena_goes_on_with_what_it_has_and_takes_no_more_than_others_leave()
     assert_eq!((recovery.records, found.used()), (records, had));
     assert!(found.room() < had, "it has more than it may");
     assert_eq!(found.accept(write(2, 0, 0, &[1; RECORD])), Err(AcceptError::ArenaFull));
-    // A new one beside it has its own part.
+    // A new arena on the same budget still gets its guaranteed minimum.
     let other = Arena::create(OWNER, SIZES).expect("an arena");
     other.share(&budget);
     assert!(fill(&other, 1) >= 1);
@@ -122,7 +122,7 @@ proptest! {
                 Ok(_) => {}
                 Err(AcceptError::ArenaFull) => {
                     assert!(arena.record_count() > 0, "full of nothing");
-                    // Its own flush is enough, whatever the others do.
+                    // Flushing this arena alone must make space, whatever the other arenas hold.
                     for ino in 0..5 {
                         arena.mapped(Ino(ino), ALL).expect("freed");
                     }
