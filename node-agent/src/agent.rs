@@ -17,57 +17,57 @@ use crate::hang::{Watchdog, Watched};
 /// How the disks of a node are opened.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The cluster that they belong to; any other disk is refused.
+    /// The cluster that the disks must belong to. Other disks are rejected.
     pub cluster: ClusterId,
-    /// Open them read-only, for `fsck`.
+    /// Whether to open the disks read-only, for `fsck`.
     pub read_only: bool,
     /// How operations reach the kernel.
     pub device: device::OpenOptions,
 }
 
-/// Why a disk was not formatted. What was on it may be lost.
+/// Why a disk was not formatted. Its previous content may already be lost.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
     /// The file or block device cannot be used.
     #[error(transparent)]
     Device(#[from] device::OpenError),
-    /// It cannot hold the format.
+    /// The store could not be formatted on the disk.
     #[error("{}: cannot format the disk", .path.display())]
     Format {
-        /// Which.
+        /// The disk's path.
         path: PathBuf,
-        /// Why.
+        /// The store's error.
         source: store::FormatError,
     },
 }
 
-/// Why the disks were not opened. None of them is open then.
+/// Why the disks could not be opened. After this error, none of them is open.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The file or block device cannot be used.
     #[error(transparent)]
     Device(#[from] device::OpenError),
-    /// What is on it cannot be used.
+    /// The store on the disk could not be opened.
     #[error("{}: cannot open the disk", .path.display())]
     Store {
-        /// Which.
+        /// The disk's path.
         path: PathBuf,
-        /// Why.
+        /// The store's error.
         source: store::OpenError,
     },
-    /// The system gives no thread for it.
+    /// A thread for the disk could not be started.
     #[error("{}: cannot start the disk's I/O thread", .path.display())]
     Thread {
-        /// Which.
+        /// The disk's path.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
 
 impl OpenError {
-    /// Whether the disk is broken or missing, so that copies elsewhere may stand for it; not if it is another one than is meant, or in
-    /// use.
+    /// Returns whether the disk is broken or missing, so that copies on other disks may stand in for it. A
+    /// disk that is in use, or has an unexpected identity, does not count as broken.
     pub fn is_broken(&self) -> bool {
         use store::OpenError::{Blank, Damaged, Io, NotHoldfast, Truncated};
         match self {
@@ -80,19 +80,19 @@ impl OpenError {
     }
 }
 
-/// Why disks were not closed in order. What was acknowledged is durable all the same.
+/// Why a disk was not closed cleanly. Acknowledged data is durable regardless.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{}: the disk was not closed cleanly", .path.display())]
 pub struct CloseError {
-    /// The first of them.
+    /// The path of the first disk that failed to close.
     pub path: PathBuf,
-    /// Why.
+    /// The store's error.
     pub source: store::CloseError,
 }
 
-/// The open disks of this node. Dropping it ends them as a crash would, which loses nothing; [`NodeAgent::close`]
-/// makes the next open quick. Either way a file or block device can be opened again only when all clones of the
-/// stores, and what was made of them, that [`NodeAgent::stores`] and [`NodeAgent::groups`] answered, are dropped.
+/// The open disks of this node. Dropping it stops them as a crash would, which loses no acknowledged data;
+/// [`NodeAgent::close`] makes the next open faster. In both cases, a disk can be reopened only after every
+/// store reference from [`NodeAgent::stores`] and [`NodeAgent::groups`] has been dropped.
 #[derive(Debug, Default)]
 pub struct NodeAgent {
     disks: Vec<Disk>,
@@ -110,9 +110,9 @@ pub struct Disk {
 /// A disk as `status` shows it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct DiskStatus {
-    /// Where it is.
+    /// The path of the file or block device.
     pub path: PathBuf,
-    /// Its id.
+    /// The disk's ID.
     pub disk: String,
     /// Capacity for fragments, in bytes.
     pub bytes: u64,
@@ -124,15 +124,16 @@ pub struct DiskStatus {
     pub withheld: u64,
     /// How many fragments there are.
     pub fragments: u64,
-    /// Checkpoints of its index since it was opened.
+    /// The number of index checkpoints since the disk was opened.
     pub checkpoints: u64,
     /// How often the disk was opened.
     pub incarnation: u64,
-    /// A write or a flush failed, so that it has to be opened anew, or it hangs: others are used instead.
+    /// Whether the disk is out of use, because it hangs, or because a write or flush failed and it must be
+    /// reopened.
     pub failed: bool,
 }
 
-/// Formats the file or block device at `path`: everything that was on it is lost. Durable on return.
+/// Formats the file or block device at `path`, destroying its content. The result is durable on return.
 pub async fn format(
     path: &Path,
     options: &store::FormatOptions,
@@ -144,8 +145,8 @@ pub async fn format(
 }
 
 impl NodeAgent {
-    /// Opens the disks at `paths`, recovers them after a crash, and starts to serve them as tasks of the current tokio
-    /// runtime. Everything that was acknowledged before is there.
+    /// Opens the disks at `paths`, runs crash recovery, and starts serving them. Call it within a tokio
+    /// runtime. All previously acknowledged data is present.
     pub async fn open(
         paths: &[PathBuf],
         clock: &Arc<dyn Clock>,
@@ -163,7 +164,7 @@ impl NodeAgent {
         Ok(agent)
     }
 
-    /// Opens one more disk, as [`NodeAgent::open`] does. The others stay as they are if it cannot be opened.
+    /// Opens one more disk, like [`NodeAgent::open`]. If that fails, the other disks stay open.
     pub async fn add(
         &mut self,
         path: PathBuf,
@@ -173,7 +174,8 @@ impl NodeAgent {
         self.open_one(path, clock, options, self.disks.len() + 1).await
     }
 
-    /// `disks`: how many there will be, which share the memory for puts.
+    /// Opens one disk. `disks` is the expected total number of disks, which share the memory for puts in
+    /// flight.
     async fn open_one(
         &mut self,
         path: PathBuf,
@@ -186,7 +188,7 @@ impl NodeAgent {
         Ok(())
     }
 
-    /// Closes the disks of these ids; the others stay.
+    /// Closes the disks with these IDs, and keeps the others open.
     pub async fn close_some(&mut self, ids: &[DiskId]) -> Result<(), CloseError> {
         let (gone, kept) =
             std::mem::take(&mut self.disks).into_iter().partition(|disk| ids.contains(&disk.store.disk()));
@@ -199,7 +201,7 @@ impl NodeAgent {
         &self.disks
     }
 
-    /// What is on the disks, by their ids.
+    /// Returns each disk's ID and fragment store.
     pub fn stores(&self) -> Vec<(DiskId, Arc<dyn FragmentStore>)> {
         let store = |disk: &Disk| {
             let (store, health) = (Arc::new(disk.store.clone()), disk.watchdog.health.clone());
@@ -208,12 +210,14 @@ impl NodeAgent {
         self.disks.iter().map(store).collect()
     }
 
-    /// The groups of the cluster as these disks have them; `rows` are the answer to `Query::Groups`.
+    /// Builds the cluster's placement groups from `rows`, the result of `Query::Groups`, attaching this
+    /// node's disks.
     pub fn groups(&self, rows: Vec<GroupRow>) -> Vec<Group> {
         extents::join(rows, &self.stores().into_iter().collect())
     }
 
-    /// Closes the disks in order, with a checkpoint: the next open has nothing to replay. Waits for operations in flight.
+    /// Closes the disks cleanly, with a checkpoint, so that the next open has nothing to replay. Waits for
+    /// operations in flight.
     pub async fn close(self) -> Result<(), CloseError> {
         let mut first = Ok(());
         for disk in self.disks {
@@ -251,17 +255,18 @@ impl Disk {
         }
     }
 
-    /// Where it is.
+    /// Returns the path of the file or block device.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What is on it.
+    /// Returns the disk's fragment store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Whether others are to be used instead: it failed a write or a flush, or hangs, or did so lately.
+    /// Returns whether the disk should be avoided, because a write or flush failed, or it is hung or was
+    /// recently.
     pub fn has_failed(&self) -> bool {
         self.store.is_poisoned() || self.watchdog.health.has_hung()
     }
@@ -271,7 +276,7 @@ impl Disk {
         &self.report
     }
 
-    /// Its state, for `status`.
+    /// Returns the disk's state for the `status` command.
     pub fn status(&self) -> DiskStatus {
         DiskStatus {
             path: self.path.clone(),

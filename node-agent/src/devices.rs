@@ -41,7 +41,7 @@ pub async fn choose(
     (taken, refused)
 }
 
-/// One that is too small is left out before it is formatted, which would fail, and with it the start.
+/// Rejects a device that is too small. Formatting it would fail, and abort the agent's startup.
 fn large_enough(device: &Path) -> anyhow::Result<()> {
     let end = File::open(device).and_then(|mut file| file.seek(SeekFrom::End(0)));
     let bytes = ByteSize(end.with_context(|| format!("cannot get the size of {}", device.display()))?);
@@ -53,7 +53,7 @@ fn large_enough(device: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a device is there under this name or another one, as links below /dev/disk are.
+/// Returns whether `taken` contains the device, under any name such as a symlink in /dev/disk.
 fn is_among(device: &Path, taken: &[PathBuf]) -> bool {
     let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
     taken.iter().any(|path| real(path) == real(device))

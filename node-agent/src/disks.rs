@@ -23,7 +23,7 @@ pub async fn look(plans: &[DiskPlan], tuning: &Tuning) -> anyhow::Result<()> {
         if is_empty(path) {
             continue;
         }
-        // This identity was never given out, so no disk can belong to it.
+        // Use a random cluster ID, so that any formatted disk is rejected as foreign.
         let cluster = ClusterId(*Uuid::new_v4().as_bytes());
         let options = crate::Options { cluster, read_only: true, device: tuning.device() };
         match NodeAgent::open(std::slice::from_ref(path), &clock, options).await {
@@ -54,7 +54,8 @@ pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow
     Ok(())
 }
 
-/// Looks at a disk that is new to this data directory: it has to be blank, or of its cluster. Changes nothing.
+/// Checks that a disk which is new to this data directory is blank or belongs to its cluster. Changes
+/// nothing.
 pub async fn can_be_taken(path: &Path, dir: &DataDir, tuning: &Tuning) -> anyhow::Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let cluster = ClusterId(*dir.identity().cluster.as_bytes());
@@ -122,7 +123,7 @@ pub async fn open(
             && dir.identity().disks.iter().any(|record| same_place(dir, record, &path));
         if let (Some(bytes), true) = (resize, known) {
             match grow(&path, bytes.0, device).await {
-                // What is wrong with it shows again when it is opened.
+                // With redundancy, only warn. A real fault of the disk shows again when it is opened.
                 Err(error) if copies > 1 => {
                     tracing::warn!(error = format!("{error:#}"), "cannot grow a disk")
                 }
@@ -141,7 +142,8 @@ pub async fn open(
     for (path, _) in &records {
         match agent.add(path.clone(), clock, options).await {
             Ok(()) => {}
-            // Its data is on others; that it is enough is checked when the groups are known.
+            // Skip a broken disk, because other disks have copies of its data. Whether they suffice is
+            // checked once the placement groups are known.
             Err(error) if copies > 1 && error.is_broken() => {
                 let error = format!("{:#}", anyhow::Error::new(error));
                 tracing::warn!(%error, "cannot open a disk; continuing without it");
@@ -221,8 +223,8 @@ async fn take_new(
         make_larger(bytes)?;
     }
     match NodeAgent::open(&[path.to_path_buf()], &clock, options).await {
-        // Never reformat it: it may hold the cluster's data from another process. Otherwise, an interrupted start
-        // formatted it without recording it, and it is empty.
+        // The disk already belongs to this cluster, so never reformat it. It may hold data from another
+        // process, or be empty because an interrupted start formatted it without recording it.
         Ok(agent) => {
             let disk = agent.disks()[0].store().disk();
             let uuid = Uuid::from_bytes(disk.0);
@@ -256,7 +258,7 @@ async fn take_new(
 }
 
 async fn grow(path: &Path, bytes: u64, device: OpenOptions) -> anyhow::Result<()> {
-    // A file that has lost its end must not be given a new one that is blank.
+    // Check the superblocks first, so that a truncated file is reported instead of being extended with zeros.
     let disk = device::open_disk(path, device).with_context(|| format!("cannot open {}", path.display()))?;
     let whole = store::describe::superblocks(&disk).await.1.with_context(|| path.display().to_string())?;
     drop(disk);
@@ -269,7 +271,8 @@ async fn grow(path: &Path, bytes: u64, device: OpenOptions) -> anyhow::Result<()
     Ok(())
 }
 
-/// Writes the disks into the identity: paths inside the data directory relative to it, so that it can be moved.
+/// Records the disks in the data directory's identity. Paths inside the directory are stored as relative
+/// paths, so that it can be moved.
 fn note(dir: &mut DataDir, copies: u8, disks: &[(PathBuf, Option<Uuid>)]) -> anyhow::Result<()> {
     let root = std::path::absolute(dir.path()).context("cannot resolve the path of the data directory")?;
     let mut records = dir.identity().disks.clone();

@@ -7,13 +7,14 @@ use store::{CloseError, Driver};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::oneshot;
 
-/// The store's driver on a thread of its own, which does writes and flushes itself: a single put reaches the disk with
-/// one context switch, and with none if the waiting thread helps. A disk that hangs blocks no other.
+/// Runs a store's driver on a dedicated thread, which performs short writes and flushes itself. A single put
+/// then reaches the disk with one context switch, or none if the waiting thread polls the driver. A hung disk
+/// blocks no other disk.
 ///
-/// Dropping it ends the driver as a crash would, after the disk operation that is in flight.
+/// Dropping this stops the driver as a crash would, after the disk operation in flight.
 pub(crate) struct Driving {
     ended: oneshot::Receiver<Result<(), CloseError>>,
-    /// Dropped with this.
+    /// Dropping this sender stops the thread.
     _stop: oneshot::Sender<()>,
 }
 
@@ -42,7 +43,7 @@ impl Driving {
         Ok(Driving { ended, _stop: stop })
     }
 
-    /// Waits until the driver has ended by itself; `None` if it panicked.
+    /// Waits for the driver to exit and returns its result, or `None` if it panicked.
     pub(crate) async fn ended(&mut self) -> Option<Result<(), CloseError>> {
         (&mut self.ended).await.ok()
     }

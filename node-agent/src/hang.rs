@@ -1,7 +1,8 @@
-//! The watchdog of a disk that hangs: its operations end neither well nor with an error.
+//! The watchdog for hung disks, whose operations neither succeed nor fail.
 //!
-//! Callers get [`IoError::Gone`] then, as of a node that cannot be reached, and writers go on with other copies. A disk that goes on
-//! is likely to hang again, so it counts as failed for a while longer, and only serves what is nowhere else.
+//! Callers of a hung disk get [`IoError::Gone`], as for an unreachable node, and writers continue with other
+//! copies. A disk that resumes is likely to hang again, so it counts as failed for a while longer, and serves
+//! only data that no other disk has.
 
 use std::future::Future;
 use std::ops::Range;
@@ -19,25 +20,26 @@ use store::{
 use tokio::sync::watch;
 use types::{Epoch, FragmentId, GroupId};
 
-/// A disk that has gone on for so many ticks, which are five minutes, is as good as before: sooner than others take over its slots.
+/// A disk is trusted again after this many watchdog ticks (five minutes) without a hang. That is sooner than
+/// its slots are reassigned to other disks.
 const TRUSTED_AFTER: u32 = 60;
 
-/// What the watchdog knows of its disk.
+/// A disk's hang state, as determined by its watchdog.
 #[derive(Clone)]
 pub(crate) struct Health {
     is_hung: watch::Receiver<bool>,
-    /// It hangs, or did so lately.
+    /// Whether the disk is hung or was recently.
     has_hung: Arc<AtomicBool>,
 }
 
-/// The thread that looks after a disk. It ends when this is dropped.
+/// The thread that checks a disk for hung I/O. It exits when this is dropped.
 pub(crate) struct Watchdog {
     pub(crate) health: Health,
     _stop: Sender<()>,
 }
 
 impl Watchdog {
-    /// Starts the thread: tasks of a runtime may be among those that the disk holds up.
+    /// Starts the watchdog on its own thread, because a hung disk may block the runtime's tasks.
     pub(crate) fn start(disk: &Arc<FileDisk>, path: PathBuf) -> io::Result<Watchdog> {
         let disk: Weak<FileDisk> = Arc::downgrade(disk);
         let (stop, stopped) = channel::<()>();
@@ -74,24 +76,26 @@ impl Health {
         (tell, Health { is_hung, has_hung: Arc::default() })
     }
 
-    /// Whether the disk hangs, or did so lately.
+    /// Returns whether the disk is hung or was recently.
     pub(crate) fn has_hung(&self) -> bool {
         self.has_hung.load(Ordering::Relaxed)
     }
 
-    /// Waits for an operation; `None` as soon as the disk hangs. Then it is dropped, and may still take effect.
+    /// Waits for an operation, but returns `None` as soon as the disk hangs. The operation is then dropped,
+    /// and may still take effect.
     pub(crate) async fn unless_hung<T>(&self, operation: impl Future<Output = T>) -> Option<T> {
         let mut is_hung = self.is_hung.clone();
         tokio::select! {
             biased;
             done = operation => Some(done),
-            // Cancel safe: nothing is changed. Without a watchdog no hang is detected.
+            // This wait is cancel safe. If the watchdog has exited, the branch is disabled and no hang is
+            // detected.
             Ok(_) = is_hung.wait_for(|is_hung| *is_hung) => None,
         }
     }
 }
 
-/// The store of a disk that may hang.
+/// A fragment store wrapper that fails calls while its disk is hung.
 pub(crate) struct Watched<S> {
     pub(crate) store: Arc<S>,
     pub(crate) health: Health,
@@ -106,7 +110,7 @@ impl<S: FragmentStore> Watched<S> {
         self.ask_or(|| ask(&self.store), |error| Err(error.into()))
     }
 
-    /// Makes a call. If the disk hangs, now or meanwhile, `hung` makes its result.
+    /// Calls the store. If the disk is hung, or hangs during the call, `hung` produces the result instead.
     fn ask_or<T: Send + 'static>(
         &self,
         ask: impl FnOnce() -> StoreFuture<T>,

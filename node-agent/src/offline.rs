@@ -1,4 +1,4 @@
-//! The disks of a stopped data directory, which are read and not changed.
+//! Read-only access to the disks of a data directory whose process is stopped.
 
 use std::sync::Arc;
 

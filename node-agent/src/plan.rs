@@ -6,13 +6,13 @@ use anyhow::{Context, bail};
 use daemon::data_dir::{DataDir, SetupState};
 use types::ByteSize;
 
-/// The smallest disk: below it the fixed regions leave no sensible room for data.
+/// The minimum disk size. Below it, the fixed regions leave too little space for data.
 pub const CAPACITY_MIN: ByteSize = ByteSize(256 << 20);
 
-/// The smallest capacity that is chosen where none is asked for.
+/// The lower bound for the default capacity, which applies if the user specifies none.
 const CAPACITY_DEFAULT_MIN: ByteSize = ByteSize(1 << 30);
 
-/// What stays free on the data directory's filesystem beside a disk file: the metadata's log and rows.
+/// The free space that a disk file must leave on its filesystem, for the metadata log and database.
 const BESIDE: u64 = device::KEPT_FREE;
 
 /// The disks that the user asks for.
@@ -26,27 +26,28 @@ pub struct DiskOptions {
     pub capacity: Option<ByteSize>,
     /// The number of copies, on one machine (`--redundancy`).
     pub redundancy: Option<u8>,
-    /// Whether to go on without a disk that may hold the only copy of some files (`--allow-missing-disks`).
+    /// Whether to start without a missing disk that may hold the only copy of some files
+    /// (`--allow-missing-disks`).
     pub allow_missing: bool,
 }
 
-/// A disk that is asked for.
+/// The action planned for one disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskPlan {
-    /// A file that is to be made, of so many bytes.
+    /// Create a preallocated file of this size.
     Make(PathBuf, ByteSize),
-    /// A file that is to be made, and grows by itself up to so many bytes.
+    /// Create a sparse file that grows on demand up to this size.
     MakeGrowing(PathBuf, ByteSize),
-    /// A file that is there; it grows if it is smaller.
+    /// Use an existing file, and grow it to the given size if it is smaller.
     File(PathBuf, Option<ByteSize>),
-    /// A block device, taken whole.
+    /// Use a whole block device.
     Device(PathBuf),
-    /// A disk of this data directory that is not in its place; the others have its data.
+    /// Skip a known disk that is missing, and rely on the other disks for its data.
     Away(PathBuf),
 }
 
 impl DiskPlan {
-    /// The same without a larger size.
+    /// Returns this plan without any request to grow the disk.
     pub fn unchanged(self) -> DiskPlan {
         match self {
             DiskPlan::File(path, _) => DiskPlan::File(path, None),
@@ -79,7 +80,7 @@ pub fn full_paths(options: &DiskOptions) -> anyhow::Result<Vec<PathBuf>> {
     Ok(full)
 }
 
-/// Whether two paths lead to one file or one device.
+/// Returns whether two paths refer to the same file or device.
 pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
     let identity = |path: &Path| {
@@ -155,8 +156,8 @@ fn disk(path: &Path, capacity: Option<ByteSize>) -> anyhow::Result<DiskPlan> {
                     now.0
                 ),
                 Some(capacity) => {
-                    // Also at its size: the file may have grown and the disk on it not, in a start that was cut off.
-                    // One that grew by itself gets all of its room now.
+                    // Plan to grow even if the file already has this size: an interrupted start may have
+                    // extended the file but not its store. A sparse file is also fully preallocated now.
                     let missing = capacity.0.saturating_sub(now.0.min(found.blocks() * 512));
                     if missing > 0 {
                         room_for(path, ByteSize(missing))?;
@@ -180,8 +181,9 @@ fn disk(path: &Path, capacity: Option<ByteSize>) -> anyhow::Result<DiskPlan> {
     }
 }
 
-/// The disks of a whole data directory: those that it knows, where they were last, and new ones that the command line
-/// names. With several copies the command line, if it names any, leaves out those that it does not name.
+/// Plans the disks of an initialized data directory: the recorded disks at their last paths, plus new ones
+/// from the command line. With redundancy, a command line that names any disks excludes the recorded ones
+/// that it does not name.
 pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<DiskPlan>> {
     let copies = dir.identity().copies;
     if let Some(asked) = options.redundancy.filter(|asked| *asked != copies) {
@@ -195,11 +197,11 @@ pub fn known_disks(dir: &DataDir, options: &DiskOptions) -> anyhow::Result<Vec<D
     let as_recorded =
         |path: PathBuf| records.iter().find(|record| is_same(record, &path)).cloned().unwrap_or(path);
     let named: Vec<PathBuf> = full_paths(options)?.into_iter().map(as_recorded).collect();
-    // With one copy all are needed, named or not.
+    // Without redundancy every recorded disk is needed, whether or not the command line names it.
     let is_used = |path: &&PathBuf| copies == 1 || named.is_empty() || named.contains(path);
     let mut plans = Vec::new();
     for path in records.iter().filter(is_used) {
-        // Before any question of size: a disk with files on it is not made anew, whatever room there is.
+        // Check existence before size, so that a missing disk that held data is never recreated empty.
         match path.exists() {
             true => plans.push(disk(path, options.capacity)?),
             false if copies > 1 || options.allow_missing => plans.push(DiskPlan::Away(path.clone())),
@@ -245,7 +247,8 @@ fn room_for(path: &Path, bytes: ByteSize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a user may still write on the filesystem where `path` is or will be.
+/// Returns the free space available to unprivileged users on the filesystem that contains, or will contain,
+/// `path`.
 fn free_bytes(path: &Path) -> anyhow::Result<ByteSize> {
     let full =
         std::path::absolute(path).with_context(|| format!("cannot resolve the path {}", path.display()))?;

@@ -32,7 +32,8 @@ use uuid::Uuid;
 use crate::plan::{self, DiskOptions, DiskPlan};
 use crate::{NodeAgent, devices, disks};
 
-/// Makes the agent skip disks that cannot be opened; the placement driver restores their redundancy.
+/// A replica count above 1, which makes the agent skip disks that cannot be opened. The placement driver
+/// restores their data's redundancy.
 const OTHERS_HAVE_COPIES: u8 = 2;
 
 /// How long startup waits to detect a rejected certificate.
@@ -57,7 +58,7 @@ pub struct ServerOptions {
     pub advertise: Option<SocketAddr>,
     /// The address of `/metrics`, `/healthz` and `/readyz`.
     pub metrics: Option<SocketAddr>,
-    /// The bucket to which this agent is a mover.
+    /// The bucket that this agent uploads to and reads from, if any.
     pub bucket: Option<bucket::Options>,
 }
 
@@ -70,7 +71,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let (began, mut signals, tuning) = (Instant::now(), Signals::take()?, Tuning::from_env()?);
     let member = Member::load(&options.cluster).await?;
     must_have_role(member.name(), Role::Agent)?;
-    // A metadata service that is not there yet comes later.
+    // Ignore a timeout, because the metadata service may start later.
     if let Ok(met) = tokio::time::timeout(MET_WITHIN, member.meet()).await {
         met?;
     }
@@ -141,7 +142,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     closed
 }
 
-/// The disks to open, and a sentence for each device that is left out.
+/// Returns the plans for the disks to open, and the reason for each skipped device.
 async fn plans(
     options: &ServerOptions,
     dir: &DataDir,
@@ -158,7 +159,7 @@ async fn plans(
         return Ok((plan::agent_disks(&wanted(options.disks.clone()), dir)?, Vec::new()));
     }
     let (disks, refused) = devices::choose(&options.devices, &options.disks, dir, tuning).await;
-    // Without any, a start would make a file.
+    // Do not plan with an empty list, because that would create a default disk file.
     let plans = match disks.is_empty() {
         true => Vec::new(),
         false => plan::agent_disks(&wanted(disks), dir)?,
@@ -166,7 +167,7 @@ async fn plans(
     Ok((plans, refused))
 }
 
-/// The counters for a heartbeat; none while the agent stops.
+/// Returns the disk counters to send in a heartbeat. The list is empty while the agent is stopping.
 fn counters(agent: &RwLock<Option<NodeAgent>>) -> Vec<DiskCounters> {
     let disks = agent.try_read().ok().and_then(|agent| agent.as_ref().map(NodeAgent::disk_reports));
     let of = |disk: &DiskReport| DiskCounters {
@@ -182,7 +183,7 @@ fn counters(agent: &RwLock<Option<NodeAgent>>) -> Vec<DiskCounters> {
 struct AgentPages {
     agent: Arc<RwLock<Option<NodeAgent>>>,
     stores: Arc<AgentServer>,
-    /// Why devices were left out, in a sentence each.
+    /// The reason for each skipped device.
     skipped: Vec<String>,
     refusals: Arc<Refusals>,
     who: Arc<Credentials>,

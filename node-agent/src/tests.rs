@@ -1,4 +1,4 @@
-//! Real disks in files: opened, served, closed, found again.
+//! Tests opening, serving, closing and reopening real disk files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ async fn new_disk(folder: &Path, n: u8) -> PathBuf {
     path
 }
 
-/// A group on each of the disks 11 and 12.
+/// Returns one single-disk placement group for each of the disks 11 and 12.
 fn groups(agent: &NodeAgent) -> Vec<Group> {
     let row = |n: u8| GroupRow {
         needed: 1,
@@ -70,7 +70,7 @@ async fn disks_serve_and_are_found_again() {
     let fragments = |agent: &NodeAgent| agent.disks().iter().map(|disk| disk.status().fragments).sum::<u64>();
     assert_eq!(fragments(&agent), 2);
 
-    // Ended as by a crash, then closed in order.
+    // Stop the agent as a crash would, reopen it, and then close it cleanly.
     drop((agent, writer));
     let agent = reopen(&paths).await;
     assert!(agent.disks().iter().all(|disk| !disk.recovery().was_closed && disk.status().incarnation == 2));
@@ -99,7 +99,8 @@ async fn disks_serve_and_are_found_again() {
     agent.close().await.expect("closed");
 }
 
-/// Opens disks whose last opener was just dropped: its tasks let go of them in their own time.
+/// Reopens disks whose previous agent was just dropped, retrying until its tasks have released
+/// them.
 async fn reopen(paths: &[PathBuf]) -> NodeAgent {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {

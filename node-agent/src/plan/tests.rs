@@ -1,4 +1,4 @@
-//! Which disks a start takes, and how large they become. Sizes are lengths of sparse files: nothing is reserved.
+//! Tests which disks are planned at startup, and their sizes. The files are sparse, so no space is allocated.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ fn refusal<T: std::fmt::Debug>(done: anyhow::Result<T>, says: &str) {
     assert!(text.contains(says), "{text}");
 }
 
-/// A whole data directory with one disk in it and one beside it, both of `bytes`.
+/// Creates an initialized data directory with two disk files of `bytes`: one inside it and one next to it.
 fn whole(tmp: &Path, bytes: u64) -> DataDir {
     let (inside, beside) = (tmp.join("data/disks/disk-0"), tmp.join("beside"));
     let mut dir = DataDir::create(&tmp.join("data"), 1).expect("made");
@@ -109,7 +109,7 @@ fn a_whole_directory_keeps_its_disks_and_only_grows_them() {
     let grow = |path: &Path, to| DiskPlan::File(path.to_path_buf(), to);
     let as_they_are = [grow(&inside, None), grow(&beside, None)];
     assert_eq!(plan(None, &[]).expect("known"), as_they_are);
-    // The file may have its size already, and the disk on it not yet.
+    // The file may already have the requested size while its store has not been grown yet.
     let same = Some(ByteSize(300 * MIB));
     let named = plan(Some(300 * MIB), &[&beside]).expect("named, and of this size");
     assert_eq!(named, [grow(&inside, same), grow(&beside, same)]);
@@ -130,7 +130,7 @@ fn a_disk_that_is_asked_to_have_its_files_size_is_grown_to_it() {
     let path = tmp.path().join("disk");
     std::fs::File::create(&path).and_then(|file| file.set_len(1 << 20)).expect("a file");
     let plan = |capacity: Option<u64>| disk(&path, capacity.map(ByteSize)).expect("a plan");
-    // A start that was cut off may have grown the file, and not the disk on it.
+    // An interrupted start may have extended the file without growing its store.
     for bytes in [1 << 20, 2 << 20] {
         assert_eq!(plan(Some(bytes)), DiskPlan::File(path.clone(), Some(ByteSize(bytes))));
     }
