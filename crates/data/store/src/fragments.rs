@@ -21,11 +21,12 @@ pub type StoreFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A fragment to be stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Put {
-    /// Its name.
+    /// The fragment's ID.
     pub id: FragmentId,
-    /// The epoch of its group that the writer knows.
+    /// The placement group epoch that the writer knows.
     pub epoch: Epoch,
-    /// Bytes, 1 to 1 MiB and a block; the data's buffers hold at least so many, and zeros behind them.
+    /// The fragment's length in bytes, from 1 to 1 MiB plus one block. The data buffers must hold at least
+    /// this much, followed by zeros.
     pub stored_len: u32,
     /// CRC-32C of each block, the last one padded with zeros.
     pub block_crcs: Vec<u32>,
