@@ -1,4 +1,4 @@
-//! Random writes and frees against a map of bytes.
+//! Checks random writes and frees against a byte-level model.
 
 use std::collections::HashMap;
 
@@ -38,7 +38,7 @@ struct Live {
 }
 
 impl Live {
-    /// The bytes differ within a record, so that a wrong place shows.
+    /// Returns the record's data. Its bytes vary, so that a read at a wrong offset is detected.
     fn bytes(&self) -> Vec<u8> {
         (0..self.len).map(|n| self.fill.wrapping_add(n as u8)).collect()
     }

@@ -1,4 +1,4 @@
-//! What a new engine finds, whatever the old one was doing.
+//! Tests what a new engine recovers, whatever the old one was doing when it died.
 
 use types::{Dseq, Errno, Ino};
 
@@ -8,7 +8,8 @@ use crate::{Arena, DamagedRecord, LayoutError, RecoverError};
 
 const ALL: Dseq = Dseq(u64::MAX);
 
-/// Where the n-th of records of `len` bytes lies, all in the first chunk.
+/// Returns the offset of the n-th record, if all records have `len` bytes of data and are in the
+/// first chunk.
 fn head_at(n: u64, len: u32) -> u64 {
     CHUNKS_AT + n * footprint(len)
 }
