@@ -72,7 +72,7 @@ pub enum BucketError {
     Full(String),
 }
 
-/// What a mover has seen.
+/// The statistics and events that a process collects while it accesses the bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MoverReport {
     /// Extents that have turned hot since the last report.
