@@ -14,7 +14,7 @@ use types::ObjectId;
 
 use crate::placement::Placement;
 
-/// The movers that one read tries.
+/// The maximum number of agents that one bucket read tries.
 const TRIED: usize = 3;
 
 /// Reads are merged into one GET across gaps of up to this many bytes, which cost less than another request.

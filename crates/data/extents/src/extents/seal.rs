@@ -52,7 +52,7 @@ impl Extents {
     /// group, and may be committed.
     ///
     /// If a disk fails, another group with all its disks takes the extent. If there is none, the failed disk
-    /// is first reported and dropped from its groups. While no group is temporarily able to take the extent,
+    /// is first reported and dropped from its groups. While a transient fault keeps all groups from taking it,
     /// this waits. The ID stays in flight until it is passed to [`Extents::committed`] or
     /// [`Extents::abandoned`]. On an error, or if the future is dropped, the ID is abandoned and any stored
     /// fragments are garbage.
