@@ -5,9 +5,10 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::anyhow;
 use rustix::fs::{AtFlags, IFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
+use status::problem::{self, Problem};
 use tonic::Status;
 
 /// Kubelet's root directory (`--root-dir`).
@@ -29,13 +30,21 @@ pub struct KubeletPath<'a> {
     pub path: PathBuf,
 }
 
+/// Tags a message, so that `doctor` suggests correcting the chart value `kubeletDir`.
+fn wrong_directory(message: String) -> String {
+    Problem::new(problem::Code::KubeletDir, message).tagged()
+}
+
 impl KubeletDir {
     /// Opens it.
     pub fn open(dir: &Path) -> anyhow::Result<KubeletDir> {
-        let what = || format!("open kubelet's directory {}", dir.display());
-        let real = dir.canonicalize().with_context(what)?;
+        let failed = |error: io::Error| {
+            anyhow!(wrong_directory(format!("cannot open kubelet's directory {}: {error}", dir.display())))
+        };
+        let real = dir.canonicalize().map_err(failed)?;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let directory = rustix::fs::open(&real, flags, Mode::empty()).with_context(what)?;
+        let directory =
+            rustix::fs::open(&real, flags, Mode::empty()).map_err(|errno| failed(errno.into()))?;
         Ok(KubeletDir { named: dir.to_path_buf(), real, directory })
     }
 
@@ -58,11 +67,11 @@ impl KubeletDir {
             parts.peek().is_some() && parts.all(|part| matches!(part, Component::Normal(_)))
         };
         let below = below.filter(is_plain).ok_or_else(|| {
-            Status::invalid_argument(format!(
+            Status::invalid_argument(wrong_directory(format!(
                 "{field} {path:?} must be a directory under {} and must not contain '..'; if kubelet uses \
                  a different --root-dir, pass it to the driver as --kubelet-dir",
                 self.named.display()
-            ))
+            )))
         })?;
         // Normalized, as in the mount table: without repeated slashes and the like.
         let below: PathBuf = below.components().collect();

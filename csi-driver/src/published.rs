@@ -12,6 +12,7 @@ use std::time::Duration;
 use fuse_mount::{Row, is_dead, mount_of};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::mount::MountAttrFlags;
+use status::problem::{self, Problem};
 use tonic::Status;
 use volume_api::{Answer, AskError, ErrorCode, Request};
 
@@ -81,18 +82,23 @@ impl Drop for Publishing<'_> {
 pub fn is_published(target: &KubeletPath<'_>) -> Result<bool, Status> {
     match table::ours(&target.path)? {
         None => Ok(false),
-        Some(_) if is_dead(&target.path) => Err(Status::failed_precondition(LOST)),
+        Some(_) if is_dead(&target.path) => Err(mount_lost(LOST)),
         Some(_) => Ok(true),
     }
 }
 
 /// Reports a published volume whose mount was fenced. Without a quick answer, the check is left to kubelet's next call.
 ///
+/// The error from which the operator learns that a running pod has lost its mount.
+fn mount_lost(message: &str) -> Status {
+    Status::failed_precondition(Problem::new(problem::Code::MountLost, message).tagged())
+}
+
 /// # Errors
 /// FAILED_PRECONDITION, with what to do.
 pub fn check_published(engine: &Engine, handle: Handle) -> Result<(), Status> {
     match engine.ask_within(&Request::Volume { volume: handle.volume }, CHECK_WITHIN) {
-        Ok(Answer::Volume(volume)) if volume.is_fenced => Err(Status::failed_precondition(FENCED)),
+        Ok(Answer::Volume(volume)) if volume.is_fenced => Err(mount_lost(FENCED)),
         _ => Ok(()),
     }
 }

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use fuse_mount::{MountError, MountMethod, Row, is_dead};
+use status::problem::{self, Problem};
 use tonic::{Code, Status};
 use volume_api::{AskError, ErrorCode, Request};
 
@@ -165,6 +166,9 @@ fn refused(error: &MountError) -> Status {
         MountError::System { .. } | MountError::Init(_) | MountError::Handshake(_) => {
             Status::internal(sentence)
         }
+        MountError::NoFuseDevice(_) | MountError::DeviceRefused => {
+            Status::failed_precondition(Problem::new(problem::Code::NoFuse, sentence).tagged())
+        }
         _ => Status::failed_precondition(sentence),
     }
 }
@@ -181,5 +185,11 @@ mod tests {
         let refused = refused(&error);
         assert_eq!(refused.code(), Code::FailedPrecondition);
         assert!(refused.message().contains("modprobe fuse"), "{refused}");
+    }
+
+    #[test]
+    fn the_error_of_a_node_without_fuse_has_its_code() {
+        let refused = refused(&MountError::DeviceRefused);
+        assert!(refused.message().ends_with("[holdfast:no-fuse]"), "{refused}");
     }
 }

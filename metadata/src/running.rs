@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -49,9 +50,15 @@ pub(crate) struct Leading {
     pub(crate) partition: Partition<LsmRows>,
     /// In which term; it always does if it has no others.
     pub(crate) term: Option<u64>,
+    /// Set once a majority has failed to confirm the leadership for a read. Clones share it.
+    pub(crate) had_unconfirmed_read: Arc<AtomicBool>,
 }
 
 impl Leading {
+    pub(crate) fn new(partition: Partition<LsmRows>, term: Option<u64>) -> Leading {
+        Leading { partition, term, had_unconfirmed_read: Arc::default() }
+    }
+
     /// Logs and applies a command.
     pub(crate) fn call(
         &self,
@@ -298,7 +305,7 @@ async fn reclaim_when_leading(
                 Err(_) => return,
             },
         };
-        let leading = Leading { partition: partition.clone(), term };
+        let leading = Leading::new(partition.clone(), term);
         reclaim(leading, deleted.clone(), &changed, &watch).await;
     }
 }

@@ -36,6 +36,8 @@ use identity::Role;
 use remote::{Redirect, node_number};
 use rpc::Limits;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
+use status::partitions::PartitionReport;
+use status::problem::{CAUSE, Code, Problem};
 use status::quota::{Page, QuotaRequest};
 use status::{LockReport, MetadataReport, Report, SessionReport};
 use store::DiskId;
@@ -201,12 +203,6 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     ended.and(led).and(closed)
 }
 
-/// Whether a read failed because no majority confirmed the leadership in time. The replica may still lead, and tries again.
-fn is_unconfirmed(error: &anyhow::Error) -> bool {
-    // `CallError::Stopped` carries its reason only as text.
-    format!("{error:#}").contains(&meta_raft::Deposed.to_string())
-}
-
 /// Whether the operator reports the cluster as initialized. Initializing it again would reuse existing volume IDs.
 fn has_begun(enroll: Option<&EnrollOptions>) -> bool {
     enroll.is_some_and(|enroll| enroll.proof.join("begun").exists())
@@ -249,7 +245,8 @@ impl MetadataPages {
                         error = self.guard.watch() => return error,
                     }
                 }
-                Err(error) if service.is_ready() && !is_unconfirmed(&error) => return error,
+                // After an unconfirmed read the replica may still lead, so it tries again.
+                Err(error) if service.is_ready() && !service.had_unconfirmed_read() => return error,
                 Err(error) => {
                     tracing::info!(
                         error = format!("{error:#}"),
@@ -310,11 +307,11 @@ impl StatusSource for MetadataPages {
             let metadata = self.backups.report(metadata);
             let Some(led @ Leading { backend, nodes, answers, partitions, level, issuer, .. }) = &*leading
             else {
-                let (state, why) = replicas::state_of_follower(&self.replica);
+                let (state, standing) = replicas::state_of_follower(&self.replica);
                 let (data, warning) = about::seen_by_follower(&self.replica);
-                let why = why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}"));
                 let refused = self.common.refusals.counts();
-                let report = Report { state, why, data, metadata: Some(metadata), refused, ..process };
+                let report = Report { state, data, metadata: Some(metadata), refused, ..process }
+                    .with_problems([standing].into_iter().chain(warning));
                 return Some(StatusSnapshot {
                     report: with_certificate(report, &self.common.who),
                     operations: Vec::new(),
@@ -334,32 +331,30 @@ impl StatusSource for MetadataPages {
                 let id = DiskId(disk.uuid.into_bytes());
                 disk.device = disk.node.as_ref().and_then(|node| nodes.device_of(id, node));
             }
-            // Operators of every release look for " is not taken: " in `why` (`about_disks` in the operator's
-            // `cluster/advice.rs`). Do not reword that fragment.
-            let refused = agents.iter().flat_map(|agent| {
-                agent.refused.iter().map(|why| format!("a disk of {} is not taken: {why}", agent.name))
-            });
-            let lacking = replicas::lacking(&metadata.replicas);
-            let lacking = lacking.into_iter().chain(self.backups.warning()).chain(issuer.notice());
+            let mut problems = replicas::lacking(&metadata.replicas);
+            problems.extend(self.backups.warning().map(|why| Problem::new(Code::BackupAtRisk, why)));
+            problems.extend(issuer.notice().map(|notice| Problem::new(Code::CaRotating, notice)));
             let metadata = MetadataReport {
                 fenced_sessions: led.fenced(),
                 level_blockers: level.blockers(),
                 ..metadata
             };
             let metadata = partitions.complete(about::with_volumes(metadata, backend));
-            let problems = metadata
-                .partitions
-                .iter()
-                .flat_map(|all| &all.partitions)
-                .flat_map(|one| one.problem.clone());
-            let why = placed.why.clone().into_iter().chain(lacking).chain(problems).chain(refused);
+            let all_partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
+            problems.extend(all_partitions.filter_map(PartitionReport::to_problem));
+            for agent in &agents {
+                problems.extend(agent.refused.iter().map(|why| {
+                    let message = format!("a disk of {} is not used: {why}", agent.name);
+                    Problem::new(Code::DiskRefused, message).about(&agent.name).with(CAUSE, why)
+                }));
+            }
             let report = Report {
-                why: why.reduce(|all, one| format!("{all}; {one}")),
                 metadata: Some(metadata),
                 refused: answers.refused(),
                 replication: Some(answers.sites.report().await).filter(|report| !report.sites.is_empty()),
                 ..placed
-            };
+            }
+            .with_problems(problems);
             Some(StatusSnapshot {
                 report: with_certificate(report, &self.common.who),
                 operations: Vec::new(),

@@ -68,7 +68,7 @@ impl Service {
 
     /// Of a replica that leads in a term; without one it has no others.
     pub(crate) fn of(running: Arc<Running>, term: Option<u64>) -> Service {
-        Service { leading: Leading { partition: running.partition.clone(), term }, running }
+        Service { leading: Leading::new(running.partition.clone(), term), running }
     }
 
     /// The term in which its replica leads, if it has others.
@@ -147,6 +147,11 @@ impl Service {
     /// Whether it answers; it does from the moment it was opened until it stops.
     pub fn is_ready(&self) -> bool {
         !self.leading.is_over()
+    }
+
+    /// Whether a read through this handle has failed because no majority confirmed the leadership in time.
+    pub(crate) fn had_unconfirmed_read(&self) -> bool {
+        self.leading.had_unconfirmed_read.load(Ordering::Relaxed)
     }
 
     /// Why it refuses even essential and promised commands, if it does.
@@ -304,6 +309,7 @@ impl Leading {
     async fn confirm(&self) -> Result<(), CallError> {
         match self.term {
             Some(term) if !self.partition.confirm(term).await => {
+                self.had_unconfirmed_read.store(true, Ordering::Relaxed);
                 Err(CallError::Stopped(meta_raft::Deposed.to_string()))
             }
             _ => Ok(()),

@@ -23,6 +23,7 @@ use daemon::tuning::Tuning;
 use identity::{Credentials, Role};
 use remote::{AgentServer, DiskCounters, announce};
 use rpc::Limits;
+use status::problem::{Code, Problem};
 use status::quota::{Page, QuotaRequest};
 use status::{DiskReport, DiskState, Report, UpState};
 use tokio::sync::RwLock;
@@ -205,25 +206,28 @@ impl StatusSource for AgentPages {
             let agent = self.agent.read().await;
             let disks = agent.as_ref()?.disk_reports();
             let failed = disks.iter().filter(|disk| disk.state == DiskState::Failed);
-            let mut why: Vec<String> =
-                failed.map(|disk| format!("disk {} failed", disk.path.display())).collect();
+            let failed = failed.map(|disk| {
+                Problem::new(Code::DiskFailed, format!("disk {} failed", disk.path.display()))
+                    .about(disk.uuid)
+            });
+            let mut problems: Vec<Problem> = failed.collect();
             let unused = self.stores.status().unused();
-            why.extend(unused.iter().flatten().cloned());
-            let state = if why.is_empty() { UpState::Ready } else { UpState::Failed };
+            problems.extend(unused.iter().flatten().map(|why| Problem::new(Code::DiskUnused, why)));
+            let state = if problems.is_empty() { UpState::Ready } else { UpState::Failed };
             // These are warnings: the disks that are open can still be used.
-            why.extend(
-                unused
-                    .is_none()
-                    .then(|| "the metadata service is not answering this agent's heartbeats".to_string()),
-            );
-            why.extend(self.skipped.iter().map(|why| format!("a device is not used: {why}")));
+            if unused.is_none() {
+                let message = "the metadata service is not answering this agent's heartbeats";
+                problems.push(Problem::new(Code::MetadataUnreachable, message));
+            }
+            let skipped = self.skipped.iter().map(|why| format!("a device is not used: {why}"));
+            problems.extend(skipped.map(|message| Problem::new(Code::DiskUnused, message)));
             let report = Report {
                 state,
-                why: (!why.is_empty()).then(|| why.join("; ")),
                 disks,
                 refused: self.refusals.counts(),
                 ..Report::of_process(self.cluster, self.starts, self.since)
-            };
+            }
+            .with_problems(problems);
             Some(StatusSnapshot { report: with_certificate(report, &self.who), operations: Vec::new() })
         })
     }

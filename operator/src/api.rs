@@ -48,6 +48,11 @@ impl ApiError {
         matches!(&*self.cause, kube::Error::Api(status) if status.code == 404)
     }
 
+    /// Whether the API server could not parse a quantity. Only its message says so.
+    pub fn is_about_quantity(&self) -> bool {
+        reason(&self.cause).contains("quantit")
+    }
+
     /// Whether the API server rejected the request itself, so that retrying it unchanged cannot succeed.
     pub fn is_refusal(&self) -> bool {
         // An invalid quantity is answered with 500, Internal Server Error.

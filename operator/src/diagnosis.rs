@@ -39,6 +39,14 @@ const KEPT: Duration = Duration::from_secs(10);
 const EVENTS_MAX: u32 = 2000;
 const PODS_MAX: usize = 50;
 
+/// The objects of one kind could not be listed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot list {plural}: {cause}")]
+struct ListError {
+    plural: String,
+    cause: String,
+}
+
 /// The latest facts, so that open consoles do not keep the API server busy.
 #[derive(Default)]
 pub(crate) struct Recent(Mutex<Option<(Instant, Kubernetes)>>);
@@ -98,7 +106,7 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         listed::<Site, _>(unready::<Site>(client, namespace)),
         listed::<Replication, _>(unready::<Replication>(client, namespace)),
     );
-    let errors = &mut facts.errors;
+    let errors: &mut Vec<ListError> = &mut Vec::new();
     let (pods, clusters, drivers) = (noted(pods, errors), noted(clusters, errors), noted(drivers, errors));
     let mount_events = latest_by_object(noted(mount_events, errors).unwrap_or_default());
     let claim_events = latest_by_object(noted(claim_events, errors).unwrap_or_default());
@@ -127,7 +135,8 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
     facts.claims = bound.into_values().collect();
     // An API server that is down fails every request in the same way.
     let mut causes = BTreeSet::new();
-    errors.retain(|error| causes.insert(error.split_once(": ").map(|(_, cause)| cause.to_owned())));
+    facts.errors =
+        errors.iter().filter(|error| causes.insert(error.cause.clone())).map(ListError::to_string).collect();
     facts
 }
 
@@ -143,7 +152,7 @@ pub(crate) async fn answer<T>(request: impl Future<Output = kube::Result<T>>) ->
     }
 }
 
-async fn list<K>(api: Api<K>, params: ListParams) -> Result<Vec<K>, String>
+async fn list<K>(api: Api<K>, params: ListParams) -> Result<Vec<K>, ListError>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
@@ -153,23 +162,23 @@ where
 /// Awaits a list of the kind `K`.
 async fn listed<K: Resource<DynamicType = ()>, T>(
     request: impl Future<Output = kube::Result<T>>,
-) -> Result<T, String> {
-    answer(Box::pin(request)).await.map_err(|why| format!("cannot list {}: {why}", K::plural(&())))
+) -> Result<T, ListError> {
+    answer(Box::pin(request)).await.map_err(|cause| ListError { plural: K::plural(&()).into_owned(), cause })
 }
 
 /// The objects of a cache, or of the API server if the cache is not in sync.
-async fn known<K: Trim>(cache: &Cache<K>) -> Result<Vec<Arc<K>>, String> {
+async fn known<K: Trim>(cache: &Cache<K>) -> Result<Vec<Arc<K>>, ListError> {
     match cache.cached() {
         Some(all) => Ok(all),
         None => listed::<K, _>(cache.list()).await,
     }
 }
 
-async fn drivers(client: &Client) -> Result<Vec<CSINode>, String> {
+async fn drivers(client: &Client) -> Result<Vec<CSINode>, ListError> {
     listed::<CSINode, _>(cache::list::trimmed(&Api::all(client.clone()), ListParams::default())).await
 }
 
-async fn pending_claims(client: &Client) -> Result<Vec<PersistentVolumeClaim>, String> {
+async fn pending_claims(client: &Client) -> Result<Vec<PersistentVolumeClaim>, ListError> {
     let (api, mut pending) = (Api::all(client.clone()), Vec::new());
     let keep = |mut claim: PersistentVolumeClaim| {
         if claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending")) {
@@ -190,7 +199,7 @@ async fn unready<K: Reported>(client: &Client, namespace: &str) -> kube::Result<
     }
 }
 
-fn noted<T>(result: Result<T, String>, errors: &mut Vec<String>) -> Option<T> {
+fn noted<T>(result: Result<T, ListError>, errors: &mut Vec<ListError>) -> Option<T> {
     result.map_err(|error| errors.push(error)).ok()
 }
 
@@ -205,7 +214,7 @@ async fn failed_mounts(
     client: &Client,
     events: &BTreeMap<String, Event>,
     bound: &BTreeMap<String, String>,
-    errors: &mut Vec<String>,
+    errors: &mut Vec<ListError>,
 ) -> Vec<FailedMount> {
     let claim_of =
         |event: &Event| event.message.as_ref()?.split('"').find_map(|quoted| bound.get(quoted)).cloned();

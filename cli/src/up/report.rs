@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use client::mount_report;
 use metadata::backend::report as about;
+use status::problem::{Code, Problem};
 use status::{Report, UpState};
 use tokio::time::timeout;
 
@@ -27,14 +28,14 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         let is_waiting = matches!(problem, Some((UpState::Waiting, _)));
         let answer = if is_waiting { None } else { timeout(patience, asking).await.ok() };
         let Some((mount, volume)) = answer else {
-            problem = Some((UpState::Waiting, UNREACHABLE.to_string()));
+            problem = Some((UpState::Waiting, Problem::new(Code::MetadataUnreachable, UNREACHABLE)));
             mounts.push(mount_report(&parts.mounts, &one, None).await);
             continue;
         };
         mounts.push(mount);
         match volume {
             Ok(volume) => copies.push(volume.options.redundancy),
-            Err(error) => problem = Some((UpState::Failed, format!("{error:#}"))),
+            Err(error) => problem = Some((UpState::Failed, Problem::new(Code::Failed, format!("{error:#}")))),
         }
     }
     let (backend, identity) = (parts.backend.as_ref(), parts.dir.identity());
@@ -45,22 +46,23 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
             about::placed(&parts.dir, backend, &local, |_| about::RemoteDisk::default(), process).await
         }
         None => {
-            let (data, why) = about::seen_by_client(&parts.placement.groups(), &copies);
-            Report { data, why, ..process }
+            let (data, warning) = about::seen_by_client(&parts.placement.groups(), &copies);
+            Report { data, ..process }.with_problems(warning)
         }
     };
-    if let Some((state, why)) = problem {
-        (report.state, report.why) = (state, Some(why));
+    let mut problems = std::mem::take(&mut report.problems);
+    if let Some((state, problem)) = problem {
+        (report.state, problems) = (state, vec![problem]);
     }
     // The other mounts work, so the process stays ready.
     let lost = parts.mounts.all().into_iter().filter(|one| one.mount.is_over()).map(|one| {
-        format!(
+        let message = format!(
             "this node has lost its session on volume {}, and the mount returns errors; mount it again",
             one.name
-        )
+        );
+        Problem::new(Code::MountLost, message).about(&one.name)
     });
     Report {
-        why: lost.chain(report.why.take()).reduce(|all, one| format!("{all}; {one}")),
         mounts,
         memory: Some(parts.mounts.memory().into()),
         metadata: backend.map(|backend| {
@@ -68,4 +70,5 @@ pub async fn report(parts: &Parts, since: Instant) -> Report {
         }),
         ..report
     }
+    .with_problems(lost.chain(problems))
 }

@@ -13,6 +13,7 @@ use namespace::Batch;
 use parking_lot::Mutex;
 use placement::Driver;
 use status::bucket::BucketReport;
+use status::problem::{Code, Problem};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use types::Tier;
@@ -224,19 +225,20 @@ impl Backend {
     }
 
     /// The state of the bucket, and what needs attention.
-    pub(super) fn bucket_report(&self) -> (Option<BucketReport>, Option<String>) {
+    pub(super) fn bucket_report(&self) -> (Option<BucketReport>, Vec<Problem>) {
         if let Some(report) = self.bucket.as_ref().map(RunningSync::report) {
-            let warning = report.warning();
-            return (Some(report), warning);
+            let problems = report.problems();
+            return (Some(report), problems);
         }
         let mut warning = None;
         // A service that has stopped has none to report.
         let _ = self.service.each_volume(|volume| {
             if volume.options.tier != Tier::Local && volume.holds_data() && warning.is_none() {
-                warning =
-                    Some(format!("volume {}: {}", String::from_utf8_lossy(&volume.name), Tier::NO_BUCKET));
+                let name = String::from_utf8_lossy(&volume.name);
+                let message = format!("volume {name}: {}", Tier::NO_BUCKET);
+                warning = Some(Problem::new(Code::NoBucket, message).about(name));
             }
         });
-        (None, warning)
+        (None, Vec::from_iter(warning))
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use extents::Group;
 use namespace::{Answer, GroupRow, Query, SlotState};
 use status::DataReport;
+use status::problem::{Code, Problem};
 use types::Redundancy;
 
 use super::safety::share;
@@ -26,7 +27,7 @@ impl Slots {
 }
 
 /// The report of a client, with a warning if data is at risk. `volumes` has the setting of each mounted volume.
-pub fn seen_by_client(groups: &[Group], volumes: &[Option<Redundancy>]) -> (DataReport, Option<String>) {
+pub fn seen_by_client(groups: &[Group], volumes: &[Option<Redundancy>]) -> (DataReport, Option<Problem>) {
     // A closed group without any copy is usually empty and only awaits its removal.
     let in_use = groups.iter().filter(|group| !group.is_closed() || group.copies_held() > 0);
     let slots = |group: &Group| Slots {
@@ -38,7 +39,7 @@ pub fn seen_by_client(groups: &[Group], volumes: &[Option<Redundancy>]) -> (Data
 }
 
 /// The report of a follower, from its own rows. They show a lost disk once the leader has marked it as absent.
-pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<String>) {
+pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<Problem>) {
     let (Some(Answer::Groups(groups)), Ok(volumes)) =
         (replica.peek(&Query::Groups), replica.unconfirmed().volumes())
     else {
@@ -58,7 +59,7 @@ pub fn seen_by_follower(replica: &Replica) -> (DataReport, Option<String>) {
 }
 
 /// Considers the groups that these volumes write to, or all groups if there are no volumes.
-fn estimate(all: &[Slots], volumes: &[Option<Redundancy>]) -> (DataReport, Option<String>) {
+fn estimate(all: &[Slots], volumes: &[Option<Redundancy>]) -> (DataReport, Option<Problem>) {
     // A volume that sets no redundancy uses the widest groups.
     let widest = all.iter().map(|group| group.redundancy).filter(|redundancy| !redundancy.is_coded()).max();
     let schemes = volumes.iter().filter_map(|redundancy| redundancy.or(widest));
@@ -86,7 +87,7 @@ fn estimate(all: &[Slots], volumes: &[Option<Redundancy>]) -> (DataReport, Optio
             share(held, redundancy)
         )
     };
-    (data, worst.map(warning))
+    (data, worst.map(warning).map(|message| Problem::new(Code::DataAtRisk, message)))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use status::admin::AdminAnswer;
 use status::members::Member;
 use status::overview::{Claim, Health, Overview, Platform, Totals};
 use status::partitions::{PartitionReport, PartitionState};
+use status::problem::Problem;
 use status::volume::VolumeRequest;
 use status::{DiskState, ReplicaState, Report, UpState};
 use types::Redundancy;
@@ -156,11 +157,8 @@ fn is_down(partition: &PartitionReport) -> bool {
 }
 
 /// The worst of some problems, with the reasons of all.
-fn verdict(problems: Vec<(Health, String)>) -> (Health, Option<String>) {
+fn verdict(problems: Vec<(Health, Problem)>) -> (Health, Vec<Problem>) {
     let mut worst_first = [Health::Failed, Health::Degraded, Health::Unknown].into_iter();
     let health = worst_first.find(|health| problems.iter().any(|(one, _)| one == health));
-    (
-        health.unwrap_or(Health::Healthy),
-        problems.into_iter().map(|(_, why)| why).reduce(|all, one| format!("{all}; {one}")),
-    )
+    (health.unwrap_or(Health::Healthy), problems.into_iter().map(|(_, problem)| problem).collect())
 }

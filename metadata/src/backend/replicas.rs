@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use status::problem::{Code, Problem};
 use status::{ReplicaReport, ReplicaState, UpState};
 
 use crate::{Member, Replica};
@@ -43,7 +44,7 @@ pub fn all(replica: &Replica) -> Vec<ReplicaReport> {
 }
 
 /// The warning about replicas that are unreachable or short of space, if there are any.
-pub fn lacking(replicas: &[ReplicaReport]) -> Option<String> {
+pub fn lacking(replicas: &[ReplicaReport]) -> Vec<Problem> {
     let those = |is: fn(&ReplicaReport) -> bool| {
         let found = replicas.iter().filter(|one| is(one));
         let names: Vec<&str> = found
@@ -52,30 +53,36 @@ pub fn lacking(replicas: &[ReplicaReport]) -> Option<String> {
         (!names.is_empty()).then(|| names.join(" and "))
     };
     let say = "restart it, or start an empty replica at the same address";
-    let away = those(|one| one.state == ReplicaState::Away)
-        .map(|at| format!("metadata: no response from the replica at {at}; {say}"));
-    let short = those(|one| one.short_of_space).map(|at| {
-        format!("metadata: the replica at {at} is short of space; free up space on its filesystem")
+    let away = those(|one| one.state == ReplicaState::Away).map(|at| {
+        Problem::new(Code::ReplicaAway, format!("metadata: no response from the replica at {at}; {say}"))
     });
-    away.into_iter().chain(short).reduce(|away, short| format!("{away}; {short}"))
+    let short = those(|one| one.short_of_space).map(|at| {
+        let message =
+            format!("metadata: the replica at {at} is short of space; free up space on its filesystem");
+        Problem::new(Code::ReplicaShortOfSpace, message)
+    });
+    away.into_iter().chain(short).collect()
 }
 
 /// The state of a replica that is not the leader.
-pub fn state_of_follower(replica: &Replica) -> (UpState, Option<String>) {
+pub fn state_of_follower(replica: &Replica) -> (UpState, Problem) {
     let (members, _) = replica.replicas();
     match replica.standing().borrow().leader.as_deref() {
-        Some(leader) => (UpState::Ready, Some(format!("this replica follows the leader at {leader}"))),
+        Some(leader) => {
+            let message = format!("this replica follows the leader at {leader}");
+            (UpState::Ready, Problem::new(Code::Follower, message).about(leader))
+        }
         None if members.configs.is_empty() => {
             let why = "this replica is empty and is waiting for the others; all replicas must be running to \
                  initialize a cluster";
-            (UpState::Failed, Some(why.to_string()))
+            (UpState::Failed, Problem::new(Code::ReplicaEmpty, why))
         }
         None if !members.nodes.contains_key(&replica.id()) => {
             let why =
                 "this replica was removed from its group; you can stop it and delete its data directory";
-            (UpState::Failed, Some(why.to_string()))
+            (UpState::Failed, Problem::new(Code::ReplicaRemoved, why))
         }
-        None => (UpState::Failed, Some(NO_LEADER.to_string())),
+        None => (UpState::Failed, Problem::new(Code::NoLeader, NO_LEADER)),
     }
 }
 
@@ -94,12 +101,12 @@ mod tests {
             short_of_space: false,
         };
         let mut all = vec![one("a:1", ReplicaState::Leads), one("b:1", ReplicaState::Follows)];
-        assert_eq!(lacking(&all), None);
+        assert_eq!(lacking(&all), []);
         all.push(one("c:1", ReplicaState::Away));
-        let told = lacking(&all).expect("one is away");
+        let told = status::problem::why(&lacking(&all)).expect("one is away");
         assert!(told.contains("replica at c:1; restart it"), "{told}");
         all[1].short_of_space = true;
-        let told = lacking(&all).expect("one is away");
+        let told = status::problem::why(&lacking(&all)).expect("one is away");
         assert!(told.contains("c:1; restart it") && told.contains("b:1 is short of space"), "{told}");
     }
 }

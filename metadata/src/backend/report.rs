@@ -10,6 +10,7 @@ use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
 use remote::DiskCounters;
+use status::problem::{Code, Problem};
 use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report, UpState};
 use store::DiskId;
 use uuid::Uuid;
@@ -46,15 +47,16 @@ pub async fn placed(
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
     let warning = safety::at_risk(&data, &groups, placement.groups_colocated);
     data.at_risk = warning.is_some();
-    let (state, why) = match backend.service.stats().read_only {
-        _ if data.copies_now == 0 && !groups.is_empty() => (UpState::Failed, Some(safety::no_copy(&disks))),
-        Some(why) => (UpState::ReadOnly, Some(why)),
-        None => (UpState::Ready, warning),
+    let (state, problem) = match backend.service.stats().read_only {
+        _ if data.copies_now == 0 && !groups.is_empty() => {
+            (UpState::Failed, Some(Problem::new(Code::DataUnavailable, safety::no_copy(&disks))))
+        }
+        Some(why) => (UpState::ReadOnly, Some(Problem::new(Code::MetadataReadOnly, why))),
+        None => (UpState::Ready, warning.map(|why| Problem::new(Code::DataAtRisk, why))),
     };
-    let (bucket, warning) = backend.bucket_report();
+    let (bucket, of_bucket) = backend.bucket_report();
     Report {
         state,
-        why: why.into_iter().chain(warning).reduce(|all, one| format!("{all}; {one}")),
         bucket,
         data,
         disks,
@@ -62,6 +64,7 @@ pub async fn placed(
         placement: Some(placement),
         ..process
     }
+    .with_problems(problem.into_iter().chain(of_bucket))
 }
 
 /// A disk that is not of this process.

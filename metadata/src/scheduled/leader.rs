@@ -84,7 +84,7 @@ impl Leader {
             let answer = tokio::time::timeout_at(deadline, self.send(replica, &call)).await;
             let why = match answer.context("the leader does not answer")? {
                 Ok(AdminAnswer::Backups(answer)) => return Ok(answer.backups),
-                Ok(AdminAnswer::Refused { why, temporary: true }) => why,
+                Ok(AdminAnswer::Refused { why, temporary: true, .. }) => why,
                 Ok(AdminAnswer::Refused { why, .. }) => bail!(why),
                 Ok(_) => bail!("unexpected answer from the leader"),
                 Err(error) => format!("{error:#}"),

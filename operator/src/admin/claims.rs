@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use status::overview::{Claim, Overview};
+use status::problem::{Code, Problem};
 use tokio::sync::Mutex;
 
 use super::{leader, unlisted};
@@ -110,7 +111,8 @@ pub(super) async fn add(operator: &Operator, pods: &Pods, overview: &mut Overvie
     if let Some(why) = overview.errors.first() {
         overview.claims.extend(bound.into_values().map(|binding| {
             let (namespace, claim) = binding.claim.unzip();
-            Claim { namespace, claim, why: Some(why.clone()), ..Claim::unknown(binding.name) }
+            let problems = vec![Problem::new(Code::MetadataUnreachable, why)];
+            Claim { namespace, claim, why: Some(why.clone()), problems, ..Claim::unknown(binding.name) }
         }));
         overview.totals.claims = overview.claims.len() as u64;
         overview.totals.unhealthy_claims = overview.totals.claims;

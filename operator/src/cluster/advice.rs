@@ -2,6 +2,7 @@
 
 use k8s_api::Cluster;
 use kube::ResourceExt;
+use status::released;
 
 use crate::cluster::observe::PodProblem;
 use crate::cluster::report::{Disk, Report};
@@ -15,8 +16,7 @@ pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
 
 /// What to do about a disk that an agent refuses to use.
 pub fn about_disks(report: &Report, cluster: &Cluster) -> Option<String> {
-    // The metadata service writes this phrase, also in older releases.
-    report.why.as_ref().filter(|why| why.contains(" is not taken: ")).map(|_| {
+    released::refused_disks(&report.problems, report.why.as_deref()).first().map(|_| {
         format!(
             "remove the device from spec.storage.devices; or, if its contents can be destroyed, run \
              `wipefs --all DEVICE` on its node and then: kubectl -n {} rollout restart daemonset \

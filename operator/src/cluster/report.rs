@@ -7,6 +7,7 @@
 use serde::Deserialize;
 use status::admin::JobReport;
 use status::partitions::PartitionsReport;
+use status::problem::Problem;
 use status::{DiskState, ReplicaReport, UpState};
 use uuid::Uuid;
 
@@ -20,6 +21,9 @@ pub struct Report {
     /// Why the cluster is not ready, or a warning if it is.
     #[serde(default)]
     pub why: Option<String>,
+    /// The same with codes. Releases 0.1 and 0.2 report none.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
     /// The replication state of file data.
     #[serde(default)]
     pub data: Data,

@@ -63,6 +63,7 @@ fn serving() -> Observed {
         state: UpState::Ready,
         disks: ["a", "b", "c"].map(disk).into(),
         why: None,
+        problems: Vec::new(),
         data: Data::default(),
         metadata: None,
         placement: Placement::default(),
@@ -256,6 +257,17 @@ fn a_device_that_holds_something_is_named_whether_or_not_others_serve() {
         let (is, message, next) = says(&observed);
         assert_eq!((is, message.as_str()), (phase, why));
         assert!(next.expect("something to do").contains("rollout restart daemonset hf-agent"));
+    }
+}
+
+#[test]
+fn a_refused_disk_is_recognized_by_its_code() {
+    use ::status::problem::{Code, Problem};
+    for (code, has_advice) in [(Code::DiskRefused, true), (Code::DataAtRisk, false)] {
+        let mut observed = serving();
+        let report = observed.report.as_mut().expect("a report");
+        (report.why, report.problems) = (Some("any words".into()), vec![Problem::new(code, "any words")]);
+        assert_eq!(says(&observed).2.is_some(), has_advice, "{code:?}");
     }
 }
 

@@ -91,11 +91,10 @@ pub fn memory(cluster: &Cluster) -> Option<Blocked> {
 /// Explains why the API server rejected an object built from the spec. Its message for an invalid quantity omits the
 /// field, so this adds it.
 pub fn refused(error: &ApiError, cluster: &Cluster) -> Blocked {
-    let error = error.to_string();
-    let quantity = if error.contains("quantit") { invalid_quantity(&cluster.spec) } else { None };
+    let quantity = if error.is_about_quantity() { invalid_quantity(&cluster.spec) } else { None };
     let message = match quantity {
         Some((field, value)) => format!("{field} is {value:?}, which is not a valid quantity: {error}"),
-        None => error,
+        None => error.to_string(),
     };
     correct_field(message, cluster)
 }

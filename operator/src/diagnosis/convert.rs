@@ -9,13 +9,11 @@ use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolume
 use k8s_openapi::api::storage::v1::CSINode;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use status::problem::{Code, code_in};
 
 use crate::DRIVER;
 use crate::cluster::{PodProblem, is_node_ready, next_action, problem, ready_seconds};
 use crate::workload::observe::waits_for_volumes;
-
-/// The CSI driver's errors about a lost or fenced mount begin with this phrase.
-const LOST_MOUNT: &str = "this pod's mount of the volume";
 
 pub fn cluster(cluster: &Cluster) -> facts::Cluster {
     let status = cluster.status.clone().unwrap_or_default();
@@ -139,7 +137,7 @@ pub fn failed_mount(pods: &[Pod], event: &Event, claim: String) -> Option<facts:
     };
     let is_plausible = source == Some("kubelet") && spec.volumes.iter().flatten().any(is_claim);
     let is_waiting = waits_for_volumes(pod);
-    let is_lost = !is_waiting && message.contains(LOST_MOUNT);
+    let is_lost = !is_waiting && code_in(&message) == Code::MountLost;
     (is_plausible && (is_lost || is_waiting)).then_some(facts::FailedMount {
         namespace,
         pod: pod.name_any(),

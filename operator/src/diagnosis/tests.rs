@@ -17,6 +17,7 @@ async fn only_current_problems_of_our_claims_are_gathered() {
         ("waiting", "Pending", "volume \"ours\" : no engine"),
         ("recovered", "Running", "volume \"ours\" : no engine"),
         ("lost", "Running", "volume \"ours\" : this pod's mount of the volume is lost"),
+        ("tagged", "Running", "volume \"ours\" : any words [holdfast:mount-lost]"),
         ("ended", "Failed", "volume \"ours\" : this pod's mount of the volume is lost"),
         ("foreign", "Pending", "volume \"theirs\" : no engine"),
         ("not-by-kubelet", "Pending", "volume \"ours\" : no engine"),
@@ -43,7 +44,10 @@ async fn only_current_problems_of_our_claims_are_gathered() {
     let facts = gather(&operator.client, "storage").await;
     let mounts: Vec<_> =
         facts.failed_mounts.iter().map(|one| (&*one.pod, &*one.claim, one.is_lost)).collect();
-    assert_eq!(mounts, [("lost", "apps/data", true), ("waiting", "apps/data", false)]);
+    assert_eq!(
+        mounts,
+        [("lost", "apps/data", true), ("tagged", "apps/data", true), ("waiting", "apps/data", false)]
+    );
     assert_eq!(facts.pending_claims.iter().map(|claim| &claim.name).collect::<Vec<_>>(), ["asked"]);
     assert_eq!((facts.pods, facts.errors[0].as_str()), (None, "cannot list pods: InternalError"));
 }

@@ -3,6 +3,7 @@
 use ::doctor::kubernetes::{FailedMount, PendingClaim, PodProblem, Unready};
 use serde_json::json;
 use status::overview::Health;
+use status::problem::{Code, MANUAL, Problem, RENEWAL};
 use status::replication::{ReplicationState, SitesReport};
 use status::{BadCopyReport, CertificateReport, DiskState, ReplicaState, UpState};
 use uuid::Uuid;
@@ -226,12 +227,39 @@ pub const ALL: &[Fault] = &[
         w.pod("client-1").problem =
             Some(PodProblem { next_action: "kubectl logs".into(), ..Default::default() });
     }),
+    // Codes alone must be enough. The cases above with such words stand for peers of release 0.2.
+    ("disks Warning []", "spec.nodeName=n0", |w| {
+        w.report().problems.push(coded(Code::DiskRefused).about("n0"))
+    }),
+    ("certificates Warning [db]", "--role client --node n1", |w| {
+        certificate(w).problems.push(coded(Code::CertificateExpiring).with(RENEWAL, MANUAL))
+    }),
+    ("certificates Warning [db]", "spec.nodeName=n1", |w| {
+        certificate(w).problems.push(coded(Code::CertificateExpiring))
+    }),
+    ("certificates Warning [db web]", "cert rotate-ca", |w| {
+        certificate(w).problems.push(coded(Code::CaExpiring))
+    }),
+    ("backup Warning [db]", "snapshot list apps/db", |w| {
+        w.metadata().snapshots.problems.push(coded(Code::SnapshotScheduleFailing).about("db"))
+    }),
+    ("fuse Warning [db]", "spec.nodeName=n1", |w| fail_mount(w, "[holdfast:no-fuse]")),
+    ("kubelet-dir Warning [db]", "--set kubeletDir=", |w| fail_mount(w, "[holdfast:kubelet-dir]")),
+    ("cluster Warning []", "edit clusters", |w| {
+        let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];
+        (cluster.phase, cluster.reason) = ("Degraded".into(), "TooFewNodes".into());
+        (cluster.message, cluster.next_action) = ("any words".into(), Some("any words".into()));
+    }),
     ("cluster Failure [db web]", "cluster.create=true", |w| w.kubernetes.clusters = Some(Vec::new())),
     ("cluster Warning []", "describe clusters", |w| {
         let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];
         (cluster.phase, cluster.message) = ("Degraded".into(), "invalid spec".into());
     }),
 ];
+
+fn coded(code: Code) -> Problem {
+    Problem::new(code, "any words")
+}
 
 fn unready(name: &str, reason: &str) -> Unready {
     Unready {

@@ -206,8 +206,12 @@ impl<B: Backend> Api<B> {
             *name = self.volume(name).await?;
         }
         let answer = match self.backend.admin(AdminCall { by: caller.author(), request }).await {
-            Ok(AdminAnswer::Refused { why, temporary: true }) => Err(HttpError::unavailable(why)),
-            Ok(AdminAnswer::Refused { why, temporary: false }) => Err(HttpError::refused(why)),
+            Ok(AdminAnswer::Refused { why, temporary: true, code }) => {
+                Err(HttpError::unavailable(why).with_code(code))
+            }
+            Ok(AdminAnswer::Refused { why, temporary: false, code }) => {
+                Err(HttpError::refused(why).with_code(code))
+            }
             answer => answer,
         };
         if need == Need::Change {
@@ -249,7 +253,7 @@ impl<B: Backend> Api<B> {
         let began = Instant::now();
         let mut overview = match self.fetch(OVERVIEW).await {
             Ok(overview) => overview,
-            Err(HttpError { status, why }) => {
+            Err(HttpError { status, why, .. }) => {
                 // A server that refuses is no leader, or an old one. It still has a status.
                 let report =
                     if status == StatusCode::CONFLICT { self.fetch(STATUS).await.ok() } else { None };

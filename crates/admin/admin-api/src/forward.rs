@@ -13,7 +13,7 @@ use hyper::{Method, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use crate::message::{Call, HttpError, Reply, explanation, reply};
+use crate::message::{Call, HttpError, Reply, reply};
 use crate::stream::streamed;
 
 /// The most bytes of a body in one answer.
@@ -136,7 +136,7 @@ fn decode(answer: Vec<u8>) -> Result<(u64, Vec<u8>), HttpError> {
     };
     match split() {
         Some((StatusCode::OK, ticket, part)) => Ok((ticket, part.to_vec())),
-        Some((status, _, part)) => Err(HttpError::new(status, explanation(part))),
+        Some((status, _, part)) => Err(HttpError::of_response(status, part)),
         None => Err(HttpError::unavailable("the metadata leader sent a malformed answer")),
     }
 }

@@ -10,6 +10,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use status::api::ErrorBody;
+use status::problem::Code;
 
 use crate::exact;
 use crate::stream::Streamed;
@@ -94,14 +95,38 @@ fn unparsed(error: &serde_json::Error) -> HttpError {
 pub struct HttpError {
     /// The status of the response.
     pub status: StatusCode,
+    /// What kind of error it is.
+    pub code: Code,
     /// What failed, why, and what to do.
     pub why: String,
 }
 
 impl HttpError {
-    /// A failure with any status.
+    /// An error with any status, and the general code of that status.
     pub fn new(status: StatusCode, why: impl ToString) -> HttpError {
-        HttpError { status, why: why.to_string() }
+        let code = match status {
+            StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => Code::Malformed,
+            StatusCode::UNAUTHORIZED => Code::Unauthenticated,
+            StatusCode::FORBIDDEN => Code::Forbidden,
+            StatusCode::NOT_FOUND => Code::NotFound,
+            StatusCode::CONFLICT => Code::Refused,
+            StatusCode::SERVICE_UNAVAILABLE => Code::Unavailable,
+            _ => Code::Failed,
+        };
+        HttpError { status, code, why: why.to_string() }
+    }
+
+    /// Replaces the general code by a more exact one, unless that is unknown.
+    pub fn with_code(self, code: Code) -> HttpError {
+        if code == Code::Unknown { self } else { HttpError { code, ..self } }
+    }
+
+    /// The error in a response, whose body is an [`ErrorBody`] or plain text.
+    pub(crate) fn of_response(status: StatusCode, body: &[u8]) -> HttpError {
+        match serde_json::from_slice(body) {
+            Ok(ErrorBody { error, code }) => HttpError::new(status, error).with_code(code),
+            Err(_) => HttpError::new(status, String::from_utf8_lossy(body).trim()),
+        }
     }
 
     /// The request cannot be understood.
@@ -121,7 +146,7 @@ impl HttpError {
 
     /// The response that reports it.
     pub fn into_reply(self) -> Reply {
-        let mut reply = json(&ErrorBody { error: self.why });
+        let mut reply = json(&ErrorBody { error: self.why, code: self.code });
         *reply.status_mut() = self.status;
         if self.status == StatusCode::UNAUTHORIZED {
             reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -157,10 +182,10 @@ pub fn json(document: &impl Serialize) -> Reply {
     }
 }
 
-/// The sentence in the body of an error, which is a [`ErrorBody`] or plain text.
+/// The sentence in the body of an error, which is an [`ErrorBody`] or plain text.
 pub fn explanation(body: &[u8]) -> String {
     match serde_json::from_slice(body) {
-        Ok(ErrorBody { error }) => error,
+        Ok(ErrorBody { error, .. }) => error,
         Err(_) => String::from_utf8_lossy(body).trim().to_owned(),
     }
 }
@@ -169,7 +194,7 @@ pub fn explanation(body: &[u8]) -> String {
 pub async fn read_body(reply: Reply) -> Result<Bytes, HttpError> {
     let status = reply.status();
     let body = reply.into_body().collect().await.map_err(HttpError::unavailable)?.to_bytes();
-    if status.is_success() { Ok(body) } else { Err(HttpError::new(status, explanation(&body))) }
+    if status.is_success() { Ok(body) } else { Err(HttpError::of_response(status, &body)) }
 }
 
 /// The document in a successful response.
@@ -186,4 +211,22 @@ pub fn now() -> u64 {
 /// Encodes text for the path or the query of a versioned route.
 pub fn url_part(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::StatusCode;
+    use status::problem::Code;
+
+    use super::{HttpError, read_body};
+
+    #[tokio::test]
+    async fn an_error_keeps_its_code_and_that_of_an_older_server_gets_one() {
+        let error = HttpError::refused("why").with_code(Code::InUse);
+        assert_eq!(read_body(error.clone().into_reply()).await, Err(error));
+        for body in [r#"{"error": "why"}"#, r#"{"error": "why", "code": "of-next-year"}"#, "why\n"] {
+            let error = HttpError::of_response(StatusCode::SERVICE_UNAVAILABLE, body.as_bytes());
+            assert_eq!((error.code, error.why.as_str()), (Code::Unavailable, "why"), "{body}");
+        }
+    }
 }

@@ -77,6 +77,7 @@ pub fn blank_report() -> Report {
         uptime_seconds: 1,
         state: UpState::Ready,
         why: None,
+        problems: Vec::new(),
         cluster: Uuid::nil(),
         starts: 3,
         mounts: Vec::new(),

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use status::problem::{Code, Problem};
 use status::{Report, UpState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -33,9 +34,9 @@ impl Starting {
                 |error: &anyhow::Error| tracing::warn!(%error, "cannot report the status while starting");
             let Ok(listener) = bound.inspect_err(warn) else { return };
             while let Ok((mut stream, _)) = listener.accept().await {
-                let why = Some(current.borrow().clone());
-                let report =
-                    Report { state: UpState::Starting, why, ..Report::of_process(cluster, starts, since) };
+                let step = Problem::new(Code::Starting, current.borrow().clone());
+                let process = Report::of_process(cluster, starts, since);
+                let report = Report { state: UpState::Starting, ..process }.with_problems([step]);
                 let document = serde_json::to_vec(&report).expect("a report serializes to JSON");
                 // It fits into the socket's buffer, and a caller that disconnects is not an error.
                 let _ = stream.write_all(&document).await;

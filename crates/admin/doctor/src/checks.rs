@@ -30,6 +30,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use status::finding::{Finding, Severity};
+use status::problem::Code;
 
 pub use self::data::capacity_warning;
 use crate::Facts;
@@ -90,6 +91,7 @@ pub const CHECKS: &[Check] = &[
 
 /// A [`Finding`] without the name of its check.
 struct Draft {
+    code: Code,
     severity: Severity,
     summary: String,
     cause: String,
@@ -108,6 +110,7 @@ pub fn examine(facts: &Facts<'_>) -> Vec<Finding> {
         if problems.len() > FINDINGS_MAX + 1 {
             let rest = problems.split_off(FINDINGS_MAX);
             problems.push(Draft {
+                code: Code::MoreFindings,
                 severity: rest[0].severity,
                 summary: format!("this check has {} more findings", rest.len()),
                 cause: format!("only the first {FINDINGS_MAX} are listed"),
@@ -116,10 +119,11 @@ pub fn examine(facts: &Facts<'_>) -> Vec<Finding> {
                 claims: rest.into_iter().flat_map(|problem| problem.claims).collect(),
             });
         }
-        for Draft { severity, summary, cause, advice, command, claims } in problems {
+        for Draft { code, severity, summary, cause, advice, command, claims } in problems {
             let claims = BTreeSet::from_iter(claims).into_iter().collect();
             findings.push(Finding {
                 check: check.name.into(),
+                code,
                 severity,
                 summary,
                 cause,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::access::{AccessRequest, RefusedNode};
+use crate::problem::Code;
 use crate::scrub::{ScrubRequest, ScrubStatus};
 use crate::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use crate::volume::{VolumeReport, VolumeRequest};
@@ -262,18 +263,26 @@ pub enum AdminAnswer {
         why: String,
         /// Whether the same request may succeed later, for example after an upgrade has finished.
         temporary: bool,
+        /// What kind of refusal it is.
+        #[serde(default)]
+        code: Code,
     },
 }
 
 impl AdminAnswer {
     /// A refusal that repeating the request will not change.
     pub fn refused(why: impl Into<String>) -> AdminAnswer {
-        AdminAnswer::Refused { why: why.into(), temporary: false }
+        AdminAnswer::coded(Code::Refused, why)
     }
 
     /// A refusal of a request that may succeed later.
     pub fn later(why: impl Into<String>) -> AdminAnswer {
-        AdminAnswer::Refused { why: why.into(), temporary: true }
+        AdminAnswer::coded(Code::Unavailable, why)
+    }
+
+    /// A refusal with any code. Only [`Code::Unavailable`] is temporary.
+    pub fn coded(code: Code, why: impl Into<String>) -> AdminAnswer {
+        AdminAnswer::Refused { why: why.into(), temporary: code == Code::Unavailable, code }
     }
 }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::overview::Platform;
+use crate::problem::Code;
 
 /// What a caller may do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -53,6 +54,9 @@ pub struct List<T> {
 pub struct ErrorBody {
     /// What failed, why, and what to do.
     pub error: String,
+    /// What kind of error it is.
+    #[serde(default)]
+    pub code: Code,
 }
 
 /// A request to end a session.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::{Code, Problem};
 use crate::text::count;
 
 states! {
@@ -97,10 +98,14 @@ impl Default for BucketReport {
 }
 
 impl BucketReport {
-    /// What needs attention, if anything does.
-    pub fn warning(&self) -> Option<String> {
-        let warnings = [self.delay_warning(), self.damage_warning(), self.deletion_warning()];
-        warnings.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
+    /// What needs attention.
+    pub fn problems(&self) -> Vec<Problem> {
+        let warnings = [
+            (Code::BucketBehind, self.delay_warning()),
+            (Code::BucketDamaged, self.damage_warning()),
+            (Code::BucketGarbage, self.deletion_warning()),
+        ];
+        warnings.into_iter().filter_map(|(code, warning)| Some(Problem::new(code, warning?))).collect()
     }
 
     /// Why the bucket is not kept up to date.

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
+
 /// The certificate that a process of a cluster is using.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct CertificateReport {
@@ -19,6 +21,9 @@ pub struct CertificateReport {
     pub trusted: Vec<String>,
     /// What is wrong with either, or soon will be, and what to do.
     pub warnings: Vec<String>,
+    /// The same with codes. Read them with [`certificate_problems`](crate::released::certificate_problems).
+    #[serde(default)]
+    pub problems: Vec<Problem>,
     /// Why TLS handshakes with peers have failed in the last minute; at most 16.
     pub handshake_failures: Vec<String>,
 }

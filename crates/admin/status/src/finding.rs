@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Code;
+
 /// How serious a finding is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -17,6 +19,9 @@ pub enum Severity {
 pub struct Finding {
     /// The name of the check, such as `quorum`.
     pub check: String,
+    /// What kind of problem it is.
+    #[serde(default)]
+    pub code: Code,
     /// How serious it is.
     pub severity: Severity,
     /// What is wrong.

@@ -6,6 +6,8 @@
 //! | module | has |
 //! |---|---|
 //! | `report` | the status document, [`Report`] |
+//! | `problem` | what is wrong: a code for programs, and a message for people |
+//! | `released` | the frozen phrases by which releases without codes recognize problems |
 //! | `overview`, `members` | claims, nodes and disks in one document; what each process reports to the leader |
 //! | `api`, `finding` | the envelopes of the JSON API; the findings of `holdfast doctor` |
 //! | `backup` | the protection of metadata backups |
@@ -48,7 +50,9 @@ pub mod members;
 pub mod network;
 pub mod overview;
 pub mod partitions;
+pub mod problem;
 pub mod quota;
+pub mod released;
 pub mod replication;
 mod report;
 pub mod scrub;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::{NodeReport, Policy};
 use crate::members::{Member, MountStats, Traffic};
+use crate::problem::Problem;
 use crate::volume::VolumeReport;
 use crate::{DiskReport, ReplicaReport, Report};
 
@@ -120,6 +121,9 @@ pub struct Claim {
     pub health: Health,
     /// Why it is not healthy.
     pub why: Option<String>,
+    /// The same with codes.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
     /// Whether some of its data may lack a copy or a shard.
     #[serde(default)]
     pub lacks_copies: bool,
@@ -151,6 +155,7 @@ impl Claim {
             pods: Vec::new(),
             health: Health::Unknown,
             why: None,
+            problems: Vec::new(),
             lacks_copies: false,
             requested_bytes: 0,
             used_bytes: 0,
@@ -193,6 +198,9 @@ pub struct Node {
     pub health: Health,
     /// Why it is not healthy.
     pub why: Option<String>,
+    /// The same with codes.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
     /// Whether data and metadata stay available and keep a complete copy if it is turned off now.
     pub can_turn_off: bool,
     /// Why it cannot be turned off, or what to do first.

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::{Code, Problem};
+
 use crate::ReplicaReport;
 
 /// The partitions of the metadata, as the leader of partition 0 knows them.
@@ -44,5 +46,16 @@ states! {
         Serving = "serving",
         /// It has no leader, so the applications that use its volumes wait.
         Unavailable = "unavailable",
+    }
+}
+
+impl PartitionReport {
+    /// The field `problem` with its code.
+    pub fn to_problem(&self) -> Option<Problem> {
+        let code = match self.state {
+            PartitionState::Unavailable => Code::PartitionUnavailable,
+            _ => Code::PartitionDegraded,
+        };
+        Some(Problem::new(code, self.problem.as_ref()?).about(self.number))
     }
 }

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use crate::admin::PlacementReport;
 use crate::certificate::CertificateReport;
+use crate::problem::{self, Problem};
 
 states! {
     /// The state of a running server.
@@ -71,8 +72,11 @@ pub struct Report {
     pub uptime_seconds: u64,
     /// Whether it can be used.
     pub state: UpState,
-    /// Why it is not ready, or a warning if it is.
+    /// `problems` in one line. [`Report::with_problems`] keeps the two in step.
     pub why: Option<String>,
+    /// Why it is not ready, or warnings if it is. Releases 0.1 and 0.2 report only `why`.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
     /// The cluster it carries.
     pub cluster: Uuid,
     /// How often the data directory was started.
@@ -461,6 +465,12 @@ pub struct ReplicaReport {
 }
 
 impl Report {
+    /// Appends problems, to both `problems` and `why`.
+    pub fn with_problems(mut self, more: impl IntoIterator<Item = Problem>) -> Report {
+        self.problems.extend(more);
+        Report { why: problem::why(&self.problems), ..self }
+    }
+
     /// Of this process, which serves since then and has nothing more to tell.
     pub fn of_process(cluster: Uuid, starts: u64, since: Instant) -> Report {
         Report {
@@ -470,6 +480,7 @@ impl Report {
             uptime_seconds: since.elapsed().as_secs(),
             state: UpState::Ready,
             why: None,
+            problems: Vec::new(),
             cluster,
             starts,
             mounts: Vec::new(),

@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
+
 /// A request about snapshots.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
@@ -130,4 +132,6 @@ pub struct SnapshotSummary {
     pub purged_early: u64,
     /// For each volume whose last scheduled snapshot has failed: why.
     pub failing_schedules: Vec<String>,
+    /// The same with codes. Read them with [`schedule_problems`](crate::released::schedule_problems).
+    pub problems: Vec<Problem>,
 }

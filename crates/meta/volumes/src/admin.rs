@@ -1,5 +1,7 @@
 //! Answers the requests of `holdfast volume`: list, create, clone, change, delete and recover.
 
+pub(crate) mod errors;
+
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
@@ -64,12 +66,7 @@ impl VolumeAdmin<'_> {
                 changed.inspect(|_| tracing::info!(volume = name, by, ?change, "changed a volume on request"))
             }
         };
-        answer.unwrap_or_else(|error| AdminAnswer::Refused {
-            temporary: error.is::<CallError>()
-                || error.is::<UpgradePending>()
-                || error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.kind == ErrorCode::Later),
-            why: format!("{error:#}"),
-        })
+        answer.unwrap_or_else(|error| errors::refusal(&error))
     }
 
     async fn list(&self, deleted: bool) -> anyhow::Result<AdminAnswer> {

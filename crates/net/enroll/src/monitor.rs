@@ -18,7 +18,7 @@ pub async fn monitor(credentials: Arc<Credentials>) {
         let warnings = credentials.health().warnings;
         if warnings != logged || (!warnings.is_empty() && logged_at.elapsed() >= REPEAT_EVERY) {
             for warning in &warnings {
-                tracing::warn!("{warning}");
+                tracing::warn!("{}", warning.message);
             }
             if warnings.is_empty() {
                 tracing::info!("the certificate no longer needs attention");

@@ -110,7 +110,7 @@ async fn the_warning_has_the_error_of_a_failed_renewal() {
     let credentials = Credentials::load(&enrollment.certs).unwrap();
     tokio::spawn(enrollment.keep(Arc::clone(&credentials)));
     soon(async {
-        while !credentials.health().warnings.concat().contains("the operator refused") {
+        while !credentials.health().warnings.iter().any(|one| one.message.contains("the operator refused")) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })

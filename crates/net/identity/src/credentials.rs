@@ -200,6 +200,7 @@ impl Credentials {
             signed_by: current.tls.signed_by.clone(),
             trusted: current.tls.trusted.clone(),
             warnings: self.own(&current).warnings(UnixTime::now().as_secs()),
+            renews_itself: current.renewal != Renewal::Manual,
             handshake_failures: self.failures.list(),
         }
     }

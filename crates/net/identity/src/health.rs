@@ -18,9 +18,41 @@ pub struct Health {
     /// The fingerprints of the CAs in `ca.crt`, in order.
     pub trusted: Vec<String>,
     /// What is wrong, or soon will be, and what to do about it.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
+    /// Whether the process renews its certificate by itself.
+    pub renews_itself: bool,
     /// Why TLS handshakes with peers have failed in the last minute.
     pub handshake_failures: Vec<String>,
+}
+
+/// A warning about a certificate.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Warning {
+    /// What it is about.
+    pub kind: WarningKind,
+    /// What is wrong, and what to do.
+    pub message: String,
+}
+
+/// What a [`Warning`] is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WarningKind {
+    /// The certificate is not valid yet.
+    NotYetValid,
+    /// The certificate has expired or will soon, or its renewal keeps failing.
+    Expiring,
+    /// `ca.crt` does not contain the CA that signed the certificate.
+    Foreign,
+    /// The CA has expired or will soon.
+    CaExpiring,
+    /// The certificate files cannot be used.
+    Unusable,
+}
+
+impl WarningKind {
+    fn with(self, message: String) -> Warning {
+        Warning { kind: self, message }
+    }
 }
 
 /// Who renews the certificate.
@@ -49,12 +81,12 @@ pub(crate) struct Own<'a> {
 
 impl Own<'_> {
     /// The warnings at the time `now`. Their text does not depend on `now`, so a changed text is worth logging.
-    pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
+    pub(crate) fn warnings(&self, now: u64) -> Vec<Warning> {
         let unusable = self.unusable.map(|why| {
-            format!(
+            WarningKind::Unusable.with(format!(
                 "cannot use the certificate files in {}, so the previous certificate stays in use: {why}",
                 self.dir.display()
-            )
+            ))
         });
         [self.about_validity(now), self.about_authority(now), unusable].into_iter().flatten().collect()
     }
@@ -80,47 +112,51 @@ impl Own<'_> {
         }
     }
 
-    fn about_validity(&self, now: u64) -> Option<String> {
+    fn about_validity(&self, now: u64) -> Option<Warning> {
         let Validity { not_before, not_after } = self.validity;
         let subject = format!("this process's certificate ({} {})", self.name.role, self.name.node);
         let keeps_failing =
             matches!(self.renewal, Renewal::Failing { since, .. } if now >= since + RENEWAL_GRACE);
         if now < not_before {
-            Some(format!(
+            Some(WarningKind::NotYetValid.with(format!(
                 "{subject} is not valid until {}; check the clocks of this machine and of the one that \
                  issued it",
                 date(not_before)
-            ))
+            )))
         } else if now > not_after {
-            Some(format!(
+            Some(WarningKind::Expiring.with(format!(
                 "{subject} expired on {}, so new connections fail; {}",
                 date(not_after),
                 self.remedy()
-            ))
+            )))
         } else if keeps_failing || self.validity.ends_soon(now) {
-            Some(format!("{subject} expires on {}; {}", date(not_after), self.remedy()))
+            Some(WarningKind::Expiring.with(format!(
+                "{subject} expires on {}; {}",
+                date(not_after),
+                self.remedy()
+            )))
         } else {
             None
         }
     }
 
-    fn about_authority(&self, now: u64) -> Option<String> {
+    fn about_authority(&self, now: u64) -> Option<Warning> {
         let file = self.dir.join("ca.crt");
         let Some(authority) = self.authority else {
-            return Some(format!(
+            return Some(WarningKind::Foreign.with(format!(
                 "this process's certificate was signed by another CA than those in {}; {}",
                 file.display(),
                 self.remedy()
-            ));
+            )));
         };
         let verb = if now > authority.not_after { "expired" } else { "expires" };
         authority.ends_soon(now).then(|| {
-            format!(
+            WarningKind::CaExpiring.with(format!(
                 "the CA certificate in {} {verb} on {}; replace the CA as described in \
                  docs/operate/certificates.md",
                 file.display(),
                 date(authority.not_after)
-            )
+            ))
         })
     }
 }
@@ -147,7 +183,7 @@ mod tests {
             renewal,
             unusable: None,
         };
-        own.warnings(now * DAY).join("\n")
+        own.warnings(now * DAY).into_iter().map(|one| format!("{:?}: {}\n", one.kind, one.message)).collect()
     }
 
     #[test]
@@ -163,6 +199,18 @@ mod tests {
         ] {
             let text = warnings(days, &Renewal::Manual, now);
             assert!(text.contains(expected), "{text:?} lacks {expected:?}");
+        }
+    }
+
+    #[test]
+    fn each_warning_has_its_kind() {
+        for (days, now, kind) in [
+            (365, 0, "NotYetValid"),
+            (365, 336, "Expiring"),
+            (365, 367, "Expiring"),
+            (2000, 970, "CaExpiring"),
+        ] {
+            assert!(warnings(days, &Renewal::Manual, now).starts_with(kind), "day {now}");
         }
     }
 

@@ -34,7 +34,7 @@ pub use credentials::{Credentials, CredentialsError};
 pub use failures::explain_invalid;
 pub use files::{FileError, replace as replace_file};
 pub use foreign::{BundleError, ForeignTrust};
-pub use health::Health;
+pub use health::{Health, Warning, WarningKind};
 pub use name::{GATEWAY_SUFFIX, Name, NameError, Role, check_node};
 pub use peer::{PeerError, name_of};
 pub use pending::{PendingEnrollment, client_without_certificate, is_good};

@@ -201,10 +201,10 @@ fn files_that_cannot_be_used_change_nothing() {
         assert!(Credentials::load(c.path()).is_err(), "{file} of {} bytes", text.len());
         client.reload();
         shake(client.client(Role::Agent).unwrap(), agent.server()).unwrap();
-        assert!(client.health().warnings.concat().contains("cannot use the certificate files"));
+        assert!(client.health().warnings.iter().any(|one| one.kind == crate::WarningKind::Unusable));
         fs::write(c.path().join(file), before).unwrap();
         client.reload();
-        assert_eq!(client.health().warnings, [""; 0]);
+        assert_eq!(client.health().warnings, []);
     }
     assert_eq!(fs::read(c.path().join("tls.key")).unwrap(), good);
     // A good certificate of another process is not taken either.
@@ -305,7 +305,10 @@ fn health_names_the_ca_that_signed_the_certificate() {
     fs::write(dir.path().join("ca.crt"), other.certificate()).unwrap();
     agent.reload();
     let health = agent.health();
-    assert!(health.ca_expires.is_none() && health.warnings[0].contains("signed by another CA"), "{health:?}");
+    assert!(
+        health.ca_expires.is_none() && health.warnings[0].kind == crate::WarningKind::Foreign,
+        "{health:?}"
+    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ use daemon::certificate::with_certificate;
 use daemon::http::{StatusSnapshot, StatusSource};
 use daemon::stream::Streamed;
 use one_way::BoxFuture;
+use status::problem::{Code, Problem};
 use status::quota::{Page, QuotaRequest};
 use status::{Report, UpState};
 
@@ -24,18 +25,21 @@ pub(crate) struct ReplicatorPages {
 impl StatusSource for ReplicatorPages {
     fn gather(&self) -> BoxFuture<'_, Option<StatusSnapshot>> {
         // Readiness must not depend on other sites: a load balancer would keep them away for good.
-        let why = match &self.port.routes.borrow().standby_for {
-            _ if !self.port.has_metadata() => Some("cannot reach the metadata service".to_owned()),
-            other => {
-                other.as_ref().map(|node| format!("standing by, because the replicator of {node} is active"))
+        let problem = match &self.port.routes.borrow().standby_for {
+            _ if !self.port.has_metadata() => {
+                Some(Problem::new(Code::MetadataUnreachable, "cannot reach the metadata service"))
             }
+            other => other.as_ref().map(|node| {
+                let message = format!("standing by, because the replicator of {node} is active");
+                Problem::new(Code::Standby, message).about(node)
+            }),
         };
         let report = Report {
-            state: if why.is_some() { UpState::Waiting } else { UpState::Ready },
-            why,
+            state: if problem.is_some() { UpState::Waiting } else { UpState::Ready },
             refused: self.port.refusals.counts(),
             ..Report::of_process(self.port.who.name().cluster, self.starts, self.since)
-        };
+        }
+        .with_problems(problem);
         Box::pin(async {
             Some(StatusSnapshot { report: with_certificate(report, &self.port.who), operations: Vec::new() })
         })

@@ -10,6 +10,7 @@ use one_way::{Error, ErrorKind, Role, control};
 use parking_lot::{Mutex, MutexGuard};
 use placement::Driver;
 use status::admin::AdminAnswer;
+use status::problem::Code;
 use status::replication::{
     ReplicationChange as Change, ReplicationRequest, ReplicationRole, ReplicationSpec, Requests, SiteSpec,
 };
@@ -67,7 +68,14 @@ impl Registry {
             }
         };
         if let Err(Error { kind, message }) = done {
-            return AdminAnswer::Refused { why: message, temporary: kind == ErrorKind::Unavailable };
+            let code = match kind {
+                ErrorKind::Unavailable => Code::Unavailable,
+                ErrorKind::NotFound => Code::NotFound,
+                ErrorKind::NoSpace => Code::Full,
+                ErrorKind::SplitBrain => Code::SplitBrain,
+                _ => Code::Refused,
+            };
+            return AdminAnswer::coded(code, message);
         }
         tracing::info!(by, what, "handled a request about replication");
         AdminAnswer::Sites(self.report().await)

@@ -6,6 +6,7 @@ use status::admin::{FileFault, JobKind, Policy};
 use status::damage::StoredData;
 use status::members::{Member, MemberRole, MountStats, STALLED_SECONDS};
 use status::overview::{Claim, ClaimMount, Health};
+use status::problem::{self, Code, Problem};
 use status::volume::VolumeReport;
 use status::{Report, UpState};
 use types::Redundancy;
@@ -14,13 +15,15 @@ use super::{Copies, is_down, partitions, verdict};
 use crate::backend::safety::share;
 
 /// What the leader's background check has found in a volume. The state of the groups already shows unavailable data.
-fn stored_problem(stored: &StoredData) -> Option<(Health, String)> {
+fn stored_problem(stored: &StoredData) -> Option<(Health, Problem)> {
     match stored.damage.as_ref().filter(|damage| damage.fault != FileFault::Unavailable) {
         Some(damage) => {
-            Some((if damage.files > 0 { Health::Failed } else { Health::Degraded }, damage.to_string()))
+            let health = if damage.files > 0 { Health::Failed } else { Health::Degraded };
+            Some((health, Problem::new(Code::DataUnreadable, damage.to_string())))
         }
         None => stored.is_below_policy.then(|| {
-            (Health::Degraded, "some of its data has a lower redundancy than its policy".to_owned())
+            let message = "some of its data has a lower redundancy than its policy";
+            (Health::Degraded, Problem::new(Code::BelowPolicy, message))
         }),
     }
 }
@@ -63,18 +66,21 @@ impl<'a> Facts<'a> {
         problems.extend(policy.stored.as_ref().and_then(stored_problem));
         problems.extend(mounts.iter().filter_map(|mount| self.mount_problem(mount)));
         if self.report.state == UpState::ReadOnly {
-            problems.push((Health::Failed, "the metadata is read-only".to_owned()));
+            problems
+                .push((Health::Failed, Problem::new(Code::MetadataReadOnly, "the metadata is read-only")));
         }
         if partitions(self.report).get(usize::from(details.partition)).is_some_and(is_down) {
+            let message = format!("its metadata partition {} is unavailable", details.partition);
             problems.push((
                 Health::Failed,
-                format!("its metadata partition {} is unavailable", details.partition),
+                Problem::new(Code::PartitionUnavailable, message).about(details.partition),
             ));
         }
-        let (health, why) = verdict(problems);
+        let (health, problems) = verdict(problems);
         Claim {
             health,
-            why,
+            why: problem::why(&problems),
+            problems,
             lacks_copies,
             requested_bytes: details.size_bytes,
             used_bytes: details.used_bytes,
@@ -102,7 +108,7 @@ impl<'a> Facts<'a> {
         mounts.collect()
     }
 
-    pub(super) fn data_problem(&self, volume: &str, schemes: &[Redundancy]) -> Option<(Health, String)> {
+    pub(super) fn data_problem(&self, volume: &str, schemes: &[Redundancy]) -> Option<(Health, Problem)> {
         let mut jobs = self.report.placement.iter().flat_map(|placement| &placement.jobs);
         // Until a conversion ends, its data may have any redundancy.
         let is_converting = jobs.any(|job| job.kind == JobKind::Redundancy && job.target == volume);
@@ -113,21 +119,30 @@ impl<'a> Facts<'a> {
         let (scheme, held) =
             lacking.min_by_key(|(scheme, held)| (**held + 1).saturating_sub(scheme.needed()))?;
         Some(match *held < scheme.needed() {
-            true => (Health::Failed, "some of its data may be only on unreachable disks".to_owned()),
-            false => (Health::Degraded, format!("some of its data may have only {}", share(*held, *scheme))),
+            true => {
+                let message = "some of its data may be only on unreachable disks";
+                (Health::Failed, Problem::new(Code::DataUnavailable, message))
+            }
+            false => {
+                let message = format!("some of its data may have only {}", share(*held, *scheme));
+                (Health::Degraded, Problem::new(Code::DataAtRisk, message))
+            }
         })
     }
 
-    fn mount_problem(&self, ClaimMount { node, stats, .. }: &ClaimMount) -> Option<(Health, String)> {
+    fn mount_problem(&self, ClaimMount { node, stats, .. }: &ClaimMount) -> Option<(Health, Problem)> {
         if self.clients.get(node.as_str()).is_none_or(|client| client.silent) {
-            return Some((Health::Unknown, format!("it is mounted on {node}, which is silent")));
+            let message = format!("it is mounted on {node}, which is silent");
+            return Some((Health::Unknown, Problem::new(Code::NodeSilent, message).about(node)));
         }
         match stats.as_ref()? {
             MountStats { session_lost: true, .. } => {
-                Some((Health::Failed, format!("its mount on {node} has lost its session and returns errors")))
+                let message = format!("its mount on {node} has lost its session and returns errors");
+                Some((Health::Failed, Problem::new(Code::MountLost, message).about(node)))
             }
             MountStats { oldest_request_seconds: seconds @ STALLED_SECONDS.., .. } => {
-                Some((Health::Failed, format!("a request on {node} has been waiting for {seconds} s")))
+                let message = format!("a request on {node} has been waiting for {seconds} s");
+                Some((Health::Failed, Problem::new(Code::MountStalled, message).about(node)))
             }
             _ => None,
         }

@@ -6,6 +6,7 @@ use status::admin::{NodeReport, NodeState};
 use status::members::Member;
 use status::overview::{Claim, Health, Node};
 use status::partitions::{PartitionReport, PartitionState};
+use status::problem::{self, Code, Problem};
 use status::{DiskReport, DiskState, ReplicaReport, ReplicaState, Report};
 use uuid::Uuid;
 
@@ -34,11 +35,12 @@ pub(super) fn all(report: &Report, members: &[Member], groups: &[Copies], claims
         let own: Vec<Member> = all_of(&members_of, &name.as_str()).cloned().collect();
         let disks: Vec<DiskReport> = all_of(&disks_of, &name.as_str()).cloned().collect();
         let groups: Vec<&Copies> = disks.iter().flat_map(|disk| all_of(&groups_of, &disk.uuid)).collect();
-        let (health, why) = verdict(problems(&own, &disks));
+        let (health, problems) = verdict(problems(&own, &disks));
         let node = Node {
             name: name.clone(),
             health,
-            why,
+            why: problem::why(&problems),
+            problems,
             can_turn_off: true,
             turn_off_note: mounting
                 .contains(name)
@@ -80,21 +82,28 @@ fn runs(members: &[Member], replica: &ReplicaReport) -> bool {
     members.iter().flat_map(|member| &member.stats).any(|stats| stats.replica.as_ref() == Some(&replica.id))
 }
 
-fn problems(members: &[Member], disks: &[DiskReport]) -> Vec<(Health, String)> {
-    let silent = members.iter().filter(|member| member.silent);
-    let silent = silent
-        .map(|one| (Health::Unknown, format!("its {} has been silent for {} s", one.role, one.age_seconds)));
+fn problems(members: &[Member], disks: &[DiskReport]) -> Vec<(Health, Problem)> {
+    let silent = members.iter().filter(|member| member.silent).map(|one| {
+        let message = format!("its {} has been silent for {} s", one.role, one.age_seconds);
+        (Health::Unknown, Problem::new(Code::NodeSilent, message))
+    });
+    let bad_disks = disks.iter().filter_map(|disk| {
+        let code = match disk.state {
+            DiskState::Ok => return None,
+            DiskState::Filling => Code::DiskFilling,
+            DiskState::Failed => Code::DiskFailed,
+            DiskState::Away | DiskState::Unknown => Code::DiskAway,
+        };
+        let message = format!("disk {} is {}", disk.uuid, disk.state);
+        Some((Health::Degraded, Problem::new(code, message).about(disk.uuid)))
+    });
     match members.iter().filter(|member| !member.silent).count() {
         0 if members.is_empty() => {
-            vec![(Health::Unknown, "the metadata leader has not heard from it recently".to_owned())]
+            let message = "the metadata leader has not heard from it recently";
+            vec![(Health::Unknown, Problem::new(Code::NodeSilent, message))]
         }
         0 => silent.collect(),
-        _ => {
-            let bad = disks.iter().filter(|disk| disk.state != DiskState::Ok);
-            silent
-                .chain(bad.map(|disk| (Health::Degraded, format!("disk {} is {}", disk.uuid, disk.state))))
-                .collect()
-        }
+        _ => silent.chain(bad_disks).collect(),
     }
 }
 

@@ -3,6 +3,7 @@
 use status::admin::{JobKind, JobState, NodeState};
 use status::bucket::BucketState;
 use status::finding::Severity::Warning;
+use status::problem::Code;
 use status::text::{count, shell_word, span};
 
 use super::{Draft, failure_if};
@@ -45,6 +46,7 @@ pub(super) fn scrub(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         return;
     };
     found.push(Draft {
+        code: Code::ScrubIncomplete,
         severity: Warning,
         summary,
         cause: cause.into(),
@@ -68,6 +70,7 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             _ => continue,
         };
         found.push(Draft {
+            code: Code::JobStalled,
             severity: Warning,
             summary: format!("job {} ({}) makes no progress", job.id, job.kind),
             cause: cause.into(),
@@ -79,6 +82,7 @@ pub(super) fn jobs(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for node in placement.nodes.iter().filter(|node| node.state == NodeState::Draining) {
         let name = shell_word(&node.name);
         found.push(Draft {
+            code: Code::NodeDraining,
             severity: Warning,
             summary: format!("{} is draining, and must not be turned off yet", node.name),
             cause: node.message.clone().unwrap_or_else(|| "the data would not survive its loss".into()),
@@ -103,16 +107,19 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             )
         }
     };
-    let mut add = |is_failure: bool, summary: &str, cause: String, advice: &str, command: &str| {
-        found.push(Draft {
-            severity: failure_if(is_failure),
-            summary: summary.into(),
-            cause,
-            advice: advice.into(),
-            command: command.into(),
-            claims: facts.claims(|claim| claim.policy.as_ref().is_some_and(|policy| policy.tier != "local")),
-        });
-    };
+    let mut add =
+        |code: Code, is_failure: bool, summary: &str, cause: String, advice: &str, command: &str| {
+            found.push(Draft {
+                code,
+                severity: failure_if(is_failure),
+                summary: summary.into(),
+                cause,
+                advice: advice.into(),
+                command: command.into(),
+                claims: facts
+                    .claims(|claim| claim.policy.as_ref().is_some_and(|policy| policy.tier != "local")),
+            });
+        };
     if let Some(cause) = bucket.delay_warning() {
         let summary = match (bucket.state, bucket.recovery_point_age_seconds) {
             (BucketState::Refused, _) => "nothing is written to the bucket".into(),
@@ -128,19 +135,28 @@ pub(super) fn bucket(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             }
             _ => "check the endpoint, the credentials and the network; uploads continue by themselves",
         };
-        add(bucket.state == BucketState::Refused, &summary, cause, advice, &check);
+        add(Code::BucketBehind, bucket.state == BucketState::Refused, &summary, cause, advice, &check);
     }
     let culprit = "stop whatever changes the objects, such as a lifecycle rule";
     match bucket.damage_warning() {
         Some(cause) if bucket.damaged_blobs > 0 => {
             let advice = "data that the disks have is uploaded again; put the other objects back, or list the files that lack data";
-            add(true, "data in the bucket is missing or damaged", cause, advice, &facts.holdfast("fsck"));
+            add(
+                Code::BucketDamaged,
+                true,
+                "data in the bucket is missing or damaged",
+                cause,
+                advice,
+                &facts.holdfast("fsck"),
+            );
         }
-        Some(cause) => add(true, "a rebuild from the bucket may fail", cause, culprit, &check),
+        Some(cause) => {
+            add(Code::BucketDamaged, true, "a rebuild from the bucket may fail", cause, culprit, &check)
+        }
         None => {}
     }
     if let Some(cause) = bucket.deletion_warning() {
         let advice = "release the objects, or grant s3:DeleteObject; each deletion is tried again once a day";
-        add(false, "some garbage stays in the bucket", cause, advice, &check);
+        add(Code::BucketGarbage, false, "some garbage stays in the bucket", cause, advice, &check);
     }
 }

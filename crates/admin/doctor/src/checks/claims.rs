@@ -3,6 +3,7 @@
 use status::finding::Severity::{Failure, Warning};
 use status::members::{MountStats, STALLED_SECONDS};
 use status::overview::Claim;
+use status::problem::Code;
 use status::text::{count, listed, shell_word, span};
 use types::ByteSize;
 
@@ -40,6 +41,7 @@ pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             served.node == mount.node && served.stats.as_ref().is_some_and(|stats| !stats.session_lost)
         });
         found.push(Draft {
+            code: if mount.is_lost { Code::MountLost } else { Code::MountFailed },
             severity: failure_if(mount.is_lost && !is_served),
             summary: format!("pod {}/{} on {} {what}", mount.namespace, mount.pod, mount.node),
             cause: format!("an event of the pod says: {}", mount.message),
@@ -80,10 +82,19 @@ fn of_mount(facts: &Facts<'_>, claim: &Claim, node: &str, stats: &MountStats) ->
         let summary =
             format!("a request to {mount} has been waiting for {}", span(stats.oldest_request_seconds));
         let (cause, advice) = (cause.into(), advice.into());
-        Some(Draft { severity: Failure, summary, cause, advice, command, claims: vec![claim.title()] })
+        Some(Draft {
+            code: Code::MountStalled,
+            severity: Failure,
+            summary,
+            cause,
+            advice,
+            command,
+            claims: vec![claim.title()],
+        })
     } else {
         let (advice, command) = remount(facts, claim, node);
         (stats.lost_files > 0).then(|| Draft {
+            code: Code::WritesLost,
             severity: Warning,
             summary: format!("{mount} has lost unsynced writes to {}", count(stats.lost_files, "file")),
             cause: "the data could not be stored; the client's log says why".into(),
@@ -99,6 +110,7 @@ fn fenced(facts: &Facts<'_>, claim: &Claim, node: &str) -> Option<Draft> {
     let mut events = facts.kubernetes.iter().flat_map(|kubernetes| &kubernetes.failed_mounts);
     let (advice, command) = remount(facts, claim, node);
     (!events.any(|mount| mount.is_lost && mount.node == node && mount.claim == claim.title())).then(|| Draft {
+        code: Code::MountLost,
         severity: Failure,
         summary: format!("the mount of {} on {node} returns errors", claim.title()),
         cause: "its session has ended: the node was fenced while it was out of contact, or the session was evicted".into(),
@@ -158,6 +170,7 @@ pub(super) fn full(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             ),
         };
         found.push(Draft {
+            code: Code::VolumeFull,
             // A tenant that fills its own claim is no failure of the cluster.
             severity: failure_if(used >= FULL && claim.namespace.is_none()),
             summary: format!("{title} is {used}% full"),
@@ -201,6 +214,7 @@ pub(super) fn pending(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         let title = format!("{}/{}", claim.namespace, claim.name);
         let summary = format!("{title} has been Pending for {}", span(claim.seconds));
         found.push(Draft {
+            code: Code::ClaimPending,
             severity: Warning,
             summary,
             cause,

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use status::finding::Severity::{Failure, Warning};
 use status::overview::Claim;
+use status::problem::Code;
 use status::text::{count, listed, shell_word};
-use status::{DiskReport, DiskState, Report, UpState};
+use status::{DiskReport, DiskState, Report, UpState, released};
 use types::ByteSize;
 
 use super::metadata::{host_of, node_of};
@@ -57,6 +58,7 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         };
         if let Some(place) = place {
             found.push(Draft {
+                code: Code::PoorSpread,
                 severity: Warning,
                 summary: format!("some files have {place}"),
                 cause:
@@ -98,6 +100,7 @@ pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         (false, 0) => "some files have fewer copies than they should",
     };
     found.push(Draft {
+        code: if is_lost { Code::DataUnavailable } else { Code::DataAtRisk },
         severity: failure_if(is_lost || data.groups_on_last_copy > 0),
         summary: summary.into(),
         cause: causes.join("; "),
@@ -116,6 +119,7 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             _ => ("is away", "the disk was removed, or the process that serves it cannot be reached"),
         };
         found.push(Draft {
+            code: if disk.state == DiskState::Failed { Code::DiskFailed } else { Code::DiskAway },
             severity: failure_if(disk.state == DiskState::Failed),
             summary: format!("{} {what}", name_of(disk)),
             cause: cause.into(),
@@ -124,13 +128,13 @@ pub(super) fn disks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             claims: facts.claims_lacking_copies(Warning),
         });
     }
-    // The leader reports a refused disk only in this phrase.
-    for refusal in report.why.iter().flat_map(|why| why.split("a disk of ")) {
-        let Some((node, why)) = refusal.split_once(" is not taken: ") else { continue };
+    for refused in released::refused_disks(&report.problems, report.why.as_deref()) {
+        let node = refused.subject.as_deref().unwrap_or_default();
         found.push(Draft {
+            code: Code::DiskRefused,
             severity: Warning,
             summary: format!("a disk on {node} is not used"),
-            cause: why.trim_end_matches("; ").into(),
+            cause: refused.cause().into(),
             advice: "take the device out of the configuration, or erase it if nobody needs it; then restart the agent".into(),
             command: facts.restart("agent", node),
             claims: Vec::new(),
@@ -171,6 +175,7 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         let words = held_most
             .map_or("volume list".into(), |claim| format!("snapshot list {}", shell_word(&claim.title())));
         found.push(Draft {
+            code: Code::LowSpace,
             severity: failure_if(is_full),
             summary,
             cause,
@@ -184,6 +189,7 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     }
     for disk in usable().filter(|disk| capacity_warning(disk.free_bytes, disk.data_bytes).is_some()) {
         found.push(Draft {
+            code: Code::UnevenDisks,
             severity: Warning,
             summary: format!("{} has only {} free", name_of(disk), ByteSize(disk.free_bytes)),
             cause: format!("the disks are used unevenly: together, they are {}% free", percent(free, all)),
@@ -210,6 +216,7 @@ fn metadata_space(facts: &Facts<'_>, report: &Report, found: &mut Vec<Draft>) {
         ),
     };
     found.push(Draft {
+        code: if severity == Failure { Code::MetadataReadOnly } else { Code::ReplicaShortOfSpace },
         severity,
         summary: summary.into(),
         cause,
@@ -259,6 +266,7 @@ pub(super) fn corruption(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         (false, false) => ("all were repaired from good copies", verify),
     };
     found.push(Draft {
+        code: Code::Corruption,
         severity: failure_if(is_lost),
         summary: format!(
             "found {}; {outcome}",

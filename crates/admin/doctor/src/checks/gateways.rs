@@ -1,6 +1,7 @@
 //! The check of the Gateway resources.
 
 use status::finding::Severity::Warning;
+use status::problem::Code;
 use status::text::shell_word;
 
 use super::Draft;
@@ -16,6 +17,7 @@ pub(super) fn gateways(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 pub(super) fn not_ready(kubernetes: &Kubernetes, kind: &str, resource: &Unready) -> Draft {
     let Unready { name, reason, message, claims } = resource;
     Draft {
+        code: Code::ResourceNotReady,
         severity: Warning,
         summary: format!("the {kind} {name} is not ready"),
         cause: format!("{reason}: {message}"),

@@ -2,6 +2,7 @@
 
 use status::members::STALLED_SECONDS;
 use status::overview::Claim;
+use status::problem::Code;
 use status::text::{shell_word, span};
 use status::{LateCause, LateHolderReport, LateOutcome};
 
@@ -68,5 +69,13 @@ fn problem(facts: &Facts<'_>, holder: &LateHolderReport) -> Draft {
         Some(_) => format!("{check}; this finding clears 10 minutes after the wait"),
     };
     let command = facts.holdfast("session list");
-    Draft { severity: failure_if(is_stalled), summary, cause: cause.into(), advice, command, claims }
+    Draft {
+        code: Code::LateLeaseHolder,
+        severity: failure_if(is_stalled),
+        summary,
+        cause: cause.into(),
+        advice,
+        command,
+        claims,
+    }
 }

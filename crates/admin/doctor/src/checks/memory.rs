@@ -2,6 +2,7 @@
 
 use status::finding::Severity::Warning;
 use status::members::{MemberRole, MemberStats};
+use status::problem::Code;
 use status::text::listed;
 use types::ByteSize;
 
@@ -41,6 +42,7 @@ pub(super) fn memory(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         // Any value under `resources` replaces all default requests.
         values.extend(pod.cpu_request.iter().map(|cpu| format!(",{requests}.cpu={cpu}")));
         found.push(Draft {
+            code: Code::MemoryAboveRequest,
             severity: Warning,
             summary: format!(
                 "the {component} on {} uses far more memory than it requests",

@@ -3,8 +3,9 @@
 use status::backup::BackupProtection;
 use status::finding::Severity::{Failure, Warning};
 use status::partitions::{PartitionReport, PartitionState};
+use status::problem::{Code, Problem};
 use status::text::{count, listed, shell_word, span};
-use status::{ReplicaReport, ReplicaState, UpState};
+use status::{ReplicaReport, ReplicaState, UpState, released};
 
 use super::{Draft, failure_if};
 use crate::Facts;
@@ -56,6 +57,7 @@ pub(super) fn api(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         false => "the state of the data is unknown, because there is no report from the metadata leader",
     };
     found.push(Draft {
+        code: Code::Incomplete,
         severity: failure_if(!has_leader && report.is_none_or(|report| report.state != UpState::Ready)),
         summary: summary.into(),
         cause: if errors.is_empty() { "the leader was not reached".into() } else { errors.join("; ") },
@@ -91,6 +93,7 @@ pub(super) fn quorum(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 }
 
 fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Draft> {
+    let problem = partition.to_problem()?;
     let is_down = partition.state == PartitionState::Unavailable;
     let effect = match partition.state {
         PartitionState::Unavailable => "is unavailable; file operations on its volumes wait",
@@ -98,9 +101,10 @@ fn of_partition(facts: &Facts<'_>, partition: &PartitionReport) -> Option<Draft>
         _ => "lacks a replica",
     };
     Some(Draft {
+        code: problem.code,
         severity: failure_if(is_down),
         summary: format!("metadata partition {} {effect}", partition.number),
-        cause: partition.problem.clone()?,
+        cause: problem.message,
         advice: "the log of each replica says why it cannot run the partition; see \
                  docs/operate/partitions.md#when-a-partition-fails"
             .into(),
@@ -117,6 +121,7 @@ fn missing_votes(facts: &Facts<'_>, up: usize, voters: usize, cause: String, com
         Some(_) => "the cluster tolerates one more failure",
     };
     Draft {
+        code: if spare.is_none() { Code::NoQuorum } else { Code::ReplicaAway },
         severity: failure_if(spare.is_none()),
         summary: format!("{up} of {voters} metadata replicas are serving; {effect}"),
         cause,
@@ -160,6 +165,7 @@ fn leaderless(facts: &Facts<'_>) -> Option<Draft> {
     let report = facts.overview.report.as_ref().filter(|report| report.state == UpState::Failed)?;
     let hosts = listed(report.metadata.as_ref()?.replicas.iter().map(host_of));
     Some(Draft {
+        code: Code::NoLeader,
         severity: Failure,
         summary: "this metadata replica has no leader; without one, all file operations wait".into(),
         cause: report.why.clone()?,
@@ -184,7 +190,8 @@ pub(super) fn host_of(replica: &ReplicaReport) -> &str {
 
 pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let (Some(report), Some(metadata)) = (facts.leader(), facts.metadata()) else { return };
-    found.extend(metadata.snapshots.failing_schedules.iter().map(|why| failing_schedule(facts, why)));
+    let schedules = released::schedule_problems(&metadata.snapshots);
+    found.extend(schedules.into_iter().map(|problem| failing_schedule(facts, problem)));
     let protection = metadata.backup_protection.filter(|protection| protection.rewrites_paused);
     found.extend(protection.map(|protection| paused_rewrites(facts, protection)));
     let (age, back_up) =
@@ -208,6 +215,7 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         _ => return,
     };
     found.push(Draft {
+        code: Code::BackupAtRisk,
         severity: Warning,
         summary: match age {
             Some(age) => format!("the last backup of the metadata is {} old", span(age)),
@@ -222,6 +230,7 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
 
 fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Draft {
     Draft {
+        code: Code::CompactionPaused,
         severity: Warning,
         summary: "compaction is paused for the data that metadata backups need".into(),
         cause: format!(
@@ -236,9 +245,8 @@ fn paused_rewrites(facts: &Facts<'_>, protection: BackupProtection) -> Draft {
     }
 }
 
-/// `why` begins with the volume's name.
-fn failing_schedule(facts: &Facts<'_>, why: &str) -> Draft {
-    let claim = why.split_once(": ").and_then(|(name, _)| facts.overview.claim(name));
+fn failing_schedule(facts: &Facts<'_>, problem: Problem) -> Draft {
+    let claim = problem.subject.as_deref().and_then(|volume| facts.overview.claim(volume));
     let title = claim.map(|claim| shell_word(&claim.title())).unwrap_or_default();
     let volume = claim.and_then(|claim| claim.details.as_ref());
     let (advice, words) = match volume
@@ -251,9 +259,10 @@ fn failing_schedule(facts: &Facts<'_>, why: &str) -> Draft {
         None => ("remove the cause; the schedule continues by itself", format!("snapshot list {title}")),
     };
     Draft {
+        code: Code::SnapshotScheduleFailing,
         severity: Warning,
         summary: "a scheduled snapshot was not taken".into(),
-        cause: why.into(),
+        cause: problem.message,
         advice: advice.into(),
         command: facts.holdfast(words.trim_end()),
         claims: claim.iter().map(|claim| claim.title()).collect(),

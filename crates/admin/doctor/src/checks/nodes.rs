@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use status::CertificateReport;
 use status::finding::Severity::Warning;
 use status::members::{Member, MemberRole};
+use status::problem::{Code, MANUAL, Problem, RENEWAL};
 use status::text::{listed, shell_word, span};
+use status::{CertificateReport, released};
 
 use super::{Draft, failure_if};
 use crate::Facts;
@@ -27,6 +28,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     }
     for node in &down {
         found.push(Draft {
+            code: Code::NodeNotReady,
             severity: Warning,
             summary: format!("{node} is NotReady"),
             cause: "it is off or cut off, or its kubelet has stopped".into(),
@@ -45,6 +47,7 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for member in silent.into_iter().filter(is_missed) {
         let claims = facts.claims_on(&member.node);
         found.extend((!claims.is_empty()).then(|| Draft {
+            code: Code::NodeSilent,
             severity: Warning,
             summary: format!(
                 "the client on {} has been silent for {}",
@@ -73,17 +76,15 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for (identity, certificate) in all {
         let mut parts = identity.rsplit('/');
         let (node, role) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-        let (of_ca, mut causes): (Vec<String>, Vec<String>) = certificate
-            .warnings
-            .iter()
-            .cloned()
-            .partition(|warning| warning.starts_with("the CA certificate"));
+        let (of_ca, mut causes): (Vec<Problem>, Vec<Problem>) = released::certificate_problems(certificate)
+            .into_iter()
+            .partition(|one| one.code == Code::CaExpiring);
         authority = authority.or(of_ca.into_iter().next().zip(certificate.ca_expires));
         if certificate.expires < now && causes.is_empty() {
-            causes.push("it was not renewed in time".into());
+            causes.push(Problem::new(Code::CertificateExpiring, "it was not renewed in time"));
         }
-        if !causes.is_empty() {
-            let (advice, command) = match causes.iter().any(|cause| cause.contains("holdfast cert create")) {
+        if let Some(first) = causes.first() {
+            let (advice, command) = match causes.iter().any(|cause| cause.field(RENEWAL) == Some(MANUAL)) {
                 false => (
                     "let the process reach the leader or the operator; it keeps trying to renew, and a restart tries at once",
                     facts.restart(if role == "operator" { "client" } else { role }, node),
@@ -98,12 +99,13 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Draft>) {
                 ),
             };
             found.push(Draft {
+                code: first.code,
                 severity: failure_if(certificate.expires < now),
                 summary: format!(
                     "the {role} certificate of {node} needs attention; it {}",
                     lifetime(certificate.expires)
                 ),
-                cause: causes.join("; "),
+                cause: causes.iter().map(Problem::to_string).collect::<Vec<_>>().join("; "),
                 advice: advice.into(),
                 command,
                 claims: if matches!(role, "metadata" | "agent") {
@@ -114,6 +116,7 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             });
         } else if !certificate.handshake_failures.is_empty() {
             found.push(Draft {
+                code: Code::HandshakeFailures,
                 severity: Warning,
                 summary: format!(
                     "TLS handshakes of the {role} process on {node} have failed in the last minute"
@@ -126,9 +129,10 @@ pub(super) fn certificates(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         }
     }
     found.extend(authority.map(|(cause, expires)| Draft {
+        code: Code::CaExpiring,
         severity: failure_if(expires < now),
         summary: format!("the cluster's CA {}", lifetime(expires)),
-        cause,
+        cause: cause.message,
         advice: "rotate the CA; with copied certificates, see docs/operate/certificates.md#replace-the-ca-by-hand".into(),
         command: facts.holdfast("cert rotate-ca"),
         claims: facts.all_claims(),
@@ -179,6 +183,7 @@ pub(super) fn versions(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     };
     let clients = old().filter(|member| member.role == MemberRole::Client);
     found.push(Draft {
+        code: Code::UpgradeUnfinished,
         severity: Warning,
         summary: "an upgrade is unfinished, so new features may be unavailable".into(),
         cause: causes.join("; "),
@@ -205,6 +210,7 @@ pub(super) fn clocks(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for (node, offset) in wrong.map(|(offset, node)| (node, offset)).collect::<BTreeMap<_, _>>() {
         let direction = if offset > median { "ahead of" } else { "behind" };
         found.push(Draft {
+            code: Code::ClockSkew,
             severity: Warning,
             summary: format!(
                 "the clock of {node} is {} {direction} the others",
@@ -239,6 +245,7 @@ pub(super) fn kernels(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         };
         let has_disks = facts.overview.nodes.iter().any(|one| one.name == *node && one.storage.is_some());
         found.push(Draft {
+            code: Code::OldKernel,
             severity: failure_if((major, minor) < KERNEL_MIN),
             summary: format!("{node} runs Linux {kernel}"),
             cause: cause.into(),

@@ -3,6 +3,7 @@
 use status::admin::FileFault;
 use status::damage::{DamagedBackup, LOST_BACKUP_ADVICE};
 use status::finding::Severity::Warning;
+use status::problem::Code;
 use status::text::{listed, shell_word};
 
 use super::{Draft, failure_if};
@@ -25,6 +26,7 @@ fn unreadable(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             _ => ("the disks that have the data do not answer".into(), "bring those disks back; list the files"),
         };
         found.push(Draft {
+            code: Code::DataUnreadable,
             // The check `copies` reports unavailable disks as a failure already.
             severity: failure_if(damage.fault != FileFault::Unavailable),
             summary: damage.to_string(),
@@ -40,6 +42,7 @@ fn unreadable(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             _ => "take a new metadata backup, which does not need that data",
         };
         found.push(Draft {
+            code: Code::BackupDamaged,
             severity: Warning,
             summary,
             cause: "files were compacted or deduplicated after these backups, and their old copies cannot be read".into(),
@@ -56,6 +59,7 @@ fn below_policy(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         let Some(stored) = stored.filter(|stored| stored.is_below_policy) else { continue };
         let name = shell_word(&claim.title());
         found.push(Draft {
+            code: Code::BelowPolicy,
             severity: Warning,
             summary: format!("some data of {} has a lower redundancy than its policy", claim.title()),
             cause: format!(

@@ -1,6 +1,7 @@
 //! The check of other sites and the replications to them.
 
 use status::finding::Severity::{Failure, Warning};
+use status::problem::Code;
 use status::replication::{ReplicationReport, ReplicationRole, ReplicationState, SiteReport};
 use status::text::{count, span};
 
@@ -55,6 +56,7 @@ fn of_site(facts: &Facts<'_>, SiteReport { spec, link }: &SiteReport) -> Option<
         false => ("is unreachable", "check that both replicators run and can reach each other's port"),
     };
     Some(Draft {
+        code: Code::SiteLink,
         severity: Warning,
         summary: format!("site {} {summary}", spec.name),
         cause: link.message.clone()?,
@@ -100,7 +102,9 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
         }
         _ => (Warning, behind.as_str(), "wait, or raise the bandwidth or the objective", "status"),
     };
+    let is_split = one.state == ReplicationState::SplitBrain;
     Some(Draft {
+        code: if is_split { Code::SplitBrain } else { Code::ReplicationBehind },
         severity,
         summary: format!("replication {} {summary}", one.spec.name),
         cause: one.message.clone().unwrap_or_else(|| "the changes are still being transferred".into()),
@@ -112,6 +116,7 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
 
 fn conflicts(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
     (one.conflicts > 0).then(|| Draft {
+        code: Code::Conflicts,
         severity: Warning,
         summary: format!("replication {} has {}", one.spec.name, count(one.conflicts, "unresolved conflict")),
         cause: "both sites changed the same files; the later versions won, and the others were kept".into(),
@@ -123,6 +128,7 @@ fn conflicts(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
 
 fn warning(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
     Some(Draft {
+        code: Code::SecondaryTooSmall,
         severity: Warning,
         summary: format!("a failover of replication {} would land on a smaller volume", one.spec.name),
         cause: one.warning.clone()?,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use status::finding::Severity::{self, Failure, Warning};
+use status::problem::{Code, code_in};
 use status::text::{listed, shell_word};
 
 use super::{Draft, failure_if};
@@ -25,15 +26,24 @@ const EXPLAINED: [&str; 9] = [
     "Full",
 ];
 
+/// The reasons of a Cluster whose next action, if it has one, changes the spec.
+const FIXED_IN_SPEC: [&str; 7] = [
+    "Attention",
+    "BackupClaim",
+    "Erased",
+    "NoDisk",
+    "PartitionsCannotShrink",
+    "SeveralClusters",
+    "TooFewNodes",
+];
+
 pub(super) fn is_about_fuse(message: &str) -> bool {
-    message.contains("/dev/fuse")
+    code_in(message) == Code::NoFuse
 }
 
 /// Matches the errors of the driver, and kubelet's error about the driver's host path.
 pub(super) fn is_about_kubelet_dir(message: &str) -> bool {
-    ["--kubelet-dir", "kubelet's directory", "volume \"kubelet\""]
-        .iter()
-        .any(|phrase| message.contains(phrase))
+    code_in(message) == Code::KubeletDir || message.contains("volume \"kubelet\"")
 }
 
 /// One matching error for each node, of Holdfast's pods or else of the mounts of applications.
@@ -61,6 +71,7 @@ pub(super) fn fuse(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(kubernetes) = facts.kubernetes else { return };
     for (node, (severity, error)) in errors_by_node(kubernetes, is_about_fuse) {
         found.push(Draft {
+            code: Code::NoFuse,
             severity,
             summary: format!("{node} cannot mount volumes without FUSE"),
             cause: error.into(),
@@ -87,6 +98,7 @@ pub(super) fn kubelet_dir(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let usual = kubernetes.node(first).map(|node| node.usual_kubelet_dir.as_str());
     let dir = usual.filter(|dir| *dir != kubernetes.kubelet_dir).unwrap_or("DIR");
     found.push(Draft {
+        code: Code::KubeletDir,
         severity: super::failure_if(errors.values().any(|(severity, _)| *severity == Failure)),
         summary: format!("pods on {} cannot mount volumes", listed(errors.keys())),
         cause: format!("kubelet's directory does not seem to be {}: {error}", kubernetes.kubelet_dir),
@@ -112,6 +124,7 @@ pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     ];
     for (component, effect) in deployments.into_iter().filter(|(component, _)| kubernetes.lacks(component)) {
         found.push(Draft {
+            code: Code::NoPod,
             severity: Failure,
             summary: format!("holdfast-{component} has no pod; {effect}"),
             cause: "its Deployment was scaled to 0 or deleted, or the API server rejects its pods".into(),
@@ -132,6 +145,7 @@ pub(super) fn pods(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         );
         let claims = if pod.component == "client" { facts.claims_on(&pod.node) } else { Vec::new() };
         found.push(Draft {
+            code: Code::PodNotRunning,
             severity: failure_if(!claims.is_empty()),
             summary: format!("pod {} does not run", pod.name),
             cause: format!("{}: {}", problem.reason, problem.message),
@@ -150,6 +164,7 @@ pub(super) fn cluster(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     };
     if clusters.is_empty() && !kubernetes.is_empty() {
         found.push(Draft {
+            code: Code::NoCluster,
             severity: Failure,
             summary: format!("the namespace {} has no Cluster", kubernetes.namespace),
             cause: "it was deleted, or the chart was installed without one".into(),
@@ -166,11 +181,13 @@ pub(super) fn cluster(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             continue;
         }
         let next_action = cluster.next_action.as_deref().unwrap_or("read the Cluster's status and events");
-        let verb = if next_action.contains("spec.") { "edit" } else { "describe" };
+        let is_in_spec = cluster.next_action.is_some() && FIXED_IN_SPEC.contains(&cluster.reason.as_str());
+        let verb = if is_in_spec { "edit" } else { "describe" };
         let otherwise =
             kubernetes.kubectl(&format!("{verb} clusters.holdfast.io {}", shell_word(&cluster.name)));
         let (advice, command) = follow(next_action, otherwise);
         found.push(Draft {
+            code: Code::ResourceNotReady,
             severity: if cluster.phase == "Pending" { Failure } else { Warning },
             summary: format!("the Cluster {} is {}", cluster.name, cluster.phase),
             cause: cluster.message.clone(),

@@ -12,6 +12,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, ReadPolicy, TransferLeaderRequest, VoteRequest,
 };
 use openraft_rt::{AsyncRuntime, WatchReceiver};
+use status::problem::{Code, Problem};
+use status::released;
 use tokio::sync::{RwLock, mpsc, oneshot};
 
 use super::lead::{LEASE, Leadership, members};
@@ -343,16 +345,14 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
 
     /// Removes members on the leader. Without a quorum, the caller gets an error after a timeout while the change
     /// stays pending.
-    async fn leave_here(&self, ids: Vec<u64>) -> Result<(), membership::Refusal> {
+    async fn leave_here(&self, ids: Vec<u64>) -> Result<(), Problem> {
         let (raft, leads, id) = (self.raft.clone(), Arc::clone(&self.leads), self.id);
         let asked = ids.clone();
         let leaving = Rt::spawn(async move { membership::leave(&raft, &leads, id, asked).await });
         let Ok(Ok(left)) = Rt::timeout(CHANGED_WITHIN, leaving).await else {
-            return Err(membership::Refusal::Later(
-                "no quorum: a majority of the replicas did not respond".into(),
-            ));
+            return Err(later("no quorum: a majority of the replicas did not respond"));
         };
-        if matches!(&left, Err(membership::Refusal::Later(why)) if why == membership::LEADS) {
+        if left.as_ref().is_err_and(|problem| problem.code == Code::ReplicaLeads) {
             // A leader cannot remove itself, so it hands over to a successor that will.
             self.hand_over(&ids).await;
         }
@@ -377,38 +377,33 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                     let request = Request::Leave { ids: ids.clone() };
                     match self.client.ask(to, &at, &request, CHANGED_WITHIN).await {
                         Ok(Response::Taken) => Ok(()),
-                        Ok(Response::Refused(why))
-                            if why == membership::LEADS || why == membership::NO_MAJORITY =>
-                        {
-                            Err(membership::Refusal::Later(why))
-                        }
-                        Ok(Response::Refused(why)) => Err(membership::Refusal::Never(why)),
-                        Ok(_) => {
-                            Err(membership::Refusal::Later("the leader sent an unexpected response".into()))
-                        }
-                        Err(error) => Err(membership::Refusal::Later(error.to_string())),
+                        Ok(Response::Refused(why)) => Err(released::removal_problem(why)),
+                        Ok(_) => Err(later("the leader sent an unexpected response")),
+                        Err(error) => Err(later(error.to_string())),
                     }
                 }
-                None => Err(membership::Refusal::Later(
-                    "there is no leader; a majority of the replicas must be running".into(),
-                )),
+                None => Err(later("there is no leader; a majority of the replicas must be running")),
             };
             match left {
                 Ok(()) => return Ok(()),
-                Err(membership::Refusal::Later(_)) if now() < until => Rt::sleep(LOOK * 20).await,
-                Err(membership::Refusal::Later(why) | membership::Refusal::Never(why)) => {
-                    return Err(LeaveError(why));
+                Err(problem) if membership::is_temporary(&problem) && now() < until => {
+                    Rt::sleep(LOOK * 20).await
                 }
+                Err(problem) => return Err(LeaveError(problem.message)),
             }
         }
     }
 }
 
-fn done(done: Result<(), membership::Refusal>) -> Response {
+fn done(done: Result<(), Problem>) -> Response {
     match done {
         Ok(()) => Response::Taken,
-        Err(membership::Refusal::Later(why) | membership::Refusal::Never(why)) => Response::Refused(why),
+        Err(problem) => Response::Refused(released::text(&problem)),
     }
+}
+
+fn later(why: impl Into<String>) -> Problem {
+    Problem::new(Code::Unavailable, why)
 }
 
 fn fatal(error: openraft::errors::RaftError<Types>) -> Stopped {

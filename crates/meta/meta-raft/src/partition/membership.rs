@@ -26,6 +26,7 @@ use std::time::Duration;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Raft, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver};
+use status::problem::{Code, Problem};
 
 use super::lead::{LeaderInfo, Leadership, members};
 use crate::machine::{Machine, StateMachine};
@@ -50,21 +51,10 @@ const SILENT_LOOKS: u32 = 40;
 /// The maximum number of voters. More would slow every write for no practical gain in safety.
 const VOTERS_MAX: usize = 5;
 
-/// The refusal of a leader to remove itself. The caller then asks its successor.
-pub(super) const LEADS: &str = "the replica is the leader and must transfer leadership first";
-
-/// The error for a removal that would leave the group without a quorum. It is retried, because a new leader may not
-/// have heard from all replicas yet.
-pub(super) const NO_MAJORITY: &str =
-    "the remaining replicas would have no quorum; start or replace those that do not respond";
-
-/// The reason why a membership change was refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Refusal {
-    /// A retry may succeed, on this or another leader.
-    Later(String),
-    /// A retry will not succeed.
-    Never(String),
+/// Whether a refused membership change may succeed later, on this or another leader. That includes a missing quorum,
+/// because a new leader may not have heard from all replicas yet.
+pub(super) fn is_temporary(problem: &Problem) -> bool {
+    matches!(problem.code, Code::Unavailable | Code::ReplicaLeads | Code::NoQuorum)
 }
 
 /// Returns the desired set of voters, or `None` if no change is needed. `has` maps each responding replica to its
@@ -162,8 +152,8 @@ pub(super) async fn run<R: RowStore, M: StateMachine>(
         if let Some(voters) = wanted {
             tracing::info!(voters = format!("{voters:016x?}"), "changing the voters");
             let changed = change(&raft, &leads, ChangeMembers::ReplaceAllVoters(voters)).await;
-            if let Err(Refusal::Later(why) | Refusal::Never(why)) = changed {
-                tracing::warn!(why, "cannot change the voters yet");
+            if let Err(problem) = changed {
+                tracing::warn!(why = problem.message, "cannot change the voters yet");
             }
         }
     }
@@ -173,14 +163,14 @@ async fn change<R: RowStore, M: StateMachine>(
     raft: &Raft<Types, Machine<R, M>>,
     leads: &Arc<Leadership>,
     change: ChangeMembers<u64, String>,
-) -> Result<(), Refusal> {
+) -> Result<(), Problem> {
     let _changing = leads.begin_change();
     // `false`: a replaced voter leaves the group instead of becoming a learner.
     raft.change_membership(change, false).await.map(drop).map_err(refusal)
 }
 
-fn refusal(error: RaftError<Types, ClientWriteError<Types>>) -> Refusal {
-    Refusal::Later(error.to_string())
+fn refusal(error: RaftError<Types, ClientWriteError<Types>>) -> Problem {
+    Problem::new(Code::Unavailable, error.to_string())
 }
 
 /// Adds a replica as a learner, or changes the address of a member.
@@ -188,7 +178,7 @@ pub(super) async fn join<R: RowStore, M: StateMachine>(
     raft: &Raft<Types, Machine<R, M>>,
     id: u64,
     address: String,
-) -> Result<(), Refusal> {
+) -> Result<(), Problem> {
     let known = members(&raft.metrics().borrow_watched()).nodes.get(&id).cloned();
     let node = BTreeMap::from([(id, address.clone())]);
     let change = match known {
@@ -206,10 +196,10 @@ pub(super) async fn leave<R: RowStore, M: StateMachine>(
     leads: &Arc<Leadership>,
     me: u64,
     ids: Vec<u64>,
-) -> Result<(), Refusal> {
+) -> Result<(), Problem> {
     let members = members(&raft.metrics().borrow_watched());
     if let Some(stranger) = ids.iter().find(|id| !members.nodes.contains_key(id)) {
-        return Err(Refusal::Never(format!("replica {stranger:016x} is not a member")));
+        return Err(Problem::new(Code::NotFound, format!("replica {stranger:016x} is not a member")));
     }
     let mut voters = members.configs.last().cloned().unwrap_or_default();
     let before = voters.len();
@@ -220,16 +210,18 @@ pub(super) async fn leave<R: RowStore, M: StateMachine>(
              replacement first",
             voters.len()
         );
-        return Err(Refusal::Never(why));
+        return Err(Problem::new(Code::Invalid, why));
     }
     // Without a responding majority of the remaining voters, neither this change nor any later entry could commit.
     let heard = heard(&raft.metrics().borrow_watched());
     let alive = voters.iter().filter(|id| **id == me || heard.contains(id)).count();
     if voters.len() != before && alive <= voters.len() / 2 {
-        return Err(Refusal::Later(NO_MAJORITY.into()));
+        let why = "the remaining replicas would have no quorum; start or replace those that do not respond";
+        return Err(Problem::new(Code::NoQuorum, why));
     }
     if ids.contains(&me) {
-        return Err(Refusal::Later(LEADS.into()));
+        let why = "the replica is the leader and must transfer leadership first";
+        return Err(Problem::new(Code::ReplicaLeads, why));
     }
     let gone = ChangeMembers::RemoveNodes(ids.into_iter().collect());
     if voters.len() != before {

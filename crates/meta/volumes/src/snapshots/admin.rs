@@ -12,6 +12,7 @@ use volume_api::{ErrorCode, Refusal};
 use super::catalog::Entry;
 use super::{Done, refused, taking, text, unavailable, unexpected};
 use crate::admin::InstallationInfo;
+use crate::admin::errors::refusal;
 
 /// Changed inodes that one page of a diff covers.
 const DIFF_PAGE: u32 = 256;
@@ -37,9 +38,7 @@ impl SnapshotAdmin<'_> {
                 answer
             }
             Ok(answer) => answer,
-            Err(refusal) => {
-                AdminAnswer::Refused { temporary: refusal.kind == ErrorCode::Later, why: refusal.why }
-            }
+            Err(error) => refusal(&error.into()),
         }
     }
 

@@ -10,6 +10,8 @@ use futures_util::stream::FuturesUnordered;
 use meta_client::MetaService;
 use namespace::{SnapshotChange, SnapshotId};
 use parking_lot::{Mutex, MutexGuard};
+use status::problem::{CAUSE, Code, Problem};
+use status::released;
 use status::snapshot::SnapshotSummary;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -55,7 +57,7 @@ struct State {
     summary: SnapshotSummary,
     /// The volumes with snapshots, and what those hold.
     held: HashMap<VolumeId, u64>,
-    failures: BTreeMap<VolumeId, String>,
+    failures: BTreeMap<VolumeId, Problem>,
 }
 
 impl SnapshotStats {
@@ -90,8 +92,14 @@ impl Keeper {
     /// The figures for the status document.
     pub fn summary(&self) -> SnapshotSummary {
         let state = self.stats.state();
-        let failing_schedules = state.failures.values().cloned().collect();
-        SnapshotSummary { held_bytes: state.held.values().sum(), failing_schedules, ..state.summary.clone() }
+        let problems: Vec<Problem> = state.failures.values().cloned().collect();
+        let failing_schedules = problems.iter().map(released::text).collect();
+        SnapshotSummary {
+            held_bytes: state.held.values().sum(),
+            failing_schedules,
+            problems,
+            ..state.summary.clone()
+        }
     }
 
     /// Whether a volume had snapshots at the last look.
@@ -157,7 +165,8 @@ fn note_schedule(stats: &SnapshotStats, volume: VolumeId, name: &str, result: Do
     match result {
         Ok(()) => _ = failures.remove(&volume),
         Err(error) => {
-            if failures.insert(volume, format!("{name}: {error}")).is_none() {
+            let problem = Problem::new(Code::SnapshotScheduleFailing, format!("{name}: {error}"));
+            if failures.insert(volume, problem.about(name).with(CAUSE, &error)).is_none() {
                 tracing::warn!(volume = name, %error, "cannot take a scheduled snapshot; retrying");
             }
         }

@@ -132,7 +132,7 @@ pub(super) async fn admin(world: &World, request: AdminRequest) -> AdminAnswer {
     loop {
         let call = AdminCall { by: "simulation".into(), request: request.clone() };
         match world.driver().await.admin(call).await {
-            AdminAnswer::Refused { temporary: true, why } => {
+            AdminAnswer::Refused { temporary: true, why, .. } => {
                 tracing::debug!(?request, why, "refused for now");
                 world.pause(200..600).await;
             }

@@ -1,0 +1,217 @@
+//! The table of problem codes.
+//!
+//! A code never changes its name or its meaning once it is released. To add one, add a row here and one to
+//! docs/reference/problems.md.
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! codes {
+    ($($(#[$doc:meta])* $code:ident = $name:literal,)*) => {
+        /// What kind of problem has occurred.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+        pub enum Code {
+            $($(#[$doc])* #[serde(rename = $name)] $code,)*
+            /// The sender is older and sends no code, or it is newer and sends one that this release lacks.
+            #[default]
+            #[serde(other, rename = "unknown")]
+            Unknown,
+        }
+
+        impl Code {
+            /// Every code except [`Code::Unknown`].
+            pub const ALL: &[Code] = &[$(Code::$code,)*];
+
+            /// Its name in JSON and in the manual.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Code::$code => $name,)*
+                    Code::Unknown => "unknown",
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    // Requests
+    /// The request cannot be parsed, or is too large.
+    Malformed = "malformed",
+    /// The token is missing or invalid.
+    Unauthenticated = "unauthenticated",
+    /// The caller may not make this request.
+    Forbidden = "forbidden",
+    /// The route or the object does not exist.
+    NotFound = "not-found",
+    /// Another object has that name.
+    Exists = "exists",
+    /// The volume is mounted or otherwise in use.
+    InUse = "in-use",
+    /// A value in the request is not valid.
+    Invalid = "invalid",
+    /// There is no space for the request.
+    Full = "full",
+    /// The request was refused for a reason that has no code of its own.
+    Refused = "refused",
+    /// The request cannot be served now, and may succeed later.
+    Unavailable = "unavailable",
+    /// An operation failed for a reason that has no code of its own.
+    Failed = "failed",
+
+    // Processes and nodes
+    /// The process is still starting.
+    Starting = "starting",
+    /// The replicator stands by while the one on the subject node is active.
+    Standby = "standby",
+    /// The process cannot reach the metadata service.
+    MetadataUnreachable = "metadata-unreachable",
+    /// Kubernetes reports a node as NotReady.
+    NodeNotReady = "node-not-ready",
+    /// The metadata leader does not hear from a node, or from one of its processes.
+    NodeSilent = "node-silent",
+    /// A node is being drained, and must not be turned off yet.
+    NodeDraining = "node-draining",
+    /// Processes of several releases are running, or the feature level has not been raised.
+    UpgradeUnfinished = "upgrade-unfinished",
+    /// A node's clock differs from the others.
+    ClockSkew = "clock-skew",
+    /// A node's kernel is too old.
+    OldKernel = "old-kernel",
+    /// A pod uses far more memory than it requests.
+    MemoryAboveRequest = "memory-above-request",
+
+    // Metadata
+    /// This replica follows the leader, whose address is the subject. This is no fault.
+    Follower = "follower",
+    /// This replica knows no leader.
+    NoLeader = "no-leader",
+    /// Fewer than a majority of the metadata replicas respond, or would after a requested change.
+    NoQuorum = "no-quorum",
+    /// A metadata replica does not respond.
+    ReplicaAway = "replica-away",
+    /// This replica is empty, and waits for the others.
+    ReplicaEmpty = "replica-empty",
+    /// This replica was removed from its group.
+    ReplicaRemoved = "replica-removed",
+    /// The replica to be removed is the leader, and must transfer leadership first.
+    ReplicaLeads = "replica-leads",
+    /// The filesystem of a metadata replica is nearly full.
+    ReplicaShortOfSpace = "replica-short-of-space",
+    /// The metadata service accepts only reads and deletions.
+    MetadataReadOnly = "metadata-read-only",
+    /// A metadata partition lacks a replica, or cannot be added yet.
+    PartitionDegraded = "partition-degraded",
+    /// A metadata partition does not serve.
+    PartitionUnavailable = "partition-unavailable",
+    /// Metadata backups are missing, overdue, failing or unprotected.
+    BackupAtRisk = "backup-at-risk",
+    /// Data that a protected metadata backup needs cannot be read.
+    BackupDamaged = "backup-damaged",
+    /// Compaction is paused for the data that metadata backups need.
+    CompactionPaused = "compaction-paused",
+
+    // Data and disks
+    /// Some data has fewer copies or shards than it should.
+    DataAtRisk = "data-at-risk",
+    /// Some data has no reachable copy.
+    DataUnavailable = "data-unavailable",
+    /// The background check found files or snapshots that cannot be read.
+    DataUnreadable = "data-unreadable",
+    /// Some data is stored with a lower redundancy than its policy.
+    BelowPolicy = "below-policy",
+    /// Several copies of some data are on one node or in one zone.
+    PoorSpread = "poor-spread",
+    /// Corrupt copies were found.
+    Corruption = "corruption",
+    /// The scrub is paused or overdue, or has skipped disks.
+    ScrubIncomplete = "scrub-incomplete",
+    /// A job is paused, or makes no progress.
+    JobStalled = "job-stalled",
+    /// A disk cannot be reached.
+    DiskAway = "disk-away",
+    /// A write or a flush of a disk has failed.
+    DiskFailed = "disk-failed",
+    /// A disk is receiving the copies that it lacks.
+    DiskFilling = "disk-filling",
+    /// The leader does not accept a disk of the subject node. The field `cause` says why.
+    DiskRefused = "disk-refused",
+    /// This agent has a disk or a device that is not used.
+    DiskUnused = "disk-unused",
+    /// The disks are nearly full.
+    LowSpace = "low-space",
+    /// One disk is nearly full while others are not.
+    UnevenDisks = "uneven-disks",
+
+    // Volumes and mounts
+    /// A volume is nearly full, in bytes or in inodes.
+    VolumeFull = "volume-full",
+    /// A claim waits for its volume.
+    ClaimPending = "claim-pending",
+    /// A scheduled snapshot of the subject volume has failed. The field `cause` says why.
+    SnapshotScheduleFailing = "snapshot-schedule-failing",
+    /// A pod cannot mount its volume.
+    MountFailed = "mount-failed",
+    /// A mount was fenced or has lost its processes, and returns errors.
+    MountLost = "mount-lost",
+    /// A request to a mount has been waiting for long.
+    MountStalled = "mount-stalled",
+    /// A mount could not store writes that had not been synced.
+    WritesLost = "writes-lost",
+    /// A mount of a shared volume keeps others waiting.
+    LateLeaseHolder = "late-lease-holder",
+
+    // Certificates
+    /// The certificate has expired or will soon, or its renewal keeps failing.
+    CertificateExpiring = "certificate-expiring",
+    /// The certificate is not valid yet, so a clock is wrong.
+    CertificateNotYetValid = "certificate-not-yet-valid",
+    /// The certificate was signed by a CA that `ca.crt` does not contain.
+    CertificateForeign = "certificate-foreign",
+    /// New certificate files cannot be used, so the previous certificate stays in use.
+    CertificateUnusable = "certificate-unusable",
+    /// The cluster's CA has expired or will soon.
+    CaExpiring = "ca-expiring",
+    /// The CA is being rotated.
+    CaRotating = "ca-rotating",
+    /// TLS handshakes have failed in the last minute.
+    HandshakeFailures = "handshake-failures",
+
+    // The bucket and other sites
+    /// The subject volume needs a bucket, and none is configured.
+    NoBucket = "no-bucket",
+    /// The bucket is not kept up to date.
+    BucketBehind = "bucket-behind",
+    /// Objects in the bucket are missing or damaged.
+    BucketDamaged = "bucket-damaged",
+    /// Objects that are no longer needed cannot be deleted.
+    BucketGarbage = "bucket-garbage",
+    /// Another site is unreachable, or the link to it needs attention.
+    SiteLink = "site-link",
+    /// A replication is stalled, skips files, or misses its objective.
+    ReplicationBehind = "replication-behind",
+    /// The sites of a replication have diverged.
+    SplitBrain = "split-brain",
+    /// A two-way replication has unresolved conflicts.
+    Conflicts = "conflicts",
+    /// A failover would land on a smaller volume.
+    SecondaryTooSmall = "secondary-too-small",
+
+    // Kubernetes
+    /// A node cannot open the FUSE device.
+    NoFuse = "no-fuse",
+    /// The chart value `kubeletDir` is not kubelet's directory.
+    KubeletDir = "kubelet-dir",
+    /// A Deployment of Holdfast has no pod.
+    NoPod = "no-pod",
+    /// A pod of Holdfast does not run.
+    PodNotRunning = "pod-not-running",
+    /// The namespace has no Cluster resource.
+    NoCluster = "no-cluster",
+    /// A Cluster, Gateway, Site or Replication resource is not ready.
+    ResourceNotReady = "resource-not-ready",
+
+    // Other
+    /// `doctor` could not gather all facts.
+    Incomplete = "incomplete",
+    /// A check has more findings than `doctor` lists.
+    MoreFindings = "more-findings",
+}
