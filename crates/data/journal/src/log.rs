@@ -197,7 +197,10 @@ impl Log {
             tail.live.push_back(sequence);
         }
         debug_assert!(lsn >= tail.next, "LSNs are never reused");
-        debug_assert!(tail.live.len() as u64 <= self.shape.segments(), "live segments are not overwritten");
+        debug_assert!(
+            tail.live.len() as u64 <= self.geometry.segments(),
+            "live segments are not overwritten"
+        );
         tail.next = end;
         tail.previous = lsn;
         let mark = tail.flushed;
@@ -302,7 +305,7 @@ fn fresh_sequence(geometry: &LogGeometry, past: &Past) -> Option<u64> {
     let ahead = (past.next_index + segments - geometry.ring_index(above)) % segments;
     let sequence = above.checked_add(ahead)?;
     debug_assert_eq!(
-        shape.ring_index(sequence),
+        geometry.ring_index(sequence),
         past.next_index,
         "the log continues after its live segments"
     );
