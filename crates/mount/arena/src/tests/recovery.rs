@@ -65,7 +65,7 @@ fn a_dseq_is_never_given_out_twice() {
         let dseq = arena.accept(write(7, 0, 1, &[1; 100])).expect("room");
         assert!(dseq > last, "{dseq} after {last}");
         last = dseq;
-        // Nothing in the chunks tells any more how far it went.
+        // Free the record, so that no chunk reveals the highest sequence number used.
         arena.mapped(Ino(7), ALL).expect("freed");
         arena = Arena::recover(fd_of(&arena)).expect("an arena").0;
     }
