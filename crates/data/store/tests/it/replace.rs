@@ -73,7 +73,7 @@ async fn behind_a_fence_no_earlier_put_comes_and_before_it_all_are_listed() {
         }
         running.store.fence(GroupId(1), Epoch(2)).await.expect("fenced");
         let listed = running.store.list(GroupId(1), None, 100).await.expect("a list").len();
-        // The others race with the fence. On a loaded machine all of them may win.
+        // Start one put after the fence, because on a loaded machine all earlier puts may win the race.
         let store = running.store.clone();
         puts.push(tokio::spawn(async move { put(&store, 39, &[39; 5000]).await }));
         let stale = Err(PutError::StaleEpoch { sent: Epoch(1), current: Epoch(2) });
