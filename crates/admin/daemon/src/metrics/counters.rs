@@ -1,0 +1,153 @@
+//! The counters of mounts, stored data and the metadata service. Most also exist as gauges under another name, for older
+//! dashboards.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::{Registry, Unit};
+use status::{MetadataReport, MountReport, Report};
+
+use super::Labels;
+
+pub(super) fn register(registry: &mut Registry, report: &Report) {
+    let refused = report.refused.iter().map(|(why, count)| (why.clone(), *count)).collect();
+    let help = "Connections and calls from other nodes that were refused";
+    counter(registry, "rpc_refused", help, None, "reason", refused);
+    of_mounts(registry, report);
+    of_data(registry, report);
+    of_metadata(registry, report);
+}
+
+fn counter(
+    registry: &mut Registry,
+    name: &str,
+    help: &str,
+    unit: Option<Unit>,
+    label: &str,
+    counts: Vec<(String, u64)>,
+) {
+    let family = Family::<Labels, Counter>::default();
+    for (value, count) in counts {
+        family.get_or_create(&vec![(label.to_string(), value)]).inc_by(count);
+    }
+    match unit {
+        Some(unit) => registry.register_with_unit(name, help, unit, family),
+        None => registry.register(name, help, family),
+    }
+}
+
+fn of_mounts(registry: &mut Registry, report: &Report) {
+    let mounts = |count: fn(&MountReport) -> u64| {
+        report.mounts.iter().map(|mount| (mount.volume.clone(), count(mount))).collect()
+    };
+    let help = "Bytes read from the mounts, without those that the kernel had cached";
+    counter(registry, "volume_read", help, Some(Unit::Bytes), "volume", mounts(|m| m.read_bytes));
+    counter(
+        registry,
+        "volume_written",
+        "Bytes written to the mounts",
+        Some(Unit::Bytes),
+        "volume",
+        mounts(|m| m.written_bytes),
+    );
+    counter(
+        registry,
+        "volume_operations",
+        "Requests that the mounts have answered",
+        None,
+        "volume",
+        mounts(|m| m.operations),
+    );
+    counter(
+        registry,
+        "client_failed_flushes",
+        "Failed flushes",
+        None,
+        "volume",
+        mounts(|m| m.flush_failures),
+    );
+    counter(
+        registry,
+        "client_intents",
+        "Syncs served by the intent log",
+        None,
+        "volume",
+        mounts(|m| m.intents),
+    );
+    let help = "Lookups of a file's map that waited for the metadata service";
+    counter(registry, "client_map_misses", help, None, "volume", mounts(|m| m.map_misses));
+    let help = "Bytes fetched by read-ahead";
+    counter(registry, "client_read_ahead", help, Some(Unit::Bytes), "volume", mounts(|m| m.read_ahead_bytes));
+    let help = "Bytes fetched by read-ahead and discarded without being read";
+    counter(
+        registry,
+        "client_read_ahead_unused",
+        help,
+        Some(Unit::Bytes),
+        "volume",
+        mounts(|m| m.read_ahead_unused_bytes),
+    );
+    let help = "Opens served by the node's file cache";
+    counter(registry, "client_file_cache_opens", help, None, "volume", mounts(|m| m.file_cache_opens));
+    let help = "Files that lost unflushed writes";
+    counter(registry, "client_lost_files", help, None, "volume", mounts(|m| m.lost));
+    let help = "Times that a fenced shared mount has resumed in a new session";
+    counter(registry, "client_resumes", help, None, "volume", mounts(|m| m.resumes));
+    let help = "Bytes rewritten by compaction";
+    counter(registry, "client_compacted", help, Some(Unit::Bytes), "volume", mounts(|m| m.compacted_bytes));
+}
+
+fn of_data(registry: &mut Registry, report: &Report) {
+    let passes = report.scrub.iter().map(|scrub| ("0".to_string(), scrub.passes)).collect();
+    counter(registry, "scrub_finished_passes", "Completed scrub passes", None, "node", passes);
+    let data = |count: u64| vec![("all".to_string(), count)];
+    counter(
+        registry,
+        "data_found_bad_copies",
+        "Bad copies found since startup",
+        None,
+        "groups",
+        data(report.data.bad_copies),
+    );
+    counter(
+        registry,
+        "data_replaced_bad_copies",
+        "Bad copies repaired since startup",
+        None,
+        "groups",
+        data(report.data.repaired),
+    );
+    counter(
+        registry,
+        "data_freed_extents",
+        "Unreferenced extents freed since startup",
+        None,
+        "groups",
+        data(report.data.reclaimed),
+    );
+}
+
+fn of_metadata(registry: &mut Registry, report: &Report) {
+    let raft = |count: fn(&MetadataReport) -> u64| {
+        report.metadata.iter().map(|metadata| ("0".to_string(), count(metadata))).collect()
+    };
+    counter(
+        registry,
+        "raft_applied_entries",
+        "Log entries applied to the metadata",
+        None,
+        "partition",
+        raft(|m| m.applied),
+    );
+    counter(
+        registry,
+        "raft_synced_entries",
+        "Applied log entries synced to disk",
+        None,
+        "partition",
+        raft(|m| m.synced),
+    );
+    let help = "Sessions fenced after a node failure or evicted manually";
+    counter(registry, "sessions_fenced", help, None, "partition", raft(|m| m.fenced_sessions));
+    let help = "Scheduled metadata backups that failed since startup";
+    counter(registry, "metadata_backup_failures", help, None, "partition", raft(|m| m.backup_failures));
+}
