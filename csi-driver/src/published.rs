@@ -87,13 +87,13 @@ pub fn is_published(target: &KubeletPath<'_>) -> Result<bool, Status> {
     }
 }
 
-/// Reports a published volume whose mount was fenced. Without a quick answer, the check is left to kubelet's next call.
-///
 /// The error from which the operator learns that a running pod has lost its mount.
 fn mount_lost(message: &str) -> Status {
     Status::failed_precondition(Problem::new(problem::Code::MountLost, message).tagged())
 }
 
+/// Reports a published volume whose mount was fenced. Without a quick answer, the check is left to kubelet's next call.
+///
 /// # Errors
 /// FAILED_PRECONDITION, with what to do.
 pub fn check_published(engine: &Engine, handle: Handle) -> Result<(), Status> {

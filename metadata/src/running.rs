@@ -3,8 +3,7 @@
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -50,13 +49,13 @@ pub(crate) struct Leading {
     pub(crate) partition: Partition<LsmRows>,
     /// In which term; it always does if it has no others.
     pub(crate) term: Option<u64>,
-    /// Set once a majority has failed to confirm the leadership for a read. Clones share it.
-    pub(crate) had_unconfirmed_read: Arc<AtomicBool>,
+    /// Set once a read or a command has failed for lack of leadership. Clones share it.
+    pub(crate) was_unconfirmed: Arc<AtomicBool>,
 }
 
 impl Leading {
     pub(crate) fn new(partition: Partition<LsmRows>, term: Option<u64>) -> Leading {
-        Leading { partition, term, had_unconfirmed_read: Arc::default() }
+        Leading { partition, term, was_unconfirmed: Arc::default() }
     }
 
     /// Logs and applies a command.
@@ -254,8 +253,13 @@ impl Running {
         let again = self.deleted.note(&envelope).then(|| (self.deleted.clone(), envelope.clone()));
         let reply = leading.call(envelope);
         let (latency, clock) = (self.latency.clone(), self.clock);
+        let was_unconfirmed = Arc::clone(&leading.was_unconfirmed);
         Box::pin(async move {
-            let reply = reply.await.map_err(|why| unanswered(&why))?;
+            let reply = reply.await;
+            if matches!(reply, Err(Unanswered::Deposed(_))) {
+                was_unconfirmed.store(true, Ordering::Relaxed);
+            }
+            let reply = reply.map_err(|why| unanswered(&why))?;
             latency.note(clock.elapsed().saturating_sub(began));
             if let Some((deleted, envelope)) = again {
                 deleted.note_applied(&envelope, &reply);

@@ -245,8 +245,8 @@ impl MetadataPages {
                         error = self.guard.watch() => return error,
                     }
                 }
-                // After an unconfirmed read the replica may still lead, so it tries again.
-                Err(error) if service.is_ready() && !service.had_unconfirmed_read() => return error,
+                // An error is fatal unless the leadership has ended or is in doubt.
+                Err(error) if service.is_ready() && !service.was_unconfirmed() => return error,
                 Err(error) => {
                     tracing::info!(
                         error = format!("{error:#}"),

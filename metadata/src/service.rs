@@ -149,9 +149,10 @@ impl Service {
         !self.leading.is_over()
     }
 
-    /// Whether a read through this handle has failed because no majority confirmed the leadership in time.
-    pub(crate) fn had_unconfirmed_read(&self) -> bool {
-        self.leading.had_unconfirmed_read.load(Ordering::Relaxed)
+    /// Whether a call through this handle has failed because no majority confirmed the leadership. The replica may still
+    /// lead, or may not know yet that it does not.
+    pub(crate) fn was_unconfirmed(&self) -> bool {
+        self.leading.was_unconfirmed.load(Ordering::Relaxed)
     }
 
     /// Why it refuses even essential and promised commands, if it does.
@@ -309,7 +310,7 @@ impl Leading {
     async fn confirm(&self) -> Result<(), CallError> {
         match self.term {
             Some(term) if !self.partition.confirm(term).await => {
-                self.had_unconfirmed_read.store(true, Ordering::Relaxed);
+                self.was_unconfirmed.store(true, Ordering::Relaxed);
                 Err(CallError::Stopped(meta_raft::Deposed.to_string()))
             }
             _ => Ok(()),

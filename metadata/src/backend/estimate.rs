@@ -105,7 +105,10 @@ mod tests {
         let seen = |copies: &[Option<u8>]| {
             let volumes: Vec<_> = copies.iter().map(|copies| copies.map(Redundancy::copies)).collect();
             let (data, warning) = estimate(&groups, &volumes);
-            assert_eq!(warning.is_some_and(|why| why.contains("2 of 3 copies")), data.at_risk);
+            assert_eq!(
+                warning.is_some_and(|problem| problem.message.contains("2 of 3 copies")),
+                data.at_risk
+            );
             (data.copies, data.copies_now, data.at_risk)
         };
         assert_eq!(seen(&[Some(2)]), (2, 2, false));

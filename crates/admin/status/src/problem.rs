@@ -72,7 +72,7 @@ impl Problem {
 
     /// The message with its code appended, for channels that carry only text, such as kubelet's events.
     pub fn tagged(&self) -> String {
-        format!("{} {TAG}{}]", released::text(self), self.code.name())
+        format!("{} {TAG}{}]", released::event_text(self), self.code.name())
     }
 }
 

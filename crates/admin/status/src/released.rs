@@ -3,7 +3,7 @@
 //! Those releases have no problem codes, and recognize a few problems by their wording. During a rolling upgrade they meet
 //! this release in both directions:
 //!
-//! - They read our text fields. [`text`] makes sure that those contain the phrases, however the message is worded.
+//! - They read our text. [`text`] and its siblings make sure that it contains the phrases, however a message is worded.
 //! - We read their documents, and ours after they have passed through them, which drops the codes. The other functions
 //!   recover the codes from the phrases, and only if the document has none.
 //!
@@ -35,25 +35,39 @@ const LEADS: &str = "the replica is the leader and must transfer leadership firs
 const NO_QUORUM: &str =
     "the remaining replicas would have no quorum; start or replace those that do not respond";
 
-/// The text of a problem for a field that released peers read. For most codes, it is the message.
+/// The text of a problem for a status document. For most codes, it is the message.
 pub fn text(problem: &Problem) -> String {
     let (message, subject) = (&problem.message, problem.subject.as_deref().unwrap_or_default());
-    let has = |phrase: &str| message.contains(phrase);
     match problem.code {
         Code::DiskRefused => format!("{DISK_OF}{subject}{NOT_TAKEN}{}", problem.cause()),
         Code::SnapshotScheduleFailing => format!("{subject}{AFTER_VOLUME}{}", problem.cause()),
-        Code::ReplicaLeads => LEADS.to_owned(),
-        Code::NoQuorum => NO_QUORUM.to_owned(),
         Code::CaExpiring if !message.starts_with(CA) => format!("{CA} needs attention: {message}"),
+        _ if problem.field(RENEWAL) == Some(MANUAL) && !message.contains(CERT_CREATE) => {
+            format!("{message}; see `{CERT_CREATE}`")
+        }
+        _ => message.clone(),
+    }
+}
+
+/// The text of a problem for an error of the CSI driver.
+pub(crate) fn event_text(Problem { code, message, .. }: &Problem) -> String {
+    let has = |phrase: &str| message.contains(phrase);
+    match code {
         Code::MountLost if !has(POD_MOUNT) => format!("{POD_MOUNT} is affected: {message}"),
         Code::NoFuse if !has(FUSE) => format!("{message}; check {FUSE}"),
         Code::KubeletDir if !KUBELET_DIR.into_iter().any(has) => {
             format!("{message}; check {}", KUBELET_DIR[0])
         }
-        _ if problem.field(RENEWAL) == Some(MANUAL) && !has(CERT_CREATE) => {
-            format!("{message}; see `{CERT_CREATE}`")
-        }
         _ => message.clone(),
+    }
+}
+
+/// The text of a metadata replica's refusal to change the members.
+pub fn membership_text(problem: Problem) -> String {
+    match problem.code {
+        Code::ReplicaLeads => LEADS.to_owned(),
+        Code::NoQuorum => NO_QUORUM.to_owned(),
+        _ => problem.message,
     }
 }
 
@@ -111,8 +125,8 @@ pub(crate) fn code_of_event(text: &str) -> Code {
     }
 }
 
-/// The problem in a metadata replica's refusal to remove members.
-pub fn removal_problem(reply: String) -> Problem {
+/// The problem in a metadata replica's refusal to change the members.
+pub fn membership_problem(reply: String) -> Problem {
     let code = match reply.as_str() {
         LEADS => Code::ReplicaLeads,
         NO_QUORUM => Code::NoQuorum,
@@ -124,7 +138,9 @@ pub fn removal_problem(reply: String) -> Problem {
 /// The literals in these tests are what the released programs send and look for.
 #[cfg(test)]
 mod tests {
-    use super::{certificate_problems, refused_disks, removal_problem, schedule_problems, text};
+    use super::{
+        certificate_problems, membership_problem, membership_text, refused_disks, schedule_problems, text,
+    };
     use crate::CertificateReport;
     use crate::problem::{self, CAUSE, Code, MANUAL, Problem, RENEWAL, code_in};
     use crate::snapshot::SnapshotSummary;
@@ -138,9 +154,12 @@ mod tests {
         let of_n1 = |code| text(&reworded(code).about("n1").with(CAUSE, "why"));
         assert_eq!(of_n1(Code::DiskRefused), "a disk of n1 is not taken: why");
         assert_eq!(of_n1(Code::SnapshotScheduleFailing), "n1: why");
-        assert_eq!(of_n1(Code::ReplicaLeads), "the replica is the leader and must transfer leadership first");
         assert_eq!(
-            of_n1(Code::NoQuorum),
+            membership_text(reworded(Code::ReplicaLeads)),
+            "the replica is the leader and must transfer leadership first"
+        );
+        assert_eq!(
+            membership_text(reworded(Code::NoQuorum)),
             "the remaining replicas would have no quorum; start or replace those that do not respond"
         );
         assert!(text(&reworded(Code::CaExpiring)).starts_with("the CA certificate"));
@@ -153,7 +172,8 @@ mod tests {
             (Code::KubeletDir, "--kubelet-dir"),
         ] {
             assert!(reworded(code).tagged().contains(phrase), "{code:?}");
-            assert_eq!(text(&Problem::new(code, phrase)), phrase, "the phrase is not repeated");
+            assert_eq!(Problem::new(code, phrase).tagged().matches(phrase).count(), 1, "{code:?}");
+            assert_eq!(text(&reworded(code)), "any words", "only events need the phrase");
         }
     }
 
@@ -187,7 +207,7 @@ mod tests {
             assert_eq!(code_in(event), code, "{event}");
         }
         for code in [Code::ReplicaLeads, Code::NoQuorum, Code::Refused] {
-            assert_eq!(removal_problem(text(&reworded(code))).code, code);
+            assert_eq!(membership_problem(membership_text(reworded(code))).code, code);
         }
     }
 

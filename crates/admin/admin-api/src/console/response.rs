@@ -4,6 +4,9 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Response, StatusCode};
+use status::api::ErrorBody;
+
+use crate::HttpError;
 
 pub(crate) type Answer = Response<Full<Bytes>>;
 
@@ -33,5 +36,6 @@ pub(crate) fn answer(status: StatusCode, content_type: &'static str, body: impl 
 
 /// An error in the format of the JSON API.
 pub(crate) fn problem(status: StatusCode, error: &str) -> Answer {
-    answer(status, JSON, serde_json::json!({ "error": error }).to_string())
+    let HttpError { why, code, .. } = HttpError::new(status, error);
+    answer(status, JSON, serde_json::json!(ErrorBody { error: why, code }).to_string())
 }

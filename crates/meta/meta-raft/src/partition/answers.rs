@@ -377,7 +377,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
                     let request = Request::Leave { ids: ids.clone() };
                     match self.client.ask(to, &at, &request, CHANGED_WITHIN).await {
                         Ok(Response::Taken) => Ok(()),
-                        Ok(Response::Refused(why)) => Err(released::removal_problem(why)),
+                        Ok(Response::Refused(why)) => Err(released::membership_problem(why)),
                         Ok(_) => Err(later("the leader sent an unexpected response")),
                         Err(error) => Err(later(error.to_string())),
                     }
@@ -398,7 +398,7 @@ impl<R: RowStore, M: StateMachine> Answers<R, M> {
 fn done(done: Result<(), Problem>) -> Response {
     match done {
         Ok(()) => Response::Taken,
-        Err(problem) => Response::Refused(released::text(&problem)),
+        Err(problem) => Response::Refused(released::membership_text(problem)),
     }
 }
 
