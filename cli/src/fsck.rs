@@ -307,6 +307,7 @@ async fn check_extents(
         namespace::extents(rows, volume, &mut |row, alive| {
             findings.uses_bucket |= alive && row.blob.is_some();
             match alive {
+                true if row.codec.is_placeholder() => faults.note(row.id, 1, 0, 0),
                 true if row.is_offloaded() => {
                     findings.offloaded_extents += 1;
                     faults.note(row.id, 1, missing.spares(&row).into(), 0);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use daemon::runtime::on_this_thread;
+use namespace::replication::KEPT_PREFIX;
 use status::replication::{
     ReplicationChange as Change, ReplicationReport, ReplicationRequest, ReplicationRole, ReplicationSpec,
     ReplicationState, Requests, SitesReport,
@@ -58,7 +59,7 @@ async fn handle(server: &Server, what: &What) -> anyhow::Result<()> {
             ensure!(
                 report.skipped_files == 0,
                 "the round is complete, except for skipped files: {}",
-                escaped(&report.message.unwrap_or_default())
+                escaped(&report.skipped.unwrap_or_default())
             );
             format!("site {} has all earlier changes of {name}", report.spec.site)
         }
@@ -106,7 +107,7 @@ impl Target<'_> {
         ensure!(
             report.skipped_files == 0,
             "the sites differ in skipped files: {}",
-            escaped(&report.message.unwrap_or_default())
+            escaped(&report.skipped.unwrap_or_default())
         );
         let is_two_way = matches!(report.role, ReplicationRole::Arbiter | ReplicationRole::Member);
         let except = if is_two_way { ", apart from changes that are still being replicated" } else { "" };
@@ -116,17 +117,18 @@ impl Target<'_> {
     async fn demote(&self) -> anyhow::Result<String> {
         self.change(Change::Demote).await?;
         let report = self.wait(|report| report.role == ReplicationRole::Secondary).await?;
-        Ok(format!("this site is now a secondary of {}; promote site {} next", self.name, report.spec.site))
+        let (site, warning) = (&report.spec.site, incomplete_warning(&report));
+        Ok(format!("this site is now a secondary of {}; promote site {site} next{warning}", self.name))
     }
 
     async fn promote(&self, force: bool) -> anyhow::Result<String> {
         let before = self.read().await?;
         let after =
             self.find(self.change(Change::Promote { force_epoch: force.then_some(before.epoch) }).await?)?;
-        self.wait(|report| report.role == ReplicationRole::Primary).await?;
+        let promoted = self.wait(|report| report.role == ReplicationRole::Primary).await?;
         let point = after.last_sync.filter(|_| before.role == ReplicationRole::Secondary);
         let point = point.map(|at| format!(", with the data of {}", time(at))).unwrap_or_default();
-        Ok(format!("this site is now the primary of {}{point}", self.name))
+        Ok(format!("this site is now the primary of {}{point}{}", self.name, incomplete_warning(&promoted)))
     }
 
     async fn resync(&self) -> anyhow::Result<String> {
@@ -188,6 +190,17 @@ impl Target<'_> {
     }
 }
 
+/// A line about the files that a failover lands on without all of their data, or nothing.
+fn incomplete_warning(report: &ReplicationReport) -> String {
+    report.skipped.as_ref().map_or(String::new(), |files| {
+        format!(
+            "\nwarning: some data was not replicated, and reads of it fail: {}. Earlier versions may be in the snapshots \
+             named {KEPT_PREFIX}ID",
+            escaped(files)
+        )
+    })
+}
+
 /// A table of replications, followed by their messages.
 pub fn listing(all: &[ReplicationReport]) -> String {
     let mut table = Table::new(&["REPLICATION", "SITE", "ROLE", "EPOCH", "STATE", "LAG", "RPO", "VOLUMES"]);
@@ -211,6 +224,7 @@ pub fn listing(all: &[ReplicationReport]) -> String {
         messages.extend(
             message
                 .iter()
+                .chain(one.skipped.iter().filter(|_| *state != ReplicationState::Degraded))
                 .chain(&one.warning)
                 .chain(&conflicts)
                 .map(|why| format!("{}: {}\n", spec.name, escaped(why))),

@@ -222,6 +222,8 @@ pub struct ReplicationReport {
     /// The files that either site has left out, because they cannot be transferred.
     #[serde(default)]
     pub skipped_files: u64,
+    /// The first of them, and why.
+    pub skipped: Option<String>,
     /// A risk that does not hinder the transfers.
     pub warning: Option<String>,
     /// Rounds on request.

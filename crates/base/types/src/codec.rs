@@ -30,6 +30,20 @@ impl Codec {
     /// The bits of [`Codec::id`] for the redundancy that a path policy asks for.
     const LABEL: u32 = 0xffff << 8;
 
+    /// The method of a [placeholder](Codec::is_placeholder).
+    const PLACEHOLDER: u32 = 3;
+
+    /// Whether the extent stands for data that replication could not copy from another site. No release can decode it, so every
+    /// read fails.
+    pub fn is_placeholder(&self) -> bool {
+        self.method() == Codec::PLACEHOLDER
+    }
+
+    /// The codec of a placeholder with the same label.
+    pub fn to_placeholder(self) -> Codec {
+        Codec::numbered(Codec::PLACEHOLDER).labeled(self.label())
+    }
+
     /// A method with nothing but a number.
     pub const fn numbered(id: u32) -> Codec {
         Codec { id, frames: [0; FRAMES_MAX], salt: [0; 16] }

@@ -120,6 +120,18 @@ pub enum ReadExtentError {
     },
 }
 
+impl ReadExtentError {
+    /// Whether the data is corrupt or lost, so that only a repair can bring it back.
+    pub fn is_permanent(&self) -> bool {
+        matches!(
+            self,
+            ReadExtentError::Damaged { .. }
+                | ReadExtentError::Bucket { why: store::BucketError::Lost(_), .. }
+                | ReadExtentError::Io { source: IoError::Failed { .. }, .. }
+        )
+    }
+}
+
 /// One session's way to its volume's extents.
 pub struct Extents {
     volume: VolumeId,

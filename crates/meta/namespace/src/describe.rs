@@ -203,7 +203,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::NAME => format!("volume name {}", rest.rest().escape_ascii()),
         kind::VOLUME => "volume".to_string(),
         kind::ATTRIBUTE_BYTES => "attribute bytes".to_string(),
-        kind::LEDGER => format!("two-way ledger {}", key_text(rest.rest())),
+        kind::LEDGER => format!("replication ledger {}", key_text(rest.rest())),
         kind::KEY => "wrapped key".to_string(),
         kind::PATH_POLICIES => "path policies".to_string(),
         kind::FINGERPRINT => format!("fingerprint {:02x?}", rest.rest()),

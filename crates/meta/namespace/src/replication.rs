@@ -10,6 +10,7 @@
 //! | `roles` | the commands of administrators and of the primary |
 //! | `transfer`, `stages` | the secondary: the start and the end of a transfer; the steps before a transfer and before a promotion |
 //! | `import`, `staging`, `content`, `quotas` | applying records: inodes; names; file data; quotas |
+//! | `gaps` | the ranges that the primary could not read |
 //! | `answer`, `export`, `page` | the queries; the order of the stream; the limits of a page |
 //! | `changed`, `inodes`, `ranges` | what differs between two snapshots: rows; attributes; byte ranges |
 
@@ -17,6 +18,7 @@ pub(crate) mod answer;
 pub(crate) mod changed;
 mod content;
 mod export;
+mod gaps;
 mod import;
 mod inodes;
 mod page;
@@ -32,10 +34,11 @@ mod transfer;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use types::VolumeId;
+use types::{Ino, VolumeId};
 
+pub use self::gaps::{GAPS_MAX, KEPT_PREFIX};
 pub use self::page::{CURSOR_MAX, PAYLOAD_MAX, Page, RECORDS_MAX, Source};
-pub use self::record::{Attributes, Record};
+pub use self::record::{Attributes, Gap, Record};
 pub use self::state::{Incoming, Member, Offer, Outline, Point, Replication, Role, Stage};
 use crate::wire::{wire_enum, wire_struct};
 use crate::{Command, ExtentRow, Query, SnapshotChange, SnapshotId, SnapshotQuery};
@@ -199,12 +202,32 @@ pub enum ReplicationQuery {
     /// For a volume on a secondary, whose current state may be a partial transfer at any moment: the snapshot of its
     /// last complete state.
     LastComplete(VolumeId),
+    /// The gaps in a secondary's base, or in a primary's present files. Release 0.2 cannot decode this query.
+    Gaps {
+        /// The volume.
+        volume: VolumeId,
+        /// The inode and the offset to start at.
+        from: (Ino, u64),
+        /// How many entries of the index to look at, up to [`GAPS_MAX`].
+        max: u32,
+    },
+    /// A page with the data that a point has in the range of the peer's gap. Release 0.2 cannot decode this query.
+    ExportGap {
+        /// The volume.
+        volume: VolumeId,
+        /// The point.
+        point: u64,
+        /// The range.
+        gap: Gap,
+    },
 }
 wire_enum!(ReplicationQuery {
     1 => State(name),
     2 => Export { volume, from, to, cursor, max },
     3 => IsReadable(volume),
     4 => LastComplete(volume),
+    5 => Gaps { volume, from, max },
+    6 => ExportGap { volume, point, gap },
 });
 
 impl From<ReplicationQuery> for Query {
@@ -218,16 +241,19 @@ impl From<ReplicationQuery> for Query {
 pub enum ReplicationAnswer {
     /// The answer to `State`: the replication, and its volumes in order.
     State(Box<Replication>, Vec<Member>),
-    /// The answer to `Export`.
+    /// The answer to `Export` and `ExportGap`.
     Page(Page),
     /// The answer to `IsReadable`.
     IsReadable(bool),
     /// The answer to `LastComplete`.
     LastComplete(Option<SnapshotId>),
+    /// The answer to `Gaps`: the gaps in ascending order, and where to continue.
+    Gaps(Vec<Gap>, Option<(Ino, u64)>),
 }
 wire_enum!(ReplicationAnswer {
     1 => State(replication, members),
     2 => Page(page),
     3 => IsReadable(is_readable),
     4 => LastComplete(snapshot),
+    5 => Gaps(gaps, next),
 });

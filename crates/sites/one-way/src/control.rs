@@ -7,11 +7,16 @@ use namespace::{GROUP_VOLUMES_MAX, VOLUME_NAME_MAX};
 use types::{Errno, VolumeId};
 
 use crate::group::{self, Group, explain};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, SkippedFiles, gaps};
 
 /// The state of a replication.
 pub async fn state(service: &dyn MetaService, name: &str) -> Result<Replication, Error> {
     Ok(Group::read(service, name).await?.state)
+}
+
+/// The files that have arrived at this site without some of their data, because the other site could not read it.
+pub async fn incomplete_files(service: &dyn MetaService, name: &str) -> Result<SkippedFiles, Error> {
+    gaps::summary(service, &Group::read(service, name).await?).await
 }
 
 /// Creates a replication. The volumes of a secondary cannot be mounted from now on. If it exists, its role stays.

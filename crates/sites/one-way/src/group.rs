@@ -78,7 +78,10 @@ pub(crate) async fn send(service: &dyn MetaService, name: &str, volumes: &[Volum
     })
 }
 
-async fn ask(service: &dyn MetaService, query: ReplicationQuery) -> Result<ReplicationAnswer, Error> {
+pub(crate) async fn ask(
+    service: &dyn MetaService,
+    query: ReplicationQuery,
+) -> Result<ReplicationAnswer, Error> {
     match service.read(query.into()).await? {
         Answer::Snapshots(SnapshotAnswer::Replication(answer)) => Ok(answer),
         Answer::Failed(errno) => Err(explain(errno)),
@@ -86,7 +89,7 @@ async fn ask(service: &dyn MetaService, query: ReplicationQuery) -> Result<Repli
     }
 }
 
-/// The answer to a [`ReplicationQuery::Export`].
+/// The answer to a [`ReplicationQuery::Export`] or a [`ReplicationQuery::ExportGap`].
 pub(crate) async fn export(service: &dyn MetaService, query: ReplicationQuery) -> Result<Page, Error> {
     match ask(service, query).await? {
         ReplicationAnswer::Page(page) => Ok(page),

@@ -9,6 +9,7 @@
 //! | `send`, `receive`, `store` | a round at the primary; at the secondary; how the secondary stores a page |
 //! | `intake` | how both kinds of replication store arriving data: its policies, and what it shares |
 //! | `intents` | the intents of encrypted volumes, which each site encrypts with its own key |
+//! | `gaps` | data that the primary cannot read |
 //! | [`control`] | creation, demotion, promotion, resync and deletion |
 //! | `verify` | the comparison of both sites' content |
 //! | `site`, `group` | what the engine needs from its cluster; the commands and queries of one replication |
@@ -18,6 +19,7 @@ extern crate alloc;
 pub mod control;
 mod error;
 pub mod frame;
+mod gaps;
 mod group;
 mod intake;
 mod intents;
@@ -33,6 +35,7 @@ mod verify;
 
 pub use error::{Error, ErrorKind};
 pub use futures_util::future::BoxFuture;
+pub use gaps::SkippedFiles;
 pub use intake::{Intake, Paths};
 pub use namespace::replication::{Point, Replication, Role};
 pub use protocol::Peer;

@@ -1,9 +1,9 @@
 //! The messages between two replicators; see docs/FORMATS/replication.md.
 
-use namespace::replication::{Offer, Record, Role};
+use namespace::replication::{Gap, Offer, Record, Role};
 use namespace::wire::{wire_enum, wire_struct};
 
-use crate::Error;
+use crate::{Error, SkippedFiles};
 
 /// The most pages in flight. With full pages, they fill 600 Mbit/s at a round trip of 100 ms.
 pub(crate) const WINDOW: usize = 8;
@@ -72,12 +72,15 @@ pub(crate) enum Response {
         bytes: u64,
         next: Option<Vec<u8>>,
     },
+    /// To `Finish`, in place of `Done`, if the point has gaps.
+    DoneWithGaps(SkippedFiles),
 }
 wire_enum!(Response {
     1 => Done,
     2 => Failed(error),
     3 => Decided(peer, decision),
     4 => Digest { sum, bytes, next },
+    5 => DoneWithGaps(files),
 });
 
 #[derive(Clone, Debug)]
@@ -88,8 +91,15 @@ pub(crate) enum Decision {
     Complete,
     /// The receiver has nothing of the point, and an administrator must act.
     Refused(Error),
+    /// As `Accepted`, for a transfer from a base that has gaps. It lists some of them for each volume.
+    AcceptedWithGaps { cursors: Vec<Option<Vec<u8>>>, gaps: Vec<Vec<Gap>> },
 }
-wire_enum!(Decision { 1 => Accepted { is_full, cursors }, 2 => Complete, 3 => Refused(error) });
+wire_enum!(Decision {
+    1 => Accepted { is_full, cursors },
+    2 => Complete,
+    3 => Refused(error),
+    4 => AcceptedWithGaps { cursors, gaps },
+});
 
 /// What the peer last said about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,7 +15,7 @@ use crate::error::text;
 use crate::group::{Group, explain};
 use crate::protocol::{Decision, Delivery, Peer, Response, WINDOW};
 use crate::store::Writer;
-use crate::{Error, ErrorKind, Replicator};
+use crate::{Error, ErrorKind, Replicator, gaps};
 
 /// How long a page waits for the earlier ones.
 const TURN_WAIT: Duration = Duration::from_secs(300);
@@ -106,7 +106,7 @@ impl Replicator {
                 Decision::Refused(error)
             }
             None if group.state.is_at(point) => Decision::Complete,
-            None => self.accept(id, point, group)?,
+            None => self.accept(id, point, group).await?,
         };
         Ok(Response::Decided(this_site, decision))
     }
@@ -126,15 +126,19 @@ impl Replicator {
         }
     }
 
-    fn accept(&self, id: u64, point: u64, group: Group) -> Result<Decision, Error> {
+    async fn accept(&self, id: u64, point: u64, group: Group) -> Result<Decision, Error> {
         let incoming = group.state.incoming.as_ref().filter(|incoming| incoming.point.id == point);
         let is_full = incoming.ok_or_else(Error::interrupted)?.is_full;
         let cursor = |member: &Member| (member.stage != Stage::Imported).then(|| member.cursor.clone());
         let cursors = group.members.iter().map(cursor).collect();
+        let gaps = if is_full { Vec::new() } else { self.gaps_to_retry(&group).await? };
         let writers = group.members.iter().map(|_| OnceCell::new()).collect();
         let order = watch::Sender::new(Order { next: 0, failed: u64::MAX, waiting: BTreeSet::new() });
         self.set_attempt(Some(Attempt { id, point, group, writers, order }));
-        Ok(Decision::Accepted { is_full, cursors })
+        Ok(match gaps.iter().all(Vec::is_empty) {
+            true => Decision::Accepted { is_full, cursors },
+            false => Decision::AcceptedWithGaps { cursors, gaps },
+        })
     }
 
     fn set_attempt(&self, attempt: Option<Attempt>) {
@@ -157,16 +161,21 @@ impl Replicator {
             .filter(|attempt| attempt.id == id)
             .ok_or_else(Error::interrupted)?;
         let turn = Turn::take(&attempt.order, number)?;
+        let mut response = Response::Done;
         if let Some(page) = page {
             self.store(&attempt, &turn, page).await?;
         } else {
             turn.wait(&*self.site.clock).await?;
             self.run(&attempt.group, Action::Finish(attempt.point)).await?;
             self.memory().status.rounds += 1;
+            let incomplete = gaps::summary(&*self.site.service, &attempt.group).await?;
+            if incomplete.count > 0 {
+                response = Response::DoneWithGaps(incomplete);
+            }
         }
         self.memory().status.problem = None;
         turn.pass();
-        Ok(Response::Done)
+        Ok(response)
     }
 }
 

@@ -1,16 +1,19 @@
 //! The engine of one replication at one site.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::Reply;
 use namespace::replication::{Action, RECORDS_MAX, Role};
 use parking_lot::{Mutex, MutexGuard};
+use types::VolumeId;
 
+use crate::gaps::Position;
 use crate::group::{Group, Ran, explain};
 use crate::protocol::{Peer, Request, Response};
 use crate::receive::Attempt;
-use crate::{Error, Link, Site, frame};
+use crate::{Error, Link, Site, SkippedFiles, frame};
 
 /// Sends or receives the snapshots of a replication, according to its role. All futures can be dropped at any time.
 pub struct Replicator {
@@ -34,6 +37,8 @@ pub(crate) struct Memory {
     pub(crate) attempt: Option<Arc<Attempt>>,
     /// When a verification last used the pinned point.
     pub(crate) pin_used: Option<Duration>,
+    /// For each volume of a secondary, the first gap that the next round retries.
+    pub(crate) next_gaps: BTreeMap<VolumeId, Position>,
 }
 
 /// What a replicator has seen since it started.
@@ -41,6 +46,8 @@ pub(crate) struct Memory {
 pub struct Status {
     /// Why the last round failed, at either site.
     pub problem: Option<Error>,
+    /// At the primary: the files that the peer lacked parts of after the last round.
+    pub skipped: SkippedFiles,
     /// The peer, at the start of the last round.
     pub peer: Option<Peer>,
     /// The bytes of its requests.
@@ -131,6 +138,9 @@ impl Replicator {
         let (mut memory, now) = (self.memory(), (group.state.role, group.state.epoch));
         if memory.seen.replace(now) != Some(now) {
             memory.status.problem = None;
+        }
+        if group.state.role == Role::Secondary {
+            memory.status.skipped = SkippedFiles::default();
         }
         Ok(group)
     }

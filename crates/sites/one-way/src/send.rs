@@ -6,15 +6,14 @@ use std::sync::Arc;
 use extents::Extents;
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use namespace::replication::{Action, Offer, Record, ReplicationQuery, Role, Source};
-use namespace::{Answer, Flushed, LeaseAction, LeaseRequest, LeaseResponse, Query};
-use types::SessionId;
+use namespace::replication::{Action, Gap, Offer, ReplicationQuery, Role, Source};
+use namespace::{Flushed, LeaseAction, LeaseRequest, LeaseResponse};
+use types::{Ino, SessionId};
 
-use crate::error::text;
 use crate::group::{self, Group};
 use crate::protocol::{Decision, Delivery, Request, Response, WINDOW};
 use crate::site::draw;
-use crate::{Error, ErrorKind, Replicator, Round, intents};
+use crate::{Error, ErrorKind, Replicator, Round, SkippedFiles, gaps, intents};
 
 impl Replicator {
     /// Completes the pending point, if there is one, and then a new one.
@@ -51,13 +50,18 @@ impl Replicator {
             return Err(Error::wrong_response());
         };
         self.memory().status.peer = Some(peer);
+        let transfer = |from| Transfer { replicator: self, group, attempt, from, point };
         let records = match decision {
             Decision::Complete => 0,
             Decision::Accepted { is_full, cursors } if cursors.len() == group.members.len() => {
-                let from = base.filter(|_| !is_full);
-                Transfer { replicator: self, group, attempt, from, point }.send_all(cursors).await?
+                transfer(base.filter(|_| !is_full)).send_all(cursors, Vec::new()).await?
             }
-            Decision::Accepted { .. } => return Err(Error::wrong_response()),
+            Decision::AcceptedWithGaps { cursors, gaps } if cursors.len() == group.members.len() => {
+                transfer(base).send_all(cursors, gaps).await?
+            }
+            Decision::Accepted { .. } | Decision::AcceptedWithGaps { .. } => {
+                return Err(Error::wrong_response());
+            }
             Decision::Refused(error) => {
                 // The remedy may be a change of the volume, which only a new snapshot has.
                 self.run(group, Action::Abandon(point)).await?;
@@ -105,6 +109,8 @@ struct Transfer<'a> {
 struct Rest {
     /// The number of the next message.
     number: u64,
+    /// The pages that fill gaps. They come first.
+    repairs: Vec<Listed>,
     /// Positions of volumes, each with its cursor.
     volumes: VecDeque<(u32, Vec<u8>)>,
     /// The extents of the first volume, once it has needed them.
@@ -112,10 +118,10 @@ struct Rest {
 }
 
 /// A page whose payload is not read yet.
-struct Listed {
-    page: Delivery,
-    sources: Vec<Source>,
-    extents: Option<Arc<Extents>>,
+pub(crate) struct Listed {
+    pub(crate) page: Delivery,
+    pub(crate) sources: Vec<Source>,
+    pub(crate) extents: Option<Arc<Extents>>,
 }
 
 /// A number, and its page; `None` finishes the transfer.
@@ -123,9 +129,17 @@ type Message = (u64, Option<Listed>);
 
 impl Transfer<'_> {
     /// Pages are listed one after the other, but read, sent and stored side by side.
-    async fn send_all(&self, cursors: Vec<Option<Vec<u8>>>) -> Result<u64, Error> {
+    async fn send_all(&self, cursors: Vec<Option<Vec<u8>>>, gaps: Vec<Vec<Gap>>) -> Result<u64, Error> {
+        let mut repairs = Vec::new();
+        for (position, gaps) in (0..cursors.len()).zip(gaps) {
+            // Only before its first page does the peer's volume equal the base.
+            let is_at_start = cursors[position].as_ref().is_some_and(Vec::is_empty);
+            if let Some(base) = self.from.filter(|_| is_at_start && !gaps.is_empty()) {
+                repairs.extend(self.replicator.repairs(self.group, position as u32, base, gaps).await?);
+            }
+        }
         let volumes = (0..).zip(cursors).filter_map(|(volume, cursor)| Some((volume, cursor?))).collect();
-        stream::try_unfold(Some(Rest { number: 0, volumes, extents: None }), |rest| self.list(rest))
+        stream::try_unfold(Some(Rest { number: 0, repairs, volumes, extents: None }), |rest| self.list(rest))
             .map_ok(|message| self.send(message))
             .try_buffered(WINDOW)
             .boxed()
@@ -134,7 +148,13 @@ impl Transfer<'_> {
     }
 
     async fn list(&self, rest: Option<Rest>) -> Result<Option<(Message, Option<Rest>)>, Error> {
-        let Some(Rest { number, mut volumes, mut extents }) = rest else { return Ok(None) };
+        let Some(Rest { number, mut repairs, mut volumes, mut extents }) = rest else { return Ok(None) };
+        if let Some(repair) = repairs.pop() {
+            return Ok(Some((
+                (number, Some(repair)),
+                Some(Rest { number: number + 1, repairs, volumes, extents }),
+            )));
+        }
         let Some((position, cursor)) = volumes.pop_front() else { return Ok(Some(((number, None), None))) };
         let (site, volume) = (&self.replicator.site, &self.group.member(position)?.volume);
         let (from, to, max) = (self.from, self.point, self.replicator.page_size);
@@ -144,8 +164,12 @@ impl Transfer<'_> {
             extents = Some(site.extents(volume, None).await?);
         }
         found.next.iter().for_each(|next| volumes.push_front((position, next.clone())));
-        let rest =
-            Rest { number: number + 1, volumes, extents: extents.clone().filter(|_| found.next.is_some()) };
+        let rest = Rest {
+            number: number + 1,
+            repairs,
+            volumes,
+            extents: extents.clone().filter(|_| found.next.is_some()),
+        };
         let page = Delivery {
             volume: position,
             cursor,
@@ -157,65 +181,68 @@ impl Transfer<'_> {
     }
 
     async fn send(&self, (number, listed): Message) -> Result<u64, Error> {
-        let (attempt, records) =
-            (self.attempt, listed.as_ref().map_or(0, |listed| listed.page.records.len()));
-        let has_intents = listed.as_ref().is_some_and(|listed| intents::has_encrypted(&listed.page.records));
-        let request = match listed {
-            Some(listed) => Request::Page { attempt, number, page: self.read(listed).await? },
-            None => Request::Finish { attempt, number },
+        let Some(listed) = listed else { return self.finish(number).await.map(|()| 0) };
+        let has_intents = intents::has_encrypted(&listed.page.records);
+        let page = self.read(listed).await?;
+        let (records, position, damaged) =
+            (page.records.len(), page.volume, gaps::first_unreadable(&page.records));
+        match (self.call(Request::Page { attempt: self.attempt, number, page }).await, damaged) {
+            (Ok(Response::Done), _) => Ok(records as u64),
+            (Ok(_), _) => Err(Error::wrong_response()),
+            (Err(Error { kind: ErrorKind::Malformed | ErrorKind::Mismatch, .. }), Some(ino)) => {
+                self.give_up_on(position, ino).await
+            }
+            (Err(error), _) => Err(if has_intents { intents::explain(error) } else { error }),
+        }
+    }
+
+    async fn finish(&self, number: u64) -> Result<(), Error> {
+        let skipped = match self.call(Request::Finish { attempt: self.attempt, number }).await? {
+            Response::Done => SkippedFiles::default(),
+            Response::DoneWithGaps(files) => files,
+            _ => return Err(Error::wrong_response()),
         };
+        self.replicator.memory().status.skipped = skipped;
+        Ok(())
+    }
+
+    async fn call(&self, request: Request) -> Result<Response, Error> {
         let response = self.replicator.call(request).await;
         if matches!(response, Err(Error { kind: ErrorKind::NoSpace, .. })) && has_shrunk(self.group) {
             // The secondary may have room for a new snapshot.
-            self.replicator.run(self.group, Action::Abandon(self.point)).await?;
+            self.abandon().await?;
         }
-        match response.map_err(|error| if has_intents { intents::explain(error) } else { error })? {
-            Response::Done => Ok(records as u64),
-            _ => Err(Error::wrong_response()),
-        }
+        response
     }
 
     async fn read(&self, Listed { mut page, sources, extents }: Listed) -> Result<Delivery, Error> {
-        let Some(extents) = extents else { return Ok(page) };
-        let parts = self.replicator.site.read_parts(&extents, sources.clone()).await;
-        let parts = parts.and_then(|parts| intents::decrypt(&extents, &mut page.records).map(|()| parts));
-        if matches!(parts, Err(Error { kind: ErrorKind::Malformed, .. })) {
-            let named = self.name_damaged_file(&page, &extents, &sources).await;
-            // The snapshot would keep the corrupt data for good, even after its file is deleted.
-            self.replicator.run(self.group, Action::Abandon(self.point)).await?;
-            named.map_or(Ok(()), Err)?;
+        let (Some(extents), site) = (extents, &self.replicator.site) else { return Ok(page) };
+        page.parts = match site.read_parts(&extents, sources.clone()).await {
+            Err(Error { kind: ErrorKind::Malformed, .. }) => {
+                gaps::read_around(site, &extents, sources, &mut page.records).await?
+            }
+            parts => parts?,
+        };
+        if let Err(error) = intents::decrypt(&extents, &mut page.records) {
+            // The snapshot would keep the corrupt intent for good, even after its file is deleted.
+            self.abandon().await?;
+            return Err(error);
         }
-        Ok(Delivery { parts: parts?, ..page })
+        Ok(page)
     }
 
-    /// The error for the first file of a page whose data is corrupt, unless it was deleted.
-    async fn name_damaged_file(
-        &self,
-        page: &Delivery,
-        extents: &Extents,
-        sources: &[Source],
-    ) -> Option<Error> {
-        let (site, volume) = (&self.replicator.site, &self.group.member(page.volume).ok()?.volume);
-        let mut position = 0;
-        for Source { extent, ranges } in sources {
-            for &(start, len) in ranges {
-                let read = site.read(extents, extent, start..start + len).await;
-                if read.is_err_and(|error| error.kind == ErrorKind::Malformed) {
-                    let ino = page.records.iter().find_map(|record| match record {
-                        Record::Data { ino, at, .. } if *at == position => Some(*ino),
-                        _ => None,
-                    })?;
-                    let path = site.service.read(Query::Path { volume: volume.id, ino }).await;
-                    let Ok(Answer::Bytes(path)) = path else { return None };
-                    return Some(Error::malformed(format!(
-                        "in volume {}, {} is damaged; restore or delete it, and run `holdfast fsck`",
-                        text(&volume.name),
-                        text(&path)
-                    )));
-                }
-                position += len;
-            }
-        }
-        None
+    /// Fails the round, because the secondary cannot store gaps. Only a new point can be without the damaged file.
+    async fn give_up_on(&self, position: u32, ino: Ino) -> Result<u64, Error> {
+        let file =
+            gaps::name(&*self.replicator.site.service, &self.group.member(position)?.volume, ino).await;
+        self.abandon().await?;
+        Err(Error::malformed(format!(
+            "{file} is damaged; restore or delete it, and run `holdfast fsck`. The secondary needs feature level 2 to \
+             continue without its data"
+        )))
+    }
+
+    async fn abandon(&self) -> Result<(), Error> {
+        self.replicator.run(self.group, Action::Abandon(self.point)).await.map(drop)
     }
 }

@@ -3,9 +3,10 @@
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use clock::Clock;
-use extents::{CurrentRow, Extents, ReadExtentError};
+use extents::{CurrentRow, Extents};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meta_client::MetaService;
 use namespace::replication::Source;
@@ -52,19 +53,26 @@ impl Site {
     /// Reads a verified range of an extent, wherever it is stored by now.
     ///
     /// # Errors
-    /// [`ErrorKind::Malformed`](crate::ErrorKind::Malformed) if all copies are corrupt.
+    /// [`ErrorKind::Malformed`](crate::ErrorKind::Malformed) if all copies are corrupt or lost.
     pub async fn read(
         &self,
         extents: &Extents,
         row: &ExtentRow,
         range: Range<u32>,
     ) -> Result<Vec<u8>, Error> {
-        let read = extents.read_following(row, range, || self.current_row(row.id)).await;
-        read.map(Vec::from).map_err(|error| match error {
-            ReadExtentError::Damaged { .. } => Error::malformed(format!(
+        // With a row that could not be confirmed, a missing copy may only have moved.
+        let is_unconfirmed = AtomicBool::new(false);
+        let current_row = || async {
+            let current = self.current_row(row.id).await;
+            is_unconfirmed.store(current == CurrentRow::Unknown, Relaxed);
+            current
+        };
+        let read = extents.read_following(row, range, current_row).await;
+        read.map(Vec::from).map_err(|error| match error.is_permanent() && !is_unconfirmed.load(Relaxed) {
+            true => Error::malformed(format!(
                 "{error}; find its file with `holdfast fsck`, and restore or delete it"
             )),
-            _ => Error::unavailable(error),
+            false => Error::unavailable(error),
         })
     }
 

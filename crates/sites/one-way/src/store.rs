@@ -17,14 +17,14 @@ use crate::error::text;
 use crate::group::{Group, explain};
 use crate::protocol::Delivery;
 use crate::receive::{Attempt, Turn};
-use crate::{Error, ErrorKind, Intake, Paths, Replicator, intents};
+use crate::{Error, ErrorKind, Intake, Paths, Replicator, gaps, intents};
 
 /// The session in which a transfer writes a volume's extents.
 pub(crate) struct Writer {
     intake: Intake,
     recent: Mutex<Recent>,
     moves: tokio::sync::Mutex<Moves>,
-    /// A page with data is applied. All names precede it in the stream, so each file is in its final place.
+    /// A page with data is applied. Unless it is a repair, all names precede it in the stream, so each file is in its final place.
     has_all_names: AtomicBool,
 }
 
@@ -47,8 +47,10 @@ impl Replicator {
         let (writer, mut paths) =
             (&attempt.writers[position as usize], Paths::read(&self.site, volume.id).await?);
         let (has_data, is_last, mut chunks) = (!parts.is_empty(), next.is_none(), Chunks::default());
+        let (has_gaps, is_repair) =
+            (gaps::first_unreadable(&records).is_some(), next.as_ref() == Some(&cursor));
         let mut result = Ok(());
-        if has_data || intents::has_decrypted(&records) || paths.has_redundancies() {
+        if has_data || has_gaps || intents::has_decrypted(&records) || paths.has_redundancies() {
             let writer = writer.get_or_try_init(|| self.attach(group, volume)).await?;
             if intents::has_decrypted(&records) {
                 intents::encrypt(&writer.intake.extents, &mut records)?;
@@ -56,6 +58,9 @@ impl Replicator {
             if has_data {
                 chunks = self.divide(writer, turn, &mut paths, &records, &parts).await?;
                 result = chunks.seal(&writer.intake).await;
+            }
+            if has_gaps && result.is_ok() {
+                result = chunks.seal_placeholder(&records, &writer.intake).await;
             }
         }
         drop(parts);
@@ -87,7 +92,7 @@ impl Replicator {
         let due = writer.recent().take_due(is_last || result.is_err());
         writer.intake.index(&due).await;
         result?;
-        writer.has_all_names.fetch_or(has_data, Relaxed);
+        writer.has_all_names.fetch_or(has_data && !is_repair, Relaxed);
         paths.assume(BTreeMap::new());
         if is_last && paths.has_redundancies() && writer.moves.lock().await.need_review(&paths).await {
             writer.intake.request_review().await;

@@ -4,6 +4,7 @@ mod cluster;
 mod failover;
 mod files;
 mod format;
+mod gaps;
 mod histories;
 mod malformed;
 mod policies;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meta_client::MetaService;
-use one_way::{Error, Site};
+use one_way::{Error, Site, SkippedFiles};
 use sites::protocol::Record;
 use two_way::SiteNames;
 
@@ -21,8 +21,8 @@ pub(crate) struct EngineStats {
     /// In both directions.
     pub(crate) bytes: u64,
     pub(crate) rounds: u64,
-    /// Each file that this site has skipped, and why.
-    pub(crate) skipped: Vec<String>,
+    /// The files that this site could not send.
+    pub(crate) skipped: SkippedFiles,
 }
 
 impl Engine {
@@ -44,6 +44,11 @@ impl Engine {
             Engine::OneWay(engine) => engine.step().await.map(|_| true),
             Engine::TwoWay(engine, _) => engine.step().await.map(|round| round.is_some()),
         }
+    }
+
+    /// Whether the other site cannot continue until this one has taken a step.
+    pub(crate) fn is_awaited(&self) -> bool {
+        matches!(self, Engine::TwoWay(engine, _) if engine.is_awaited())
     }
 
     /// Whether a request is fulfilled, after so many complete steps that began later. Its number is its time in milliseconds.
@@ -87,13 +92,17 @@ impl Engine {
     pub(crate) fn stats(&self) -> EngineStats {
         match self {
             Engine::OneWay(engine) => {
-                let one_way::Status { problem, sent_bytes, received_bytes, rounds, .. } = engine.status();
-                EngineStats { problem, bytes: sent_bytes + received_bytes, rounds, skipped: Vec::new() }
+                let one_way::Status { problem, sent_bytes, received_bytes, rounds, skipped, .. } =
+                    engine.status();
+                EngineStats { problem, bytes: sent_bytes + received_bytes, rounds, skipped }
             }
             Engine::TwoWay(engine, _) => {
                 let two_way::Status { problem, sent_bytes, received_bytes, rounds, skipped } =
                     engine.status();
-                let skipped = skipped.into_values().flatten().collect();
+                let skipped = SkippedFiles {
+                    count: skipped.values().map(|files| files.count).sum(),
+                    named: skipped.into_values().flat_map(|files| files.named).collect(),
+                };
                 EngineStats { problem, bytes: sent_bytes + received_bytes, rounds, skipped }
             }
         }

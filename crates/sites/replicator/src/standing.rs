@@ -1,13 +1,11 @@
 //! What each site says about its half of a replication, and what follows from both halves.
 
 use extents::Placement;
+use one_way::SkippedFiles;
 use serde::{Deserialize, Serialize};
 use sites::protocol::Progress;
 use status::replication::ReplicationSpec;
 use types::ByteSize;
-
-/// How many skipped files are named.
-const NAMED_MAX: usize = 3;
 
 /// The most characters of the other site's text that are shown.
 const TEXT_MAX: usize = 2_048;
@@ -30,9 +28,9 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    pub(crate) fn with_skipped(self, all: Vec<String>) -> Standing {
-        let skipped = all.iter().take(NAMED_MAX).map(|why| text(why)).collect();
-        Standing { skipped_files: all.len() as u32, skipped, ..self }
+    pub(crate) fn with_skipped(self, files: &SkippedFiles) -> Standing {
+        let skipped = files.named.iter().take(SkippedFiles::NAMED_MAX).map(|why| text(why)).collect();
+        Standing { skipped_files: files.count.try_into().unwrap_or(u32::MAX), skipped, ..self }
     }
 
     /// The reasons and the warning of a [`Progress`]. This site's own problem comes first.
@@ -43,15 +41,17 @@ impl Standing {
         let mut named: Vec<String> =
             self.skipped.iter().map(|why| format!("skipped at this site: {why}")).collect();
         named.extend(
-            theirs.skipped.iter().take(NAMED_MAX).map(|why| format!("skipped at site {site}: {}", text(why))),
+            theirs
+                .skipped
+                .iter()
+                .take(SkippedFiles::NAMED_MAX)
+                .map(|why| format!("skipped at site {site}: {}", text(why))),
         );
-        let more = skipped_files.saturating_sub(named.len() as u64);
-        named.extend((more > 0).then(|| format!("and {more} more")));
         Progress {
             problem: has_no_primary.then(|| NO_PRIMARY.to_owned()).or(self.problem.clone()).or(reported),
             has_no_primary,
             skipped_files,
-            skipped: (skipped_files > 0).then(|| named.join("; ")),
+            skipped: SkippedFiles { count: skipped_files, named }.describe(),
             warning: self.size_warning(theirs, spec),
             ..Progress::default()
         }
@@ -94,7 +94,7 @@ mod tests {
     use status::replication::ReplicationSpec;
     use types::{Epoch, GroupId};
 
-    use super::{Progress, Standing, silent_disks};
+    use super::{Progress, SkippedFiles, Standing, silent_disks};
 
     fn seen_from(ours: &Standing, theirs: &Standing) -> Progress {
         let spec = ReplicationSpec { site: "west".into(), volumes: vec!["db".into()], ..Default::default() };
@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn the_other_sites_problem_and_skipped_files_are_shown() {
         let theirs = Standing { problem: Some("full\x1b".into()), ..Standing::default() };
-        let progress = seen_from(&Standing::default(), &theirs.with_skipped(vec!["/a".into(); 5]));
+        let skipped = SkippedFiles { count: 5, named: vec!["/a".into(); 5] };
+        let progress = seen_from(&Standing::default(), &theirs.with_skipped(&skipped));
         assert_eq!(
             (progress.problem.as_deref(), progress.skipped_files),
             (Some("site west reports: full"), 5)

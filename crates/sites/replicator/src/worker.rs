@@ -152,7 +152,9 @@ impl Worker {
         match &state.failure {
             Some((_, retry)) => is_new(state.handled.attempted) || Instant::now() >= *retry,
             None => {
-                let is_awaited = is_new(state.handled.synced) || record.two_way && half.is_urgent;
+                let is_awaited = is_new(state.handled.synced)
+                    || record.two_way && half.is_urgent
+                    || self.engine.is_awaited();
                 is_awaited || state.last_step.is_none_or(|last| last.elapsed() >= period)
             }
         }
@@ -240,7 +242,7 @@ impl Worker {
             .is_some_and(|error| matches!(error.kind, ErrorKind::SplitBrain | ErrorKind::NeedsResync));
         let waiting = state.is_quiet(stats.bytes).then(|| silent_disks(&*self.placement)).flatten();
         let problem = error.map(|error| error.message).or(waiting);
-        (Standing { problem, ..state.observed.clone() }.with_skipped(stats.skipped), has_diverged)
+        (Standing { problem, ..state.observed.clone() }.with_skipped(&stats.skipped), has_diverged)
     }
 
     pub(crate) fn progress(&self) -> Progress {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use one_way::{Error, Role};
+use one_way::{Error, Role, SkippedFiles};
 use status::replication::{
     LinkReport, ReplicationReport, ReplicationRole, ReplicationState, SiteIdentity, SiteReport, SitesReport,
 };
@@ -27,6 +27,8 @@ struct Stored {
     point: Option<Nanos>,
     lag_seconds: Option<u64>,
     conflicts: u64,
+    /// The files that have arrived one way without some of their data.
+    incomplete: SkippedFiles,
 }
 
 impl Stored {
@@ -37,6 +39,7 @@ impl Stored {
         point: None,
         lag_seconds: None,
         conflicts: 0,
+        incomplete: SkippedFiles { count: 0, named: Vec::new() },
     };
 }
 
@@ -94,6 +97,7 @@ impl Registry {
                 point: summary.synced,
                 lag_seconds: summary.synced.map(|at| seconds(now).saturating_sub(seconds(at))),
                 conflicts: summary.open_conflicts,
+                incomplete: SkippedFiles::default(),
             });
         }
         let row = one_way::control::state(service, &record.spec.name).await?;
@@ -108,17 +112,22 @@ impl Registry {
         };
         let (point, lag_seconds) =
             (row.base.as_ref().map(|base| base.time), row.lag(now).map(|lag| lag.as_secs()));
-        Ok(Stored { role, epoch: row.epoch, state, point, lag_seconds, conflicts: 0 })
+        let incomplete = one_way::control::incomplete_files(service, &record.spec.name).await?;
+        Ok(Stored { role, epoch: row.epoch, state, point, lag_seconds, conflicts: 0, incomplete })
     }
 }
 
 fn combine(
     Record { spec, .. }: Record,
     stored: Stored,
-    progress: Progress,
+    mut progress: Progress,
     requested: Requested,
 ) -> ReplicationReport {
     let Requested { syncs, verifications, verification } = requested;
+    // A secondary knows best what it lacks, and still does when it is promoted without a link or a replicator.
+    if stored.role == ReplicationRole::Secondary || stored.incomplete.count > 0 {
+        (progress.skipped_files, progress.skipped) = (stored.incomplete.count, stored.incomplete.describe());
+    }
     // A resync may have ended the split brain that the replicator saw before the request.
     let is_outdated = progress.has_diverged && progress.attempted.max(syncs.finished) < syncs.requested;
     // A promotion may have ended that, too.
@@ -129,7 +138,7 @@ fn combine(
         (_, why @ Some(_)) if progress.has_diverged => (ReplicationState::SplitBrain, why),
         (ReplicationState::Demoting, why) => (stored.state, why),
         (_, why @ Some(_)) => (ReplicationState::Stalled, why),
-        _ if progress.skipped_files > 0 => (ReplicationState::Degraded, progress.skipped),
+        _ if progress.skipped_files > 0 => (ReplicationState::Degraded, progress.skipped.clone()),
         _ if progress.is_syncing => (ReplicationState::Syncing, None),
         (state, None) => (state, None),
     };
@@ -147,6 +156,7 @@ fn combine(
         transferred_bytes: progress.transferred_bytes,
         conflicts: stored.conflicts,
         skipped_files: progress.skipped_files,
+        skipped: progress.skipped,
         warning: progress.warning,
         syncs,
         verifications,
@@ -161,9 +171,9 @@ fn seconds(time: Nanos) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use status::replication::{ReplicationState, Requests};
+    use status::replication::{ReplicationRole, ReplicationState, Requests};
 
-    use super::{Progress, Record, Requested, Stored, combine};
+    use super::{Progress, Record, Requested, SkippedFiles, Stored, combine};
 
     #[test]
     fn a_skipped_file_misses_the_objective_and_is_named() {
@@ -172,6 +182,17 @@ mod tests {
         let report = combine(Record::default(), stored, progress, Requested::default());
         assert_eq!((report.state, report.rpo_met), (ReplicationState::Degraded, false));
         assert_eq!(report.message.as_deref(), Some("/a"));
+    }
+
+    #[test]
+    fn a_site_names_its_incomplete_files_without_a_replicator() {
+        for role in [ReplicationRole::Secondary, ReplicationRole::Primary] {
+            let incomplete = SkippedFiles { count: 2, named: vec!["/a".into()] };
+            let progress = Progress { problem: Some("no replicator".into()), ..Progress::default() };
+            let stored = Stored { role, incomplete, ..Stored::UNKNOWN };
+            let report = combine(Record::default(), stored, progress, Requested::default());
+            assert_eq!((report.skipped_files, report.skipped.as_deref()), (2, Some("/a; and 1 more")));
+        }
     }
 
     #[test]

@@ -2,12 +2,12 @@
 
 mod inquiry;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::wire_enum;
-use one_way::{Error, ErrorKind, Link, Site, frame};
+use one_way::{Error, ErrorKind, Link, Site, SkippedFiles, frame};
 use parking_lot::Mutex;
 use types::VolumeId;
 
@@ -38,8 +38,8 @@ wire_enum!(Message { 128 => Request { position, volumes, request }, 129 => Respo
 pub struct Status {
     /// Why the last step failed, or why this site's offer cannot be sent.
     pub problem: Option<Error>,
-    /// By the position of the volume: each file that this site has skipped, and why.
-    pub skipped: BTreeMap<usize, Vec<String>>,
+    /// By the position of the volume: the files that this site has skipped.
+    pub skipped: BTreeMap<usize, SkippedFiles>,
     /// The bytes of its responses.
     pub sent_bytes: u64,
     /// The bytes of the peer's responses.
@@ -57,6 +57,8 @@ pub struct Replicator {
     status: Mutex<Status>,
     /// The last failure to send a file, with the position of its volume and its time.
     unsent: Mutex<Option<(usize, Duration, Error)>>,
+    /// The positions of the volumes whose offers the peer has declined. It waits for this site until their next turn.
+    declined: Mutex<BTreeSet<usize>>,
     /// The volume of the current turn, so that its session is closed even if the turn is dropped.
     current: Mutex<Option<Arc<Local>>>,
 }
@@ -64,8 +66,8 @@ pub struct Replicator {
 impl Replicator {
     /// The volumes pair with the peer's by position.
     pub fn new(site: Site, volumes: Vec<VolumeId>, link: Arc<dyn Link>, names: SiteNames) -> Replicator {
-        let (status, unsent, current) = Default::default();
-        Replicator { site, volumes, link, names, status, unsent, current }
+        let (status, unsent, declined, current) = Default::default();
+        Replicator { site, volumes, link, names, status, unsent, declined, current }
     }
 
     /// Takes a turn for each volume whose turn it is; `None` if there is none. One step runs at a time, and may be dropped.
@@ -112,18 +114,26 @@ impl Replicator {
             );
         }
         let has_ended = matches!(outcome, Ok(Some(_)));
-        self.unsent.lock().take_if(|(at, ..)| has_ended && *at == position);
-        if has_ended || self.status.lock().skipped.get(&position).is_none_or(|files| !files.is_empty()) {
-            self.list_skipped(position, &local).await?;
+        if has_ended {
+            self.declined.lock().remove(&position);
         }
-        outcome
+        // A step that only waits may have skipped a file, too.
+        let has_list_changed = self.list_skipped(position, &local).await;
+        let is_past_failure = has_ended || has_list_changed == Ok(true);
+        self.unsent.lock().take_if(|(at, ..)| is_past_failure && *at == position);
+        outcome.and_then(|round| has_list_changed.map(|_| round))
     }
 
-    async fn list_skipped(&self, position: usize, local: &Local) -> Result<(), algorithm::Error> {
-        let (files, volume) = (algorithm::skipped_files(local).await?, printable(&local.info.name));
-        let files = files.iter().map(|why| format!("in volume {volume}, {why}")).collect();
-        self.status.lock().skipped.insert(position, files);
-        Ok(())
+    /// Returns whether the list has changed.
+    async fn list_skipped(&self, position: usize, local: &Local) -> Result<bool, algorithm::Error> {
+        let (mut files, volume) = (algorithm::skipped_files(local).await?, printable(&local.info.name));
+        files.named.iter_mut().for_each(|why| *why = format!("in volume {volume}, {why}"));
+        Ok(self.status.lock().skipped.insert(position, files.clone()).unwrap_or_default() != files)
+    }
+
+    /// Whether the peer waits for this site to amend an offer, so that a step is due at once.
+    pub fn is_awaited(&self) -> bool {
+        !self.declined.lock().is_empty()
     }
 
     /// Closes the session of a step that was dropped.
@@ -152,7 +162,11 @@ impl Replicator {
         };
         let local = self.open_paired(position, volumes).await?;
         self.check_receiver(position, &local, &request).await.map_err(public)?;
-        algorithm::answer(local.for_merge(&self.names), request).await.map_err(|error| match error {
+        let response = algorithm::answer(local.for_merge(&self.names), request).await;
+        if matches!(response, Ok(Response::Diagnosis(Some(_)))) {
+            self.declined.lock().insert(position as usize);
+        }
+        response.map_err(|error| match error {
             algorithm::Error::Unsendable(why) => {
                 let why = format!("in volume {}, {why}", printable(&local.info.name));
                 let error = Error::new(ErrorKind::Refused, why);

@@ -13,6 +13,10 @@ use crate::kubernetes::Unready;
 /// The reasons for which a resource only repeats what the leader reports.
 const FROM_LEADER: [&str; 4] = ["Unreachable", "SplitBrain", "Stalled", "Degraded"];
 
+const SKIPS: &str = "skips files";
+const SKIPS_ADVICE: &str = "fix the cause, and the files are sent again; before you delete a damaged file, look for its \
+                            earlier version at the other site";
+
 pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let report = facts.leader().and_then(|leader| leader.replication.as_ref());
     let sites = report.iter().flat_map(|report| &report.sites);
@@ -24,6 +28,7 @@ pub(super) fn replication(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let behind = all().filter_map(|one| Some((one.spec.name.as_str(), progress(facts, one)?)));
     let unready = facts.kubernetes.map_or(&[][..], |all| &all.unready_replications);
     found.extend(merged(facts, behind.collect(), "Replication", unready));
+    found.extend(all().filter_map(|one| skipped(facts, one)));
     found.extend(all().filter_map(|one| conflicts(facts, one)));
     found.extend(all().filter_map(|one| warning(facts, one)));
 }
@@ -89,9 +94,7 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
             "decide which site's data to keep; promote it with --force if it is the secondary, and resync the other site",
             "status",
         ),
-        ReplicationState::Degraded => {
-            (Warning, "skips files", "fix the cause; the files are then sent again within an hour", "status")
-        }
+        ReplicationState::Degraded => (Warning, SKIPS, SKIPS_ADVICE, "status"),
         ReplicationState::Stalled if one.rpo_met => {
             (Warning, "is stalled", "fix the cause; the transfer then resumes", "status")
         }
@@ -110,6 +113,18 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
         cause: one.message.clone().unwrap_or_else(|| "the changes are still being transferred".into()),
         advice: advice.into(),
         command: facts.holdfast(&format!("replication {command} {}", one.spec.name)),
+        claims: claims(facts, one),
+    })
+}
+
+/// The skipped files of a replication whose state is about something else.
+fn skipped(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
+    Some(Problem {
+        severity: Warning,
+        summary: format!("replication {} {SKIPS}", one.spec.name),
+        cause: one.skipped.clone().filter(|_| one.state != ReplicationState::Degraded)?,
+        advice: SKIPS_ADVICE.into(),
+        command: facts.holdfast(&format!("replication status {}", one.spec.name)),
         claims: claims(facts, one),
     })
 }

@@ -243,6 +243,9 @@ fn frames_of<'a>(row: &'a ExtentRow, range: &Range<u32>) -> Result<Frames<'a>, R
 fn decode_error(row: &ExtentRow, at: u32, error: DecodeError) -> ReadExtentError {
     let extent = row.id;
     match error {
+        DecodeError::UnknownCodec if row.codec.is_placeholder() => {
+            ReadExtentError::Damaged { extent, at: 0, source: None }
+        }
         DecodeError::UnknownCodec => ReadExtentError::UnknownCodec { extent, codec: row.codec.id },
         DecodeError::NoKey => ReadExtentError::NoKey { extent },
         DecodeError::Damaged => ReadExtentError::Damaged { extent, at, source: None },

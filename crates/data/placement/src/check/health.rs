@@ -131,6 +131,14 @@ impl<'a> Probe<'a> {
         &self,
         rows: Vec<ExtentRow>,
     ) -> Result<BTreeMap<ExtentId, Health>, DriverError> {
+        let (placeholders, rows): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| row.codec.is_placeholder());
+        let mut health = self.health_of_data(rows).await?;
+        health.extend(placeholders.iter().map(|row| (row.id, Health::Faulty(FileFault::Lost))));
+        Ok(health)
+    }
+
+    async fn health_of_data(&self, rows: Vec<ExtentRow>) -> Result<BTreeMap<ExtentId, Health>, DriverError> {
         let mut health = self.on_disks(rows).await;
         // An extent may have been deleted or moved since its row was read.
         let is_doubtful = |health: &Health| health.fault().is_some() || health.is_degraded();

@@ -105,6 +105,8 @@ impl Query {
                 | SnapshotQuery::CloneSession { volume, .. }
                 | SnapshotQuery::Replication(
                     ReplicationQuery::Export { volume, .. }
+                    | ReplicationQuery::ExportGap { volume, .. }
+                    | ReplicationQuery::Gaps { volume, .. }
                     | ReplicationQuery::IsReadable(volume)
                     | ReplicationQuery::LastComplete(volume),
                 ),

@@ -1,12 +1,14 @@
 //! Answers a [`ReplicationQuery`].
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use types::{Errno, VolumeId};
 
 use super::changed::Pair;
-use super::{Member, Outline, Replication, ReplicationAnswer, ReplicationQuery, Role, export, stored};
+use super::{Member, Outline, Replication, ReplicationAnswer, ReplicationQuery, Role, export, gaps, stored};
 use crate::rows::Rows;
 use crate::snapshots::answer::descendants;
+use crate::snapshots::layered::Layered;
 use crate::snapshots::{SnapshotId, catalog};
 use crate::tx::Outcome;
 use crate::{deletion, is_volume_name, row};
@@ -24,6 +26,21 @@ pub(crate) fn answer(rows: &dyn Rows, query: &ReplicationQuery) -> Outcome<Repli
             let from = from.map(|from| snapshot(&state, from, volume)).transpose()?;
             let pair = Pair::of(rows, from.map(|from| from.number), snapshot(&state, to, volume)?)?;
             export::page(&pair, cursor, max as usize).map(ReplicationAnswer::Page)
+        }
+        ReplicationQuery::ExportGap { volume, point, gap } => {
+            let state = stored::of_volume(rows, volume)?.ok_or(Errno::ENOENT)?;
+            let pair = Pair::of(rows, None, snapshot(&state, point, volume)?)?;
+            export::page_of_gap(&pair, gap).map(ReplicationAnswer::Page)
+        }
+        ReplicationQuery::Gaps { volume, from, max } => {
+            let state = stored::of_volume(rows, volume)?.ok_or(Errno::ENOENT)?;
+            let view = match (state.role, &state.base) {
+                (Role::Primary | Role::Demoting, _) => Layered::present(rows, volume)?,
+                (_, Some(base)) => Pair::of(rows, None, snapshot(&state, base.id, volume)?)?.new,
+                (_, None) => return Ok(ReplicationAnswer::Gaps(Vec::new(), None)),
+            };
+            let (gaps, next) = gaps::list(rows, &view, volume, from, max as usize)?;
+            Ok(ReplicationAnswer::Gaps(gaps, next))
         }
         ReplicationQuery::LastComplete(volume) => {
             let state = stored::of_volume(rows, volume)?.filter(|state| state.role == Role::Secondary);

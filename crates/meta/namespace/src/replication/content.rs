@@ -55,6 +55,14 @@ impl<'a> Payload<'a> {
         Err(Errno::EINVAL)
     }
 
+    /// Whether this position lies in a placeholder, which is always the last extent.
+    pub(super) fn is_placeholder(&self, at: u32) -> bool {
+        self.0.split_last().is_some_and(|(last, others)| {
+            last.codec.is_placeholder()
+                && u64::from(at) >= others.iter().map(|extent| u64::from(extent.plain_len)).sum::<u64>()
+        })
+    }
+
     /// `EINVAL` if one of the extents is unused: no record refers to it, or later records have overwritten all of it.
     pub(super) fn check_used(&self, tx: &Tx<'_, '_>) -> Outcome<()> {
         for ExtentRow { id, .. } in self.0 {

@@ -23,10 +23,10 @@ use super::changed::{Changed, Listing, Pair};
 use super::inodes::{Survivor, is_named};
 use super::page::Builder;
 use super::ranges::{Maps, Piece};
-use super::{CURSOR_MAX, Page, Record, quotas};
+use super::{CURSOR_MAX, Gap, Page, RECORDS_MAX, Record, quotas};
 use crate::keys::{self, kind};
 use crate::owners::rows::{is_index_key, owner_of_key};
-use crate::row::data::Map;
+use crate::row::data::{Map, MapData};
 use crate::row::inode::Inode;
 use crate::row::names::Dentry;
 use crate::rows::{Rows, RowsError};
@@ -101,6 +101,16 @@ pub(super) fn page(pair: &Pair<'_>, cursor: &[u8], records_max: usize) -> Outcom
         bytes
     });
     page.finish(&pair.new, next)
+}
+
+/// The data that the later snapshot of a full `pair` has in a range.
+pub(super) fn page_of_gap(pair: &Pair<'_>, gap: Gap) -> Outcome<Page> {
+    let mut page = Builder::new(RECORDS_MAX);
+    if let Some(file) = Survivor::read(pair, gap.ino)?.filter(|file| file.new.may_have_map()) {
+        let has_data = |(_, data): &Piece| matches!(data, Some(MapData::Extent { .. }));
+        add_pieces(&mut page, &Maps::of(pair, &file)?, gap.range(), has_data)?;
+    }
+    page.finish(&pair.new, None)
 }
 
 fn fill(pair: &Pair<'_>, page: &mut Builder, mut at: Cursor) -> Result<Option<Cursor>, RowsError> {

@@ -4,7 +4,9 @@ use types::{Errno, Ino, Nanos};
 
 use super::content::{self, Payload};
 use super::staging::Staging;
-use super::{Attributes, CURSOR_MAX, Import, RECORDS_MAX, Record, Replication, Stage, quotas, stored};
+use super::{
+    Attributes, CURSOR_MAX, Gap, Import, RECORDS_MAX, Record, Replication, Stage, gaps, quotas, stored,
+};
 use crate::keys::{self, kind};
 use crate::overlay::Overlay;
 use crate::row::inode::Inode;
@@ -51,6 +53,11 @@ fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<(
     let payload = Payload::bring_in(tx, &page.extents)?;
     for record in &page.records {
         apply_record(tx, staging, &payload, record)?;
+        if let Record::Data { ino, offset, len, at } = *record
+            && payload.is_placeholder(at)
+        {
+            gaps::note(tx, page.point, Gap { ino, offset, len })?;
+        }
         if tx.volume.used > bytes_max
             || tx.volume.inodes > inodes_max
             || tx.attributes_added.saturating_sub(tx.attributes_removed) > attributes_left
@@ -93,7 +100,9 @@ fn apply_record(
         Record::EncryptedIntent { ino, ref writes, cipher, repeated: 0 } => {
             content::File::open(tx, staging, ino)?.log(tx, writes, Some(cipher))
         }
-        Record::EncryptedIntent { .. } | Record::DecryptedIntent { .. } => Err(Errno::EINVAL.into()),
+        Record::EncryptedIntent { .. } | Record::DecryptedIntent { .. } | Record::Unreadable(_) => {
+            Err(Errno::EINVAL.into())
+        }
         Record::Quota { dir, limits } => {
             if limits.is_some() && !staging.inode(tx, dir)?.is_dir() {
                 return Err(Errno::ENOTDIR.into());

@@ -1,6 +1,7 @@
 //! The records of the stream. They describe files and not rows, so the receiver computes every count itself.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 use types::{Ino, Nanos};
 
 use crate::wire::{wire_enum, wire_struct};
@@ -40,6 +41,8 @@ pub enum Record {
     /// An `EncryptedIntent` as it travels between the sites' replicators, decrypted. It is never sent to a metadata
     /// service.
     DecryptedIntent { ino: Ino, writes: Vec<LoggedWrite> },
+    /// A `Data` record on the link whose bytes the primary cannot read. The secondary's service gets `Data` in a placeholder.
+    Unreadable(Gap),
 }
 wire_enum!(Record {
     1 => Unlink { dir, name },
@@ -56,7 +59,26 @@ wire_enum!(Record {
     12 => OwnerQuota { owner, limits },
     13 => EncryptedIntent { ino, writes, cipher, repeated },
     14 => DecryptedIntent { ino, writes },
+    15 => Unreadable(gap),
 });
+
+/// A range of a file that the primary could not read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Gap {
+    /// The file.
+    pub ino: Ino,
+    /// The first byte.
+    pub offset: u64,
+    /// At most 1 MiB.
+    pub len: u32,
+}
+wire_struct!(Gap { ino, offset, len });
+
+impl Gap {
+    pub(super) fn range(&self) -> Range<u64> {
+        self.offset..self.offset.saturating_add(self.len.into())
+    }
+}
 
 /// The attributes of an inode that are equal at both sites.
 #[derive(Clone, PartialEq, Eq, Debug)]

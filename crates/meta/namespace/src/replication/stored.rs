@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, VolumeId};
 
-use super::{Point, Replication, Role, Stage};
+use super::{Point, Replication, Role, Stage, gaps};
 use crate::keys::{self, kind};
 use crate::overlay::Overlay;
 use crate::row;
@@ -117,7 +117,9 @@ pub(super) fn replace(
     }
     let released = old.points().filter(|point| new.is_none_or(|new| new.point(point.id).is_none()));
     for id in released.flat_map(|point| snapshots_of(&old.volumes, point)) {
-        if let Some(snapshot) = row::get::<Snapshot>(over, &snapshots::keys::snapshot(id))? {
+        if let Some(snapshot) = row::get::<Snapshot>(over, &snapshots::keys::snapshot(id))?
+            && !gaps::is_kept(&snapshot.name)
+        {
             catalog::store(over, id, &Snapshot { is_deleted: true, ..snapshot })?;
         }
     }

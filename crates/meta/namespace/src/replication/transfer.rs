@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, SessionId, VolumeId};
 
-use super::{Incoming, Offer, Point, Replication, Role, Stage, roles, stages, stored};
+use super::{Incoming, Offer, Point, Replication, Role, Stage, gaps, roles, stages, stored};
 use crate::keys::{self, class, kind, numbers_under};
 use crate::overlay::Overlay;
 use crate::rows::Rows;
@@ -163,6 +163,7 @@ pub(super) fn finish(over: &mut Overlay<'_>, state: &mut Replication, id: u64) -
         }
         set_idle(over, volume)?;
     }
+    gaps::finish(over, state, id)?;
     point.snapshots =
         stored::take_snapshots(over, point.local_time, &state.volumes, &point.snapshot_name(), true)?;
     (state.base, state.is_resyncing) = (Some(point), false);

@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_util::{StreamExt, stream};
-use namespace::replication::{PAYLOAD_MAX, Record};
+use namespace::replication::{Gap, PAYLOAD_MAX, Record};
 use namespace::{ExtentRow, Fingerprint};
 use types::{ExtentId, Ino, PathPolicy};
 
 use crate::protocol::WINDOW;
 use crate::site::EXTENTS_AT_ONCE;
-use crate::{Error, Intake, Paths};
+use crate::{Error, ErrorKind, Intake, Paths};
 
 /// New extents enter the index in batches of at least this many, so that few pages wait for a second command.
 const INDEX_BATCH: usize = 64;
@@ -93,13 +93,44 @@ impl Chunks {
         outcomes.into_iter().collect()
     }
 
+    /// Adds a last chunk for the `Unreadable` records. Its extent has their length, but stores only one byte.
+    pub(super) async fn seal_placeholder(
+        &mut self,
+        records: &[Record],
+        intake: &Intake,
+    ) -> Result<(), Error> {
+        if !intake.is_at_level_2() {
+            let why = "the primary has a damaged file; finish the secondary's upgrade to continue without it";
+            return Err(Error::new(ErrorKind::Mismatch, why));
+        }
+        let (mut chunk, mut plain_len) = (Chunk::default(), 0u32);
+        for (index, record) in records.iter().enumerate() {
+            if let Record::Unreadable(gap) = record {
+                chunk.records.push((index, plain_len));
+                plain_len = plain_len.saturating_add(gap.len);
+            }
+        }
+        if !(1..=PAYLOAD_MAX).contains(&(plain_len as usize)) {
+            return Err(Error::malformed("a page exceeds the limits of the stream"));
+        }
+        chunk.sealed = intake.seal(PathPolicy::INHERIT, &[0], FULL).await?;
+        for row in &mut chunk.sealed {
+            (row.codec, row.plain_len) = (row.codec.to_placeholder(), plain_len);
+        }
+        self.0.push(chunk);
+        Ok(())
+    }
+
     /// Returns the extents that contain the payload, and sets the records' positions in it.
     pub(super) fn lay_out(&self, records: &mut [Record]) -> Vec<ExtentRow> {
         let (mut extents, mut start) = (Vec::new(), 0);
         for chunk in &self.0 {
             for (index, offset) in &chunk.records {
-                if let Record::Data { at, .. } = &mut records[*index] {
-                    *at = start + offset;
+                let at = start + offset;
+                if let Record::Data { ino, offset, len, .. } | Record::Unreadable(Gap { ino, offset, len }) =
+                    records[*index]
+                {
+                    records[*index] = Record::Data { ino, offset, len, at };
                 }
             }
             extents.extend(if chunk.older.is_some() { chunk.older.as_slice() } else { &chunk.sealed });

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clock::Clock;
 use namespace::replication::Action;
-use namespace::{Answer, Command, ExtentRow, NewKind, Query, Reply, SnapshotChange};
+use namespace::{Answer, Command, NewKind, Query, Reply, SnapshotChange};
 use random::content;
 use types::{Encryption, Errno, Ino, Redundancy, VolumeOptions};
 
@@ -105,27 +105,6 @@ async fn deleting_files_at_the_primary_frees_a_full_secondary() {
     });
     world.clusters[EAST].metadata().settle();
     assert_eq!(world.refusal(EAST).await, ErrorKind::NoSpace);
-    world.round(EAST).await;
-}
-
-#[tokio::test]
-async fn corrupt_data_is_not_sent_and_blocks_rounds_only_until_it_is_deleted() {
-    let mut world = World::simple().await;
-    let (ino, volume) = (write_large(&world, EAST, "bad", 1).await, world.volumes[EAST][0]);
-    let map = world.clusters[EAST].metadata().ask(Query::Map { volume, ino, start: 0, end: MIB, max: 1 });
-    let Answer::Map { segments, .. } = map else { panic!("{map:?}") };
-    let ExtentRow { id, group, layout, .. } = segments[0].data.unwrap().0;
-    let fragment =
-        world.clusters[EAST].groups().iter().find(|one| one.id == group).unwrap().fragment(id, layout, 0);
-    world.clusters[EAST].disk.rot(fragment, 5);
-    assert_eq!(world.refusal(EAST).await, ErrorKind::Malformed);
-    assert!(world.replicators[EAST].status().problem.unwrap().message.contains("v0, /bad "));
-    world.mount(EAST).call(Command::Unlink {
-        parent: Ino::ROOT,
-        name: "bad".into(),
-        pinned: false,
-        cred: ROOT,
-    });
     world.round(EAST).await;
 }
 

@@ -106,9 +106,13 @@ impl Content<'_> {
     async fn layer(&self, layer: Layer, from: u64, max: u16) -> Result<Window> {
         let (mut window, mut next) = (Vec::new(), from);
         if from < layer.size {
-            let at = self.volume.at(layer.view).ok_or(Error::Unreadable)?;
+            let substitute = self.volume.substitutes(layer.view, &[layer.ino]).await?.remove(&layer.ino);
+            let (at, ino) = match substitute.and_then(|substitute| substitute.earlier) {
+                Some(earlier) => (None, earlier.copy),
+                None => (self.volume.at(layer.view).ok_or(Error::Unreadable)?, layer.ino),
+            };
             let TwoWayAnswer::Pieces(pieces, has_more) =
-                self.volume.ask(TwoWayQuery::Pieces(at, layer.ino, from, max)).await?
+                self.volume.ask(TwoWayQuery::Pieces(at, ino, from, max)).await?
             else {
                 return Err(Error::Unreadable);
             };

@@ -8,7 +8,7 @@ use types::{Errno, Ino, Nanos};
 use crate::algorithm::conflicts;
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::io::Metadata;
-use crate::algorithm::ledger::{ARRIVALS, IDS, INODES, Phase, State, TOMBSTONES, Table};
+use crate::algorithm::ledger::{ARRIVALS, IDS, INODES, Phase, SKIPPED, State, TOMBSTONES, Table};
 use crate::algorithm::protocol::Side;
 use crate::algorithm::volume::{self, PAGE, Volume, stored};
 
@@ -69,8 +69,10 @@ pub async fn create(metadata: &dyn Metadata, side: Side) -> Result<bool> {
         Err(Error::NotReplicated) => check_suitable(metadata).await?,
         Err(error) => return Err(error),
     }
-    let steps =
-        vec![Step::Expect(STATE_KEY.into(), None), Step::Put(STATE_KEY.into(), stored(&initial(side), &[]))];
+    let steps = vec![
+        Step::Expect(STATE_KEY.into(), None),
+        Step::Put(STATE_KEY.into(), stored(&initial(side), false)),
+    ];
     match volume::change(metadata, TwoWayChange::Transaction(steps)).await {
         Err(Error::Rejected(Errno::EBUSY)) => {
             refused("it is mounted exclusively or being rolled back; two-way replication needs shared mounts")
@@ -138,13 +140,14 @@ async fn close(metadata: &dyn Metadata) -> Result<Volume<'_>> {
     let volume = loop {
         let mut volume = Volume::open(metadata).await?;
         let fence = |state: &mut State| (state.phase, state.base) = (Phase::Closing, None);
-        match volume.advance_with(Vec::new(), Vec::new(), fence).await {
+        match volume.advance_with(Vec::new(), false, fence).await {
             Err(Error::Rejected(Errno::EAGAIN)) if failures < ATTEMPTS => failures += 1,
             outcome => break outcome.map(|()| volume)?,
         }
     };
     volume.delete_staged().await?;
     empty(&volume, &ARRIVALS).await?;
+    empty(&volume, &SKIPPED).await?;
     empty(&volume, &IDS).await?;
     empty(&volume, &INODES).await?;
     volume.delete_snapshots().await?;

@@ -10,11 +10,12 @@ use types::{Ino, Nanos};
 use crate::algorithm::content::Version;
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::protocol::{Cursor, Entry, Id, Link, Remedy, Side, Token};
+use crate::algorithm::skipped::Skipped;
 
 /// The version of everything in the ledger. It precedes the [`State`].
 pub(crate) const VERSION: u8 = 1;
 
-/// Replaces [`VERSION`] while a list of skipped files follows the state.
+/// Replaces [`VERSION`] while [`SKIPPED`] may have entries, so that release 0.2 stops instead of ignoring them.
 pub(crate) const VERSION_WITH_SKIPPED: u8 = 2;
 
 /// By inode: when it was deleted. The state machine writes these.
@@ -25,6 +26,8 @@ pub(crate) const IDS: Table<Id> = Table(2, PhantomData);
 pub(crate) const INODES: Table<Ino> = Table(3, PhantomData);
 /// By ID: the files that the peer's last offer has changed.
 pub(crate) const ARRIVALS: Table<Arrival> = Table(4, PhantomData);
+/// By inode: the files that the base or the offer has, and the peer lacks.
+pub(crate) const SKIPPED: Table<Skipped> = Table(5, PhantomData);
 
 /// The entries with one first byte, by a number.
 pub(crate) struct Table<T>(u8, PhantomData<fn() -> T>);

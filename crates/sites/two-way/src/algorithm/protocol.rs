@@ -48,6 +48,8 @@ pub enum Request {
     },
     /// `Standing`.
     Standing,
+    /// `Skipped`: whether an offer has none of these obstacles any more.
+    Skipped(Token, Vec<Obstacle>),
 }
 
 /// The response to a [`Request`].
@@ -72,25 +74,31 @@ pub enum Response {
     Standing {
         /// The peer's offer, if the site waits for a remedy.
         declined: Option<(Token, Remedy)>,
-        /// The inodes that its own offer leaves out.
-        skipped: Vec<Ino>,
     },
+    /// Whether the files are skipped.
+    Skipped(bool),
 }
 
 /// How a sender amends an offer that cannot be received.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Remedy {
-    /// It leaves out a file that the receiver does not have yet.
-    Skip {
-        /// The file.
-        id: Id,
-        /// The sender's inode.
-        ino: Ino,
-        /// What is wrong with it.
-        cause: Cause,
-    },
+    /// It leaves out the changes of some files.
+    Skip(Vec<Obstacle>),
     /// It offers a later snapshot.
     Replace,
+}
+
+/// A file of an offer that cannot be transferred.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Obstacle {
+    /// The file.
+    pub id: Id,
+    /// The sender's inode.
+    pub ino: Ino,
+    /// What is wrong with it.
+    pub cause: Cause,
+    /// The first range that the sender cannot read.
+    pub damage: Option<Span>,
 }
 
 /// Why a file cannot be transferred.
@@ -192,15 +200,18 @@ wire_enum!(Request {
     3 => Read(token, spans),
     4 => Diagnose { token, cursor, is_full },
     5 => Standing,
+    6 => Skipped(token, obstacles),
 });
 wire_enum!(Response {
     1 => Position { side, offered, accepted },
     2 => Changes(records, next),
     3 => Bytes(bytes),
     4 => Diagnosis(remedy),
-    5 => Standing { declined, skipped },
+    5 => Standing { declined },
+    6 => Skipped(is_skipped),
 });
-wire_enum!(Remedy { 1 => Skip { id, ino, cause }, 2 => Replace });
+wire_enum!(Remedy { 1 => Skip(obstacles), 2 => Replace });
+wire_struct!(Obstacle { id, ino, cause, damage });
 wire_enum!(Cause { 1 => Damaged, 2 => TooManyNames, 3 => NoSpace });
 wire_struct!(Cursor { is_in_replies, file, offset });
 wire_struct!(Record { id, time, entry, delta });

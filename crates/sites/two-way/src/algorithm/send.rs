@@ -54,13 +54,15 @@ async fn respond(content: Content<'_>, request: Request) -> Result<Response> {
             Ok(Response::Position { side: state.side, offered: state.offered, accepted: state.accepted })
         }
         Request::Standing => Ok(Response::Standing {
-            declined: if let Phase::Declined(_, remedy) = state.phase {
-                Some((state.accepted, remedy))
+            declined: if let Phase::Declined(_, remedy) = &state.phase {
+                Some((state.accepted, remedy.clone()))
             } else {
                 None
             },
-            skipped: content.volume.hidden_in(View::Offer),
         }),
+        Request::Skipped(token, obstacles) => Ok(Response::Skipped(
+            token == state.offered && skipped::are_skipped(content.volume, &obstacles).await?,
+        )),
         Request::Changes(token, _) | Request::Read(token, _) | Request::Diagnose { token, .. }
             if token != state.offered || state.offer.is_none() =>
         {
@@ -99,15 +101,16 @@ pub(crate) async fn read_span(content: Content<'_>, ino: Ino, span: Span) -> Res
 }
 
 /// A file that the peer may not have as this site offers it.
-struct Candidate {
+#[derive(Clone)]
+pub(crate) struct Candidate {
     /// Its position in its list.
     file: Vec<u8>,
-    id: Id,
-    ino: Option<Ino>,
+    pub(crate) id: Id,
+    pub(crate) ino: Option<Ino>,
     /// What the peer has under this ID.
-    theirs: Option<Entry>,
+    pub(crate) theirs: Option<Entry>,
     /// Content that the peer has, and under which ID.
-    basis: Option<(Id, Version)>,
+    pub(crate) basis: Option<(Id, Version)>,
 }
 
 /// Candidates, and the cursor after them.
@@ -115,13 +118,23 @@ type Listed = (Vec<Candidate>, Option<Cursor>);
 
 pub(crate) async fn changes(content: Content<'_>, cursor: Cursor) -> Result<Response> {
     let (volume, limits) = (content.volume, content.site.limits);
-    let (candidates, next) = match cursor.is_in_replies {
+    let (mut candidates, next) = match cursor.is_in_replies {
         false => own_changes(volume, &cursor, limits.inodes).await?,
         true => replies(volume, &cursor, limits.inodes).await?,
     };
     let inos: Vec<Ino> = candidates.iter().filter_map(|candidate| candidate.ino).collect();
     let nodes = volume.nodes(View::Offer, &inos).await?;
     let parents = volume.parents(nodes.values().collect()).await?;
+    let substitutes = volume.substitutes(View::Offer, &inos).await?;
+    for candidate in &mut candidates {
+        // The peer has all the content of a substitute, possibly in another file.
+        if let Some(node) = candidate.ino.and_then(|ino| nodes.get(&ino))
+            && let Some(earlier) =
+                substitutes.get(&node.ino).and_then(|substitute| substitute.earlier.as_ref())
+        {
+            candidate.basis = Some((earlier.basis, Version::of(View::Offer, node)));
+        }
+    }
 
     let (mut described, mut offset) = (Vec::new(), cursor.offset);
     for candidate in &candidates {
@@ -162,6 +175,24 @@ impl Load {
     fn is_full(&self, spans_max: u16) -> bool {
         self.spans >= spans_max.into() || self.data >= PAGE_DATA || self.bytes >= PAGE_BYTES
     }
+}
+
+/// What the peer has of each of these inodes.
+pub(crate) async fn candidates(volume: &Volume<'_>, inos: &[Ino]) -> Result<Vec<Candidate>> {
+    let (ids, bases) = (volume.ids(inos).await?, volume.nodes(View::Base, inos).await?);
+    let arrivals = volume.get_all(&ARRIVALS, &Vec::from_iter(ids.values().copied())).await?;
+    let parents = volume.parents(bases.values().collect()).await?;
+    let candidate = |ino: &Ino| {
+        let (id, base) = (ids[ino], bases.get(ino));
+        let (theirs, basis) = match arrivals.get(&id) {
+            Some(arrival) => (arrival.theirs.clone(), arrival.content),
+            None => {
+                (base.map(|base| parents.entry(base)), base.map(|base| (id, Version::of(View::Base, base))))
+            }
+        };
+        Candidate { file: Vec::new(), id, ino: Some(*ino), theirs, basis }
+    };
+    Ok(inos.iter().map(candidate).collect())
 }
 
 /// The files that have changed since the base, which the peer has as the base does.

@@ -10,10 +10,10 @@ use types::{Ino, Nanos};
 use crate::algorithm::content::{Layer, Version};
 use crate::algorithm::ledger::{self, ARRIVALS, Arrival, IDS, INODES, Phase, Stage, State, TOMBSTONES, View};
 use crate::algorithm::protocol::{
-    Cause, Cursor, Delta, Entry, Link, Record, Remedy, Request, Response, Side, Span,
+    Cause, Cursor, Delta, Entry, Link, Obstacle, Record, Remedy, Request, Response, Side, Span,
 };
 use crate::algorithm::report::{Change, Fingerprint, Party, Report, Rule};
-use crate::algorithm::skipped::Skipped;
+use crate::algorithm::skipped::{Earlier, Skipped, Substitute};
 
 const ENTRY: &str = "1 1:4 2:8 1:4 97 420:4 3:4 4:4 1:4 1:4 107 1:4 118 5:8";
 const CURSOR: &str = "1 1:4 7 8:8";
@@ -107,27 +107,31 @@ fn messages_keep_their_bytes() {
 
 #[test]
 fn remedies_and_skipped_files_keep_their_bytes() {
-    let remedy = Remedy::Skip { id: 2, ino: Ino(3), cause: Cause::NoSpace };
+    let obstacle = Obstacle { id: 2, ino: Ino(3), cause: Cause::NoSpace, damage: None };
+    let remedy = Remedy::Skip(vec![obstacle]);
     check(Phase::Declined(cursor(), Remedy::Replace), &format!("5 {CURSOR} 2"));
     check(
         Request::Diagnose { token: Nanos(3), cursor: cursor(), is_full: true },
         &format!("4 3:8 {CURSOR} 1"),
     );
-    check(Response::Diagnosis(Some(remedy)), "4 1 1 2:8 3:8 3");
+    check(Response::Diagnosis(Some(remedy)), "4 1 1 1:4 2:8 3:8 3 0");
     check(Request::Standing, "5");
     let declined = Some((Nanos(4), Remedy::Replace));
-    check(Response::Standing { declined, skipped: vec![Ino(6)] }, "5 1 4:8 2 1:4 6:8");
+    check(Response::Standing { declined }, "5 1 4:8 2");
+    check(Request::Skipped(Nanos(4), vec![obstacle]), "6 4:8 1:4 2:8 3:8 3 0");
+    check(Response::Skipped(true), "6 1");
+    let earlier =
+        Earlier { copy: Ino(2), basis: 3, size: 4, mtime: Nanos(5), attributes: Attributes::default() };
     let skipped = Skipped {
-        ino: Ino(2),
         cause: Cause::Damaged,
+        damage: Some(Span { start: 7, len: 8, is_hole: false }),
         change: 3,
         size: 4,
         time: Nanos(5),
         pause_seconds: 6,
-        is_hidden_in_base: false,
-        is_hidden_in_offer: true,
+        substitutes: vec![(9, Substitute { is_absent: false, earlier: Some(earlier), names: None })],
     };
-    check(skipped, "2:8 1 3:8 4:8 5:8 6:4 0 1");
+    check(skipped, "1 1 7:8 8:4 0 3:8 4:8 5:8 6:4 1:4 9:8 0 1 2:8 3:8 4:8 5:8 0:4 0:4 0:4 0:4 0");
 }
 
 #[test]

@@ -75,9 +75,8 @@ async fn accept(volume: &mut Volume<'_>, site: Site<'_>, peer: &dyn Peer) -> Res
     if accepted != volume.state.offered {
         return Err(Error::Diverged);
     }
-    let skipped = skipped::after_acceptance(volume);
     volume
-        .advance_with(Vec::new(), skipped, |state| {
+        .advance(Vec::new(), |state| {
             (state.base, state.received) = (state.offer.take(), None);
             state.synced = state.base.map(|_| state.offered);
             (state.phase, state.accepted) = (Phase::Clearing, offered);
@@ -100,6 +99,7 @@ async fn clear(volume: &mut Volume<'_>) -> Result<()> {
         let inos = page.iter().map(|(ino, _)| Ino(*ino)).collect();
         volume.commit(forget_deleted(volume, inos).await?).await?;
     }
+    skipped::forget_sent(volume).await?;
     volume.delete_snapshots().await?;
     volume.advance(Vec::new(), |state| state.phase = Phase::Receiving(Cursor::default())).await
 }
@@ -188,9 +188,9 @@ async fn merge(volume: &mut Volume<'_>, site: Site<'_>) -> Result<u64> {
         volume.delete_staged().await?;
     }
     let offer = snapshot(volume, site, "").await?;
-    let (steps, skipped) = skipped::for_offer(volume, &offer).await?;
+    skipped::carry_over(Content { volume, site }, &offer).await?;
     volume
-        .advance_with(steps, skipped, |state| {
+        .advance(Vec::new(), |state| {
             (state.phase, state.offer, state.offered) = (Phase::Offering, Some(offer.number), offer.time);
             (state.turn, state.conflicts) = (state.turn + 1, state.conflicts + conflicts);
         })

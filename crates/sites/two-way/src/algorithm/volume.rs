@@ -9,9 +9,11 @@ use types::{Errno, Ino};
 
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::io::Metadata;
-use crate::algorithm::ledger::{self, IDS, INODES, State, Table, VERSION, VERSION_WITH_SKIPPED, View};
+use crate::algorithm::ledger::{
+    self, IDS, INODES, SKIPPED, State, Table, VERSION, VERSION_WITH_SKIPPED, View,
+};
 use crate::algorithm::protocol::{Entry, Id, Link, ROOT};
-use crate::algorithm::skipped::Skipped;
+use crate::algorithm::skipped::{self, Substitute};
 
 /// How many entries of a directory or of the ledger are read or deleted at once.
 pub(crate) const PAGE: u16 = 512;
@@ -20,7 +22,8 @@ pub(crate) const PAGE: u16 = 512;
 pub(crate) struct Volume<'a> {
     pub(crate) metadata: &'a dyn Metadata,
     pub(crate) state: State,
-    pub(crate) skipped: Vec<Skipped>,
+    /// Whether [`SKIPPED`] may have entries.
+    pub(crate) has_skipped: bool,
 }
 
 /// Applies a command. [`Error::Rejected`] if the state machine refuses it.
@@ -31,11 +34,8 @@ pub(crate) async fn change(metadata: &dyn Metadata, change: TwoWayChange) -> Res
     }
 }
 
-pub(crate) fn stored(state: &State, skipped: &[Skipped]) -> Option<Vec<u8>> {
-    Some(match skipped {
-        [] => ledger::encode(&(VERSION, state.clone())),
-        _ => ledger::encode(&(VERSION_WITH_SKIPPED, (state.clone(), skipped.to_vec()))),
-    })
+pub(crate) fn stored(state: &State, has_skipped: bool) -> Option<Vec<u8>> {
+    Some(ledger::encode(&(if has_skipped { VERSION_WITH_SKIPPED } else { VERSION }, state.clone())))
 }
 
 async fn ask(metadata: &dyn Metadata, query: TwoWayQuery) -> Result<TwoWayAnswer> {
@@ -59,12 +59,12 @@ impl<'a> Volume<'a> {
         else {
             return Err(Error::Unreadable);
         };
-        let (state, skipped) = match values.into_iter().flatten().next().unwrap_or_default().as_slice() {
-            [VERSION, state @ ..] => (ledger::decode(state)?, Vec::new()),
-            [VERSION_WITH_SKIPPED, both @ ..] => ledger::decode(both)?,
+        let (state, has_skipped) = match values.into_iter().flatten().next().unwrap_or_default().as_slice() {
+            [VERSION, state @ ..] => (ledger::decode(state)?, false),
+            [VERSION_WITH_SKIPPED, state @ ..] => (ledger::decode(state)?, true),
             _ => return Err(Error::Unreadable),
         };
-        Ok(Volume { metadata, state, skipped })
+        Ok(Volume { metadata, state, has_skipped })
     }
 
     pub(crate) async fn ask(&self, query: TwoWayQuery) -> Result<TwoWayAnswer> {
@@ -73,27 +73,27 @@ impl<'a> Volume<'a> {
 
     /// Runs a transaction, unless another process has changed the state.
     pub(crate) async fn commit(&self, mut steps: Vec<Step>) -> Result<()> {
-        steps.insert(0, Step::Expect(STATE_KEY.into(), stored(&self.state, &self.skipped)));
+        steps.insert(0, Step::Expect(STATE_KEY.into(), stored(&self.state, self.has_skipped)));
         change(self.metadata, TwoWayChange::Transaction(steps)).await.map(drop)
     }
 
     /// Runs a transaction that also changes the state.
     pub(crate) async fn advance(&mut self, steps: Vec<Step>, edit: impl FnOnce(&mut State)) -> Result<()> {
-        self.advance_with(steps, self.skipped.clone(), edit).await
+        self.advance_with(steps, self.has_skipped, edit).await
     }
 
-    /// As [`Volume::advance`], with a new list of skipped files.
+    /// As [`Volume::advance`], and records whether there are skipped files.
     pub(crate) async fn advance_with(
         &mut self,
         mut steps: Vec<Step>,
-        skipped: Vec<Skipped>,
+        has_skipped: bool,
         edit: impl FnOnce(&mut State),
     ) -> Result<()> {
         let mut state = self.state.clone();
         edit(&mut state);
-        steps.push(Step::Put(STATE_KEY.into(), stored(&state, &skipped)));
+        steps.push(Step::Put(STATE_KEY.into(), stored(&state, has_skipped)));
         self.commit(steps).await?;
-        (self.state, self.skipped) = (state, skipped);
+        (self.state, self.has_skipped) = (state, has_skipped);
         Ok(())
     }
 
@@ -159,22 +159,40 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// The skipped files that a view has only at this site.
-    pub(crate) fn hidden_in(&self, view: View) -> Vec<Ino> {
-        self.skipped.iter().filter(|skipped| skipped.is_hidden_in(view)).map(|skipped| skipped.ino).collect()
+    /// The substitutes that a view has for some of the inodes.
+    pub(crate) async fn substitutes(&self, view: View, inos: &[Ino]) -> Result<BTreeMap<Ino, Substitute>> {
+        if !self.has_skipped || !matches!(view, View::Base | View::Offer) {
+            return Ok(BTreeMap::new());
+        }
+        let files = self.get_all(&SKIPPED, &Vec::from_iter(inos.iter().map(|ino| ino.0))).await?;
+        let snapshot = self.at(view).flatten();
+        Ok(files
+            .iter()
+            .filter_map(|(ino, file)| Some((Ino(*ino), file.substitute_in(snapshot)?.clone())))
+            .collect())
     }
 
-    /// Those of the inodes that have a name in a view, and are not skipped in it.
+    /// Those of the inodes that have a name in a view. Skipped files are as the peer has them.
     pub(crate) async fn nodes(&self, view: View, inos: &[Ino]) -> Result<BTreeMap<Ino, Node>> {
-        let hidden = self.hidden_in(view);
-        let visible: Vec<Ino> = inos.iter().copied().filter(|ino| !hidden.contains(ino)).collect();
-        self.stored_nodes(view, &visible).await
+        let (substitutes, mut stored) = (self.substitutes(view, inos).await?, inos.to_vec());
+        stored.retain(|ino| substitutes.get(ino).is_none_or(|substitute| !substitute.is_absent));
+        let mut nodes = self.stored_nodes(view, &stored).await?;
+        for (ino, substitute) in substitutes {
+            let node = nodes.remove(&ino).map(|node| substitute.apply(node));
+            nodes.extend(node.map(|node| (ino, node)));
+        }
+        Ok(nodes)
     }
 
-    /// As [`Volume::nodes`], including skipped files.
-    pub(crate) async fn stored_nodes(&self, view: View, mut inos: &[Ino]) -> Result<BTreeMap<Ino, Node>> {
+    /// As [`Volume::nodes`], without substitutes.
+    pub(crate) async fn stored_nodes(&self, view: View, inos: &[Ino]) -> Result<BTreeMap<Ino, Node>> {
+        let Some(at) = self.at(view) else { return Ok(BTreeMap::new()) };
+        self.nodes_at(at, inos).await
+    }
+
+    pub(crate) async fn nodes_at(&self, at: At, mut inos: &[Ino]) -> Result<BTreeMap<Ino, Node>> {
         let mut found = BTreeMap::new();
-        while let Some(at) = self.at(view).filter(|_| !inos.is_empty()) {
+        while !inos.is_empty() {
             let TwoWayAnswer::Nodes(nodes) = self.ask(TwoWayQuery::Nodes(at, inos.to_vec())).await? else {
                 return Err(Error::Unreadable);
             };
@@ -268,9 +286,10 @@ impl<'a> Volume<'a> {
         Ok(())
     }
 
-    /// Deletes the staged files that have not got a name.
+    /// Deletes the staged files that have not got a name, except the earlier versions of skipped files.
     pub(crate) async fn delete_staged(&self) -> Result<()> {
         let (volume, mut after) = (self.metadata.volume(), Ino(0));
+        let kept = skipped::copies(self).await?;
         loop {
             let answer = self
                 .metadata
@@ -279,7 +298,8 @@ impl<'a> Volume<'a> {
             let Answer::Inodes(inos) = answer else { return Err(unexpected(&answer)) };
             let Some(last) = inos.last() else { return Ok(()) };
             after = *last;
-            self.commit(inos.into_iter().map(Step::Unstage).collect()).await?;
+            self.commit(inos.into_iter().filter(|ino| !kept.contains(ino)).map(Step::Unstage).collect())
+                .await?;
         }
     }
 }

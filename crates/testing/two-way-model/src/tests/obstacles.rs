@@ -8,7 +8,7 @@ use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, ExtentRow, PlacementChange, Query, Reply};
 use parking_lot::{Mutex, MutexGuard};
 use two_way::algorithm::protocol::{Request, Response};
-use two_way::algorithm::{Error, Io, Metadata, Peer, Site, SiteNames, Storage};
+use two_way::algorithm::{Error, Io, Limits, Metadata, Peer, Site, SiteNames, Storage};
 use types::{ExtentId, VolumeId};
 
 use super::with_bug;
@@ -74,11 +74,17 @@ impl Sites {
     }
 
     fn skipped(&self) -> anyhow::Result<Vec<String>> {
-        Ok(finish(two_way::algorithm::skipped_files(&Port(self, EAST)))?)
+        Ok(finish(two_way::algorithm::skipped_files(&Port(self, EAST)))?.named)
     }
 
-    /// Only `path` is skipped, and changes cross in both directions.
+    fn content(&self, site: usize, path: &str) -> Option<u64> {
+        let state = self.world.state();
+        state.sites[site].stat(path).and_then(|attr| state.sites[site].file(&attr).content)
+    }
+
+    /// Only `path` is skipped, west keeps what it has there, and changes cross in both directions.
     fn check_skips(&self, path: &str) -> anyhow::Result<()> {
+        let before = self.content(WEST, path);
         self.run();
         self.world.script("east put from-east 1; west put from-west 2")?;
         ensure!(self.run().is_none() && self.has(WEST, "from-east") && self.has(EAST, "from-west"));
@@ -86,8 +92,12 @@ impl Sites {
         let ino_of = |path| self.world.state().sites[EAST].stat(path).map(|attr| attr.ino);
         let named: Vec<_> = skipped.iter().map(|why| ino_of(why[1..].split(' ').next()?)).collect();
         ensure!(named == [ino_of(path)], "{skipped:?}");
-        ensure!(self.has(EAST, path) && !self.has(WEST, path));
+        ensure!(self.has(EAST, path) && self.content(WEST, path) == before);
         Ok(())
+    }
+
+    fn wait_an_hour(&self) {
+        self.world.state().sites.iter_mut().for_each(|cluster| cluster.clock.0 += 3_600 * TICK);
     }
 
     fn check_recovers(&self) -> anyhow::Result<()> {
@@ -211,7 +221,7 @@ fn a_damaged_save_by_rename_leaves_the_peer_its_version() -> anyhow::Result<()> 
     for remedy in ["east write g 0 9000", "east rm g"] {
         let sites = Sites::new()?;
         sites.damage("east write new 0 9000; east mv new g")?;
-        ensure!(matches!(sites.run(), Some(Error::Unsendable(why)) if why.starts_with("/g ")));
+        sites.check_skips("g")?;
         ensure!(sites.has(WEST, "g"));
         sites.world.script(remedy)?;
         sites.check_recovers()?;
@@ -226,25 +236,78 @@ fn a_skipped_file_that_is_renamed_over_another_leaves_the_peer_its_version() -> 
     sites.world.script(LARGE)?;
     sites.check_skips("big")?;
     sites.world.script("east mv big g")?;
-    ensure!(matches!(sites.run(), Some(Error::NoSpace(_))) && sites.has(WEST, "g"));
+    sites.check_skips("g")?;
     sites.trouble(WEST).room = None;
+    sites.wait_an_hour();
     sites.check_recovers()
 }
 
 #[test]
-fn a_file_with_too_many_names_is_skipped() -> anyhow::Result<()> {
-    let (_turn, sites) = (with_bug(None), Sites::new()?);
-    sites.world.script("east mkdir n; east put n/f 1")?;
-    let [parent, ino] =
-        ["n", "n/f"].map(|path| sites.world.state().sites[EAST].stat(path).expect("it exists").ino);
-    for number in 0..7_000 {
-        sites.world.state().sites[EAST].call(Command::Link {
-            ino,
-            parent,
-            name: format!("{number:0255}").into(),
-        });
+fn a_file_with_too_many_names_is_skipped_and_the_peer_keeps_its_own() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    for path in ["n/f", "g"] {
+        let sites = Sites::new()?;
+        sites.world.script("east mkdir n; east put n/f 1")?;
+        let [parent, ino] =
+            ["n", path].map(|path| sites.world.state().sites[EAST].stat(path).expect("it exists").ino);
+        for number in 0..7_000 {
+            sites.world.state().sites[EAST].call(Command::Link {
+                ino,
+                parent,
+                name: format!("{number:0255}").into(),
+            });
+        }
+        sites.check_skips(path)?;
     }
-    sites.check_skips("n/f")
+    Ok(())
+}
+
+#[test]
+fn the_peer_keeps_its_version_of_a_damaged_file_whatever_either_site_does_to_it() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    let calls = ["chmod g 600", "mv g h", "ln g h", "touch g", "write g 50 8", "rm g", "compact g"];
+    for (site, call) in NAMES.into_iter().flat_map(|site| calls.map(|call| (site, call))) {
+        let sites = Sites::new()?;
+        sites.damage("east write g 0 9000; east write g 20000 9000")?;
+        sites.check_skips("g")?;
+        let before = sites.content(WEST, "g");
+        sites.world.script(&format!("{site} {call}"))?;
+        let is_kept = ["chmod", "mv", "ln", "touch"].iter().any(|verb| call.starts_with(verb));
+        sites.run();
+        ensure!(sites.run().is_none(), "{site} {call}");
+        ensure!(!is_kept || sites.content(WEST, "g").or(sites.content(WEST, "h")) == before, "{site} {call}");
+        sites.trouble(EAST).damaged.clear();
+        sites.check_recovers().with_context(|| format!("{site} {call}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn new_permissions_do_not_open_an_earlier_version() -> anyhow::Result<()> {
+    let (_turn, sites) = (with_bug(None), Sites::new()?);
+    let mode = || sites.world.state().sites[WEST].stat("g").map(|attr| attr.mode);
+    sites.world.script("east chmod g 640")?;
+    sites.run();
+    sites.damage("east write g 0 9000; east chmod g 644")?;
+    sites.check_skips("g")?;
+    ensure!(mode() == Some(0o640));
+    sites.world.script("east chmod g 600")?;
+    ensure!(sites.run().is_none() && mode() == Some(0o600));
+    Ok(())
+}
+
+#[test]
+fn any_number_of_damaged_files_is_skipped() -> anyhow::Result<()> {
+    let (_turn, sites) = (with_bug(None), Sites::new()?);
+    sites.world.state().limits = Limits::default();
+    (0..100).try_for_each(|number| sites.damage(&format!("east write bad{number} 0 9000")))?;
+    sites.world.script("east put good 1")?;
+    sites.run();
+    let skipped = finish(two_way::algorithm::skipped_files(&Port(&sites, EAST)))?;
+    ensure!(sites.run().is_none() && sites.has(WEST, "good") && skipped.count == 100, "{skipped:?}");
+    sites.trouble(EAST).damaged.clear();
+    sites.wait_an_hour();
+    sites.check_recovers()
 }
 
 #[test]
@@ -257,35 +320,45 @@ fn the_peer_cannot_take_a_skipped_file_away() -> anyhow::Result<()> {
         sites.world.script(script)?;
         sites.run();
         sites.trouble(EAST).damaged.clear();
-        sites.world.state().sites.iter_mut().for_each(|cluster| cluster.clock.0 += 3_600 * TICK);
         sites.check_recovers()?;
     }
     Ok(())
 }
 
 #[test]
-fn the_offer_is_replaced_once_a_damaged_change_is_deleted_whatever_crashes() -> anyhow::Result<()> {
+fn a_damaged_change_is_skipped_and_then_sent_whatever_crashes() -> anyhow::Result<()> {
     let _turn = with_bug(None);
-    for (site, crash_in) in [EAST, WEST].into_iter().flat_map(|site| (0..6).map(move |count| (site, count))) {
-        let sites = Sites::new()?;
+    for (site, crash_in) in [EAST, WEST].into_iter().flat_map(|site| (0..24).map(move |count| (site, count)))
+    {
+        let (sites, context) = (Sites::new()?, || format!("command {crash_in} of site {site}"));
         sites.damage("east write d/f 0 9000; east write g 0 9000; east write g 20000 9000")?;
-        ensure!(matches!(sites.run(), Some(Error::Unsendable(why)) if why.starts_with("/g ")));
-        sites.world.script("east rm g; west put later 1")?;
         sites.trouble(site).crash_in = Some(crash_in);
-        sites.check_recovers().with_context(|| format!("command {crash_in} of site {site}"))?;
+        sites.run();
+        sites.trouble(site).crash_in = None;
+        sites.check_skips("g").with_context(context)?;
+        sites.trouble(EAST).damaged.clear();
+        sites.trouble(site).crash_in = Some(crash_in);
+        sites.check_recovers().with_context(context)?;
     }
     Ok(())
 }
 
 #[test]
-fn the_offer_is_replaced_once_a_change_that_does_not_fit_is_deleted() -> anyhow::Result<()> {
-    let (_turn, sites) = (with_bug(None), Sites::new()?);
-    sites.trouble(WEST).room = Some(0);
-    sites.world.script("east write g 0 9000")?;
-    ensure!(matches!(sites.run(), Some(Error::NoSpace(_))));
-    sites.world.script("east rm g")?;
-    while sites.world.state().sites[EAST].reclaim(1_000) {}
-    sites.check_recovers()
+fn a_full_peer_stalls_until_the_offer_is_replaced_by_a_smaller_one_whatever_crashes() -> anyhow::Result<()> {
+    let _turn = with_bug(None);
+    for (site, crash_in) in [(EAST, 0), (EAST, 1), (EAST, 2), (WEST, 1), (WEST, 2)] {
+        let sites = Sites::new()?;
+        sites.trouble(WEST).room = Some(0);
+        sites.world.script("east mkdir many")?;
+        (0..65).try_for_each(|number| sites.world.script(&format!("east write many/{number} 0 9000")))?;
+        (0..10).for_each(|_| _ = sites.run());
+        ensure!(matches!(sites.run(), Some(Error::NoSpace(_))) && !sites.has(WEST, "many"));
+        sites.world.script("east rm many")?;
+        while sites.world.state().sites[EAST].reclaim(1_000) {}
+        sites.trouble(site).crash_in = Some(crash_in);
+        sites.check_recovers().with_context(|| format!("command {crash_in} of site {site}"))?;
+    }
+    Ok(())
 }
 
 #[test]
