@@ -1,4 +1,4 @@
-//! One session's extents: sealed, named, read.
+//! The writer and reader of one session's extents, and the free space that it may use.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
@@ -18,35 +18,36 @@ use crate::counters::Counters;
 use crate::placement::{Discarded, Group, MetadataFeatures, Placement};
 use crate::targets::{Targets, takes};
 
-/// The space of disks that are not known yet.
+/// The space reported before any disk is known. It is huge, so that no write is rejected yet.
 const UNKNOWN: Space = Space { total: 1 << 60, free: 1 << 60 };
 
-/// Why plaintext was not sealed. Whatever arrived at a store is garbage, and no row may name it.
+/// Why data could not be stored as an extent. Any fragments already written are garbage, and no metadata may
+/// refer to them.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SealError {
-    /// An extent holds 1 byte to 1 MiB.
+    /// The length is outside the allowed range of 1 byte to 1 MiB.
     #[error("extent length {0} is out of range (1 byte to 1 MiB)")]
     Length(usize),
-    /// No group has room for it.
+    /// No placement group has space for the extent.
     #[error("no placement group has space for an extent of {0} bytes")]
     NoSpace(u32),
-    /// Too many disks are away: no group has as many slots as it must have to be written.
+    /// Too many disks are unavailable: no placement group has the minimum number of disks for a write.
     #[error("no placement group has enough available disks to accept writes")]
     NoGroup,
-    /// Nothing is stored in plaintext instead.
+    /// The volume is encrypted but the mount has no key. The data is never stored unencrypted instead.
     #[error("the volume is encrypted, and the mount has no key")]
     NoKey,
     /// The session has used up its extent ids.
     #[error("the session has run out of extent IDs; remount the volume")]
     NoIds,
-    /// No group could take it, and at least one for another reason than space.
+    /// Every placement group failed, at least one for a reason other than lack of space.
     #[error("cannot write extent {extent} to any placement group; the last attempt was on group {group}")]
     Put {
-        /// The extent, given up now.
+        /// The extent's ID, which is now abandoned.
         extent: ExtentId,
         /// The group that failed last.
         group: GroupId,
-        /// Why.
+        /// The error of the last failed put.
         source: PutError,
     },
 }
@@ -57,65 +58,65 @@ pub enum ReadExtentError {
     /// The range is not within the extent.
     #[error("range {from} to {to} is outside extent {extent}")]
     OutOfRange {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
-        /// First byte asked for.
+        /// The start of the requested range.
         from: u32,
-        /// One past the last.
+        /// The exclusive end of the requested range.
         to: u32,
     },
-    /// The group is not known here.
+    /// This process does not know the extent's placement group.
     #[error("extent {extent} is in unknown placement group {group}")]
     UnknownGroup {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
-        /// Which group.
+        /// The unknown placement group.
         group: GroupId,
     },
-    /// The row names a way of storing that this release does not know.
+    /// The extent uses a compression or encryption codec that this release does not support.
     #[error("extent {extent} uses codec {codec}, which this release does not support")]
     UnknownCodec {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
-        /// Its codec.
+        /// The codec's number.
         codec: u32,
     },
-    /// The extent is encrypted.
+    /// The extent is encrypted, and the mount has no key.
     #[error("extent {extent} is encrypted, and the mount has no key")]
     NoKey {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
     },
-    /// No slot holds the bytes that were written: rotten, of another length, of another content, or not there at all.
+    /// No disk has a good copy: each is corrupt, has the wrong length or content, or is missing.
     #[error("extent {extent} is corrupt at stored byte {at}")]
     Damaged {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
-        /// Where its first bad byte lies at the latest, from the start of its stored bytes.
+        /// The offset in the stored bytes at which the damage was detected.
         at: u32,
-        /// What the store said, if it was the store that saw it.
+        /// The store's error, if the store detected the damage.
         source: Option<ReadError>,
     },
     /// No file refers to the extent any more. The file was changed after its map was read, so the map must be read again.
     #[error("extent {extent} was freed while it was being read")]
     Freed {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
     },
-    /// It is in the bucket, which does not serve it.
+    /// The extent is in the bucket, and reading it from there failed.
     #[error("cannot read extent {extent} from the bucket: {why}")]
     Bucket {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
-        /// Why.
+        /// The bucket's error.
         why: store::BucketError,
     },
-    /// No slot could be read because of its disk.
+    /// The extent could not be read because its disks returned I/O errors or are unavailable.
     #[error("cannot read extent {extent}")]
     Io {
-        /// Which extent.
+        /// The extent's ID.
         extent: ExtentId,
-        /// Why.
+        /// The disk's error.
         source: IoError,
     },
 }
@@ -132,7 +133,7 @@ impl ReadExtentError {
     }
 }
 
-/// One session's way to its volume's extents.
+/// Writes and reads a volume's extents on behalf of one session.
 pub struct Extents {
     volume: VolumeId,
     session: SessionId,
@@ -140,48 +141,51 @@ pub struct Extents {
     options: watch::Sender<VolumeOptions>,
     key: OnceLock<VolumeKey>,
     counters: Mutex<Counters>,
-    /// For each redundancy in use.
+    /// The cached writable placement groups, for each redundancy scheme in use.
     targets: Mutex<Vec<KnownTargets>>,
     last: Mutex<LastSpace>,
     /// Extents whose fragments the placement driver is to delete once they are settled.
     discarded: Mutex<Vec<Discarded>>,
-    /// Whether large extents are sealed on other threads.
+    /// Whether large extents are encoded and checksummed on a thread pool.
     has_threads: bool,
 }
 
-/// The targets among one version of the groups, for one redundancy.
+/// The writable placement groups of one redundancy scheme, cached for one version of the group list.
 struct KnownTargets {
     groups: Weak<Vec<Group>>,
     redundancy: Option<Redundancy>,
     targets: Targets,
 }
 
-/// The groups and the redundancy at one moment. Without a redundancy, the widest groups of whole copies take the extents.
+/// A snapshot of the placement groups and the redundancy scheme to write. If no scheme is set, extents go to
+/// the replicated groups with the most copies.
 pub(crate) struct Seen {
     groups: Arc<Vec<Group>>,
     redundancy: Option<Redundancy>,
-    /// What the path policy asks for.
+    /// The redundancy that the file's path policy requests, if any.
     label: Option<Redundancy>,
 }
 
 impl Seen {
-    /// The copies that every extent can fall back to.
+    /// Returns the replication scheme that any extent can fall back to if it cannot be erasure-coded.
     fn copies(&self) -> Option<Redundancy> {
         self.redundancy.map(Redundancy::as_copies)
     }
 }
 
-/// What the disks had when some could be written last.
+/// The space measured the last time that any disks were writable.
 struct LastSpace {
     now: Space,
     grown: Space,
 }
 
 impl Extents {
-    /// For a session of `volume` that has used no extent counter from `first_counter` on (1 for a new session). `copies` are
-    /// the volume's own, as the metadata service tells them; without, the widest groups take its extents.
+    /// Creates the writer and reader for a session of `volume`. `first_counter` is the first extent counter
+    /// that the session has not used (1 for a new session). `copies` is the volume's replica count from the
+    /// metadata service; with `None`, extents go to the groups with the most copies.
     ///
     /// # Panics
+    ///
     /// If `first_counter` is 0.
     pub fn new(
         volume: VolumeId,
@@ -208,8 +212,8 @@ impl Extents {
         }
     }
 
-    /// Takes the volume's options as its row has them now. They apply to new extents, and the redundancy also to those that wait for
-    /// a group, and to [`Extents::space`].
+    /// Updates the volume's options from its metadata. They apply to new extents. A new redundancy also
+    /// applies to writes that are waiting for a placement group, and to [`Extents::space`].
     pub fn follow(&self, options: &VolumeOptions) {
         if self.options.send_if_modified(|now| std::mem::replace(now, options.clone()) != *options) {
             tracing::debug!(volume = %self.volume, ?options, "following the volume's options");
@@ -226,12 +230,12 @@ impl Extents {
         self.key.get()
     }
 
-    /// Whether file data may reach a disk only in extents.
+    /// Returns whether the volume is encrypted, so that its file data must not reach a disk as plaintext.
     pub fn is_encrypted(&self) -> bool {
         self.options.borrow().is_encrypted()
     }
 
-    /// Whether the volume's data leaves the disks for the bucket.
+    /// Returns whether the volume's data is offloaded from the disks to the bucket.
     pub fn offloads(&self) -> bool {
         self.options.borrow().tier.offloads()
     }
@@ -241,12 +245,12 @@ impl Extents {
         self.placement.is_offloading()
     }
 
-    /// What the volume's options say about its path policies.
+    /// Returns the summary of the volume's per-path policies.
     pub fn paths(&self) -> PathSummary {
         self.options.borrow().paths.clone()
     }
 
-    /// The redundancy that a file with this policy gets, unless the volume sets none.
+    /// Returns the redundancy for a file whose path policy requests `label`, or `None` if none is configured.
     pub fn redundancy(&self, label: Option<Redundancy>) -> Option<Redundancy> {
         self.options.borrow().redundancy_for(label)
     }
@@ -256,12 +260,14 @@ impl Extents {
         policy.dedupe.unwrap_or_else(|| self.options.borrow().dedupe)
     }
 
-    /// The fingerprint of an extent's plaintext. Extents with different labels are never equal.
+    /// Computes the deduplication fingerprint of an extent's plaintext. It includes the redundancy label, so
+    /// extents with different labels never match.
     pub fn fingerprint(&self, row: &ExtentRow, plaintext: &[u8]) -> [u8; 32] {
         self.fingerprint_as(row.codec.label(), plaintext)
     }
 
-    /// The fingerprint that an extent with this label and this plaintext would have.
+    /// Computes the deduplication fingerprint that an extent with this redundancy label and plaintext would
+    /// have.
     pub fn fingerprint_as(&self, label: Option<Redundancy>, plaintext: &[u8]) -> [u8; 32] {
         let mut fingerprint = codec::fingerprint(self.key.get(), plaintext);
         let label = Redundancy::to_bits(label).to_le_bytes();
@@ -274,30 +280,34 @@ impl Extents {
         self.placement.metadata_features()
     }
 
-    /// A row names the extent now.
+    /// Records that the extent's commit succeeded, so that its ID is no longer in flight.
     pub fn committed(&self, id: ExtentId) {
         self.settle(id);
     }
 
-    /// No row names the extent and none ever will: its commit was not sent, or it was refused.
+    /// Records that the extent will never be committed, because its commit was not sent or was rejected.
     pub fn abandoned(&self, id: ExtentId) {
         self.settle(id);
     }
 
-    /// The mark below which every counter of the session is committed or given up: what `Session::settle` takes.
+    /// Returns the mark below which every extent counter of the session is committed or abandoned. Pass it to
+    /// `Session::settle`.
     pub fn settled(&self) -> u64 {
         self.counters().settled()
     }
 
-    /// How many extents are sealed or being sealed and neither committed nor given up.
+    /// Returns how many extents are stored or being stored, but neither committed nor abandoned.
     pub fn in_flight(&self) -> usize {
         self.counters().in_flight()
     }
 
-    /// How much plaintext this process may reserve on the disks, in as many copies as are written now, header blocks not counted.
-    /// An erasure code counts as its copies, because any write may have to fall back to those. In a cluster that is a share of the free space, and asking for it makes the process count as a writer.
+    /// Returns how much file data this process may reserve on the disks at the current replica count,
+    /// ignoring fragment headers. An erasure code counts as its replicated fallback, because any write may
+    /// have to use that. In a cluster the result is this client's share of the free space, and the call
+    /// registers it as a writer.
     ///
-    /// While no group can be written and that passes, it is what was there before: writes wait then, and are not refused.
+    /// While all placement groups are temporarily unwritable, this returns the last known value, so that
+    /// writes wait instead of failing.
     pub fn space(&self) -> Space {
         self.placement.note_write();
         self.for_any_path(
@@ -305,7 +315,7 @@ impl Extents {
         )
     }
 
-    /// Scales free space down to the most copies that a path asks for.
+    /// Scales free space down for the highest replica count that any path policy requests.
     fn for_any_path(&self, space: Space) -> Space {
         let (options, copies) = (self.options.borrow(), |of: Redundancy| of.as_copies().width() as u64);
         let own = options.redundancy.map_or(1, copies);
@@ -315,8 +325,8 @@ impl Extents {
         }
     }
 
-    /// How much it can write over time, once the disks have grown as far as they may now. This asks their filesystems, so it is
-    /// too slow for each write.
+    /// Returns how much data this process can write in total if the disk files grow as far as they can. This
+    /// queries their filesystems, so it is too slow to call for each write.
     pub fn grown_space(&self) -> Space {
         let (seen, copies) = (self.seen(), self.measured(Targets::grown_space, |last| &mut last.grown));
         let code = seen.redundancy.filter(|redundancy| redundancy.is_coded());
@@ -326,7 +336,7 @@ impl Extents {
             .usable(coded.filter(|coded| coded.free >= copies.free && coded.total > 0).unwrap_or(copies))
     }
 
-    /// The part of [`Extents::space`] that stands for `bytes` of the disks.
+    /// Scales `bytes` of free disk space down to this client's share, as [`Extents::space`] does.
     pub fn share_of(&self, bytes: u64) -> u64 {
         self.placement.sharing().share_of(bytes)
     }
@@ -353,23 +363,25 @@ impl Extents {
         }
     }
 
-    /// Whether disks that are away now may have room when they are back: then it waits until there is something new.
+    /// If some placement group has an unreachable disk that may bring free space when it returns, waits for
+    /// the groups to change and returns `true`.
     pub(crate) async fn room_may_come(&self, seen: &Seen) -> bool {
         let may_take = |group: &Group| !group.is_closed() && takes(group, seen.copies());
         seen.groups.iter().any(|group| may_take(group) && !group.is_reachable()) && self.changed(seen).await
     }
 
-    /// The groups and the redundancy as they are now.
+    /// Returns a snapshot of the current placement groups and the volume's redundancy.
     fn seen(&self) -> Seen {
         self.seen_for(None)
     }
 
-    /// The same for a file whose policy asks for `label`.
+    /// Returns a snapshot of the current placement groups, and the redundancy for a path policy that requests
+    /// `label`.
     pub(crate) fn seen_for(&self, label: Option<Redundancy>) -> Seen {
         Seen { groups: self.placement.groups(), redundancy: self.redundancy(label), label }
     }
 
-    /// As [`Placement::changed`]; a new redundancy is a change too.
+    /// Like [`Placement::changed`], but also resolves when the volume's redundancy changes.
     async fn changed(&self, seen: &Seen) -> bool {
         let mut options = self.options.subscribe();
         let other_redundancy =
@@ -380,7 +392,8 @@ impl Extents {
         }
     }
 
-    /// Calls `work` with the targets for whole copies among the groups `seen`, which are kept for the next call.
+    /// Calls `work` with the writable replicated groups of the snapshot `seen`. They are cached for the next
+    /// call.
     fn with_targets<'a, T>(&self, seen: &'a Seen, work: impl FnOnce(&mut Targets, &'a [Group]) -> T) -> T {
         self.with_targets_for(seen, seen.copies(), work)
     }
@@ -401,9 +414,10 @@ impl Extents {
         work(&mut all[at].targets, &seen.groups)
     }
 
-    /// Has the disks grow until so many bytes are free; `false`, and then nothing grows in vain, if they cannot be.
+    /// Grows the disk files until `bytes` are free. Returns `false` if that is impossible, and does not grow
+    /// them in vain.
     ///
-    /// While no group can be written and that passes, it waits.
+    /// While all placement groups are temporarily unwritable, this waits.
     pub async fn make_free(&self, bytes: u64) -> bool {
         while self.space().free < bytes {
             let seen = self.seen();
@@ -441,7 +455,7 @@ impl Extents {
     }
 }
 
-/// A counter that is given up unless its extent was sealed.
+/// A guard that abandons an extent counter when dropped. A successful seal disarms it.
 struct InFlight<'a> {
     extents: &'a Extents,
     counter: u64,

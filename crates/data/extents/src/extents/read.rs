@@ -2,6 +2,19 @@
 //!
 //! A reader's row is stale once the extent is relocated, and its groups are stale once a slot moves to another disk. In both
 //! cases the old copies are deleted, so a missing copy proves nothing until the row and the groups are known to be current.
+//!
+//! A following read therefore loops:
+//!
+//! 1. Try every slot of the extent's group that may have the data.
+//! 2. On failure, ask the metadata service for the current row. If the row has changed, start again with it.
+//!    If the extent was freed, report that.
+//! 3. If the extent is also in the bucket, read it from there.
+//! 4. If the failure is transient (a disk is unreachable, or too few slots are complete), wait for the groups
+//!    to change and start again.
+//! 5. Otherwise refresh the groups and read again. The error is final only if the group's slots were the same
+//!    in a refresh before the read and in one after it.
+//!
+//! A bad copy that another copy makes up for is reported to the placement driver, which repairs it.
 
 pub(super) mod call;
 mod copies;
@@ -22,30 +35,32 @@ use crate::bucket::read_from_bucket;
 use crate::placement::{BadCopy, Group, Slot, find_group};
 use crate::selector::{Access, count_bucket_read};
 
-/// What the metadata service says about an extent now.
+/// The current state of an extent according to the metadata service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CurrentRow {
-    /// It is in use, and this is its row.
+    /// The extent is still in use, and this is its current row.
     Live(ExtentRow),
-    /// No file refers to it any more.
+    /// No file refers to the extent any more.
     Freed,
-    /// The service cannot be asked any more.
+    /// The metadata service can no longer be queried.
     Unknown,
 }
 
-/// Why no slot served a read.
-struct Unread {
+/// Why no disk could serve a read.
+struct ReadFailure {
     error: ReadExtentError,
-    /// A good copy may be on a disk that cannot be reached now, or on its way to a slot.
+    /// Whether the failure is transient: a good copy may be on an unreachable disk, or is still being
+    /// rebuilt.
     passes: bool,
 }
 
 impl Extents {
-    /// Reads `range` of an extent's plaintext from where `row` says it is. Mounts use [`Extents::read_following`].
+    /// Reads `range` of an extent's plaintext from the location in `row`. Mounts use
+    /// [`Extents::read_following`].
     ///
-    /// Every byte is what was sealed: the store compares block checksums, and a whole extent is compared with its row
-    /// as well. A slot that fails is passed over while another one has the bytes. While none can be reached that may have
-    /// them, and the placement says that this passes, it waits. Dropping the future is safe.
+    /// All returned bytes are verified: the store checks the block checksums, and a read of a whole extent is
+    /// also checked against the row. If a copy fails, another is tried. While the only disks that may have
+    /// the data are temporarily unreachable, this waits. Dropping the future is safe.
     pub async fn read(&self, row: &ExtentRow, range: Range<u32>) -> Result<Vec<u8>, ReadExtentError> {
         loop {
             let groups = self.placement.groups();
@@ -69,14 +84,15 @@ impl Extents {
         current_row: impl Fn() -> F,
     ) -> Result<Bytes, ReadExtentError> {
         let mut row = *row;
-        // The group as it was after the last refresh, if there was one for this row.
+        // The slots of the extent's placement group after the last refresh, if there was one for this row.
         let mut refreshed = None;
         loop {
             let groups = self.placement.groups();
-            let Unread { error, passes } = match self.read_now(&groups, &row, &range, Access::Random).await {
-                Ok(bytes) => return Ok(bytes),
-                Err(unread) => unread,
-            };
+            let ReadFailure { error, passes } =
+                match self.read_now(&groups, &row, &range, Access::Random).await {
+                    Ok(bytes) => return Ok(bytes),
+                    Err(unread) => unread,
+                };
             match current_row().await {
                 CurrentRow::Live(now) if now == row => {}
                 CurrentRow::Live(now) => {
@@ -97,7 +113,8 @@ impl Extents {
                 self.placement.changed(&groups).await;
                 continue;
             }
-            // Without any group, the placement has not started yet. Otherwise a refresh tells whether the group exists.
+            // An empty group list means that the placement has not started yet, so wait. If only this group
+            // is unknown, a refresh shows whether it exists.
             let tried = slots_of(&groups, &row);
             if passes && (tried.is_some() || groups.is_empty()) {
                 if !self.placement.changed(&groups).await {
@@ -127,13 +144,13 @@ impl Extents {
         row: &ExtentRow,
         range: &Range<u32>,
         access: Access,
-    ) -> Result<Bytes, Unread> {
+    ) -> Result<Bytes, ReadFailure> {
         if row.is_offloaded() {
             return Box::pin(self.read_blob(row, range, Reader::Application)).await;
         }
-        let frames = frames_of(row, range).map_err(|error| Unread { error, passes: false })?;
+        let frames = frames_of(row, range).map_err(|error| ReadFailure { error, passes: false })?;
         let Some(group) = find_group(groups, row.group) else {
-            return Err(Unread {
+            return Err(ReadFailure {
                 error: ReadExtentError::UnknownGroup { extent: row.id, group: row.group },
                 passes: true,
             });
@@ -148,8 +165,14 @@ impl Extents {
         self.finish(&frames, range, wanted)
     }
 
-    /// Decodes what the disks have served and reports their bad copies, or else tells why none has served.
-    fn finish(&self, frames: &Frames<'_>, range: &Range<u32>, wanted: Wanted<'_>) -> Result<Bytes, Unread> {
+    /// Finishes a read from disks. On success it decodes the data and reports bad copies; otherwise it
+    /// classifies the failure.
+    fn finish(
+        &self,
+        frames: &Frames<'_>,
+        range: &Range<u32>,
+        wanted: Wanted<'_>,
+    ) -> Result<Bytes, ReadFailure> {
         let Wanted { group, row, mut failed, bytes, .. } = wanted;
         if let Some(bytes) = bytes {
             for (index, slot, error) in failed {
@@ -158,56 +181,67 @@ impl Extents {
             return self.decode(row, frames, range, bytes);
         }
         let extent = row.id;
-        // A disk that cannot be reached may come back, and have a good copy; blocks that it cannot read will not.
+        // An unreachable disk may return with a good copy, so that failure is transient. Unreadable blocks
+        // are permanent.
         let is_away = group.slots.iter().any(|slot| !slot.is_present());
         let may_return = failed.iter().any(|(_, _, error)| {
             matches!(error, ReadExtentError::Io { source, .. } if is_away || *source == IoError::Gone)
         });
         let passes = may_return
             || group.slots.iter().filter(|slot| slot.state == SlotState::In).count() < group.needed.into();
-        // That it is not there says least: the others may have had it.
+        // Report "not found" only as a last resort, because a disk with another error may have had the copy.
         failed.sort_by_key(|(_, _, error)| is_missing(error));
         let error = failed.into_iter().next().map(|(_, _, error)| error);
-        Err(Unread { error: error.unwrap_or(ReadExtentError::Io { extent, source: IoError::Gone }), passes })
+        Err(ReadFailure {
+            error: error.unwrap_or(ReadExtentError::Io { extent, source: IoError::Gone }),
+            passes,
+        })
     }
 
-    async fn read_blob(&self, row: &ExtentRow, range: &Range<u32>, reader: Reader) -> Result<Bytes, Unread> {
-        let frames = frames_of(row, range).map_err(|error| Unread { error, passes: false })?;
+    async fn read_blob(
+        &self,
+        row: &ExtentRow,
+        range: &Range<u32>,
+        reader: Reader,
+    ) -> Result<Bytes, ReadFailure> {
+        let frames = frames_of(row, range).map_err(|error| ReadFailure { error, passes: false })?;
         let stored = frames.stored(range);
         count_bucket_read(stored.len());
         let bytes = read_from_bucket(self.placement.as_ref(), row, stored, reader).await;
-        let bytes = bytes.map_err(|why| Unread {
+        let bytes = bytes.map_err(|why| ReadFailure {
             passes: matches!(why, BucketError::Unavailable(_)),
             error: ReadExtentError::Bucket { extent: row.id, why },
         })?;
         self.decode(row, &frames, range, bytes)
     }
 
-    /// The plaintext of `range`. Bytes that are stored as they are pass without a copy.
+    /// Decodes the stored bytes into the plaintext of `range`. Uncompressed, unencrypted data is returned
+    /// without copying.
     fn decode(
         &self,
         row: &ExtentRow,
         frames: &Frames<'_>,
         range: &Range<u32>,
         stored: Bytes,
-    ) -> Result<Bytes, Unread> {
+    ) -> Result<Bytes, ReadFailure> {
         if frames.is_plain() && stored.len() == range.len() {
             return Ok(stored);
         }
         let mut plain = IoBuf::for_overwrite(range.len());
         let decoded = codec::decode_into(frames, self.key.get(), range, &stored, &mut plain[..range.len()]);
         decoded.and_then(|()| plain.slice(0..range.len()).ok_or(DecodeError::Damaged)).map_err(|error| {
-            Unread { error: decode_error(row, frames.stored(range).start, error), passes: false }
+            ReadFailure { error: decode_error(row, frames.stored(range).start, error), passes: false }
         })
     }
 
-    /// Reads an extent from the bucket after its disks have failed, and has their copies checked.
+    /// Reads an extent from the bucket after all its disks failed to serve it, and reports their copies as
+    /// bad.
     async fn read_instead_of_disks(
         &self,
         groups: &[Group],
         row: &ExtentRow,
         range: &Range<u32>,
-    ) -> Result<Bytes, Unread> {
+    ) -> Result<Bytes, ReadFailure> {
         let bytes = self.read_blob(row, range, Reader::Application).await?;
         for (index, slot) in find_group(groups, row.group).into_iter().flat_map(Group::present) {
             self.placement.bad_copy(BadCopy { row: *row, index, disk: slot.disk });
@@ -215,14 +249,16 @@ impl Extents {
         Ok(bytes)
     }
 
-    /// Reports a copy that failed although another one served. A disk that is gone as a whole is not reported copy by copy.
+    /// Reports a bad copy for repair after another copy served the read. Copies on a failed disk are not
+    /// reported individually.
     fn passed_over(&self, row: &ExtentRow, index: usize, slot: &Slot, error: &ReadExtentError) {
         let is_being_filled = is_missing(error) && slot.state != SlotState::In;
         if is_being_filled || slot.store.as_ref().is_none_or(|store| store.has_failed()) {
             return;
         }
         if is_missing(error) {
-            // Most likely it was moved or freed a moment ago. The placement driver checks that, and logs a repair.
+            // The extent was most likely moved or freed a moment ago. The placement driver checks that, and
+            // logs any repair.
             tracing::debug!(extent = %row.id, disk = %slot.disk, "a copy is missing; read another copy instead");
         } else {
             tracing::warn!(extent = %row.id, disk = %slot.disk, %error, "found a bad copy; read another copy instead");
