@@ -19,9 +19,6 @@ pub enum Tier {
 }
 
 impl Tier {
-    /// The valid values, for error messages.
-    pub const CHOICES: &str = "local, tier, mirror or s3-only";
-
     /// Why only [`Tier::Local`] is accepted.
     pub const NO_BUCKET: &str = "its tier needs a bucket, and the cluster has none; configure one with --bucket or the Cluster's spec.objectStore";
 

@@ -9,6 +9,8 @@
 //! | `size`, `time` | byte counts and timestamps |
 //! | `backoff` | pauses between retries |
 //! | `volume_options`, `redundancy`, `reduction`, `consistency` | the options of a volume, and their text forms |
+//! | `option_table`, `option_kind` | the table that describes each option, and the parsers of their values |
+//! | `volume_changes` | the validated changes of a request to modify a volume |
 //! | `path_policy` | the options that a directory or a file can override |
 //! | `accounting` | whether a volume counts the usage of users and groups |
 //! | `bucket` | a volume's use of the bucket, and places in it |
@@ -26,6 +28,8 @@ mod codec;
 mod consistency;
 mod errno;
 mod ids;
+mod option_kind;
+mod option_table;
 mod path_policy;
 mod reduction;
 mod redundancy;
@@ -33,6 +37,7 @@ mod retention;
 mod size;
 pub mod spelling;
 mod time;
+mod volume_changes;
 mod volume_options;
 
 pub use accounting::Accounting;
@@ -44,13 +49,16 @@ pub use errno::Errno;
 pub use ids::{
     Dseq, Epoch, ExtentId, FragmentId, FragmentKind, Grant, GroupId, Ino, LayoutId, SessionId, VolumeId,
 };
+pub use option_kind::OptionKind;
+pub use option_table::{OptionStorage, VOLUME_OPTIONS, VolumeOption};
 pub use path_policy::{PathPolicy, PathSummary};
 pub use reduction::{Compression, Encryption};
 pub use redundancy::{COPIES_MAX, Redundancy, RedundancyError, SHARDS_MAX, copies};
 pub use retention::{Period, RetentionError, Schedule, SnapshotLimit};
 pub use size::{ByteOffset, ByteSize, SizeError};
 pub use time::{Nanos, calendar};
-pub use volume_options::{OptionError, VolumeOptions};
+pub use volume_changes::{NewSize, VolumeChanges};
+pub use volume_options::{OptionError, OtherOptions, VolumeOptions};
 
 /// The unit of checksums, of allocation and of file usage, in bytes.
 pub const BLOCK: u64 = 4096;

@@ -27,9 +27,6 @@ pub enum Encryption {
 }
 
 impl Compression {
-    /// The valid values, for error messages.
-    pub const CHOICES: &str = "none, lz4 or zstd";
-
     /// The text form.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -46,9 +43,6 @@ impl Compression {
 }
 
 impl Encryption {
-    /// The valid values, for error messages.
-    pub const CHOICES: &str = "none or aes-256-gcm";
-
     /// The text form.
     pub fn as_str(self) -> &'static str {
         match self {

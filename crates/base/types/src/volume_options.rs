@@ -1,8 +1,10 @@
-//! The options of a volume, and their text form.
+//! The options in a volume's row, and their text form.
 //!
 //! An option has one name and one text value, in a StorageClass, a `Volume` resource, the volume API and the metadata. The
 //! codecs of those formats call [`VolumeOptions::set`] and [`VolumeOptions::extensions`], so a new option changes none of them.
+//! [`VOLUME_OPTIONS`] describes the options that users set.
 
+use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
@@ -10,12 +12,14 @@ use core::fmt;
 use crate::accounting::Accounting;
 use crate::bucket::Tier;
 use crate::consistency::Consistency;
+use crate::option_table::{OptionStorage, VOLUME_OPTIONS, VolumeOption};
 use crate::path_policy::PathSummary;
 use crate::reduction::{Compression, Encryption};
-use crate::redundancy::{Redundancy, RedundancyError};
-use crate::spelling;
+use crate::redundancy::Redundancy;
+use crate::retention::RetentionError;
+use crate::size::ByteSize;
 
-/// The settings that a volume is created with. They are stored in the volume's row, and every mount reads them from there.
+/// The options of a volume. They are stored in the volume's row, and every mount reads them from there.
 ///
 /// `None` means that the option is not set. Unset options are not encoded, which keeps older releases compatible.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -41,6 +45,33 @@ pub struct VolumeOptions {
     pub cold_redundancy: Option<Redundancy>,
     /// Whether usage is counted by user and group (option `ownerQuotas`). Only the metadata service sets it.
     pub accounting: Accounting,
+    /// All options of the table that have no field above.
+    pub others: OtherOptions,
+}
+
+/// The values of options that exist only as a row of [`VOLUME_OPTIONS`], in canonical form. Defaults are left out.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct OtherOptions(BTreeMap<&'static str, String>);
+
+impl OtherOptions {
+    /// The value of an option, or its default.
+    pub fn text(&self, option: &VolumeOption) -> &str {
+        debug_assert!(!VolumeOptions::NAMES.contains(&option.name), "{} has a field", option.name);
+        self.0.get(option.name).map_or(option.default, String::as_str)
+    }
+
+    /// The value of a boolean option.
+    pub fn is_on(&self, option: &VolumeOption) -> bool {
+        self.text(option) == "true"
+    }
+
+    /// The value of a size, a rate or a count; `None` for `none`.
+    pub fn number(&self, option: &VolumeOption) -> Option<u64> {
+        match self.text(option) {
+            "none" => None,
+            text => text.parse().ok().map(|ByteSize(number)| number),
+        }
+    }
 }
 
 impl VolumeOptions {
@@ -74,7 +105,16 @@ impl VolumeOptions {
     /// The name of the option that sets [`VolumeOptions::accounting`].
     pub const OWNER_QUOTAS: &str = "ownerQuotas";
 
-    /// The names of all options. Append new names: stored lists of options have this order.
+    /// The name of the option that sets a volume's [`Schedule`](crate::Schedule). It is not stored here.
+    pub const SNAPSHOT_SCHEDULE: &str = "snapshotSchedule";
+
+    /// The name of the option that sets a volume's [`SnapshotLimit`](crate::SnapshotLimit). It is not stored here.
+    pub const SNAPSHOT_LIMIT: &str = "snapshotLimit";
+
+    /// The name of the option that sets a volume's time in the trash. It is not stored here.
+    pub const TRASH_RETENTION: &str = "trashRetention";
+
+    /// The options that have a field. Stored lists have them in this order, and then the others by name.
     pub const NAMES: &[&str] = &[
         Self::REDUNDANCY,
         Self::CONSISTENCY,
@@ -87,21 +127,6 @@ impl VolumeOptions {
         Self::COLD_REDUNDANCY,
         Self::OWNER_QUOTAS,
     ];
-
-    /// The options that a StorageClass can set.
-    pub const PARAMETERS: &[&str] = &[
-        Self::REDUNDANCY,
-        Self::CONSISTENCY,
-        Self::COMPRESSION,
-        Self::ENCRYPTION,
-        Self::DEDUPE,
-        Self::TIER,
-        Self::COLD_REDUNDANCY,
-    ];
-
-    /// The options that can be changed while the volume is in use.
-    pub const MUTABLE: &[&str] =
-        &[Self::REDUNDANCY, Self::COMPRESSION, Self::DEDUPE, Self::TIER, Self::COLD_REDUNDANCY];
 
     /// Options that set at most the number of copies.
     pub fn with_copies(copies: Option<u8>) -> VolumeOptions {
@@ -133,54 +158,70 @@ impl VolumeOptions {
     /// # Errors
     /// The name is unknown, or the value is invalid. The options are then unchanged.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), OptionError> {
-        let invalid = |expected: String| OptionError::Invalid {
+        let invalid = |expected: &str| OptionError::Invalid {
             name: name.to_string(),
             value: value.to_string(),
-            expected,
+            expected: expected.to_string(),
         };
+        // Users do not set the first three by name, so they are not in the table.
         match name {
-            Self::REDUNDANCY => {
-                self.redundancy =
-                    Some(value.parse().map_err(|_| invalid(RedundancyError::CHOICES.to_string()))?);
-            }
-            Self::CONSISTENCY => {
-                let mode = value.parse().map_err(|_| invalid(Consistency::CHOICES.to_string()))?;
-                self.consistency = unless_default(mode);
-            }
-            Self::READ_ONLY => {
-                self.is_read_only = value.parse().map_err(|_| invalid("true or false".to_string()))?
-            }
-            Self::COMPRESSION => {
-                self.compression =
-                    Compression::parse(value).ok_or_else(|| invalid(Compression::CHOICES.to_string()))?;
-            }
-            Self::ENCRYPTION => {
-                self.encryption =
-                    Encryption::parse(value).ok_or_else(|| invalid(Encryption::CHOICES.to_string()))?;
-            }
-            Self::DEDUPE => {
-                self.dedupe = spelling::boolean(value).ok_or_else(|| invalid("true or false".to_string()))?;
-            }
+            Self::READ_ONLY => self.is_read_only = value.parse().map_err(|_| invalid("true or false"))?,
             Self::PATH_POLICIES => {
-                self.paths = PathSummary::parse(value)
-                    .ok_or_else(|| invalid("`holdfast policy set --path`".to_string()))?;
-            }
-            Self::TIER => self.tier = Tier::parse(value).ok_or_else(|| invalid(Tier::CHOICES.to_string()))?,
-            Self::COLD_REDUNDANCY if spelling::is_one_of(value, &["none"]) => self.cold_redundancy = None,
-            Self::COLD_REDUNDANCY => {
-                self.cold_redundancy = Some(
-                    value
-                        .parse()
-                        .map_err(|_| invalid(alloc::format!("none, {}", RedundancyError::CHOICES)))?,
-                );
+                self.paths =
+                    PathSummary::parse(value).ok_or_else(|| invalid("`holdfast policy set --path`"))?;
             }
             Self::OWNER_QUOTAS => {
-                self.accounting = Accounting::parse(value)
-                    .ok_or_else(|| invalid("`holdfast quota set --user`".to_string()))?;
+                self.accounting =
+                    Accounting::parse(value).ok_or_else(|| invalid("`holdfast quota set --user`"))?;
             }
-            _ => return Err(OptionError::Unknown(name.to_string())),
+            _ => {
+                let option =
+                    VolumeOption::named(name).filter(|option| option.storage == OptionStorage::Volume);
+                let option = option.ok_or_else(|| OptionError::Unknown(name.to_string()))?;
+                self.set_canonical(option, option.parse(value)?);
+            }
         }
         Ok(())
+    }
+
+    /// Sets an option to a value that [`VolumeOption::parse`] has returned.
+    pub(crate) fn set_canonical(&mut self, option: &VolumeOption, value: String) {
+        match option.name {
+            Self::REDUNDANCY => self.redundancy = value.parse().ok(),
+            Self::CONSISTENCY => self.consistency = value.parse().ok().and_then(unless_default),
+            Self::COMPRESSION => self.compression = Compression::parse(&value).unwrap_or_default(),
+            Self::ENCRYPTION => self.encryption = Encryption::parse(&value).unwrap_or_default(),
+            Self::DEDUPE => self.dedupe = value == "true",
+            Self::TIER => self.tier = Tier::parse(&value).unwrap_or_default(),
+            Self::COLD_REDUNDANCY => self.cold_redundancy = value.parse().ok(),
+            name if value == option.default
+                || option.kind == crate::OptionKind::Duration && value == "default" =>
+            {
+                self.others.0.remove(name);
+            }
+            name => {
+                self.others.0.insert(name, value);
+            }
+        }
+    }
+
+    /// The text form of an option, or its default.
+    pub fn value(&self, option: &VolumeOption) -> String {
+        self.get(option.name).unwrap_or_else(|| option.default.to_string())
+    }
+
+    /// The options of the table that are set, by name.
+    pub fn values(&self) -> BTreeMap<String, String> {
+        VOLUME_OPTIONS
+            .iter()
+            .filter_map(|option| Some((option.name.to_string(), self.get(option.name)?)))
+            .collect()
+    }
+
+    /// The lowest feature level at which a volume can have these options.
+    pub fn level(&self) -> u32 {
+        let others = self.others.0.keys().filter_map(|name| VolumeOption::named(name));
+        others.map(|option| option.level).max().unwrap_or_else(|| u32::from(!self.extensions().is_empty()))
     }
 
     /// The text form of an option, or `None` if it is not set or unknown.
@@ -198,14 +239,14 @@ impl VolumeOptions {
             Self::TIER => (self.tier != Tier::Local).then(|| self.tier.to_string()),
             Self::COLD_REDUNDANCY => self.cold_redundancy.map(|redundancy| redundancy.to_string()),
             Self::OWNER_QUOTAS => (self.accounting != Accounting::Off).then(|| self.accounting.to_string()),
-            _ => None,
+            _ => self.others.0.get(name).cloned(),
         }
     }
 
     /// The names and values of the options that are set, except a number of copies, which every format stores as a number.
     pub fn extensions(&self) -> Vec<(&'static str, String)> {
         let names = Self::NAMES.iter().filter(|name| **name != Self::REDUNDANCY || self.copies().is_none());
-        names.filter_map(|name| Some((*name, self.get(name)?))).collect()
+        names.chain(self.others.0.keys()).filter_map(|name| Some((*name, self.get(name)?))).collect()
     }
 
     /// Whether no option is set.
@@ -233,17 +274,30 @@ pub enum OptionError {
         /// The values that the option accepts.
         expected: String,
     },
+    /// A duration or a schedule is invalid.
+    Retention(RetentionError),
+    /// The option cannot be changed after the volume is created.
+    Fixed {
+        /// The option's name.
+        name: &'static str,
+        /// What to do instead.
+        advice: &'static str,
+    },
+    /// A directory or a file cannot override the option of this name.
+    NotPerPath(String),
 }
 
 impl fmt::Display for OptionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             OptionError::Unknown(name) => {
-                write!(
-                    f,
-                    "unknown volume option {name:?}; supported options: {}",
-                    VolumeOptions::PARAMETERS.join(", ")
-                )
+                let names: Vec<_> = VOLUME_OPTIONS.iter().map(|option| option.name).collect();
+                write!(f, "unknown volume option {name:?}; supported options: {}", names.join(", "))
+            }
+            OptionError::Retention(error) => write!(f, "{error}"),
+            OptionError::Fixed { name, advice } => write!(f, "{name} cannot be changed: {advice}"),
+            OptionError::NotPerPath(name) => {
+                write!(f, "{name} applies to a whole volume; leave out the path")
             }
             OptionError::Invalid { name, value, expected } => {
                 write!(f, "invalid {name} {value:?}; use {expected}")
@@ -293,6 +347,19 @@ mod tests {
             (options.copies(), &options.extensions()[0]),
             (None, &("redundancy", "ec:4+2".to_string()))
         );
+    }
+
+    #[test]
+    fn an_option_without_a_field_is_stored_by_name_unless_it_has_its_default() {
+        let (rate, mut options) =
+            (super::VolumeOption::named("testRate").expect("a row"), VolumeOptions::default());
+        assert_eq!((options.others.number(rate), options.level()), (None, 0));
+        options.set("testRate", "2 MiB/s").expect("a rate");
+        options.set("tier", "mirror").expect("a tier");
+        assert_eq!(options.extensions(), [("tier", "mirror".to_string()), ("testRate", "2Mi".to_string())]);
+        assert_eq!((options.others.number(rate), options.level()), (Some(2 << 20), 7));
+        options.set("testRate", "unlimited").expect("the default");
+        assert_eq!((options.extensions().len(), options.level()), (1, 1));
     }
 
     #[test]

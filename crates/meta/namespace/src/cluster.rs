@@ -91,7 +91,7 @@ pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'
     let NewVolume { name, limit, hash_key, mode, cred, options } = new;
     let options = VolumeOptions { accounting: types::Accounting::Off, ..options };
     check_new(name, &options)?;
-    if !options.extensions().is_empty() && feature_level(over)? < 1 {
+    if options.level() > 0 && feature_level(over)? < options.level() {
         return Err(Errno::EOPNOTSUPP.into());
     }
     if let Some(known) = row::get::<VolumeName>(over, &keys::volume_name(name))? {

@@ -214,7 +214,7 @@ pub use path_policies::{PATH_POLICIES_MAX, PathPolicies, Relabel, path_policies,
 pub use placement::uses::{ExtentUse, MapPosition};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,
-    RECORD_VALUE_MAX, Successor,
+    RECORD_VALUE_MAX, SET_OPTIONS_LEVEL, Successor,
 };
 pub use policy::PolicyChange;
 pub use query::{

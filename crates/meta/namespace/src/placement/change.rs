@@ -1,9 +1,14 @@
 //! Applies a [`PlacementChange`].
 
-use types::{Epoch, Errno, GroupId, LayoutId, Redundancy, VolumeId, VolumeOptions};
+use alloc::string::String;
+use alloc::vec::Vec;
+use types::{
+    Epoch, Errno, GroupId, LayoutId, OptionStorage, Redundancy, VolumeChanges, VolumeId, VolumeOption,
+    VolumeOptions,
+};
 
 use super::answer::open_layout;
-use super::{PlacementChange, RECORD_KEY_MAX, RECORD_VALUE_MAX, Successor};
+use super::{PlacementChange, RECORD_KEY_MAX, RECORD_VALUE_MAX, SET_OPTIONS_LEVEL, Successor};
 use crate::command::Reply;
 use crate::groups::{self, SLOTS_MAX};
 use crate::keys::{self, kind};
@@ -59,6 +64,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome
                 (options.compression, options.dedupe) = (*compression, *dedupe)
             })?;
         }
+        PlacementChange::SetOptions { volume, changes } => set_by_name(over, *volume, changes)?,
         PlacementChange::SetPathPolicies { volume, policies } => path_policies::set(over, *volume, policies)?,
         PlacementChange::Relabel { extents } => path_policies::relabel(over, extents)?,
         PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
@@ -202,4 +208,20 @@ pub(crate) fn set_options(
     volume.options = Last(Some(options).filter(|options| !options.is_default()));
     over.put(keys::volume(id), row::value(&volume));
     Ok(())
+}
+
+fn set_by_name(over: &mut Overlay<'_>, volume: VolumeId, changes: &[(Vec<u8>, Vec<u8>)]) -> Outcome<()> {
+    let level = level::feature_level(over)?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    // An unknown option belongs to a higher level, so replicas of different releases reply alike.
+    let is_supported = |name: &[u8]| {
+        VolumeOption::stored_in(OptionStorage::Volume)
+            .any(|option| option.name.as_bytes() == name && option.level <= level)
+    };
+    if level < SET_OPTIONS_LEVEL || !changes.iter().all(|(name, _)| is_supported(name)) {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    let texts = changes.iter().map(|(name, value)| (text(name), text(value))).collect();
+    let changes = VolumeChanges::parse(&texts).map_err(|_| Errno::EINVAL)?;
+    set_options(over, volume, |options| *options = changes.applied_to(options))
 }

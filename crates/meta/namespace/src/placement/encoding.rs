@@ -29,6 +29,7 @@ wire_enum!(PlacementChange {
     17 => Bucket(change),
     18 => Partitions(change),
     32 => Backups(change),
+    33 => SetOptions { volume, changes },
 });
 
 wire_enum!(PlacementQuery {

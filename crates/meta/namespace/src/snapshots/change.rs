@@ -140,6 +140,9 @@ fn clone(
     options: &VolumeOptions,
 ) -> Outcome<VolumeId> {
     cluster::check_new(name, options)?;
+    if feature_level(over)? < options.level() {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
     if let Some(VolumeName { volume }) = row::get(over, &crate::keys::volume_name(name))? {
         let is_same = catalog::lineage(over, volume)?.is_some_and(|lineage| lineage.source == Some(source));
         return if is_same { Ok(volume) } else { Err(Errno::EEXIST.into()) };

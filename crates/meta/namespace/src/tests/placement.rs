@@ -178,3 +178,33 @@ fn an_extent_is_relocated_only_if_it_is_alive_unchanged_and_under_the_open_layou
     assert_eq!((parts.len(), parts[0].extent.group, next), (1, PAIR, Some((Ino(parts[0].ino.0 + 1), 0))));
     world.assert_sound();
 }
+
+#[test]
+fn options_are_set_by_name_all_or_none_from_level_2_on() {
+    let mut world = World::at_level_1();
+    let set = |changes: &[(&str, &str)]| {
+        let changes = changes.iter().map(|(name, value)| (Vec::from(*name), Vec::from(*value))).collect();
+        Change::SetOptions { volume: VOLUME, changes }
+    };
+    let options = |world: &World| match world.ask(Query::Volume { volume: VOLUME }) {
+        Answer::Volume(volume) => volume.options,
+        other => panic!("{other:?}"),
+    };
+    let (before, good) = (options(&world), set(&[("dedupe", "true"), ("tier", "mirror")]));
+    assert_eq!(world.change(good.clone()), Reply::Failed(Errno::EOPNOTSUPP));
+    assert_eq!(world.change(Change::RaiseLevel { level: 2 }), Reply::Done);
+    for (bad, errno) in [
+        (("tier", "tape"), Errno::EINVAL),
+        (("encryption", "aes-256-gcm"), Errno::EINVAL),
+        (("readOnly", "true"), Errno::EOPNOTSUPP),
+        (("trashRetention", "0"), Errno::EOPNOTSUPP),
+    ] {
+        assert_eq!(world.change(set(&[("dedupe", "true"), bad])), Reply::Failed(errno), "{bad:?}");
+    }
+    assert_eq!(options(&world), before);
+    let envelope = Envelope { slot: None, command: Command::Placement(good.clone()) };
+    assert_eq!(crate::decode_envelope(&crate::encode_envelope(&envelope)), Ok(envelope));
+    assert_eq!(world.change(good), Reply::Done);
+    assert_eq!(options(&world), VolumeOptions { dedupe: true, tier: types::Tier::Mirror, ..before });
+    assert!(types::VOLUME_OPTIONS.iter().all(|option| option.level <= FEATURE_LEVEL));
+}
