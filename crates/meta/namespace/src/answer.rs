@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use types::{Errno, ExtentId, Ino, SessionId, VolumeId};
 
+use crate::cycle::CycleDetector;
 use crate::deletion;
 use crate::journal;
 use crate::keys::{self, KeyReader, kind};
@@ -365,11 +366,15 @@ fn quotas(rows: &dyn Rows, volume: VolumeId, after: Ino, max: usize) -> Outcome<
     Ok(Answer::Quotas(quotas))
 }
 
-/// The last `max` components of an inode's path, and the directory that contains the first of them.
+/// The last `max` components of an inode's path, and the directory that contains the first of them. `EIO` if its
+/// parents form a cycle.
 pub(crate) fn path_end(rows: &dyn Rows, volume: VolumeId, ino: Ino, max: usize) -> Outcome<(Vec<u8>, Ino)> {
     let mut names: Vec<Vec<u8>> = Vec::new();
-    let mut at = ino;
+    let (mut at, mut cycle) = (ino, CycleDetector::default());
     while at != Ino::ROOT && names.len() < max {
+        if cycle.is_repeated(at) {
+            return Err(Errno::EIO.into());
+        }
         let inode = live(rows, volume, at)?;
         if inode.nlink == 0 {
             return Err(Errno::ENOENT.into());

@@ -82,8 +82,7 @@ pub(crate) fn kill_priv(tx: &mut Tx<'_, '_>, ino: Ino) -> Outcome<()> {
     if changed {
         let inode = tx.edit(ino)?;
         inode.mode = mode;
-        inode.ctime = now;
-        inode.change += 1;
+        inode.touch_ctime(now);
     }
     xattrs::drop_capability(tx, ino)
 }

@@ -187,7 +187,7 @@ fn mark_extents_dead(
             over.delete(key);
             continue;
         };
-        deletion.extents += 1;
+        deletion.extents = deletion.extents.saturating_add(1);
         if extent.refs > 0 && !may_be_shared {
             over.put(key, row::value(&Extent { refs: 0, live: 0, ..extent }));
             over.put(keys::dead_extent(extent_id), row::value(&row::Empty));

@@ -123,8 +123,8 @@ impl Intent {
         for write in self.writes.iter().filter(|write| write.dseq > applied) {
             let len = write.data.len() as u64;
             attr.size = attr.size.max(write.offset.saturating_add(len));
-            attr.allocated =
-                (attr.allocated + len).min(attr.size).next_multiple_of(BLOCK).max(attr.allocated);
+            let allocated = attr.allocated.saturating_add(len).min(attr.size);
+            attr.allocated = allocated.div_ceil(BLOCK).saturating_mul(BLOCK).max(attr.allocated);
             (attr.mtime, attr.ctime) = (attr.mtime.max(write.time), attr.ctime.max(write.time));
             if write.kill_priv {
                 attr.mode = crate::attrs::without_set_id(attr.mode);
@@ -292,7 +292,8 @@ pub(crate) fn foresee_commit(
         found.push((key.to_vec(), value.to_vec()));
         true
     })?;
-    for write in intents(&found)?.iter().flat_map(|intent| &intent.writes) {
+    // A corrupt intent must not fail the comparison of all other files.
+    for write in intents(&found).unwrap_or_default().iter().flat_map(|intent| &intent.writes) {
         if write.dseq > inode.applied {
             inode.applied = write.dseq;
             inode.size = inode.size.max(write.offset.saturating_add(write.data.len() as u64));
@@ -331,9 +332,16 @@ pub fn rows_of_intents(volume: VolumeId, ino: Ino, after: Dseq) -> Query {
 /// The intents in an answer to [`rows_of_intents`]. They may overlap, and may begin with writes that are committed.
 ///
 /// # Errors
-/// If a row is not an intent.
+/// If a row is not a valid intent, or does not match its key.
 pub fn intents(rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<Intent>, RowsError> {
-    rows.iter().map(|(key, value)| row::parse(key, value)).collect()
+    let parse = |(key, value): &(Vec<u8>, Vec<u8>)| {
+        let (intent, last) = (row::parse::<Intent>(key, value)?, keys::last_u64(key));
+        if intent.last() != Some(Dseq(last)) {
+            return Err(RowsError(alloc::format!("intent {last} of inode {} is invalid", intent.ino)));
+        }
+        Ok(intent)
+    };
+    rows.iter().map(parse).collect()
 }
 
 impl Command {

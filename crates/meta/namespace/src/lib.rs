@@ -18,7 +18,7 @@
 //! | `located`, `orphans` | queries of mounts: an extent's current location; the space of unlinked files that are still pinned |
 //! | `slots`, `sessions`, `opened` | exactly-once commands; opening, closing and fencing sessions; the open sessions |
 //! | `fenced` | the record of a fenced session, with which its mount resumes |
-//! | `names`, `remove`, `rename` | directories: lookup, create, link; unlink, rmdir; renameat2 |
+//! | `names`, `remove`, `rename`, `cycle` | directories: lookup, create, link; unlink, rmdir; renameat2; cycles of corrupt parents |
 //! | `attrs`, `xattrs`, `acl` | attributes, extended attributes, access control lists |
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
@@ -63,6 +63,7 @@ mod cluster_rows;
 mod command;
 mod commit;
 mod copy;
+mod cycle;
 mod deletion;
 mod describe;
 mod encoding;
@@ -151,6 +152,7 @@ pub use command::{
     Command, Commit, Content, Cred, Entry, Envelope, FallocateMode, LeafCommand, NewKind, RenameMode, Reply,
     Segment, SetAttr, SetTime, SlotRef, XattrMode,
 };
+pub use cycle::CycleDetector;
 pub use deletion::holds_data;
 pub use describe::describe;
 pub use encoding::{

@@ -20,7 +20,7 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use types::{Errno, ExtentId, Ino, VolumeId};
+use types::{Errno, ExtentId, FILE_SIZE_MAX, Ino, VolumeId};
 
 use crate::keys;
 use crate::row;
@@ -52,13 +52,16 @@ pub(crate) fn touching(
         }
         false
     })?;
-    if found.len() == max {
-        return Ok(found);
+    if found.len() < max {
+        row::scan(rows, &at, &keys::map(volume, ino, to), false, &mut |key, row: Map| {
+            found.push((keys::last_u64(key), row));
+            found.len() < max
+        })?;
     }
-    row::scan(rows, &at, &keys::map(volume, ino, to), false, &mut |key, row: Map| {
-        found.push((keys::last_u64(key), row));
-        found.len() < max
-    })?;
+    if let Some((start, _)) = found.iter().find(|(start, row)| start.saturating_add(row.len) > FILE_SIZE_MAX)
+    {
+        return Err(RowsError(format!("the map row of inode {ino} at {start} ends beyond the largest file")));
+    }
     Ok(found)
 }
 
@@ -102,9 +105,9 @@ impl MapEdit {
     fn count(&mut self, start: u64, row: &Map, gained: bool) {
         let bytes = units(start, row.len);
         if gained {
-            self.added += bytes;
+            self.added = self.added.saturating_add(bytes);
         } else {
-            self.removed += bytes;
+            self.removed = self.removed.saturating_add(bytes);
         }
         if let MapData::Extent { id, .. } = row.data {
             let (refs, live) = self.extents.entry(id).or_default();

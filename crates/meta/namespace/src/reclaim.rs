@@ -210,7 +210,7 @@ fn tail_rows(tx: &mut Tx<'_, '_>, ino: Ino, max: usize) -> Outcome<usize> {
         if edit.is_cut(start, row) {
             edit.remove(tx, start, row);
         }
-        tail.cursor = start + 1;
+        tail.cursor = start.saturating_add(1);
     }
     edit.finish(tx)?;
     if rows.len() == max {

@@ -3,6 +3,7 @@
 use types::{Errno, Ino, SessionId};
 
 use crate::command::{Cred, RenameMode, Reply};
+use crate::cycle::CycleDetector;
 use crate::keys;
 use crate::names::{self, Search};
 use crate::projects;
@@ -69,11 +70,16 @@ pub(crate) fn rename(
 }
 
 /// `EINVAL` if `dir` is `moving` or lies below it, because a directory cannot be moved into itself.
+///
+/// `EIO` if the parents of `dir` form a cycle. An unreadable row would stop every replica, but this fails only the command.
 pub(crate) fn refuse_inside(tx: &mut Tx<'_, '_>, moving: Ino, dir: Ino) -> Outcome<()> {
-    let mut at = dir;
+    let (mut at, mut cycle) = (dir, CycleDetector::default());
     while at != Ino::ROOT {
         if at == moving {
             return Err(Errno::EINVAL.into());
+        }
+        if cycle.is_repeated(at) {
+            return Err(Errno::EIO.into());
         }
         at = tx.inode(at)?.parent;
     }

@@ -121,7 +121,7 @@ fn rate_window(
         count += 1;
         runs += u32::from(end != *at);
         bytes += row.len;
-        (start, end) = (start.min(*at), at + row.len);
+        (start, end) = (start.min(*at), at.saturating_add(row.len));
         let (mine, is_shared) = extents.entry(id).or_default();
         *mine += row.len;
         if let Some(lineage) = lineage {

@@ -173,7 +173,7 @@ pub(crate) fn begin(
 ) -> Outcome<Reply> {
     let id = tx.volume.next_session;
     // Session IDs have 48 bits.
-    if id.0 + 1 >= 1 << 48 {
+    if id.0 >= (1 << 48) - 1 {
         return Err(Errno::ENOSPC.into());
     }
     let epoch = next_epoch(tx)?;
@@ -232,8 +232,9 @@ pub(crate) fn grant_write(tx: &mut Tx<'_, '_>, ino: Ino, session: SessionId) -> 
     }
     // A shared mount cannot predict the volume's counter, so increment the file's grant instead. Grants only have to
     // grow per file.
-    let grant = if tx.is_under_lease { Grant(tx.inode(ino)?.grant.0 + 1) } else { tx.volume.next_grant };
-    tx.volume.next_grant = tx.volume.next_grant.max(Grant(grant.0 + 1));
+    let after = |grant: Grant| grant.0.checked_add(1).map(Grant).ok_or(Errno::EOVERFLOW);
+    let grant = if tx.is_under_lease { after(tx.inode(ino)?.grant)? } else { tx.volume.next_grant };
+    tx.volume.next_grant = tx.volume.next_grant.max(after(grant)?);
     let inode = tx.edit(ino)?;
     inode.grant = grant;
     inode.applied = Dseq(0);

@@ -1,6 +1,7 @@
 //! Tests of the state machine through its public commands and queries, and their shared fixture.
 
 mod backups;
+mod corrupt;
 mod data;
 mod deletion;
 mod footprint;

@@ -195,11 +195,11 @@ impl<'o, 'r> Tx<'o, 'r> {
             Some(_) => return Err(Errno::EINVAL.into()),
             None => {
                 let ino = self.volume.next_ino;
-                self.volume.next_ino = Ino(ino.0 + 1);
+                self.volume.next_ino = Ino(ino.0.checked_add(1).ok_or(Errno::ENOSPC)?);
                 ino
             }
         };
-        self.volume.inodes += 1;
+        self.volume.inodes = self.volume.inodes.saturating_add(1);
         footprint::check_inodes(self)?;
         projects::count(self, inode.project, ONE, NOTHING, !self.answered)?;
         owners::count(self, ino, inode.owners(), ONE, NOTHING, !self.answered)?;

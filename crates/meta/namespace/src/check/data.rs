@@ -60,7 +60,7 @@ impl Check<'_> {
             else {
                 return check.problem(key, Fault::WrongLength);
             };
-            seen.allocated += units(start, row.len);
+            seen.allocated = seen.allocated.saturating_add(units(start, row.len));
             if before.0 == ino && start < before.1 {
                 check.problem(key, Fault::Overlap);
             }

@@ -139,6 +139,10 @@ impl Wire for GroupRow {
         let ((id, epoch), count): (_, u32) = Wire::read(from)?;
         let needed =
             ((count >> 24) as u8).checked_add(1).ok_or(DecodeError::Bound("the number of data shards"))?;
-        Ok(GroupRow { id, epoch, slots: GroupSlot::read_all(count as usize & 0xff_ffff, from)?, needed })
+        let slots = GroupSlot::read_all(count as usize & 0xff_ffff, from)?;
+        if usize::from(needed) > slots.len().max(1) {
+            return Err(DecodeError::Bound("the number of data shards"));
+        }
+        Ok(GroupRow { id, epoch, slots, needed })
     }
 }

@@ -102,7 +102,7 @@ impl File {
     /// How many bytes of a map row are read from its extent: none if it was truncated away, and else those that no
     /// logged write covers.
     fn needed(&self, stored: &Stored) -> u64 {
-        let (mut from, end) = (stored.at.start, stored.at.start + stored.map.len);
+        let (mut from, end) = (stored.at.start, stored.at.start.saturating_add(stored.map.len));
         if self.tail.has(from, &stored.map) {
             return 0;
         }

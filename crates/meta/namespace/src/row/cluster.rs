@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use types::{Epoch, GroupId, Nanos, SessionId, VolumeId};
 
 use crate::query::{GroupSlot, SlotState};
-use crate::wire::{Last, wire_enum, wire_struct};
+use crate::wire::{DecodeError, Last, Reader, Wire, wire_enum, wire_struct};
 
 /// The clock row (`t`): the time of the last applied log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,7 +52,22 @@ pub(crate) struct Group {
     /// The number of data shards, if the slots hold an erasure code.
     pub(crate) data_shards: Last<u8>,
 }
-wire_struct!(Group { epoch, slots, data_shards });
+
+impl Wire for Group {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.epoch.write(out);
+        self.slots.write(out);
+        self.data_shards.write(out);
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Group, DecodeError> {
+        let group =
+            Group { epoch: Wire::read(from)?, slots: Wire::read(from)?, data_shards: Wire::read(from)? };
+        let is_valid = group.data_shards.0.is_none_or(|data| (1..=group.slots.len()).contains(&data.into()));
+        is_valid.then_some(group).ok_or(DecodeError::Bound("the number of data shards"))
+    }
+}
+
 wire_struct!(GroupSlot { disk, state });
 wire_enum!(SlotState {
     1 => In,

@@ -1,10 +1,10 @@
 //! The rows that describe file content: inline rows (`N`), map rows (`M`) and extent rows (`E`).
 
 use alloc::vec::Vec;
-use types::{Codec, ExtentId, GroupId, LayoutId};
+use types::{BLOCK, Codec, ExtentId, FILE_SIZE_MAX, GroupId, LayoutId};
 
 use crate::query::ExtentRow;
-use crate::wire::{wire_enum, wire_struct};
+use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 /// An inline row (`N`), keyed by inode: the first bytes of the file. While it exists, no map row starts below
 /// `INLINE_MAX`.
@@ -37,14 +37,30 @@ pub(crate) struct Map {
     pub(crate) generation: u32,
     pub(crate) data: MapData,
 }
-wire_struct!(Map { len, generation, data });
+
+impl Wire for Map {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.len, (self.generation, self.data)).write(out);
+    }
+
+    /// Refuses a row that is empty, or whose end cannot be computed.
+    fn read(from: &mut Reader<'_>) -> Result<Map, DecodeError> {
+        let (len, (generation, data)) = Wire::read(from)?;
+        let len_max = match data {
+            MapData::Unwritten => FILE_SIZE_MAX,
+            MapData::Extent { offset, .. } => u64::from(u32::MAX - offset),
+        };
+        let is_valid = (1..=len_max).contains(&len);
+        is_valid.then_some(Map { len, generation, data }).ok_or(DecodeError::Bound("the length of a map row"))
+    }
+}
 
 impl Map {
     /// The map row for `len` bytes of this row, starting `from` bytes into it.
     pub(crate) fn part(self, from: u64, len: u64) -> Map {
         let data = match self.data {
             MapData::Unwritten => MapData::Unwritten,
-            // The cast is safe: `from` lies within the row, and so within its extent, whose offsets have 32 bits.
+            // `from` lies within the row, and decoding has checked that the row's end in its extent has 32 bits.
             MapData::Extent { id, offset } => MapData::Extent { id, offset: offset + from as u32 },
         };
         Map { len, data, ..self }
@@ -85,5 +101,6 @@ impl Extent {
 
 /// The space charged for the range `start..start + len`: the bytes of all 4 KiB blocks that it touches.
 pub(crate) fn units(start: u64, len: u64) -> u64 {
-    (start + len).div_ceil(types::BLOCK) * types::BLOCK - start / types::BLOCK * types::BLOCK
+    // Saturates, so that reclaim can delete a row whose key is corrupt.
+    (start.saturating_add(len).div_ceil(BLOCK) - start / BLOCK).saturating_mul(BLOCK)
 }

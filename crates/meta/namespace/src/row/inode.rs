@@ -124,7 +124,8 @@ impl Inode {
     /// Updates the ctime and the change counter, after a change of attributes.
     pub(crate) fn touch_ctime(&mut self, now: Nanos) {
         self.ctime = now;
-        self.change += 1;
+        // Only a corrupt row has the largest value. Wrapping still shows that the inode has changed.
+        self.change = self.change.wrapping_add(1);
     }
 
     /// Updates the mtime, the ctime and the change counter, after a change of a file's data or a directory's entries.

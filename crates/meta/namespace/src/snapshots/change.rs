@@ -109,7 +109,7 @@ pub(crate) fn take(
     // outside.
     let number = lineage.next.max(u64::from(crate::generation(over)?.0) << 31);
 
-    (lineage.next, lineage.newest) = (number + 1, number);
+    (lineage.next, lineage.newest) = (number.checked_add(1).ok_or(Errno::EOVERFLOW)?, number);
     if lineage.oldest == 0 {
         lineage.oldest = number;
     }

@@ -67,7 +67,7 @@ pub(crate) fn discard_present(over: &mut Overlay<'_>, to: SnapshotId) -> Outcome
     if lineage.rollback.is_none() {
         crate::fenced::forget_all(over, to.volume)?;
         lineage.rollback = Some(Rollback { to: to.number, from: lineage.next, cursor: Vec::new() });
-        lineage.next += 1;
+        lineage.next = lineage.next.checked_add(1).ok_or(Errno::EOVERFLOW)?;
         catalog::put_lineage(over, to.volume, &lineage);
     }
     Ok(())
