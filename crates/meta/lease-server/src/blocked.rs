@@ -135,8 +135,8 @@ impl Volume {
             let mut after = Some(Dseq(0));
             while let Some(dseq) = after {
                 let rows = self.common.rows(namespace::rows_of_intents(self.id, ino, dseq)).await?;
-                let page =
-                    namespace::intents(&rows).map_err(|error| CallError::Stopped(error.to_string()))?;
+                // A file with a corrupt intent stays blocked, and must still be found so that it can be deleted.
+                let Ok(page) = namespace::intents(&rows) else { break };
                 after = page.last().and_then(|intent| intent.writes.last()).map(|write| write.dseq);
                 intents.extend(page);
             }

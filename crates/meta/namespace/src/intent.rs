@@ -256,6 +256,16 @@ pub(crate) fn volume_has_intents(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
     Ok(tx.first::<Marker>(&prefix, &keys::after(&prefix))?.is_some())
 }
 
+/// Whether an intent of the volume is corrupt, so that no replay can commit it. Reads all of them.
+pub(crate) fn volume_has_corrupt_intent(tx: &Tx<'_, '_>) -> Result<bool, RowsError> {
+    let (prefix, mut is_corrupt) = (keys::prefix(tx.id, kind::INTENT), false);
+    tx.over.scan(&prefix, &keys::after(&prefix), false, &mut |key, value| {
+        is_corrupt = intents(&[(key.to_vec(), value.to_vec())]).is_err();
+        !is_corrupt
+    })?;
+    Ok(is_corrupt)
+}
+
 /// Deletes the intents of unlinked files. Only a closed session had those files open, so nothing can read them again.
 pub(crate) fn drop_those_of_orphans(tx: &mut Tx<'_, '_>) -> Result<(), RowsError> {
     for ino in files_with_intents(&*tx.over, tx.id)? {

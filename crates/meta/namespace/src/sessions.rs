@@ -69,13 +69,13 @@ fn check_no_intents(tx: &Tx<'_, '_>) -> Outcome<()> {
 /// Checks that a shared session may open although the volume has intents, whose files the lease server then blocks.
 ///
 /// If the volume can be opened exclusively, this fails with `EUCLEAN` so that the mount does that first. An exclusive
-/// session replays all intents, also in release 0.2.
+/// session replays all intents, also in release 0.2. It cannot replay a corrupt one, so then the mount may join at once.
 fn check_may_join(tx: &Tx<'_, '_>, joins: bool) -> Outcome<()> {
     if !intent::volume_has_intents(tx)? {
         return Ok(());
     }
     let must_share = is_mounted(tx.over, tx.id)? || crate::two_way::is_two_way(tx.over, tx.id)?;
-    if !must_share || crate::feature_level(tx.over)? < 2 {
+    if crate::feature_level(tx.over)? < 2 || !(must_share || intent::volume_has_corrupt_intent(tx)?) {
         return Err(Errno::EUCLEAN.into());
     }
     if joins { Ok(()) } else { Err(Errno::EOPNOTSUPP.into()) }

@@ -159,6 +159,7 @@ impl Vfs {
         kill_priv: bool,
     ) -> Result<Outcome, Errno> {
         self.volume.check_not_broken()?;
+        self.check_replayed(ino)?;
         if set.size.is_some_and(|size| size > FILE_SIZE_MAX) {
             return Err(Errno::EFBIG);
         }

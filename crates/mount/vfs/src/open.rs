@@ -13,6 +13,7 @@ use crate::vfs::Vfs;
 
 impl Vfs {
     pub(crate) async fn open(&self, ctx: Ctx, ino: Ino, flags: OpenFlags) -> Result<Outcome, Errno> {
+        self.check_replayed(ino)?;
         // The service would refuse the first write in any case.
         if flags.write && self.space.is_read_only() {
             return Err(Errno::EROFS);

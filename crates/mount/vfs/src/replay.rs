@@ -3,6 +3,9 @@
 //!
 //! From there they are read and flushed like the writes of an engine that died. Replay changes no row, so it can be interrupted
 //! any number of times. A shared mount does this only for its own session; `shared/replay.rs` replays the intents of others.
+//!
+//! A corrupt intent costs one file, not the volume. That file lacks synced writes, so it cannot be opened or changed. It can be
+//! renamed and deleted, and reclaim then deletes its intents without reading them.
 
 use arena::AcceptError;
 use namespace::{Answer, Intent, Lease, LoggedWrite, Query};
@@ -65,14 +68,38 @@ impl Vfs {
     /// Reads and decrypts the next intents of a file that contain a write after `after`.
     pub(crate) async fn intents_after(&self, ino: Ino, after: Dseq) -> Result<Vec<Intent>, Errno> {
         let rows = self.rows(namespace::rows_of_intents(self.volume.id(), ino, after)).await?;
-        let mut intents = namespace::intents(&rows).map_err(unreadable)?;
+        self.decode_intents(ino, &rows)?.ok_or(Errno::EIO)
+    }
+
+    /// Decodes and decrypts the rows of a file's intents. `None` if one of them is corrupt.
+    fn decode_intents(&self, ino: Ino, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<Option<Vec<Intent>>, Errno> {
+        let corrupt = |error: &dyn std::fmt::Display| {
+            tracing::error!(
+                volume = %self.volume.id(),
+                ino = ino.0,
+                %error,
+                "a synced write in the intent log is corrupt; delete the file with this inode number, and restore it from a backup"
+            );
+            Ok(None)
+        };
+        let mut intents = match namespace::intents(rows) {
+            Ok(intents) => intents,
+            Err(error) => return corrupt(&error),
+        };
         for Intent { cipher, writes, .. } in &mut intents {
             if let Some(cipher) = cipher.take() {
                 let key = self.volume_key().ok_or_else(|| unreadable("the mount has no key"))?;
-                extents::decrypt_writes(key, ino, &cipher, writes).map_err(unreadable)?;
+                if let Err(error) = extents::decrypt_writes(key, ino, &cipher, writes) {
+                    return corrupt(&error);
+                }
             }
         }
-        Ok(intents)
+        Ok(Some(intents))
+    }
+
+    /// `EIO` if the file has a corrupt intent. It has no open handles, so only opens and attribute changes need this check.
+    pub(crate) fn check_replayed(&self, ino: Ino) -> Result<(), Errno> {
+        if self.unreplayed.read().contains(&ino) { Err(Errno::EIO) } else { Ok(()) }
     }
 
     /// Restores the logged writes of a file that are neither committed nor in the arena.
@@ -86,7 +113,16 @@ impl Vfs {
         };
         let mut through = self.arena.summary(ino).map_or(applied, |dirty| dirty.last.max(applied));
         loop {
-            let intents = self.intents_after(ino, through).await?;
+            let rows = self.rows(namespace::rows_of_intents(self.volume.id(), ino, through)).await?;
+            let intents = match self.decode_intents(ino, &rows)? {
+                Some(intents) => intents,
+                // These are the mount's own intents, of a file that may be open.
+                None if self.is_shared() => return Err(Errno::EIO),
+                None => {
+                    self.unreplayed.write().insert(ino);
+                    return Ok(());
+                }
+            };
             let before = through;
             for intent in &intents {
                 for write in &intent.writes {

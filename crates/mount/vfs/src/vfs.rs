@@ -90,6 +90,8 @@ pub struct Vfs {
     pub(crate) changes: Changes,
     pub(crate) flusher: Flusher,
     pub(crate) intents: Intents,
+    /// The files of an exclusive mount whose intents are corrupt.
+    pub(crate) unreplayed: RwLock<HashSet<Ino>>,
     /// Inodes without a name that are not open any more.
     pub(crate) orphans: Orphans,
     /// Whether the mount refuses all further writes. Each write holds the read lock while it is buffered, so
@@ -133,6 +135,7 @@ impl Vfs {
             seals: SealBudget::new(&memory.seals),
             changes: Changes::default(),
             intents: Intents::default(),
+            unreplayed: RwLock::default(),
             orphans: Orphans::default(),
             writes_ended: RwLock::new(false),
             names: NameLocks::new(),

@@ -154,6 +154,24 @@ fn only_a_mount_that_replays_intents_opens_a_volume_that_has_some() {
 }
 
 #[test]
+fn a_shared_mount_may_join_a_volume_whose_intent_is_corrupt() {
+    let mut world = World::new();
+    world.service(Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
+    let ino = world.file("f");
+    world.journal(intent(ino, &[1]));
+    let join = |incarnation, session| Command::JoinShared {
+        volume: VOLUME,
+        node: 7,
+        incarnation,
+        session,
+        nonce: 1,
+    };
+    assert_eq!(world.reopen_with(2, join), Reply::Failed(Errno::EUCLEAN));
+    world.rows.0.get_mut(&keys::intent(VOLUME, ino, Dseq(1))).unwrap().pop();
+    assert!(matches!(world.reopen_with(2, join), Reply::Session(_)));
+}
+
+#[test]
 fn the_intents_of_a_removed_file_go_with_it() {
     let mut world = at_level_1();
     let files = ["closed", "open", "kept"].map(|name| world.file(name));

@@ -105,6 +105,14 @@ impl Service {
         namespace::query(&self.rigging.lock().rows, query).expect("sound rows")
     }
 
+    /// Changes the stored value of a row.
+    pub(crate) fn corrupt(&self, key: &[u8], change: fn(&mut Vec<u8>)) {
+        let rows = &mut self.rigging.lock().rows;
+        let mut value = namespace::Rows::get(&*rows, key).expect("sound rows").expect("the row exists");
+        change(&mut value);
+        rows.commit(&vec![(key.to_vec(), namespace::Write::Put(value))]);
+    }
+
     /// Asserts that the volume's rows are consistent.
     pub(crate) fn check(&self, volume: VolumeId) {
         let problems = namespace::check(&self.rigging.lock().rows, volume, &mut |_| {}).expect("sound rows");

@@ -72,6 +72,30 @@ async fn an_encrypted_volume_logs_only_ciphertext_and_replays_it() {
 }
 
 #[tokio::test]
+async fn a_corrupt_intent_costs_only_its_file_which_can_be_deleted() {
+    let undecodable: fn(&mut Vec<u8>) = |value| value.truncate(20);
+    let unauthentic: fn(&mut Vec<u8>) = |value| *value.last_mut().expect("a byte") ^= 1;
+    let benches = [Bench::with_intents().await, Bench::encrypted(true).await];
+    for (mut bench, change) in benches.into_iter().zip([undecodable, unauthentic]) {
+        let (bad, good) = (logged_file(&bench, "bad", 2).await.0, logged_file(&bench, "good", 2).await.0);
+        let intents = namespace::rows_of_intents(bench.volume, bad, Dseq(0));
+        let Answer::Rows(rows) = bench.service.query(&intents) else { panic!("no rows") };
+        bench.service.corrupt(&rows[1].0, change);
+        bench.power_cut().await;
+        let (mut bench, _) = bench.taken_over().await;
+
+        assert_eq!(bench.run(Op::Open { ino: bad, flags: READ_WRITE }).await, Err(Errno::EIO));
+        assert_eq!(bench.truncate(bad, 0).await, Err(Errno::EIO));
+        bench.unlink(Ino::ROOT, "bad").await.expect("unlink");
+        bench.fsync(good, bench.open(good).await).await.expect("fsync");
+        bench.vfs.flush_everything().await.expect("flushed");
+        bench.power_cut().await;
+        assert_eq!(bench.service.query(&intents), Answer::Rows(Vec::new()));
+        assert_pages(&bench, good, 2).await;
+    }
+}
+
+#[tokio::test]
 async fn an_encrypted_volume_logs_nothing_while_an_older_client_runs() {
     let bench = Bench::encrypted(false).await;
     logged_file(&bench, "file", 2).await;
