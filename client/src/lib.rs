@@ -12,6 +12,7 @@
 //! | module | has |
 //! |---|---|
 //! | `start`, `serve`, `mount`, `shared` | one mount: opening and resuming, serving, flushing and stopping, a mount of a shared volume |
+//! | `options`, `error`, `open_volume` | what both kinds of mount need to start: their settings, their errors, and the session with its arena |
 //! | `recovery` | a new session for a shared mount that was fenced |
 //! | `running` | the background tasks and the stop of an open volume, which a gateway uses without a kernel |
 //! | `heartbeat`, `stats` | a mount's periodic work, and its counters |
@@ -24,12 +25,15 @@
 //! | `traffic` | the rates of all mounts, for the overview |
 //! | `unmount` | unmounting at shutdown |
 
+mod error;
 mod heartbeat;
 pub mod holder_link;
 mod keys;
 mod mount;
 mod mounted;
 pub mod mounts;
+mod open_volume;
+mod options;
 pub mod quotas;
 mod recovery;
 mod report;
@@ -43,6 +47,7 @@ mod traffic;
 pub mod unmount;
 pub mod volume_server;
 
+pub use error::StartError;
 pub use extents::Placement;
 pub use file_cache::FileCache;
 pub use fuse::{
@@ -52,11 +57,12 @@ pub use fuse::{
 pub use keys::{Keys, UnlockError, read_key_file};
 pub use mount::{FlushError, Mount};
 pub use mounted::Mounted;
+pub use options::{MountOptions, SessionOptions};
 pub use recovery::KeepArena;
 pub use report::mount_report;
 pub use running::{RunningVolume, StopError};
 pub use shared::open_for_gateway;
-pub use start::{MountOptions, Opened, RecoveredArena, SessionOptions, StartError, open, recover, resume};
+pub use start::{Opened, RecoveredArena, open, recover, resume};
 pub use stats::ClientStats;
 pub use traffic::TrafficMeter;
 pub use vfs::{DiskReservations, Memory};

@@ -15,9 +15,11 @@ use parking_lot::Mutex;
 use shared_mount::Resumable;
 use vfs::Loss;
 
+use crate::error::StartError;
+use crate::open_volume::{OpenVolume, blocking, tell_left_open};
+use crate::options::SessionOptions;
 use crate::running::RunningVolume;
 use crate::shared::{self, Kernel};
-use crate::start::{OpenVolume, SessionOptions, StartError};
 
 /// The pause before a new session is tried again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -130,7 +132,7 @@ impl Recovery {
             shared.retain_known_locks(&mut record.locks);
         }
         let vfs = Arc::clone(&old.vfs);
-        let loss = crate::start::blocking(move || Loss::of_mount(&vfs, record)).await??;
+        let loss = blocking(move || Loss::of_mount(&vfs, record)).await??;
         let lost = old.vfs.stats().lost.max(loss.files() as u64);
         self.drop_pages(room).await?;
         let SessionOptions { clock, volume, .. } = &self.options;
@@ -173,7 +175,7 @@ impl Recovery {
             match kept.and_then(|()| self.kernel.mount(Arc::clone(&volume.vfs), Arc::clone(&clock), true)) {
                 Ok(shared) => shared,
                 Err(error) => {
-                    crate::start::tell_left_open(volume.session.close().await);
+                    tell_left_open(volume.session.close().await);
                     return Err(error);
                 }
             };

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use vfs::Vfs;
 
 use crate::heartbeat;
-use crate::start::OpenVolume;
+use crate::open_volume::OpenVolume;
 
 /// The pause of deduplication while it has nothing to do.
 const DEDUPE_PAUSE: Duration = Duration::from_secs(1);

@@ -7,12 +7,15 @@ use shared_mount::Resumable;
 use tokio::runtime::Handle as Runtime;
 use vfs::Filesystem;
 
+use crate::error::StartError;
 use crate::mount::Mount;
+use crate::open_volume::{blocking, tell_left_open};
+use crate::options::MountOptions;
 use crate::recovery::{Current, Recovery};
 use crate::running::RunningVolume;
 use crate::shared::Kernel;
 use crate::snapshots;
-use crate::start::{MountOptions, Opened, StartError, blocking, tell_left_open};
+use crate::start::Opened;
 
 impl Opened {
     /// Serves it. When this returns the mount can be used.

@@ -17,11 +17,12 @@ use shared_mount::{
 use types::{Consistency, Ino, VolumeOptions};
 use vfs::{Loss, Notice, Vfs};
 
-use crate::running::RunningVolume;
-use crate::start::{
-    OpenVolume, SessionOptions, StartError, blocking, commit_intents, create_arena, find_volume,
-    open_session, tell_left_open,
+use crate::error::StartError;
+use crate::open_volume::{
+    OpenVolume, blocking, commit_intents, create_arena, find_volume, open_session, tell_left_open,
 };
+use crate::options::SessionOptions;
+use crate::running::RunningVolume;
 
 /// The pause before notices are sent again for which no thread could be started.
 const RETRY: Duration = Duration::from_millis(100);

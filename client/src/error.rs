@@ -1,0 +1,113 @@
+//! Why a volume cannot be opened or resumed.
+
+use std::io;
+
+use meta_client::{CallError, OpenSessionError, ResumeError, SessionError};
+use types::Errno;
+
+use crate::keys::UnlockError;
+
+/// Why a volume is not served. What was accepted of it before stays in its arena.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// There is no such volume.
+    #[error("volume '{0}' does not exist")]
+    NoVolume(String),
+    /// The metadata service did not answer as it should.
+    #[error("cannot look up volume '{volume}' in the metadata service: {errno}")]
+    Refused {
+        /// Which volume.
+        volume: String,
+        /// What it answered.
+        errno: Errno,
+    },
+    /// The type of the metadata service's answer is not that of the query.
+    #[error("unexpected response from the metadata service")]
+    Protocol,
+    /// The metadata service did not answer.
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The session was not opened.
+    #[error("cannot open volume '{volume}'")]
+    Session {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        #[source]
+        source: OpenSessionError,
+    },
+    /// The session ended right after it was opened.
+    #[error("cannot start metadata write-back for volume '{volume}'")]
+    WriteBackClient {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        #[source]
+        source: SessionError,
+    },
+    /// There is no memory for accepted writes.
+    #[error("cannot create the write buffer (arena)")]
+    Arena(#[from] arena::CreateError),
+    /// No holder keeps that memory.
+    #[error("cannot hand the write buffer (arena) to the holder process")]
+    Keep(#[source] io::Error),
+    /// The arena of an earlier engine cannot be read.
+    #[error("cannot recover the previous engine's write buffer (arena)")]
+    Recover(#[from] arena::RecoverError),
+    /// The arena of a fenced session cannot be read.
+    #[error("cannot determine which writes the fenced session has lost")]
+    Loss(#[from] vfs::LossError),
+    /// Everything was stored and the volume closed before the engine that did it died.
+    #[error("volume '{0}' is already closed")]
+    Closed(String),
+    /// The table of a mount's open or cached files cannot be read.
+    #[error("cannot read the table of open files")]
+    OpenFiles(#[source] io::Error),
+    /// The session of an earlier engine cannot be resumed.
+    #[error("cannot resume the session of volume '{volume}'")]
+    Resume {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        #[source]
+        source: ResumeError,
+    },
+    /// The accepted writes of an earlier engine cannot be applied.
+    #[error("cannot replay the previous engine's buffered writes: {0}")]
+    Adopt(Errno),
+    /// The intent log cannot be read into the arena.
+    #[error("cannot replay the synced writes of volume '{volume}': {errno}")]
+    Replay {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        errno: Errno,
+    },
+    /// The intent log cannot be written to the disks, which a shared mount needs.
+    #[error(
+        "cannot store the last synced writes of volume '{volume}'; check the disks with `holdfast status`, or mount the \
+         volume exclusively, which works without them"
+    )]
+    CommitIntents {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        #[source]
+        source: vfs::FlushAllError,
+    },
+    /// The volume is encrypted, and its key is not available.
+    #[error("cannot unlock the encrypted volume '{volume}'")]
+    Locked {
+        /// Which volume.
+        volume: String,
+        /// Why.
+        #[source]
+        source: UnlockError,
+    },
+    /// The mount cannot be served.
+    #[error(transparent)]
+    Kernel(#[from] fuse::ResumeError),
+    /// The runtime is shutting down.
+    #[error("the process is shutting down")]
+    Stopping,
+}
