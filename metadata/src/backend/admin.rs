@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use anyhow::Context;
 use meta_client::MetaService;
 use namespace::VolumeInfo;
 use placement::{Driver, GroupProvisioner, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
+use status::modify::ModifyVolume;
 use status::volume::VolumeRequest;
 use volumes::{InstallationInfo, SnapshotAdmin, VolumeAdmin};
 
@@ -45,6 +47,7 @@ impl Admin {
                 None => AdminAnswer::later("the server is starting; try again"),
             },
             AdminRequest::Volume(request) => self.volume(&call.by, request).await,
+            AdminRequest::ModifyVolume(request) => self.modify(&call.by, request).await,
             AdminRequest::Snapshot(request) => {
                 let service = self.service().await;
                 let admin = SnapshotAdmin { service: service.as_ref(), installation: &self.installation };
@@ -76,17 +79,28 @@ impl Admin {
         }
     }
 
-    pub(super) async fn volume(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
-        let failure_domains = match self.driver.nodes().await {
-            Ok(count) => count,
-            Err(error) => return AdminAnswer::later(format!("cannot list the disks: {error}")),
-        };
-        let service = self.service().await;
+    async fn volume_admin<'a>(&'a self, service: &'a dyn MetaService) -> anyhow::Result<VolumeAdmin<'a>> {
+        let failure_domains = self.driver.nodes().await.context("cannot list the disks")?;
         let (installation, default_copies) = (&self.installation, self.driver.default_copies());
         let disks = super::leases::disk_space(&self.driver);
-        VolumeAdmin { service: service.as_ref(), installation, default_copies, failure_domains, disks }
-            .handle(by, request)
-            .await
+        Ok(VolumeAdmin { service, installation, default_copies, failure_domains, disks })
+    }
+
+    pub(super) async fn volume(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
+        let service = self.service().await;
+        match self.volume_admin(service.as_ref()).await {
+            Ok(admin) => admin.handle(by, request).await,
+            Err(error) => AdminAnswer::later(format!("{error:#}")),
+        }
+    }
+
+    async fn modify(&self, by: &str, request: ModifyVolume) -> AdminAnswer {
+        let service = self.service().await;
+        let call = AdminCall { by: by.to_owned(), request: AdminRequest::ModifyVolume(request.clone()) };
+        match self.volume_admin(service.as_ref()).await {
+            Ok(admin) => admin.modify(by, &request, Box::pin(self.driver.admin(call))).await,
+            Err(error) => AdminAnswer::later(format!("{error:#}")),
+        }
     }
 
     pub(super) fn policy_of(&self, volume: &VolumeInfo) -> status::admin::Policy {
@@ -101,6 +115,7 @@ impl Admin {
             dedupe: options.dedupe,
             tier: options.tier.to_string(),
             cold_redundancy: options.cold_redundancy.map(|redundancy| redundancy.to_string()),
+            options: Some(options.values()),
             key_version: codec::version_of(&wrapped),
             data_size: self.meter.of(volume.id),
             stored: self.readability.stored(volume.id),
@@ -113,7 +128,9 @@ impl Admin {
                 self.readability.refresh(&volume).await;
                 AdminAnswer::Policy(self.policy_of(&volume))
             }
-            Ok(_) => AdminAnswer::refused(format!("volume {name} does not exist")),
+            Ok(_) => AdminAnswer::refused(format!(
+                "volume {name} does not exist; `holdfast volume list` shows the volumes"
+            )),
             Err(error) => AdminAnswer::later(format!("{error:#}")),
         }
     }

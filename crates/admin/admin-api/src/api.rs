@@ -205,19 +205,28 @@ impl<B: Backend> Api<B> {
         for name in volumes_in(&mut request) {
             *name = self.volume(name).await?;
         }
-        let answer = match self.backend.admin(AdminCall { by: caller.author(), request }).await {
-            Ok(AdminAnswer::Refused { why, temporary: true, code }) => {
-                Err(HttpError::unavailable(why).with_code(code))
+        let answer = match request {
+            AdminRequest::ModifyVolume(request) => {
+                status::modify::send(request, |one| self.ask(caller, one)).await
             }
-            Ok(AdminAnswer::Refused { why, temporary: false, code }) => {
-                Err(HttpError::refused(why).with_code(code))
-            }
-            answer => answer,
+            request => self.ask(caller, request).await,
         };
         if need == Need::Change {
             self.record(caller, what, answer.as_ref().err().map(|failure| failure.why.clone())).await;
         }
         answer
+    }
+
+    async fn ask(&self, caller: &Caller, request: AdminRequest) -> Result<AdminAnswer, HttpError> {
+        match self.backend.admin(AdminCall { by: caller.author(), request }).await? {
+            AdminAnswer::Refused { why, temporary: true, code } => {
+                Err(HttpError::unavailable(why).with_code(code))
+            }
+            AdminAnswer::Refused { why, temporary: false, code } => {
+                Err(HttpError::refused(why).with_code(code))
+            }
+            answer => Ok(answer),
+        }
     }
 
     async fn record(&self, caller: &Caller, mut what: Value, error: Option<String>) {

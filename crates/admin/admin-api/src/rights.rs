@@ -56,7 +56,8 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
 /// The names of existing volumes in a request.
 pub(crate) fn volumes_in(request: &mut AdminRequest) -> Vec<&mut String> {
     match request {
-        AdminRequest::SetRedundancy { volume, .. }
+        AdminRequest::ModifyVolume(status::modify::ModifyVolume { volume, .. })
+        | AdminRequest::SetRedundancy { volume, .. }
         | AdminRequest::SetReduction { volume, .. }
         | AdminRequest::SetTier { volume, .. }
         | AdminRequest::Heat { volume, .. }

@@ -6,7 +6,7 @@ use hyper::{Method, StatusCode};
 use status::admin::{AdminAnswer, AdminRequest};
 use status::api::{Access, Eviction, WhoAmI};
 use status::finding::Severity;
-use status::overview::Overview;
+use status::overview::{Claim, Overview};
 use status::snapshot::SnapshotRequest;
 use status::{LockReport, SessionReport};
 
@@ -28,7 +28,7 @@ impl<B: Backend> Api<B> {
                 Ok(json(&AdminAnswer::Done))
             }
             (&Method::GET, _) => match route.strip_prefix("claims/") {
-                Some(name) => self.claim(&decoded(name)).await,
+                Some(name) => Ok(json(&self.claim(&decoded(name)).await?)),
                 None => self.read(caller, route, call).await,
             },
             _ => Err(no_route(call)),
@@ -46,13 +46,13 @@ impl<B: Backend> Api<B> {
         Err(HttpError::refused(format!("{why}; `holdfast session list` shows the open sessions")))
     }
 
-    async fn claim(&self, name: &str) -> Result<Reply, HttpError> {
+    async fn claim(&self, name: &str) -> Result<Claim, HttpError> {
         let volume = self.volume(name).await?;
         let overview = match self.overview_of(&volume).await {
             Some(overview) => Arc::new(overview),
             None => self.overview(true).await,
         };
-        overview.claim(&volume).map(json).ok_or_else(|| match overview.errors.first() {
+        overview.claim(&volume).cloned().ok_or_else(|| match overview.errors.first() {
             Some(why) => HttpError::unavailable(why),
             None => HttpError::new(
                 StatusCode::NOT_FOUND,
@@ -135,6 +135,14 @@ impl<B: Backend> Api<B> {
                 let mut locks: Vec<LockReport> = self.fetch(LOCKS).await?;
                 locks.retain(|lock| is_asked(&lock.volume));
                 asked.page(&locks, |lock| format!("{} {:020}", lock.volume, lock.ino))
+            }
+            "volume-options" => {
+                let claim = match &volume {
+                    Some(name) => Some(self.claim(name).await?),
+                    None => None,
+                };
+                // Equal keys keep the order of the table.
+                asked.page(&status::options::table(claim.as_ref()), |_| String::new())
             }
             "history" => asked.page(&self.samples(volume.as_deref()), |sample| format!("{:020}", sample.at)),
             _ => return Err(no_route(call)),

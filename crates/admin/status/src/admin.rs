@@ -75,6 +75,9 @@ pub enum AdminRequest {
     },
     /// Evens out the usage of the disks: [`AdminAnswer::Job`].
     Rebalance,
+    /// Changes options of a volume or its size: [`AdminAnswer::Job`] if data is converted, or else [`AdminAnswer::Done`]. It replaces
+    /// `SetRedundancy`, `SetReduction`, `SetTier` and `SetPathPolicy`. Send it with [`crate::modify::send`].
+    ModifyVolume(crate::modify::ModifyVolume),
     /// Changes the redundancy of a volume: [`AdminAnswer::Job`], or [`AdminAnswer::Done`] if it has it.
     SetRedundancy {
         /// The volume's name.
@@ -303,6 +306,8 @@ states! {
         Reduction = "reduction",
         /// Changes where a volume's data lives. The data follows in the background.
         Tier = "tier",
+        /// Changes other options of a volume.
+        Options = "options",
         /// Finds data that has moved since the restored backup was taken.
         Restore = "restore",
     }
@@ -522,6 +527,9 @@ pub struct Policy {
     pub tier: String,
     /// The redundancy of cold data on the disks.
     pub cold_redundancy: Option<String>,
+    /// All options in the volume's row that are set, by name. `None` if the server does not know [`AdminRequest::ModifyVolume`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub options: Option<std::collections::BTreeMap<String, String>>,
     /// The version of the master key that protects the volume, once it was mounted.
     pub key_version: Option<u32>,
     /// The volume's data, once it was measured.

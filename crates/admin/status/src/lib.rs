@@ -22,6 +22,7 @@
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
+//! | `modify`, `options` | the request that modifies a volume; the table of volume options, and their values |
 //! | `snapshot` | requests about snapshots, and their reports |
 //! | `replication` | requests about other sites and replications, and their state |
 //! | `conflict` | requests about the conflicts of two-way replication |
@@ -47,7 +48,9 @@ pub mod finding;
 mod leases;
 mod locks;
 pub mod members;
+pub mod modify;
 pub mod network;
+pub mod options;
 pub mod overview;
 pub mod partitions;
 pub mod problem;

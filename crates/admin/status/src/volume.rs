@@ -38,7 +38,7 @@ pub enum VolumeChange {
         copies: Option<u8>,
         /// The consistency mode of its shared mounts, or `None` for the default.
         consistency: Option<String>,
-        /// Its other options, by name. An erasure code is among them.
+        /// Any options of [`types::VOLUME_OPTIONS`], by name. Release 0.2 refuses those of snapshots and the trash.
         #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
         options: std::collections::BTreeMap<String, String>,
         /// Its metadata partition, or `None` for any.

@@ -1,15 +1,15 @@
 //! Administrative requests: they are validated, and recorded as jobs or states that the background tasks act on.
 
 mod disks;
+mod modify;
 mod nodes;
 mod paths;
-mod reduction;
 mod redundancy;
 mod report;
 pub(crate) mod space;
-mod tier;
 
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, ExpectedJob, JobKind, JobState};
+use status::modify::ModifyVolume;
 use store::DiskId;
 use types::ByteSize;
 
@@ -70,17 +70,15 @@ impl Driver {
                 self.fail_disk(id(disk), accept_data_loss, by).await
             }
             AdminRequest::Rebalance => self.start_rebalance(by).await,
-            AdminRequest::SetRedundancy { volume, redundancy } => {
-                self.set_redundancy(&volume, &redundancy, by).await
-            }
-            AdminRequest::SetReduction { volume, compression, dedupe } => {
-                self.set_reduction(&volume, compression.as_deref(), dedupe, by).await
+            AdminRequest::ModifyVolume(_)
+            | AdminRequest::SetRedundancy { .. }
+            | AdminRequest::SetReduction { .. }
+            | AdminRequest::SetTier { .. }
+            | AdminRequest::SetPathPolicy { .. } => {
+                let request = ModifyVolume::of(&request).expect("each of these requests modifies a volume");
+                self.modify_volume(&request, by).await
             }
             AdminRequest::PathPolicies { volume } => self.path_policies(&volume).await,
-            AdminRequest::SetPathPolicy { volume, rule } => self.set_path_policy(&volume, &rule, by).await,
-            AdminRequest::SetTier { volume, tier, cold_redundancy } => {
-                self.set_tier(&volume, tier.as_deref(), cold_redundancy.as_deref(), by).await
-            }
             AdminRequest::Bucket { order } => {
                 let handler = self.offload().orders.clone();
                 handler.map(|handler| handler(order)).ok_or_else(|| Refusal::Invalid("this installation writes to no bucket".into()))

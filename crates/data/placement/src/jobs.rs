@@ -90,7 +90,7 @@ impl Jobs {
                 Goal::Redundancy { volume, to, .. } => {
                     self.redundancy(&view, job, types::VolumeId(volume), to).await
                 }
-                Goal::Reduction { .. } | Goal::Tier { .. } => {
+                Goal::Reduction { .. } | Goal::Tier { .. } | Goal::Options { .. } => {
                     self.driver.end_job(job.id(), status::admin::JobState::Done, None).await?;
                     continue;
                 }

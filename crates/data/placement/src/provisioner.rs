@@ -56,7 +56,7 @@ impl GroupProvisioner {
                 // Deleting a volume is no reason to end the time in which an upgrade can be rolled back.
                 SnapshotChange::Trash { .. } => driver.level() > 0,
                 SnapshotChange::Clone { options, .. } if !options.extensions().is_empty() => {
-                    options_blocker(&driver).await.is_none()
+                    options_blocker(&driver, options.level()).await.is_none()
                 }
                 _ => driver.require_level().await.is_ok(),
             };
@@ -94,10 +94,10 @@ async fn make(
     Ok(reply)
 }
 
-/// Why a volume cannot have options other than `redundancy` yet. An old replica could not decode the log entry, and an old
+/// Why a volume cannot have options of this feature level yet. An old replica could not decode the log entry, and an old
 /// client could not mount the volume. On one machine, this raises the feature level.
-pub(crate) async fn options_blocker(driver: &Driver) -> Option<String> {
-    if let Err(error) = driver.require_level().await {
+pub(crate) async fn options_blocker(driver: &Driver, level: u32) -> Option<String> {
+    if let Err(error) = driver.require_level_of(level).await {
         return Some(error.to_string());
     }
     let old_clients = driver.old_clients().await.join(", ");
@@ -109,13 +109,11 @@ impl MetaService for GroupProvisioner {
         if self.lacks_bucket(&envelope.command) {
             return Box::pin(std::future::ready(Ok(Reply::Failed(Errno::ENODEV))));
         }
-        let (redundancy, has_extensions) = match &envelope.command {
-            Command::CreateWithOptions { options, .. } => {
-                (options.redundancy, !options.extensions().is_empty())
-            }
-            Command::CreateVolume { .. } => (None, false),
+        let (redundancy, level) = match &envelope.command {
+            Command::CreateWithOptions { options, .. } => (options.redundancy, options.level()),
+            Command::CreateVolume { .. } => (None, 0),
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
-            Command::Policy(_, _, PolicyChange::CheckOptions) => (None, true),
+            Command::Policy(_, _, PolicyChange::CheckOptions) => (None, 1),
             // The state machine would raise the generation of the policies, which restarts a running review.
             Command::Policy(volume, _, PolicyChange::ReviewPaths) => {
                 self.driver.hints().to_review.insert(*volume);
@@ -125,11 +123,11 @@ impl MetaService for GroupProvisioner {
         };
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
         let redundancy = redundancy.unwrap_or_else(|| Redundancy::copies(driver.default_copies()));
-        if !has_extensions {
+        if level == 0 {
             return Box::pin(make(service.call(envelope), driver, redundancy));
         }
         Box::pin(async move {
-            if let Some(why) = options_blocker(&driver).await {
+            if let Some(why) = options_blocker(&driver, level).await {
                 tracing::warn!(why, "cannot give a volume new options yet");
                 return Ok(Reply::Failed(Errno::EOPNOTSUPP));
             }

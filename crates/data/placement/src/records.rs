@@ -117,6 +117,10 @@ pub(crate) enum Goal {
     Tier {
         volume: u32,
     },
+    /// A change of other options, also only for the audit trail. No option of release 0.2 has it.
+    Options {
+        volume: u32,
+    },
     Restore,
 }
 

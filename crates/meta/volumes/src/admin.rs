@@ -2,19 +2,21 @@
 
 pub(crate) mod errors;
 
-use std::collections::BTreeSet;
+mod modify;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use meta_client::{Affinity, CallError, MetaService};
 use namespace::{VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::{ByteSize, COPIES_MAX, Redundancy, VolumeId, VolumeOptions};
+use types::{ByteSize, COPIES_MAX, Redundancy, VolumeChanges, VolumeId, VolumeOptions};
 use volume_api::{ErrorCode, Refusal, Settings};
 
 use crate::create::{UpgradePending, make_volume, volume_named};
 use crate::sessions;
-use crate::size::{FixedSizes, capacity_for, in_blocks, set_size, size_of};
+use crate::size::{FixedSizes, capacity_for, in_blocks, size_of};
 use crate::snapshots::catalog::Entry;
 use crate::snapshots::clones::{self, NewClone};
 use crate::snapshots::early_purge::DiskSpace;
@@ -98,20 +100,23 @@ impl VolumeAdmin<'_> {
         if let VolumeChange::Delete { id, purge } = change {
             return self.delete(name, VolumeId(id), purge).await.map(|()| AdminAnswer::Done);
         }
-        ensure!(
-            is_volume_name(name.as_bytes()),
-            "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
-        );
+        check_name(name)?;
         match change {
             VolumeChange::Create { bytes, copies, consistency, options, partition } => {
                 let consistency = consistency.map(|mode| mode.parse()).transpose()?;
                 let mut wanted = VolumeOptions { consistency, ..VolumeOptions::with_copies(copies) };
+                let (settings, options): (BTreeMap<_, _>, _) =
+                    options.into_iter().partition(|(name, _)| Settings::NAMES.contains(&name.as_str()));
+                let settings = Settings::among(&VolumeChanges::parse(&settings)?);
                 options.iter().try_for_each(|(name, value)| wanted.set(name, value))?;
                 ensure!(!wanted.is_read_only, "only a clone can be read-only");
                 ensure!(wanted.paths.generation == 0, "a new volume has no path policies");
-                self.create(name, bytes, wanted, partition).await?;
+                self.create(name, bytes, wanted, &settings, partition).await?;
             }
-            VolumeChange::Resize { bytes } => self.resize(name, bytes).await?,
+            VolumeChange::Resize { .. } | VolumeChange::Set { .. } => {
+                let changes = VolumeChanges::parse(&change.changes().unwrap_or_default())?;
+                self.apply(self.check(name, &changes).await?).await?;
+            }
             VolumeChange::Delete { .. } => unreachable!("it was handled above"),
             VolumeChange::Undelete { id } => {
                 trash::undelete(self.service, &Entry::by_id(self.service, VolumeId(id)).await?, name).await?
@@ -150,10 +155,6 @@ impl VolumeAdmin<'_> {
             VolumeChange::Flatten => {
                 clones::flatten(self.service, &Entry::named(self.service, name).await?).await?
             }
-            VolumeChange::Set { snapshot_schedule, snapshot_limit, trash_retention } => {
-                let settings = Settings { snapshot_schedule, snapshot_limit, trash_retention };
-                trash::modify(self.service, &Entry::named(self.service, name).await?, &settings).await?;
-            }
         }
         Ok(AdminAnswer::Volume(self.report(&self.find(name).await?).await?))
     }
@@ -163,6 +164,7 @@ impl VolumeAdmin<'_> {
         name: &str,
         bytes: Option<u64>,
         wanted: VolumeOptions,
+        settings: &Settings,
         partition: Option<u8>,
     ) -> anyhow::Result<()> {
         let bytes = bytes.map(in_blocks).transpose()?;
@@ -172,7 +174,7 @@ impl VolumeAdmin<'_> {
             }
             let options = VolumeOptions { redundancy: self.redundancy(wanted.redundancy)?, ..wanted.clone() };
             let size = self.size(bytes, &options).await?;
-            make_volume(
+            let id = make_volume(
                 self.service,
                 name,
                 size,
@@ -180,6 +182,7 @@ impl VolumeAdmin<'_> {
                 partition.map_or(Affinity::Any, Affinity::Partition),
             )
             .await?;
+            trash::modify(self.service, &Entry::by_id(self.service, id).await?, settings).await?;
         }
         // This also catches a volume that another caller has created in the meantime.
         let volume = self.find(name).await?;
@@ -197,24 +200,22 @@ impl VolumeAdmin<'_> {
             wanted.redundancy.is_none_or(|wanted| wanted.to_string() == redundancy),
             "volume {name} already exists with {redundancy}; change it with `holdfast policy set`"
         );
-        for option in [
-            VolumeOptions::ENCRYPTION,
-            VolumeOptions::COMPRESSION,
-            VolumeOptions::DEDUPE,
-            VolumeOptions::TIER,
-            VolumeOptions::COLD_REDUNDANCY,
-        ] {
-            let is_same = wanted.get(option).is_none_or(|value| Some(value) == volume.options.get(option));
-            ensure!(
-                is_same,
-                "volume {name} already exists with another {option}; `holdfast policy get` shows it"
-            );
-        }
         let mode = volume.options.consistency.unwrap_or_default();
         ensure!(
             wanted.consistency.is_none_or(|wanted| wanted == mode),
             "volume {name} already exists with consistency {mode}, which cannot be changed; override it with \
              `holdfast up --consistency`"
+        );
+        for (option, value) in wanted.values() {
+            ensure!(
+                option == VolumeOptions::REDUNDANCY || volume.options.get(&option) == Some(value),
+                "volume {name} already exists with another {option}; `holdfast policy get` shows it"
+            );
+        }
+        let retention = Entry::by_id(self.service, volume.id).await?.catalog.retention;
+        ensure!(
+            trash::changed(retention.clone(), settings)? == retention,
+            "volume {name} already exists with other settings of snapshots or the trash; change them with `holdfast volume set`"
         );
         if bytes.is_some() { self.fix_size(volume.id, true) } else { Ok(()) }
     }
@@ -253,26 +254,6 @@ impl VolumeAdmin<'_> {
         let capacity = capacity_for(self.service, redundancy).await?;
         ensure!(capacity > 0, "there are too few disks for {redundancy}; add disks, or give a size");
         Ok(capacity)
-    }
-
-    async fn resize(&self, name: &str, bytes: Option<u64>) -> anyhow::Result<()> {
-        let volume = self.find(name).await?;
-        let size = self.size(bytes, &volume.options).await?;
-        let VolumeReport { size_bytes, used_bytes, mounted_on, .. } = self.report(&volume).await?;
-        if size < size_bytes {
-            let what =
-                format!("cannot shrink volume {name} from {} to {}", ByteSize(size_bytes), ByteSize(size));
-            ensure!(size >= used_bytes, "{what}: its files use {}; delete some first", ByteSize(used_bytes));
-            // An exclusive mount would accept writes up to the size that it knows.
-            ensure!(
-                mounted_on.is_empty(),
-                "{what} while it is mounted on {}; unmount it first, or limit it with `holdfast quota set`",
-                mounted_on.join(", ")
-            );
-        }
-        // If the process dies between these steps, the next start does not undo a chosen size.
-        self.fix_size(volume.id, bytes.is_some())?;
-        set_size(self.service, volume.id, size).await
     }
 
     async fn delete(&self, name: &str, id: VolumeId, purge: bool) -> anyhow::Result<()> {
@@ -371,6 +352,14 @@ impl VolumeAdmin<'_> {
             mounted_on: self.mounted_on(volume.id).await?,
         })
     }
+}
+
+fn check_name(name: &str) -> anyhow::Result<()> {
+    ensure!(
+        is_volume_name(name.as_bytes()),
+        "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

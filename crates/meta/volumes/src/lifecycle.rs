@@ -1,13 +1,16 @@
 //! Handles the volume requests that need no mount: those about volumes and their snapshots.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::anyhow;
 use meta_client::{Affinity, MetaService};
 use namespace::{Query, SnapshotId, VolumeInfo, is_volume_name};
 use placement::Driver;
-use types::{ByteSize, Errno, VolumeId, VolumeOptions};
-use volume_api::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Volume};
+use status::admin::{AdminAnswer, AdminCall, AdminRequest};
+use status::modify::ModifyVolume;
+use types::{ByteSize, Errno, OptionStorage, VolumeId, VolumeOptions};
+use volume_api::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Settings, Volume};
 
 use crate::calls::disk_rows;
 use crate::create::{UpgradePending, make_volume};
@@ -65,15 +68,12 @@ impl Volumes<'_> {
                 )
                 .await?
             }
+            Request::ModifyVolume { volume, changes } => self.modify(VolumeId(*volume), changes).await?,
             Request::Modify { volume, settings } => {
-                trash::modify(service, &Entry::by_id(service, VolumeId(*volume)).await?, settings).await?;
-                self.describe(VolumeId(*volume)).await?
+                self.modify(VolumeId(*volume), &settings.changes()).await?
             }
-            Request::SetPolicy { .. } => {
-                return Err(Refusal::new(
-                    ErrorCode::Invalid,
-                    "without the operator, change a policy with `holdfast policy set`",
-                ));
+            Request::SetPolicy { volume, options } => {
+                self.modify(VolumeId(*volume), options).await.map(|_| Answer::Done)?
             }
             Request::TakeSnapshot { name, volumes } => requests::take(service, name, volumes).await?,
             Request::DeleteSnapshot { volume, number } => {
@@ -178,6 +178,24 @@ impl Volumes<'_> {
             // At most one on each disk.
             None => Ok(disk_rows(self.service).await?.iter().filter(|row| !row.retired).count()),
         }
+    }
+
+    async fn modify(&self, volume: VolumeId, texts: &BTreeMap<String, String>) -> Result<Answer, Refusal> {
+        let changes = volume_api::validate_changes(texts)?;
+        let entry = Entry::by_id(self.service, volume).await?;
+        entry.check_in_use()?;
+        let options = changes.stored_in(OptionStorage::Volume);
+        if !options.is_empty() {
+            let why = "without the operator, change a policy with `holdfast policy set`";
+            let driver = self.driver.ok_or_else(|| Refusal::new(ErrorCode::Invalid, why))?;
+            let request = AdminRequest::ModifyVolume(ModifyVolume::new(&entry.name(), options));
+            let answer = Box::pin(driver.admin(AdminCall { by: "the CSI driver".into(), request })).await;
+            if let AdminAnswer::Refused { why, temporary, .. } = answer {
+                return Err(Refusal::new(if temporary { ErrorCode::Later } else { ErrorCode::Invalid }, why));
+            }
+        }
+        trash::modify(self.service, &entry, &Settings::among(&changes)).await?;
+        self.describe(volume).await
     }
 
     async fn grow(&self, volume: VolumeId, bytes: u64) -> Result<Answer, Refusal> {

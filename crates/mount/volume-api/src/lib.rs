@@ -13,6 +13,7 @@ mod server;
 mod snapshots;
 
 pub use client::{AskError, Client};
+pub use options::validate_changes;
 pub use request::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Secret, Settings, Snapshot, Volume};
 pub use server::{Handler, bind, serve};
 

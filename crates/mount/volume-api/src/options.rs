@@ -1,10 +1,13 @@
-//! [`VolumeOptions`] as fields of the `create` request: `copies`, and an object `options` for all other options.
+//! [`VolumeOptions`] as fields of the `create` request: `copies`, and an object `options` for all other options. Also checks the
+//! changes of the `modify-volume` request.
 
 use std::collections::BTreeMap;
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use types::VolumeOptions;
+use types::{VolumeChanges, VolumeOptions};
+
+use crate::{ErrorCode, Refusal};
 
 #[derive(Serialize, Deserialize)]
 struct Fields {
@@ -27,6 +30,18 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         options.set(name, value).map_err(D::Error::custom)?;
     }
     Ok(options)
+}
+
+/// Checks the changes of a [`Request::ModifyVolume`](crate::Request::ModifyVolume).
+pub fn validate_changes(texts: &BTreeMap<String, String>) -> Result<VolumeChanges, Refusal> {
+    match VolumeChanges::parse(texts) {
+        Ok(changes) if changes.size.is_none() => Ok(changes),
+        Ok(_) => Err(Refusal::new(
+            ErrorCode::Invalid,
+            "the size is not an option; change it with the request `grow`",
+        )),
+        Err(error) => Err(Refusal::new(ErrorCode::Invalid, error)),
+    }
 }
 
 #[cfg(test)]

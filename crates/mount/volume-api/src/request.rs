@@ -72,6 +72,14 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         access_modes: Vec<String>,
     },
+    /// Changes options of a volume: [`Answer::Volume`] once the changes are accepted. It replaces `Modify` and `SetPolicy`. Release 0.2
+    /// refuses it with [`ErrorCode::Invalid`], even without any changes.
+    ModifyVolume {
+        /// Its id.
+        volume: u32,
+        /// The new values, by the names in [`types::VOLUME_OPTIONS`]. The size is changed with [`Request::Grow`].
+        changes: std::collections::BTreeMap<String, String>,
+    },
     /// Changes those settings of a volume that are given: [`Answer::Volume`].
     Modify {
         /// Its id.
@@ -83,7 +91,7 @@ pub enum Request {
     SetPolicy {
         /// Its id.
         volume: u32,
-        /// The new values, by the names of [`types::VolumeOptions::MUTABLE`].
+        /// The new values, by the names in [`types::VOLUME_OPTIONS`].
         options: std::collections::BTreeMap<String, String>,
     },
     /// Takes a snapshot of each volume at the same instant: [`Answer::Snapshots`]. [`ErrorCode::Exists`] if snapshots of other volumes

@@ -1,6 +1,8 @@
 //! What the CSI driver and the operator both need for snapshots: the settings by name, and the query for one snapshot.
 
-use types::{Period, RetentionError, Schedule, SnapshotLimit};
+use std::collections::BTreeMap;
+
+use types::{Period, RetentionError, Schedule, SnapshotLimit, VolumeChanges};
 
 use crate::{Request, Settings};
 
@@ -15,6 +17,17 @@ impl Settings {
     pub fn from_values(values: [Option<String>; 3]) -> Settings {
         let [snapshot_schedule, snapshot_limit, trash_retention] = values;
         Settings { snapshot_schedule, snapshot_limit, trash_retention }
+    }
+
+    /// The settings among these changes.
+    pub fn among(changes: &VolumeChanges) -> Settings {
+        Settings::from_values(Settings::NAMES.map(|name| changes.get(name).map(str::to_owned)))
+    }
+
+    /// The same as the changes of a [`Request::ModifyVolume`].
+    pub fn changes(&self) -> BTreeMap<String, String> {
+        let values = Settings::NAMES.into_iter().zip(self.values());
+        values.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))).collect()
     }
 
     /// The values, in the order of [`Settings::NAMES`].

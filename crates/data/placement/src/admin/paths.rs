@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use namespace::{DeletedPath, PATH_POLICIES_MAX, PathPolicies, PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobState, PathRule};
-use types::{Compression, Ino, PathPolicy, Redundancy};
+use types::{Ino, PathPolicy, Redundancy};
 
 use super::{Answered, Refusal};
 use crate::driver::Driver;
@@ -14,19 +14,6 @@ use crate::records::Goal;
 
 /// Mounts buffer new names, so a missing path is looked up so many times, at this interval.
 const LOOKUPS: (u32, Duration) = (12, Duration::from_millis(250));
-
-fn parse(rule: &PathRule) -> Result<PathPolicy, Refusal> {
-    let redundancy = rule.redundancy.as_deref().map(str::parse).transpose();
-    let compression =
-        rule.compression.as_deref().map(|method| Compression::parse(method).ok_or(Compression::CHOICES));
-    Ok(PathPolicy {
-        redundancy: redundancy.map_err(|error| Refusal::Invalid(format!("invalid redundancy; {error}")))?,
-        compression: compression
-            .transpose()
-            .map_err(|choices| Refusal::Invalid(format!("invalid compression; use {choices}")))?,
-        dedupe: rule.dedupe,
-    })
-}
 
 /// A deleted path as `@SNAPSHOT/PATH`, if a snapshot contains it.
 fn in_snapshot(deleted: &DeletedPath) -> Option<String> {
@@ -63,17 +50,23 @@ impl Driver {
         Ok(AdminAnswer::PathPolicies { rules })
     }
 
-    /// Sets the options that `rule` names, or removes the path's policy if it names none.
-    pub(super) async fn set_path_policy(&self, name: &str, rule: &PathRule, by: &str) -> Answered {
-        let (asked, volume) = (parse(rule)?, self.volume_named(name).await?);
+    /// Sets the options that `asked` names, or removes the path's policy if it names none.
+    pub(super) async fn set_path_policy(
+        &self,
+        name: &str,
+        path: &str,
+        asked: PathPolicy,
+        by: &str,
+    ) -> Answered {
+        let volume = self.volume_named(name).await?;
         let mut paths = Paths::of(self, volume.id).await?;
         let deleted = match asked == PathPolicy::INHERIT {
-            true => self.find_deleted(&paths, &volume, &rule.path).await?,
+            true => self.find_deleted(&paths, &volume, path).await?,
             false => None,
         };
         let ino = match deleted {
             Some(ino) => ino,
-            None => self.await_path(&paths, name, &rule.path).await?,
+            None => self.await_path(&paths, name, path).await?,
         };
         let changed = |old: PathPolicy| if asked == PathPolicy::INHERIT { asked } else { asked.or(old) };
         let old = paths.own.get(&ino).copied().unwrap_or_default();
@@ -90,7 +83,7 @@ impl Driver {
             self.check_redundancy(to).await?;
             bytes = self.check_space(volume.id, (own, with_policy(paths.own, ino, changed(old))), to).await?;
         }
-        if let Some(why) = options_blocker(self).await {
+        if let Some(why) = options_blocker(self, 1).await {
             return Err(Refusal::Later(format!("cannot change the policy yet: {why}")));
         }
         self.provide(to).await?;
@@ -105,8 +98,8 @@ impl Driver {
             )));
         }
         // The job comes first: a leader that fails in between leaves no change without one.
-        let root = if deleted.is_some() && rule.path.starts_with('@') { "" } else { "/" };
-        let action = format!("{root}{}: {old} to {}", rule.path.trim_start_matches('/'), changed(old));
+        let root = if deleted.is_some() && path.starts_with('@') { "" } else { "/" };
+        let action = format!("{root}{}: {old} to {}", path.trim_start_matches('/'), changed(old));
         let goal = match moves_data {
             true => self.replace_conversion(&volume, own, by).await?,
             false => Goal::Reduction { volume: volume.id.0 },

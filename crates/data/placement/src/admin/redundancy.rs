@@ -1,16 +1,26 @@
-//! The request to change the redundancy of a volume.
+//! Checks and starts the conversion of a volume to another redundancy.
 
 use std::collections::BTreeSet;
 
 use namespace::{PlacementChange, VolumeInfo};
-use status::admin::{AdminAnswer, JobState};
+use status::admin::{AdminAnswer, JobReport, JobState};
 use types::Redundancy;
 
 use super::{Answered, Refusal};
 use crate::copies::fragments;
 use crate::driver::Driver;
 use crate::paths::Paths;
-use crate::records::Goal;
+use crate::records::{Goal, Job};
+
+/// What it takes to give a volume a redundancy.
+pub(super) enum Conversion {
+    /// Nothing.
+    Needless,
+    /// This job is already converting it.
+    Running(Box<JobReport>),
+    /// A new job, which moves about so many bytes.
+    Needed { wanted: Redundancy, bytes: u64 },
+}
 
 impl Driver {
     pub(super) async fn volume_named(&self, name: &str) -> Result<VolumeInfo, Refusal> {
@@ -22,28 +32,48 @@ impl Driver {
         volume.options.redundancy.unwrap_or_else(|| Redundancy::copies(self.default_copies()))
     }
 
-    pub(super) async fn set_redundancy(&self, name: &str, text: &str, by: &str) -> Answered {
-        let wanted: Redundancy =
-            text.parse().map_err(|error| Refusal::Invalid(format!("invalid redundancy; {error}")))?;
-        let volume = self.volume_named(name).await?;
-        let active =
-            || self.records().active_jobs().find(|job| job.goal.volume() == Some(volume.id)).cloned();
-        match active() {
+    fn active_conversion(&self, volume: &VolumeInfo) -> Option<Job> {
+        self.records().active_jobs().find(|job| job.goal.volume() == Some(volume.id)).cloned()
+    }
+
+    /// Refuses a redundancy that the volume cannot get. Changes nothing.
+    pub(super) async fn check_conversion(
+        &self,
+        volume: &VolumeInfo,
+        wanted: Redundancy,
+    ) -> Result<Conversion, Refusal> {
+        match self.active_conversion(volume) {
             Some(job) if matches!(job.goal, Goal::Redundancy { to, .. } if to == wanted) => {
-                return Ok(AdminAnswer::Job(job.report));
+                return Ok(Conversion::Running(Box::new(job.report)));
             }
-            None if volume.options.redundancy == Some(wanted) => return Ok(AdminAnswer::Done),
+            None if volume.options.redundancy == Some(wanted) => return Ok(Conversion::Needless),
             _ => {}
         }
-        let from = self.redundancy_or_default(&volume);
-        self.check_sharing(&volume, from, wanted).await?;
+        self.check_sharing(volume, self.redundancy_or_default(volume), wanted).await?;
         self.check_redundancy(wanted).await?;
         let policies = Paths::of(self, volume.id).await?.own;
         let bytes = self.check_space(volume.id, (wanted, policies), wanted).await?;
+        Ok(Conversion::Needed { wanted, bytes })
+    }
+
+    /// Starts the job of a conversion that was checked, if it needs one.
+    pub(super) async fn convert(
+        &self,
+        name: &str,
+        volume: &VolumeInfo,
+        conversion: Conversion,
+        by: &str,
+    ) -> Answered {
+        let (wanted, bytes) = match conversion {
+            Conversion::Needless => return Ok(AdminAnswer::Done),
+            Conversion::Running(job) => return Ok(AdminAnswer::Job(*job)),
+            Conversion::Needed { wanted, bytes } => (wanted, bytes),
+        };
+        let from = self.redundancy_or_default(volume);
         self.require_level().await?;
         let changing = self.lock_changes().await;
         self.learn_schemes().await?;
-        if let Some(job) = active() {
+        if let Some(job) = self.active_conversion(volume) {
             self.set_job_state(job, JobState::Canceled, by, Some("replaced by another job".into())).await?;
         }
         let goal = Goal::Redundancy { volume: volume.id.0, from, to: wanted };

@@ -52,6 +52,7 @@ impl Driver {
             Goal::Redundancy { .. } => JobKind::Redundancy,
             Goal::Reduction { .. } => JobKind::Reduction,
             Goal::Tier { .. } => JobKind::Tier,
+            Goal::Options { .. } => JobKind::Options,
             Goal::Restore => JobKind::Restore,
         };
         let (id, expired) = {

@@ -33,12 +33,15 @@ impl Bench {
         assert_eq!(self.service.run(Command::AddDisk { disk: [disk; 16], bytes: 257 * MIB }), Reply::Done);
     }
 
-    async fn ask(&self, request: VolumeRequest) -> AdminAnswer {
+    fn admin(&self) -> VolumeAdmin<'_> {
         let available = store::Space { total: 512 * MIB, free: 512 * MIB };
         let disks = crate::DiskSpace { available, has_all_disks: true, stalled: [].into() };
         let (service, installation) = (&self.service, &self.installation);
-        let admin = VolumeAdmin { service, installation, default_copies: 1, failure_domains: 2, disks };
-        admin.handle("test", request).await
+        VolumeAdmin { service, installation, default_copies: 1, failure_domains: 2, disks }
+    }
+
+    async fn ask(&self, request: VolumeRequest) -> AdminAnswer {
+        self.admin().handle("test", request).await
     }
 
     async fn change(&self, name: &str, change: VolumeChange) -> AdminAnswer {
@@ -187,4 +190,43 @@ async fn the_volume_api_waits_for_the_upgrade_and_compares_the_consistency() {
         assert_eq!(create(Some(Consistency::Cached)).await, Ok(Some("cached".to_owned())));
     }
     assert_eq!(create(None).await, Err(ErrorCode::Exists));
+}
+
+fn texts(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, String> {
+    pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
+}
+
+#[tokio::test]
+async fn a_modification_changes_nothing_unless_every_part_is_accepted() {
+    let mut bench = Bench::new(None);
+    assert_eq!(bench.service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 })), Reply::Done);
+    let create = |retention| {
+        let options = texts(&[("trashRetention", retention), ("redundancy", "replica:1")]);
+        Create { bytes: Some(8 * MIB), copies: None, consistency: None, options, partition: None }
+    };
+    bench.refuses("v", create("soon"), "invalid duration").await;
+    assert_eq!(bench.volume("v", create("1h")).await.trash_retention_seconds, 3_600);
+    bench.refuses("v", create("2h"), "already exists").await;
+
+    // Returns whether the request was accepted, and whether it reached the placement driver.
+    let modify = async |bench: &Bench, size, answer| {
+        let changes = texts(&[("size", size), ("trashRetention", "2h"), ("compression", "lz4")]);
+        let (request, mut was_asked) = (status::modify::ModifyVolume::new("v", changes), false);
+        let set_options = async {
+            was_asked = true;
+            answer
+        };
+        let answer = bench.admin().modify("test", &request, set_options).await;
+        (answer == AdminAnswer::Done, was_asked)
+    };
+    let before = bench.list().await;
+    assert_eq!(modify(&bench, "0", AdminAnswer::Done).await, (false, false));
+    assert_eq!(modify(&bench, "16Mi", AdminAnswer::refused("no")).await, (false, true));
+    bench.installation.is_kubernetes = true;
+    assert_eq!(modify(&bench, "16Mi", AdminAnswer::Done).await, (false, false));
+    bench.installation.is_kubernetes = false;
+    assert_eq!(bench.list().await, before);
+    assert_eq!(modify(&bench, "16Mi", AdminAnswer::Done).await, (true, true));
+    let volume = bench.volume("v", VolumeChange::Flatten).await;
+    assert_eq!((volume.size_bytes, volume.trash_retention_seconds), (16 * MIB, 7_200));
 }

@@ -99,7 +99,8 @@ pub(crate) async fn modify(service: &dyn MetaService, entry: &Entry, settings: &
     changed.map(drop).map_err(|errno| refused("change the settings of snapshots and the trash", errno))
 }
 
-fn changed(mut retention: Retention, settings: &Settings) -> Result<Retention, RetentionError> {
+/// The retention after a change of these settings.
+pub(crate) fn changed(mut retention: Retention, settings: &Settings) -> Result<Retention, RetentionError> {
     if let Some(schedule) = &settings.snapshot_schedule {
         retention.schedule = schedule
             .parse::<Schedule>()?

@@ -341,3 +341,51 @@ async fn the_policy_of_a_deleted_path_stays_while_a_snapshot_or_a_clone_has_its_
     assert_eq!((nodes.listed("v").await, nodes.listed("copy").await), (vec![], vec!["/f0".to_owned()]));
     assert_eq!(nodes.copies_of(&rows[..1]).await, [3]);
 }
+
+fn modify(changes: &[(&str, &str)]) -> AdminRequest {
+    let changes = changes.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    AdminRequest::ModifyVolume(status::modify::ModifyVolume::new("v", changes))
+}
+
+#[tokio::test]
+async fn several_options_change_together_or_not_at_all() {
+    for level in [1, 2] {
+        let (nodes, _mount, _) = Nodes::with_files(2, &[10, 20, 30, 40], 2).await;
+        nodes.driver.raise_level(level).await.expect("raised");
+        nodes.change(set("v", "replica:2")).await;
+        let state = async || {
+            let volume = nodes.driver.volume_by_name("v").await.expect("read").expect("the volume");
+            let jobs: Vec<_> = nodes
+                .driver
+                .records()
+                .jobs
+                .values()
+                .map(|job| job.report.history[0].action.clone())
+                .collect();
+            (volume.options, jobs)
+        };
+        let (before, good) = (
+            state().await,
+            [("redundancy", "replica:3"), ("compression", "lz4"), ("coldRedundancy", "ec:2+1")],
+        );
+        // The cluster has no bucket, and four nodes.
+        for bad in [
+            ("tier", "mirror"),
+            ("coldRedundancy", "ec:8+3"),
+            ("redundancy", "replica:5"),
+            ("dedupe", "often"),
+        ] {
+            let answer = nodes.ask(modify(&[&good[..], &[bad]].concat())).await;
+            assert!(matches!(answer, AdminAnswer::Refused { .. }), "{bad:?}: {answer:?}");
+            assert_eq!(state().await, before, "{bad:?}");
+        }
+        assert!(matches!(nodes.ask(modify(&good)).await, AdminAnswer::Job(_)));
+        let (options, jobs) = state().await;
+        assert!(good.iter().all(|(name, value)| options.get(name).as_deref() == Some(*value)), "{options:?}");
+        let recorded =
+            ["started: replica:2 to replica:3", "compression none to lz4", "cold redundancy none to ec:2+1"];
+        assert_eq!(jobs[before.1.len()..], recorded);
+        nodes.ask(modify(&good)).await;
+        assert_eq!(state().await.1, jobs, "a repeated request changes nothing");
+    }
+}

@@ -1,0 +1,85 @@
+//! The table of volume options as JSON, and the values that a volume has.
+
+use serde::Serialize;
+use types::{OptionKind, Period, VOLUME_OPTIONS, VolumeOption, VolumeOptions};
+
+use crate::admin::Policy;
+use crate::overview::Claim;
+use crate::volume::VolumeReport;
+
+/// One option, with all that a form needs to offer it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct OptionReport {
+    /// Its name in requests.
+    pub name: &'static str,
+    /// Its name in a sentence.
+    pub label: String,
+    /// Its flag, such as `--cold-redundancy`.
+    pub flag: String,
+    /// The kind of its values; see [`OptionKind::name`].
+    pub kind: &'static str,
+    /// The values of a `choice`.
+    pub choices: &'static [&'static str],
+    /// Its value if it is not set, or `None` if the cluster decides.
+    pub default: Option<&'static str>,
+    /// What it does, with code in backticks.
+    pub help: String,
+    /// Whether an existing volume can change it.
+    pub changeable: bool,
+    /// Whether a directory or a file can override it.
+    pub per_path: bool,
+    /// The feature level that it needs.
+    pub level: u32,
+    /// The value that the volume has, if one was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+}
+
+/// All options, with their values in `claim` if it is given.
+pub fn table(claim: Option<&Claim>) -> Vec<OptionReport> {
+    let volume = claim.and_then(|claim| claim.details.as_ref().zip(claim.policy.as_ref()));
+    let report = |option: &VolumeOption| OptionReport {
+        name: option.name,
+        label: option.label(),
+        flag: format!("--{}", option.flag),
+        kind: option.kind.name(),
+        choices: if let OptionKind::Choice(choices) = option.kind { choices } else { &[] },
+        default: Some(option.default).filter(|default| !default.is_empty()),
+        help: option.description(),
+        changeable: option.fixed.is_none(),
+        per_path: option.per_path,
+        level: option.level,
+        value: volume.map(|(volume, policy)| value(option, volume, policy)),
+    };
+    VOLUME_OPTIONS.iter().map(report).collect()
+}
+
+/// The value of any option of a volume, in canonical form.
+pub fn value(option: &VolumeOption, volume: &VolumeReport, policy: &Policy) -> String {
+    match option.name {
+        VolumeOptions::CONSISTENCY => volume.consistency.clone(),
+        VolumeOptions::SNAPSHOT_SCHEDULE => volume.snapshot_schedule.clone(),
+        VolumeOptions::SNAPSHOT_LIMIT => {
+            let limit = volume.snapshot_limit_bytes.and_then(|bytes| option.parse(&bytes.to_string()).ok());
+            limit.unwrap_or_else(|| option.default.to_owned())
+        }
+        VolumeOptions::TRASH_RETENTION => Period(volume.trash_retention_seconds as u32).to_string(),
+        _ => policy.value(option),
+    }
+}
+
+impl Policy {
+    /// The value of an option in the volume's row, in canonical form. Release 0.2 reports only those that have a field here.
+    pub fn value(&self, option: &VolumeOption) -> String {
+        let value = match option.name {
+            VolumeOptions::REDUNDANCY => Some(self.redundancy.clone()),
+            VolumeOptions::COMPRESSION => Some(self.compression.clone()),
+            VolumeOptions::ENCRYPTION => Some(self.encryption.clone()),
+            VolumeOptions::DEDUPE => Some(self.dedupe.to_string()),
+            VolumeOptions::TIER => Some(self.tier.clone()).filter(|tier| !tier.is_empty()),
+            VolumeOptions::COLD_REDUNDANCY => self.cold_redundancy.clone(),
+            name => self.options.as_ref().and_then(|options| options.get(name)).cloned(),
+        };
+        value.unwrap_or_else(|| option.default.to_owned())
+    }
+}

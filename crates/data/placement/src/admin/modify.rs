@@ -1,0 +1,153 @@
+//! The request to change the options in a volume's row, or the policy of one of its paths.
+//!
+//! Every check comes before the first change, so a refused request changes nothing. A new redundancy starts a job that converts the
+//! data. All other options are only stored: mounts and the background tasks follow them, and a finished job records the change.
+
+use namespace::{BucketChange, PlacementChange, SET_OPTIONS_LEVEL, VolumeInfo};
+use status::admin::JobState;
+use status::modify::ModifyVolume;
+use types::{Errno, OptionStorage, Redundancy, Tier, VolumeChanges, VolumeId, VolumeOption, VolumeOptions};
+
+use super::redundancy::Conversion;
+use super::{Answered, Refusal};
+use crate::driver::{Driver, DriverError};
+use crate::provisioner::options_blocker;
+use crate::records::Goal;
+
+/// The options whose values differ, except the redundancy.
+fn changed(old: &VolumeOptions, new: &VolumeOptions) -> Vec<&'static VolumeOption> {
+    let all = VolumeOption::stored_in(OptionStorage::Volume)
+        .filter(|option| option.name != VolumeOptions::REDUNDANCY);
+    all.filter(|option| old.value(option) != new.value(option)).collect()
+}
+
+/// The job that records a change of this option.
+fn goal_of(option: &VolumeOption, VolumeId(volume): VolumeId) -> Goal {
+    match option.name {
+        VolumeOptions::COMPRESSION | VolumeOptions::DEDUPE => Goal::Reduction { volume },
+        VolumeOptions::TIER | VolumeOptions::COLD_REDUNDANCY => Goal::Tier { volume },
+        _ => Goal::Options { volume },
+    }
+}
+
+impl Driver {
+    /// Leaves the size and the settings of snapshots and the trash to the caller.
+    pub(super) async fn modify_volume(&self, request: &ModifyVolume, by: &str) -> Answered {
+        let changes = request.validate().map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let name = request.volume.as_str();
+        if let Some(path) = &request.path {
+            return self.set_path_policy(name, path, changes.path_policy(), by).await;
+        }
+        let volume = self.volume_named(name).await?;
+        let new = changes.applied_to(&volume.options);
+        let conversion = match changes.get(VolumeOptions::REDUNDANCY).and(new.redundancy) {
+            Some(wanted) => self.check_conversion(&volume, wanted).await?,
+            None => Conversion::Needless,
+        };
+        let level = changed(&volume.options, &new).iter().map(|option| option.level).max();
+        if let Some(level) = level {
+            self.check_options(name, &volume, &new).await?;
+            if let Some(why) = options_blocker(self, level).await {
+                return Err(Refusal::Later(format!("cannot change the policy yet: {why}")));
+            }
+        }
+
+        let answer = self.convert(name, &volume, conversion, by).await?;
+        if level.is_some() {
+            self.set_options(name, &changes, by).await?;
+        }
+        Ok(answer)
+    }
+
+    /// Refuses options that this cluster cannot honor.
+    async fn check_options(
+        &self,
+        name: &str,
+        volume: &VolumeInfo,
+        new: &VolumeOptions,
+    ) -> Result<(), Refusal> {
+        let old = &volume.options;
+        if new.tier != old.tier && new.tier != Tier::Local && !self.offload().is_configured {
+            return Err(Refusal::Invalid(format!("cannot change volume {name}: {}", Tier::NO_BUCKET)));
+        }
+        let is_elsewhere = self.service().partition_of(volume.id) != 0;
+        if new.tier != Tier::Local && is_elsewhere && self.level() < namespace::BUCKET_EVERYWHERE_LEVEL {
+            return Err(Refusal::Later(format!(
+                "cannot change volume {name} yet: outside metadata partition 0, the bucket needs feature level 2; complete the \
+                 upgrade first"
+            )));
+        }
+        if let Some(cold) = new.cold_redundancy.filter(|cold| old.cold_redundancy != Some(*cold)) {
+            let usual = new.redundancy.unwrap_or_else(|| self.redundancy_or_default(volume));
+            self.check_relatives(volume, usual, cold).await?;
+            self.check_redundancy(cold).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the changes other than the redundancy, and records them in the history of jobs.
+    async fn set_options(&self, name: &str, changes: &VolumeChanges, by: &str) -> Result<(), Refusal> {
+        let changing = self.lock_changes().await;
+        let VolumeInfo { id, options: old, .. } = self.volume_named(name).await?;
+        let new = changes.applied_to(&old);
+        let changed = changed(&old, &new);
+        self.store_options(id, &changed, &new).await?;
+        self.learn_schemes().await?;
+        if old.cold_redundancy.is_some() && old.cold_redundancy != new.cold_redundancy {
+            self.hints().wrong_redundancy.insert(id);
+        }
+        let mut jobs = Vec::new();
+        for goal in
+            [Goal::Reduction { volume: id.0 }, Goal::Tier { volume: id.0 }, Goal::Options { volume: id.0 }]
+        {
+            let mut actions = Vec::new();
+            for option in &changed {
+                if goal_of(option, id) == goal {
+                    actions.push(format!(
+                        "{} {} to {}",
+                        option.label(),
+                        old.value(option),
+                        new.value(option)
+                    ));
+                }
+            }
+            if !actions.is_empty() {
+                jobs.push(self.start_job(goal, name.to_owned(), 0, (by, actions.join(", "))).await?.id);
+            }
+        }
+        drop(changing);
+        for job in jobs {
+            self.end_job(job, JobState::Done, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn store_options(
+        &self,
+        volume: VolumeId,
+        changed: &[&'static VolumeOption],
+        new: &VolumeOptions,
+    ) -> Result<(), DriverError> {
+        let has = |goal: Goal| changed.iter().any(|option| goal_of(option, volume) == goal);
+        if self.level() >= SET_OPTIONS_LEVEL {
+            let changes =
+                changed.iter().map(|option| (option.name.into(), new.value(option).into())).collect();
+            match self.change(PlacementChange::SetOptions { volume, changes }).await {
+                // The volume's partition may not have reached the cluster's level yet.
+                Err(DriverError::Refused(Errno::EOPNOTSUPP)) if !has(Goal::Options { volume: volume.0 }) => {}
+                Err(DriverError::Refused(Errno::EOPNOTSUPP)) => return Err(DriverError::LevelTooLow),
+                done => return done,
+            }
+        }
+        if has(Goal::Reduction { volume: volume.0 }) {
+            let (compression, dedupe) = (new.compression, new.dedupe);
+            self.change(PlacementChange::SetReduction { volume, compression, dedupe }).await?;
+        }
+        if has(Goal::Tier { volume: volume.0 }) {
+            let (tier, cold_redundancy) = (new.tier, Redundancy::to_bits(new.cold_redundancy));
+            self.change(PlacementChange::Bucket(BucketChange::SetTier { volume, tier, cold_redundancy }))
+                .await?;
+        }
+        Ok(())
+    }
+}
