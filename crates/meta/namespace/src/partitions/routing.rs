@@ -37,6 +37,7 @@ impl Envelope {
                 PlacementChange::SetCopies { volume, .. }
                 | PlacementChange::SetCode { volume, .. }
                 | PlacementChange::SetReduction { volume, .. }
+                | PlacementChange::SetOptions { volume, .. }
                 | PlacementChange::SetPathPolicies { volume, .. }
                 | PlacementChange::Bucket(BucketChange::SetTier { volume, .. }),
             ) => Some(*volume),
