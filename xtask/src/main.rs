@@ -42,6 +42,8 @@ enum Command {
     Verify(verify::Args),
     /// Apply clippy's suggestions and format the code.
     Fix,
+    /// Lower the recorded counts of untyped errors to what the crates have now.
+    ErrorCounts,
     /// Crash the store, the Raft log and the state machine in simulation.
     Sim(sim::Args),
     /// Cut the power under a real mount or kill it, then verify every acknowledged byte.
@@ -72,6 +74,7 @@ fn main() -> ExitCode {
         Command::Test(args) => test::run(&args),
         Command::Verify(args) => verify::run(&args),
         Command::Fix => fix::run(),
+        Command::ErrorCounts => verify::lower_counts(),
         Command::Sim(args) => sim::run(&args),
         Command::Crash(args) => e2e::forward("crash", &args),
         Command::Takeover(args) => e2e::forward("takeover", &args),

@@ -7,6 +7,7 @@ mod invariants;
 mod layers;
 mod links;
 mod markdown;
+mod messages;
 mod modules;
 mod no_std;
 mod places;
@@ -21,6 +22,7 @@ use anyhow::{bail, ensure};
 use tooling::shell;
 use tooling::suite::Tier;
 
+pub use self::messages::lower_counts;
 use crate::dev_build;
 use crate::test::catalog::{self, Kind};
 
@@ -41,6 +43,7 @@ type Check = (&'static str, fn() -> anyhow::Result<Findings>);
 const CHECKS: &[Check] = &[
     ("format", format),
     ("words", words::check),
+    ("messages", messages::check),
     ("layers", layers::check),
     ("pure", pure::check),
     ("features", features::check),
