@@ -178,7 +178,7 @@ impl Coordinator {
 
     async fn request(&self, count: u8) -> Result<(), String> {
         self.driver().require_level().await.map_err(|error| error.to_string())?;
-        let old = self.around.nodes.old_clients();
+        let old = self.driver().old_clients().await;
         if !old.is_empty() {
             return Err(format!("the clients on {} run an older release", old.join(", ")));
         }

@@ -344,6 +344,9 @@ impl Nodes {
     pub(crate) fn note_level(&self, client: &Name, level: u32) {
         let before =
             self.clients.lock().get_mut(&node_number(client)).map(|known| known.level.replace(level));
+        if before == Some(None) {
+            self.driver.note_new_client();
+        }
         if before != Some(Some(level)) {
             self.report_old_clients();
         }

@@ -14,8 +14,11 @@ use crate::records::RATE_LIMIT;
 /// Jobs may be this far ahead of their rate limit, because they look again only once a second when they wait.
 const BURST: Duration = Duration::from_secs(1);
 
-/// The time in which all live clients have called a new leader.
-const CLIENTS_REPORT: Duration = Duration::from_secs(3);
+/// A new leader has heard all live clients once no further one has called for this long. Hundreds take a while to connect.
+const CLIENTS_QUIET: Duration = Duration::from_secs(3);
+
+/// The longest time for which a new leader waits for further clients.
+const CLIENTS_WAIT_MAX: Duration = Duration::from_secs(30);
 
 type Meter = Box<dyn Fn(VolumeId) -> Option<u64> + Send>;
 
@@ -50,6 +53,8 @@ pub(crate) struct Hints {
     pub(crate) has_homeless: bool,
     /// The redundancies in which the job `restore` has found such data. They have groups while it is active.
     pub(crate) found_schemes: BTreeSet<types::Redundancy>,
+    /// How long after the start the latest client first called, in the rush to a new leader.
+    last_new_client: Duration,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
     /// A live client could not replay the intents of encrypted volumes and shared mounts.
@@ -74,6 +79,18 @@ impl Hints {
         self.unaudited.insert(group, self.audit_requests);
     }
 
+    /// How long after the start all live clients count as heard.
+    fn clients_known_after(&self) -> Duration {
+        (self.last_new_client + CLIENTS_QUIET).min(CLIENTS_WAIT_MAX)
+    }
+
+    /// Notes a client's first call, so long after the start. Once all clients count as heard, a new one does not undo that.
+    fn note_new_client(&mut self, after: Duration) {
+        if after < self.clients_known_after() {
+            self.last_new_client = self.last_new_client.max(after);
+        }
+    }
+
     pub(super) fn publish_lost_slots(&mut self) {
         for pair in self.lost_slots.drain(..) {
             self.cleaned.remove(&pair);
@@ -90,6 +107,23 @@ impl Driver {
     /// Sets the nodes with a live client below feature level 1. Such a client would not follow a change of redundancy.
     pub fn set_old_clients(&self, nodes: Vec<String>) {
         self.hints().old_clients = nodes;
+    }
+
+    /// Notes that a client has reported its feature level to this leader for the first time.
+    pub fn note_new_client(&self) {
+        let uptime = self.uptime();
+        self.hints().note_new_client(uptime);
+    }
+
+    fn uptime(&self) -> Duration {
+        let started = self.presence().started();
+        self.elapsed().saturating_sub(started)
+    }
+
+    /// How much longer a new leader waits for its clients, unless further ones call.
+    fn wait_for_clients(&self) -> Option<Duration> {
+        let known_after = self.hints().clients_known_after();
+        known_after.checked_sub(self.uptime()).filter(|left| self.patience.is_some() && !left.is_zero())
     }
 
     /// Sets whether a live client is below feature level 2.
@@ -115,15 +149,13 @@ impl Driver {
 
     /// Whether a client below feature level 1 is alive, or may be because this leader is new.
     pub(crate) fn has_old_clients(&self) -> bool {
-        let is_new = self.patience.is_some() && self.elapsed() < self.presence().started() + CLIENTS_REPORT;
-        is_new || !self.hints().old_clients.is_empty()
+        self.wait_for_clients().is_some() || !self.hints().old_clients.is_empty()
     }
 
     /// The nodes with a live client below feature level 1. A new leader waits until all clients have polled its map.
-    pub(crate) async fn old_clients(&self) -> Vec<String> {
-        let known_at = self.presence().started() + CLIENTS_REPORT;
-        if self.patience.is_some() && self.elapsed() < known_at {
-            self.clock.sleep(known_at.saturating_sub(self.elapsed())).await;
+    pub async fn old_clients(&self) -> Vec<String> {
+        while let Some(left) = self.wait_for_clients() {
+            self.clock.sleep(left).await;
         }
         self.hints().old_clients.clone()
     }
@@ -174,5 +206,23 @@ impl Driver {
     /// Forgets what was charged under an earlier rate limit.
     pub(crate) fn reset_throttle(&self) {
         self.hints().throttled_until = Duration::ZERO;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Hints};
+
+    /// When all clients count as heard, if they first call at these seconds.
+    fn known_after(calls: impl IntoIterator<Item = u64>) -> u64 {
+        let mut hints = Hints::default();
+        calls.into_iter().for_each(|at| hints.note_new_client(Duration::from_secs(at)));
+        hints.clients_known_after().as_secs()
+    }
+
+    #[test]
+    fn a_new_leader_waits_while_further_clients_keep_calling() {
+        assert_eq!([known_after([]), known_after(0..=10), known_after(0..100)], [3, 13, 30]);
+        assert_eq!(known_after([1, 4, 5]), 4, "clients that start later are not part of the rush");
     }
 }
