@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use admin_api::{Call, HttpError, Reply, forward, routes};
 use identity::{Credentials, Role};
+use parking_lot::Mutex;
 use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
@@ -31,6 +32,26 @@ pub struct MetadataClient {
     addresses: watch::Sender<Vec<SocketAddr>>,
     /// Raw free bytes of all disks; `u64::MAX` until the first status report.
     free_bytes: AtomicU64,
+    forwarding: CheckedConnection,
+}
+
+/// Remembers that the leader accepts forwarded calls, for as long as the connection to it lasts.
+#[derive(Default)]
+struct CheckedConnection(Mutex<Option<watch::Receiver<bool>>>);
+
+impl CheckedConnection {
+    /// `connected` must have been subscribed before the check began.
+    fn set(&self, connected: watch::Receiver<bool>) {
+        *self.0.lock() = Some(connected);
+    }
+
+    fn is_current(&self) -> bool {
+        let is_same = |connected: &watch::Receiver<bool>| {
+            let is_connected = *connected.borrow();
+            is_connected && connected.has_changed().is_ok_and(|has_changed| !has_changed)
+        };
+        self.0.lock().as_ref().is_some_and(is_same)
+    }
 }
 
 /// A failed request to the metadata service.
@@ -141,7 +162,8 @@ impl MetadataClient {
     pub fn new(cluster: Uuid, credentials: Arc<Credentials>) -> MetadataClient {
         let (addresses, receiver) = watch::channel(Vec::new());
         let link = Link::among(receiver, Role::Metadata, credentials, Limits::default());
-        MetadataClient { cluster, link, addresses, free_bytes: AtomicU64::new(u64::MAX) }
+        let (free_bytes, forwarding) = (AtomicU64::new(u64::MAX), CheckedConnection::default());
+        MetadataClient { cluster, link, addresses, free_bytes, forwarding }
     }
 
     /// The cluster ID.
@@ -237,20 +259,24 @@ impl MetadataClient {
                 "no metadata leader answers ({why}); `kubectl holdfast doctor` looks for the cause"
             ))
         };
-        // The status comes first: every release has it, and without a leader it fails sooner.
-        let status = self.call(message_kinds::REPORT, Vec::new()).await.map_err(|error| match error {
-            CallError::TimedOut => unavailable(&"timed out"),
-            error => unavailable(&error),
-        })?;
-        let report: status::Report =
-            serde_json::from_slice(&status).map_err(|_| unavailable(&"it is starting or stopping"))?;
-        if call.path == routes::STATUS {
-            return Ok(admin_api::reply(hyper::StatusCode::OK, "application/json", status));
-        }
-        if report.metadata.is_none_or(|metadata| metadata.supported_level == 0) {
-            return Err(HttpError::refused(
-                "the metadata leader runs an older release; wait for the upgrade to finish",
-            ));
+        // On a new connection the status comes first: every release has it, and without a leader it fails sooner.
+        if call.path == routes::STATUS || !self.forwarding.is_current() {
+            let connected = self.link.connected();
+            let status = self.call(message_kinds::REPORT, Vec::new()).await.map_err(|error| match error {
+                CallError::TimedOut => unavailable(&"timed out"),
+                error => unavailable(&error),
+            })?;
+            let report: status::Report =
+                serde_json::from_slice(&status).map_err(|_| unavailable(&"it is starting or stopping"))?;
+            if call.path == routes::STATUS {
+                return Ok(admin_api::reply(hyper::StatusCode::OK, "application/json", status));
+            }
+            if report.metadata.is_none_or(|metadata| metadata.supported_level == 0) {
+                return Err(HttpError::refused(
+                    "the metadata leader runs an older release; wait for the upgrade to finish",
+                ));
+            }
+            self.forwarding.set(connected);
         }
         let link = Arc::clone(&self.link);
         let exchange = move |head| {
@@ -269,5 +295,24 @@ impl MetadataClient {
     async fn call(&self, kind: u16, head: Vec<u8>) -> Result<Vec<u8>, CallError> {
         let call = Message { kind, head, ..Message::default() };
         Ok(self.link.call(call, RetryPolicy::Within(TIMEOUT)).await?.head)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CheckedConnection, watch};
+
+    #[test]
+    fn a_leader_is_checked_once_for_each_connection() {
+        let (connected, checked) = (watch::Sender::new(true), CheckedConnection::default());
+        assert!(!checked.is_current());
+        checked.set(connected.subscribe());
+        assert!(checked.is_current());
+        for is_connected in [false, true] {
+            connected.send_replace(is_connected);
+            assert!(!checked.is_current());
+        }
+        checked.set(connected.subscribe());
+        assert!(checked.is_current());
     }
 }
