@@ -13,7 +13,27 @@ const WINDOW: usize = 5;
 
 /// Each mount's latest counters, newest first, by its number.
 #[derive(Default)]
-pub struct TrafficMeter(BTreeMap<u32, VecDeque<(Instant, ClientStats)>>);
+pub struct TrafficMeter(BTreeMap<u32, VecDeque<(Instant, Counters)>>);
+
+/// The counters of a mount from which its rates are computed.
+#[derive(Clone, Copy)]
+struct Counters {
+    read_bytes: u64,
+    written_bytes: u64,
+    operations: u64,
+    microseconds: u64,
+}
+
+impl Counters {
+    fn of(stats: &ClientStats) -> Counters {
+        Counters {
+            read_bytes: stats.read_bytes(),
+            written_bytes: stats.written_bytes(),
+            operations: stats.answered(),
+            microseconds: stats.operations.iter().map(|kind| kind.total_us).sum(),
+        }
+    }
+}
 
 impl TrafficMeter {
     /// The figures of each mounted volume, with its recent traffic. Does not ask the metadata service.
@@ -22,13 +42,15 @@ impl TrafficMeter {
         for one in mounts.all() {
             let (now, sum) = (one.mount.stats(), volumes.entry(one.name.clone()).or_default());
             let mut window = earlier.remove(&one.number).unwrap_or_default();
-            let traffic = window.back().map(|(at, before)| between(before, &now, at.elapsed().as_secs_f64()));
+            let counters = Counters::of(&now);
+            let traffic =
+                window.back().map(|(at, before)| between(*before, counters, at.elapsed().as_secs_f64()));
             sum.traffic = traffic.into_iter().chain([sum.traffic]).sum();
             sum.dirty_bytes += now.files.dirty_bytes;
             sum.oldest_request_seconds = sum.oldest_request_seconds.max(now.oldest_request.as_secs());
             sum.lost_files += now.files.lost;
             sum.session_lost |= one.mount.is_over();
-            window.push_front((Instant::now(), now));
+            window.push_front((Instant::now(), counters));
             window.truncate(WINDOW);
             self.0.insert(one.number, window);
         }
@@ -36,14 +58,36 @@ impl TrafficMeter {
     }
 }
 
-fn between(before: &ClientStats, now: &ClientStats, seconds: f64) -> Traffic {
-    let growth = |count: fn(&ClientStats) -> u64| count(now).saturating_sub(count(before));
-    let rate = |count: fn(&ClientStats) -> u64| (growth(count) as f64 / seconds).ceil() as u64;
-    let time = growth(|stats| stats.operations.iter().map(|kind| kind.total_us).sum());
+fn between(before: Counters, now: Counters, seconds: f64) -> Traffic {
+    let growth = |count: fn(Counters) -> u64| count(now).saturating_sub(count(before));
+    let rate = |count: fn(Counters) -> u64| (growth(count) as f64 / seconds).ceil() as u64;
     Traffic {
-        read_bytes_per_second: rate(ClientStats::read_bytes),
-        written_bytes_per_second: rate(ClientStats::written_bytes),
-        operations_per_second: rate(ClientStats::answered),
-        latency_microseconds: time.checked_div(growth(ClientStats::answered)).unwrap_or(0),
+        read_bytes_per_second: rate(|all| all.read_bytes),
+        written_bytes_per_second: rate(|all| all.written_bytes),
+        operations_per_second: rate(|all| all.operations),
+        latency_microseconds: growth(|all| all.microseconds)
+            .checked_div(growth(|all| all.operations))
+            .unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Counters, between};
+
+    #[test]
+    fn rates_follow_the_growth_of_counters_and_survive_their_reset() {
+        let before = Counters { read_bytes: 10, written_bytes: 20, operations: 1, microseconds: 100 };
+        let now = Counters { read_bytes: 30, written_bytes: 60, operations: 4, microseconds: 250 };
+        let rates = |before, now| {
+            let all = between(before, now, 2.0);
+            [
+                all.read_bytes_per_second,
+                all.written_bytes_per_second,
+                all.operations_per_second,
+                all.latency_microseconds,
+            ]
+        };
+        assert_eq!([rates(before, now), rates(now, before)], [[10, 20, 2, 50], [0; 4]]);
     }
 }
