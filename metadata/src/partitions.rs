@@ -53,7 +53,9 @@ where
 }
 
 /// Runs steps in a task of their own, so that they finish even if the caller stops polling.
-fn to_its_end(steps: impl Future<Output = Result<Reply, CallError>> + Send + 'static) -> MetaFuture<Reply> {
+pub(crate) fn to_its_end(
+    steps: impl Future<Output = Result<Reply, CallError>> + Send + 'static,
+) -> MetaFuture<Reply> {
     Box::pin(async move {
         tokio::spawn(steps).await.unwrap_or_else(|error| Err(CallError::Lost(error.to_string())))
     })

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use meta_client::{CallError, MetaFuture, MetaService};
+use meta_client::{MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, Query, Reply, SnapshotAnswer, SnapshotQuery};
 use types::VolumeId;
+
+use crate::partitions::to_its_end;
 
 type Report = Arc<dyn Fn(Option<VolumeId>) + Send + Sync>;
 
@@ -32,23 +34,18 @@ impl SessionEnds {
         };
         let (reply, report) = (send(envelope), Arc::clone(&self.report));
         let service = Arc::clone(&self.service);
-        Box::pin(async move {
-            // In its own task, because the command takes effect even if the caller stops waiting.
-            let reported = tokio::spawn(async move {
-                let reply = reply.await;
-                report(volume);
-                // A session on a clone lets its node read the volumes that the clone descends from.
-                let catalog =
-                    volume.map(|volume| service.read(Query::Snapshots(SnapshotQuery::Catalog(volume))));
-                if let Some(catalog) = catalog
-                    && let Ok(Answer::Snapshots(SnapshotAnswer::Catalog(catalog))) = catalog.await
-                {
-                    catalog.ancestors.into_iter().for_each(|ancestor| report(Some(ancestor)));
-                }
-
-                reply
-            });
-            reported.await.unwrap_or_else(|error| Err(CallError::Lost(error.to_string())))
+        // In its own task, because the command takes effect even if the caller stops waiting.
+        to_its_end(async move {
+            let reply = reply.await;
+            report(volume);
+            // A session on a clone lets its node read the volumes that the clone descends from.
+            let catalog = volume.map(|volume| service.read(Query::Snapshots(SnapshotQuery::Catalog(volume))));
+            if let Some(catalog) = catalog
+                && let Ok(Answer::Snapshots(SnapshotAnswer::Catalog(catalog))) = catalog.await
+            {
+                catalog.ancestors.into_iter().for_each(|ancestor| report(Some(ancestor)));
+            }
+            reply
         })
     }
 }
