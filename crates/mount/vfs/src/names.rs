@@ -120,9 +120,10 @@ impl Vfs {
         drop(changing);
         match reply {
             Reply::Attr(attr) => {
-                let node = self.node(attr.ino);
-                if open.is_some() {
-                    self.take_initial_grant(&node);
+                // The node must stay in the table until `made` has opened it.
+                let node = open.is_some().then(|| self.node(attr.ino));
+                if let Some(node) = &node {
+                    self.take_initial_grant(node);
                 }
                 Ok(self.made(asked, attr, open).await)
             }
