@@ -10,6 +10,7 @@ pub(crate) mod space;
 
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, ExpectedJob, JobKind, JobState};
 use status::modify::ModifyVolume;
+use status::problem::{Code, Problem};
 use store::DiskId;
 use types::ByteSize;
 
@@ -21,32 +22,37 @@ use crate::records::{Goal, RATE_LIMIT};
 /// The lowest rate limit, in bytes per second. Jobs move several MiB at a time.
 const RATE_MIN: u64 = 1 << 20;
 
-/// Why a request was not carried out.
-enum Refusal {
-    /// The request is wrong, or impossible in this cluster.
-    Invalid(String),
-    /// It may succeed later.
-    Later(String),
+/// The request is wrong, or impossible in this cluster.
+fn refused(why: String) -> Problem {
+    Problem::new(Code::Refused, why)
 }
 
-impl From<DriverError> for Refusal {
-    fn from(error: DriverError) -> Refusal {
+/// The request may succeed later.
+fn later(why: String) -> Problem {
+    Problem::new(Code::Unavailable, why)
+}
+
+fn not_found(why: String) -> Problem {
+    Problem::new(Code::NotFound, why)
+}
+
+impl From<DriverError> for Problem {
+    fn from(error: DriverError) -> Problem {
         match error {
-            DriverError::Ask(_) | DriverError::LevelTooLow => Refusal::Later(error.to_string()),
-            error => Refusal::Invalid(error.to_string()),
+            DriverError::Ask(_) | DriverError::LevelTooLow => later(error.to_string()),
+            error => refused(error.to_string()),
         }
     }
 }
 
-type Answered = Result<AdminAnswer, Refusal>;
+type Answered = Result<AdminAnswer, Problem>;
 
 impl Driver {
     /// Handles an administrative request. What it changes is durable on return.
     pub async fn admin(&self, call: AdminCall) -> AdminAnswer {
-        self.answer(&call.by, call.request).await.unwrap_or_else(|refusal| match refusal {
-            Refusal::Invalid(why) => AdminAnswer::refused(why),
-            Refusal::Later(why) => AdminAnswer::later(why),
-        })
+        self.answer(&call.by, call.request)
+            .await
+            .unwrap_or_else(|problem| AdminAnswer::coded(problem.code, problem.message))
     }
 
     async fn answer(&self, by: &str, request: AdminRequest) -> Answered {
@@ -81,7 +87,7 @@ impl Driver {
             AdminRequest::PathPolicies { volume } => self.path_policies(&volume).await,
             AdminRequest::Bucket { order } => {
                 let handler = self.offload().orders.clone();
-                handler.map(|handler| handler(order)).ok_or_else(|| Refusal::Invalid("this installation writes to no bucket".into()))
+                handler.map(|handler| handler(order)).ok_or_else(|| refused("this installation writes to no bucket".into()))
             }
             AdminRequest::Heat { volume, cursor } => {
                 let (volume, after) =
@@ -96,28 +102,28 @@ impl Driver {
             | AdminRequest::DamagedFiles
             | AdminRequest::Policy { .. }
             | AdminRequest::Scrub(_) => {
-                Err(Refusal::Invalid("the placement driver does not handle this request".into()))
+                Err(refused("the placement driver does not handle this request".into()))
             }
             // A cluster's leader handles it before it gets here.
-            AdminRequest::Access(_) => Err(Refusal::Invalid("there are no nodes on one machine".into())),
+            AdminRequest::Access(_) => Err(refused("there are no nodes on one machine".into())),
             AdminRequest::Partitions { .. } => {
-                Err(Refusal::Invalid("only a cluster has metadata partitions; one machine needs none".into()))
+                Err(refused("only a cluster has metadata partitions; one machine needs none".into()))
             }
-            AdminRequest::Replication(_) => Err(Refusal::Invalid(
+            AdminRequest::Replication(_) => Err(refused(
                 "replication needs a cluster; `holdfast metadata serve --init` starts one, even on one machine".into(),
             )),
-            AdminRequest::Token(_) | AdminRequest::Ca(_) => Err(Refusal::Invalid(
+            AdminRequest::Token(_) | AdminRequest::Ca(_) => Err(refused(
                 "one machine has no CA; `holdfast metadata serve --init` starts a cluster".into(),
             )),
             AdminRequest::Check { cursor, extended, without_disk } => {
                 let start = Cursor::start(extended && without_disk.is_none());
                 let parsed = cursor.as_deref().map_or(Some(start), Cursor::parse);
                 let cursor =
-                    parsed.ok_or_else(|| Refusal::Invalid("invalid cursor; start the check again".into()))?;
+                    parsed.ok_or_else(|| refused("invalid cursor; start the check again".into()))?;
                 let page = check::page(self, cursor, without_disk.map(id)).await?;
                 match page.skipped.first() {
                     _ if extended => Ok(AdminAnswer::Checked(page)),
-                    Some(what) => Err(Refusal::Later(format!("cannot check {what}"))),
+                    Some(what) => Err(later(format!("cannot check {what}"))),
                     None => Ok(AdminAnswer::Checked(check::for_old_command(page))),
                 }
             }
@@ -125,13 +131,13 @@ impl Driver {
     }
 
     /// Refuses if the job does something else than the caller expects.
-    fn check_job(&self, id: u64, expected: &ExpectedJob) -> Result<(), Refusal> {
+    fn check_job(&self, id: u64, expected: &ExpectedJob) -> Result<(), Problem> {
         // An older client cannot name a kind that is newer than itself.
         let is_kind = |kind: JobKind| [kind, JobKind::Unknown].contains(&expected.kind);
         match self.records().jobs.get(&id).map(|job| &job.report) {
             Some(job) if !is_kind(job.kind) || job.target != expected.target => {
                 let what = format!("{} {}", job.kind, job.target);
-                Err(Refusal::Invalid(format!(
+                Err(refused(format!(
                     "job {id} ({}) is not the job that the request names; `holdfast job list` shows the jobs",
                     what.trim_end()
                 )))
@@ -143,14 +149,13 @@ impl Driver {
     async fn control_job(&self, id: u64, state: JobState, by: &str) -> Answered {
         let _changing = self.lock_changes().await;
         let job = self.records().jobs.get(&id).cloned();
-        let job = job.ok_or_else(|| {
-            Refusal::Invalid(format!("job {id} not found; `holdfast job list` shows the jobs"))
-        })?;
+        let job =
+            job.ok_or_else(|| not_found(format!("job {id} not found; `holdfast job list` shows the jobs")))?;
         if job.report.state == state {
             return Ok(AdminAnswer::Job(job.report));
         }
         if !job.report.state.is_active() {
-            return Err(Refusal::Invalid(format!("job {id} has already ended: it is {}", job.report.state)));
+            return Err(refused(format!("job {id} has already ended: it is {}", job.report.state)));
         }
         match job.goal {
             Goal::Redundancy { volume, from, to } if state == JobState::Canceled => {
@@ -165,7 +170,7 @@ impl Driver {
                 } else {
                     format!("set volume {name} back to {from}")
                 };
-                return Err(Refusal::Invalid(format!(
+                return Err(refused(format!(
                     "a change of redundancy cannot stop halfway; pause the job, or {back}"
                 )));
             }
@@ -183,7 +188,7 @@ impl Driver {
     async fn set_rate_limit(&self, bytes_per_second: Option<u64>) -> Answered {
         if bytes_per_second.is_some_and(|rate| rate < RATE_MIN) {
             let least = ByteSize(RATE_MIN);
-            return Err(Refusal::Invalid(format!(
+            return Err(refused(format!(
                 "the rate limit must be at least {least} per second; to stop a job, pause it"
             )));
         }

@@ -1,20 +1,19 @@
 //! Answers the requests of `holdfast volume`: list, create, clone, change, delete and recover.
 
 pub(crate) mod errors;
-
 mod modify;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, bail, ensure};
-use meta_client::{Affinity, CallError, MetaService};
+use anyhow::{bail, ensure};
+use meta_client::{Affinity, MetaService};
 use namespace::{VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
 use types::{ByteSize, COPIES_MAX, Redundancy, VolumeChanges, VolumeId, VolumeOptions};
 use volume_api::{ErrorCode, Refusal, Settings};
 
-use crate::create::{UpgradePending, make_volume, volume_named};
+use crate::create::{make_volume, volume_named};
 use crate::sessions;
 use crate::size::{FixedSizes, capacity_for, in_blocks, size_of};
 use crate::snapshots::catalog::Entry;
@@ -125,7 +124,7 @@ impl VolumeAdmin<'_> {
                 // An earlier clone of this name would pass for a fresh one.
                 ensure!(
                     volume_named(self.service, name).await?.is_none(),
-                    "volume {name} already exists; choose another name"
+                    exists(format!("volume {name} already exists; choose another name"))
                 );
                 let source = Entry::named(self.service, &source).await?;
 
@@ -189,33 +188,43 @@ impl VolumeAdmin<'_> {
         let VolumeReport { size_bytes, redundancy, partition: home, .. } = self.report(&volume).await?;
         ensure!(
             partition.is_none_or(|wanted| wanted == home),
-            "volume {name} already exists in metadata partition {home}, and cannot move"
+            exists(format!("volume {name} already exists in metadata partition {home}, and cannot move"))
         );
         ensure!(
             bytes.is_none_or(|bytes| bytes == size_bytes),
-            "volume {name} already exists with size {}; change it with `holdfast volume resize`",
-            ByteSize(size_bytes)
+            exists(format!(
+                "volume {name} already exists with size {}; change it with `holdfast volume resize`",
+                ByteSize(size_bytes)
+            ))
         );
         ensure!(
             wanted.redundancy.is_none_or(|wanted| wanted.to_string() == redundancy),
-            "volume {name} already exists with {redundancy}; change it with `holdfast policy set`"
+            exists(format!(
+                "volume {name} already exists with {redundancy}; change it with `holdfast policy set`"
+            ))
         );
         let mode = volume.options.consistency.unwrap_or_default();
         ensure!(
             wanted.consistency.is_none_or(|wanted| wanted == mode),
-            "volume {name} already exists with consistency {mode}, which cannot be changed; override it with \
+            exists(format!(
+                "volume {name} already exists with consistency {mode}, which cannot be changed; override it with \
              `holdfast up --consistency`"
+            ))
         );
         for (option, value) in wanted.values() {
             ensure!(
                 option == VolumeOptions::REDUNDANCY || volume.options.get(&option) == Some(value),
-                "volume {name} already exists with another {option}; `holdfast policy get` shows it"
+                exists(format!(
+                    "volume {name} already exists with another {option}; `holdfast policy get` shows it"
+                ))
             );
         }
         let retention = Entry::by_id(self.service, volume.id).await?.catalog.retention;
         ensure!(
             trash::changed(retention.clone(), settings)? == retention,
-            "volume {name} already exists with other settings of snapshots or the trash; change them with `holdfast volume set`"
+            exists(format!(
+                "volume {name} already exists with other settings of snapshots or the trash; change them with `holdfast volume set`"
+            ))
         );
         if bytes.is_some() { self.fix_size(volume.id, true) } else { Ok(()) }
     }
@@ -278,11 +287,12 @@ impl VolumeAdmin<'_> {
                 }
             }
             Err(refusal) if refusal.kind == ErrorCode::InUse && !self.mounted_on(id).await?.is_empty() => {
-                bail!(
+                let why = format!(
                     "cannot delete volume {name} while it is mounted on {}; unmount it first, or use `holdfast session \
                  evict` if that node is gone",
                     self.mounted_on(id).await?.join(", ")
-                )
+                );
+                bail!(Refusal::new(ErrorCode::InUse, why))
             }
             Err(refusal) => Err(refusal.into()),
         }
@@ -294,9 +304,8 @@ impl VolumeAdmin<'_> {
 
     async fn find(&self, name: &str) -> anyhow::Result<VolumeInfo> {
         let volume = volume_named(self.service, name).await?;
-        volume.with_context(|| {
-            format!("volume {name} does not exist; `holdfast volume list` shows the volumes")
-        })
+        let why = || format!("volume {name} does not exist; `holdfast volume list` shows the volumes");
+        Ok(volume.ok_or_else(|| Refusal::new(ErrorCode::NotFound, why()))?)
     }
 
     async fn mounted_on(&self, volume: VolumeId) -> anyhow::Result<Vec<String>> {
@@ -360,6 +369,10 @@ fn check_name(name: &str) -> anyhow::Result<()> {
         "invalid volume name {name:?}; use 1 to {VOLUME_NAME_MAX} lowercase letters, digits and hyphens"
     );
     Ok(())
+}
+
+fn exists(why: String) -> Refusal {
+    Refusal::new(ErrorCode::Exists, why)
 }
 
 #[cfg(test)]

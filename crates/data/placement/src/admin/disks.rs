@@ -4,7 +4,7 @@ use namespace::SlotState;
 use status::admin::{AdminAnswer, JobState};
 use store::DiskId;
 
-use super::{Answered, Refusal};
+use super::{Answered, later, refused};
 use crate::driver::{Driver, DriverError};
 use crate::records::{Goal, Job, uuid};
 use crate::view::{DiskView, GroupView, View};
@@ -97,7 +97,7 @@ impl Driver {
 
     pub(super) async fn fail_disk(&self, id: DiskId, accept_data_loss: bool, by: &str) -> Answered {
         if let Some(other) = unavailable_partner(&self.view(), id).filter(|_| !accept_data_loss) {
-            return Err(Refusal::Invalid(format!(
+            return Err(refused(format!(
                 "disk {id} may hold the only copy of some files, because disk {other} has their other copy and is unavailable; \
                  bring one of them back, or use `--accept-data-loss`"
             )));
@@ -119,7 +119,7 @@ impl Driver {
         }
         self.require_level()
             .await
-            .map_err(|error| Refusal::Later(format!("{}; {error}", DriverError::LastCopy(id))))?;
+            .map_err(|error| later(format!("{}; {error}", DriverError::LastCopy(id))))?;
         let _changing = self.lock_changes().await;
         let action = if accept_data_loss { "started, accepting the loss of data" } else { "started" };
         self.replace_job(find(&view, id)?, Goal::Fail { disk: uuid(id), accept_data_loss }, 0, (by, action))

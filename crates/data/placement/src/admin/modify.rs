@@ -6,10 +6,11 @@
 use namespace::{BucketChange, PlacementChange, SET_OPTIONS_LEVEL, VolumeInfo};
 use status::admin::JobState;
 use status::modify::ModifyVolume;
+use status::problem::{Code, Problem};
 use types::{Errno, OptionStorage, Redundancy, Tier, VolumeChanges, VolumeId, VolumeOption, VolumeOptions};
 
 use super::redundancy::Conversion;
-use super::{Answered, Refusal};
+use super::{Answered, later, refused};
 use crate::driver::{Driver, DriverError};
 use crate::provisioner::options_blocker;
 use crate::records::Goal;
@@ -33,7 +34,7 @@ fn goal_of(option: &VolumeOption, VolumeId(volume): VolumeId) -> Goal {
 impl Driver {
     /// Leaves the size and the settings of snapshots and the trash to the caller.
     pub(super) async fn modify_volume(&self, request: &ModifyVolume, by: &str) -> Answered {
-        let changes = request.validate().map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let changes = request.validate().map_err(|error| Problem::new(Code::Invalid, error.to_string()))?;
         let name = request.volume.as_str();
         if let Some(path) = &request.path {
             return self.set_path_policy(name, path, changes.path_policy(), by).await;
@@ -48,7 +49,7 @@ impl Driver {
         if let Some(level) = level {
             self.check_options(name, &volume, &new).await?;
             if let Some(why) = options_blocker(self, level).await {
-                return Err(Refusal::Later(format!("cannot change the policy yet: {why}")));
+                return Err(later(format!("cannot change the policy yet: {why}")));
             }
         }
 
@@ -65,14 +66,14 @@ impl Driver {
         name: &str,
         volume: &VolumeInfo,
         new: &VolumeOptions,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Problem> {
         let old = &volume.options;
         if new.tier != old.tier && new.tier != Tier::Local && !self.offload().is_configured {
-            return Err(Refusal::Invalid(format!("cannot change volume {name}: {}", Tier::NO_BUCKET)));
+            return Err(refused(format!("cannot change volume {name}: {}", Tier::NO_BUCKET)));
         }
         let is_elsewhere = self.service().partition_of(volume.id) != 0;
         if new.tier != Tier::Local && is_elsewhere && self.level() < namespace::BUCKET_EVERYWHERE_LEVEL {
-            return Err(Refusal::Later(format!(
+            return Err(later(format!(
                 "cannot change volume {name} yet: outside metadata partition 0, the bucket needs feature level 2; complete the \
                  upgrade first"
             )));
@@ -86,7 +87,7 @@ impl Driver {
     }
 
     /// Stores the changes other than the redundancy, and records them in the history of jobs.
-    async fn set_options(&self, name: &str, changes: &VolumeChanges, by: &str) -> Result<(), Refusal> {
+    async fn set_options(&self, name: &str, changes: &VolumeChanges, by: &str) -> Result<(), Problem> {
         let changing = self.lock_changes().await;
         let VolumeInfo { id, options: old, .. } = self.volume_named(name).await?;
         let new = changes.applied_to(&old);

@@ -2,7 +2,7 @@
 
 use status::admin::{AdminAnswer, NodeIntent, NodeState, NodeUpdate};
 
-use super::{Answered, Refusal};
+use super::{Answered, refused};
 use crate::driver::{Driver, DriverError};
 use crate::records::{NodeRecord, node_key};
 
@@ -71,7 +71,7 @@ impl Driver {
             return if updates.is_empty() {
                 Ok(AdminAnswer::Nodes { nodes: Vec::new() })
             } else {
-                Err(Refusal::Invalid(why.into()))
+                Err(refused(why.into()))
             };
         }
         let is_valid = |zone: &String| {
@@ -80,7 +80,7 @@ impl Driver {
         if let Some(zone) =
             updates.iter().filter_map(|update| update.zone.as_ref()).find(|zone| !is_valid(zone))
         {
-            return Err(Refusal::Invalid(format!(
+            return Err(refused(format!(
                 "invalid zone {zone:?}; use up to {ZONE_MAX} letters, digits, '-', '_' and '.'"
             )));
         }

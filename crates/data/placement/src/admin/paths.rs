@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use namespace::{DeletedPath, PATH_POLICIES_MAX, PathPolicies, PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobState, PathRule};
+use status::problem::Problem;
 use types::{Ino, PathPolicy, Redundancy};
 
-use super::{Answered, Refusal};
+use super::{Answered, later, refused};
 use crate::driver::Driver;
 use crate::paths::Paths;
 use crate::provisioner::options_blocker;
@@ -84,7 +85,7 @@ impl Driver {
             bytes = self.check_space(volume.id, (own, with_policy(paths.own, ino, changed(old))), to).await?;
         }
         if let Some(why) = options_blocker(self, 1).await {
-            return Err(Refusal::Later(format!("cannot change the policy yet: {why}")));
+            return Err(later(format!("cannot change the policy yet: {why}")));
         }
         self.provide(to).await?;
 
@@ -93,7 +94,7 @@ impl Driver {
         let old = policies.get(&ino).copied().unwrap_or_default();
         let policies = Vec::from_iter(with_policy(policies, ino, changed(old)));
         if policies.len() > PATH_POLICIES_MAX {
-            return Err(Refusal::Invalid(format!(
+            return Err(refused(format!(
                 "volume {name} already has {PATH_POLICIES_MAX} path policies; set one on a common directory instead"
             )));
         }
@@ -122,7 +123,7 @@ impl Driver {
         paths: &Paths<'_>,
         volume: &VolumeInfo,
         path: &str,
-    ) -> Result<Option<Ino>, Refusal> {
+    ) -> Result<Option<Ino>, Problem> {
         let (exists, wanted) = (paths.find(path).await?.is_some(), path.trim_matches('/'));
         let is_meant = |deleted: &DeletedPath| {
             in_snapshot(deleted).is_some_and(|shown| {
@@ -133,19 +134,17 @@ impl Driver {
         Ok(deleted.into_iter().find(is_meant).map(|deleted| deleted.ino))
     }
 
-    async fn await_path(&self, paths: &Paths<'_>, volume: &str, path: &str) -> Result<Ino, Refusal> {
+    async fn await_path(&self, paths: &Paths<'_>, volume: &str, path: &str) -> Result<Ino, Problem> {
         for _ in 0..LOOKUPS.0 {
             match paths.find(path).await? {
                 Some(Ino::ROOT) => {
-                    return Err(Refusal::Invalid(
-                        "the root has the volume's policy; leave out --path".into(),
-                    ));
+                    return Err(refused("the root has the volume's policy; leave out --path".into()));
                 }
                 Some(ino) => return Ok(ino),
                 None => self.sleep(LOOKUPS.1).await,
             }
         }
-        Err(Refusal::Invalid(format!(
+        Err(refused(format!(
             "{path:?} does not exist in volume {volume}; give the path from the volume's root, without symbolic links"
         )))
     }
@@ -156,7 +155,7 @@ impl Driver {
         volume: &VolumeInfo,
         own: Redundancy,
         by: &str,
-    ) -> Result<Goal, Refusal> {
+    ) -> Result<Goal, Problem> {
         let active = self.records().active_jobs().find(|job| job.goal.volume() == Some(volume.id)).cloned();
         let Some(job) = active else {
             return Ok(Goal::Redundancy { volume: volume.id.0, from: own, to: own });

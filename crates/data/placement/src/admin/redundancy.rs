@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use namespace::{PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobReport, JobState};
+use status::problem::Problem;
 use types::Redundancy;
 
-use super::{Answered, Refusal};
+use super::{Answered, later, not_found, refused};
 use crate::copies::fragments;
 use crate::driver::Driver;
 use crate::paths::Paths;
@@ -23,9 +24,9 @@ pub(super) enum Conversion {
 }
 
 impl Driver {
-    pub(super) async fn volume_named(&self, name: &str) -> Result<VolumeInfo, Refusal> {
+    pub(super) async fn volume_named(&self, name: &str) -> Result<VolumeInfo, Problem> {
         let volume = self.volume_by_name(name).await?;
-        volume.ok_or_else(|| Refusal::Invalid(format!("volume {name:?} does not exist")))
+        volume.ok_or_else(|| not_found(format!("volume {name:?} does not exist")))
     }
 
     pub(super) fn redundancy_or_default(&self, volume: &VolumeInfo) -> Redundancy {
@@ -41,7 +42,7 @@ impl Driver {
         &self,
         volume: &VolumeInfo,
         wanted: Redundancy,
-    ) -> Result<Conversion, Refusal> {
+    ) -> Result<Conversion, Problem> {
         match self.active_conversion(volume) {
             Some(job) if matches!(job.goal, Goal::Redundancy { to, .. } if to == wanted) => {
                 return Ok(Conversion::Running(Box::new(job.report)));
@@ -95,7 +96,7 @@ impl Driver {
         volume: &VolumeInfo,
         from: Redundancy,
         to: Redundancy,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Problem> {
         if self.level() >= 2 { Ok(()) } else { self.check_relatives(volume, from, to).await }
     }
 
@@ -105,13 +106,13 @@ impl Driver {
         volume: &VolumeInfo,
         from: Redundancy,
         to: Redundancy,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Problem> {
         let name = |volume: &VolumeInfo| String::from_utf8_lossy(&volume.name).into_owned();
         let (ancestors, from, to) = (self.ancestors(volume.id).await?, from.tolerated(), to.tolerated());
         for other in self.volumes().await? {
             let (has, ours, theirs) = (self.redundancy_or_default(&other), name(volume), name(&other));
             if to > from && to > has.tolerated() && ancestors.contains(&other.id) {
-                return Err(Refusal::Invalid(format!(
+                return Err(refused(format!(
                     "volume {ours} shares data with {theirs}, which has {has}; raise the redundancy of {theirs} first"
                 )));
             }
@@ -122,7 +123,7 @@ impl Driver {
                 && other.holds_data()
                 && self.ancestors(other.id).await?.contains(&volume.id)
             {
-                return Err(Refusal::Invalid(format!(
+                return Err(refused(format!(
                     "the clone {theirs} shares data with {ours} and has {has}; lower the redundancy of {theirs} first"
                 )));
             }
@@ -131,10 +132,10 @@ impl Driver {
     }
 
     /// Whether the clients and the nodes allow a redundancy.
-    pub(super) async fn check_redundancy(&self, to: Redundancy) -> Result<(), Refusal> {
+    pub(super) async fn check_redundancy(&self, to: Redundancy) -> Result<(), Problem> {
         let old_clients = self.old_clients().await.join(", ");
         if !old_clients.is_empty() {
-            return Err(Refusal::Later(format!(
+            return Err(later(format!(
                 "the clients on {old_clients} would not follow the change; upgrade them first"
             )));
         }
@@ -144,7 +145,7 @@ impl Driver {
         // Until there are groups of the new redundancy, the volume could not be written.
         if count < to.width() {
             let unit = if view.is_cluster { "nodes with disks" } else { "disks" };
-            return Err(Refusal::Later(format!(
+            return Err(later(format!(
                 "{} need {} {unit}, but {count} are available; add some or request a lower redundancy",
                 fragments(to),
                 to.width()

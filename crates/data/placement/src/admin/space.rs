@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use namespace::{ExtentRow, PathPolicies, PlacementAnswer, PlacementQuery};
+use status::problem::Problem;
 use types::{BLOCK, ByteSize, ExtentId, PathSummary, Redundancy, VolumeId};
 
-use super::Refusal;
+use super::later;
 use crate::driver::{Driver, DriverError};
 use crate::family::Rules;
 use crate::jobs::labels;
@@ -83,7 +84,7 @@ impl Driver {
         volume: VolumeId,
         (own, policies): (Redundancy, PathPolicies),
         changed: Redundancy,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, Problem> {
         let view = self.view();
         let mut schemes: Vec<Redundancy> = policies.values().filter_map(|policy| policy.redundancy).collect();
         schemes.extend(self.schemes().of_clones.get(&volume).into_iter().flatten());
@@ -104,7 +105,7 @@ impl Driver {
         let fits = extents::capacity(nodes.into_values().collect(), changed.width()) * changed.width() as u64;
         if moves.needed > fits.max(released) {
             let (needed, free) = (ByteSize(moves.needed - released), ByteSize(fits.saturating_sub(released)));
-            return Err(Refusal::Later(format!(
+            return Err(later(format!(
                 "the additional copies need {needed}, but only {free} fit before the disks are \
                  {FILLED_MAX_PERCENT}% full; add disks, or delete files or snapshots"
             )));
