@@ -1,5 +1,6 @@
 //! Why an operation failed.
 
+use namespace::CycleDetector;
 use types::{Errno, Ino};
 
 use crate::algorithm::protocol::Cause;
@@ -54,3 +55,14 @@ pub enum Error {
 }
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Records a step of a walk toward the root, and fails if the walk is in a cycle. The error is temporary, because renames
+/// during the walk can have the same effect as corrupt rows.
+pub(crate) fn check_ascent(cycle: &mut CycleDetector, directory: Ino) -> Result<()> {
+    if cycle.is_repeated(directory) {
+        let why =
+            format!("directory {directory} is among its own parents; if this lasts, run `holdfast fsck`");
+        return Err(Error::Unavailable(why));
+    }
+    Ok(())
+}

@@ -4,10 +4,10 @@
 //! its directory, so its conflict records the gates that it was behind. They decide who may see it, and where it may be restored.
 
 use namespace::two_way::Attributes;
-use namespace::{ACCESS_ACL, wire_struct};
+use namespace::{ACCESS_ACL, CycleDetector, wire_struct};
 use types::Ino;
 
-use crate::algorithm::error::Result;
+use crate::algorithm::error::{Result, check_ascent};
 use crate::algorithm::ledger::{self, View};
 use crate::algorithm::report::Fingerprint;
 use crate::algorithm::volume::Volume;
@@ -76,8 +76,9 @@ pub(crate) fn recorded(attributes: &Attributes) -> Vec<Gate> {
 
 /// The gates among a directory and its ancestors. The root does not count, because every path leads through it.
 pub(crate) async fn from(volume: &Volume<'_>, directory: Ino) -> Result<Vec<Gate>> {
-    let (mut gates, mut next) = (Vec::new(), Some(directory));
+    let (mut gates, mut next, mut cycle) = (Vec::new(), Some(directory), CycleDetector::default());
     while let Some(node) = volume.node(View::Present, next.filter(|ino| *ino != Ino::ROOT)).await? {
+        check_ascent(&mut cycle, node.ino)?;
         gates.extend(Gate::of(&node.attributes));
         next = node.names.first().map(|name| name.parent);
     }

@@ -1,14 +1,14 @@
 //! Adds one name that the peer has given a file: by creating the file, by moving it, or as another link.
 
-use namespace::NewKind;
 use namespace::two_way::{Name, Node, Step};
+use namespace::{CycleDetector, NewKind};
 use planted_bugs::Bug;
 use types::Ino;
 
 use super::compare::retain_present;
 use super::keep::{Conflict, first_name};
 use super::{Merge, Plan};
-use crate::algorithm::error::{Error, Result};
+use crate::algorithm::error::{Error, Result, check_ascent};
 use crate::algorithm::ledger::{ARRIVALS, Arrival, Stage, View, bind};
 use crate::algorithm::protocol::{Id, Link, ROOT};
 use crate::algorithm::report::{CONFLICTS_DIRECTORY, Rule, conflicts_name};
@@ -165,9 +165,10 @@ impl Merge<'_> {
 
     /// If `dir` is `ancestor` or lies below it: the directories on the way up, without `ancestor`.
     async fn path_up_to(&self, dir: &Node, ancestor: Ino) -> Result<Option<Vec<Ino>>> {
-        let (mut dir, mut between) = (dir.clone(), Vec::new());
+        let (mut dir, mut between, mut cycle) = (dir.clone(), Vec::new(), CycleDetector::default());
         while dir.ino != ancestor {
             let Some(name) = dir.names.first() else { return Ok(None) };
+            check_ascent(&mut cycle, dir.ino)?;
             between.push(dir.ino);
             dir = self.volume.existing(name.parent).await?;
         }

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use namespace::NewKind;
 use namespace::two_way::{Node, Step};
+use namespace::{CycleDetector, NewKind};
 use planted_bugs::Bug;
 use types::Ino;
 
 use super::Merge;
 use crate::algorithm::content::Version;
-use crate::algorithm::error::Result;
+use crate::algorithm::error::{Result, check_ascent};
 use crate::algorithm::ledger::{ARRIVALS, Arrival, Stage, View};
 use crate::algorithm::protocol::{Id, Link};
 
@@ -39,10 +39,11 @@ impl Merge<'_> {
         if let Some(fate) = self.fates_there.get(&dir) {
             return Ok(fate);
         }
-        let (mut fate, mut next) = (Fate::Intact, Some(dir));
+        let (mut fate, mut next, mut cycle) = (Fate::Intact, Some(dir), CycleDetector::default());
         while fate != Fate::Rescued
             && let Some(ours) = self.volume.node(View::Received, next).await?
         {
+            check_ascent(&mut cycle, ours.ino)?;
             if let Some(base) = self.volume.node(View::Base, next).await? {
                 if self.arrival_of(ours.ino).await?.1.is_none_or(|arrival| arrival.theirs.is_some()) {
                     break;
