@@ -1,4 +1,4 @@
-//! Runs several suites at a time, since most system tests spend their time waiting.
+//! Runs several suites at a time, to keep all cores busy.
 
 use parking_lot::Mutex;
 

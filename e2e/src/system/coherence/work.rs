@@ -115,6 +115,7 @@ fn fetch(dir: &Path, text: impl Fn(&str) -> String) -> anyhow::Result<Vec<String
 /// One program: each mount makes a part of it at the same time, and what one changes the next one builds again.
 pub fn build(args: &Args) -> anyhow::Result<()> {
     let dirs = folder(args, "build")?;
+    // 12 files however long the run is, and fewer only in a short one.
     let files = args.repeats(1_000, 12..=12) as usize;
     sources(&dirs[0], dirs.len(), files)?;
     let make = |dir: &Path, target: &str| {
