@@ -14,7 +14,7 @@ pub use sizing::{Sizing, sizing};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One user may hold so many times what is left of the shared part: alone it gets four fifths.
+/// One user may hold this multiple of the free shared memory, so a single user gets four fifths.
 const THRESHOLD: u64 = 4;
 
 /// A number of bytes, and how much of it is in use.
@@ -23,11 +23,11 @@ pub struct Budget {
     total: u64,
     own: u64,
     users: AtomicU64,
-    /// Bytes that users hold beyond their own parts.
+    /// The bytes that all users hold beyond their guaranteed shares.
     shared: AtomicU64,
 }
 
-/// What one user holds of a budget. It is given back when this is dropped.
+/// One user's reservation in a budget. Dropping it releases the bytes.
 #[derive(Debug)]
 pub struct Share {
     budget: Arc<Budget>,
@@ -35,8 +35,8 @@ pub struct Share {
 }
 
 impl Budget {
-    /// `total` bytes, of which each user has `own` for itself. Where so many share it that their own parts are more,
-    /// they have those and nothing else.
+    /// Creates a budget of `total` bytes that guarantees `own` bytes to each user. If the guarantees add up to more
+    /// than `total`, each user gets only its guarantee.
     pub fn new(total: u64, own: u64) -> Arc<Budget> {
         Arc::new(Budget { total, own, users: AtomicU64::new(0), shared: AtomicU64::new(0) })
     }
@@ -46,18 +46,18 @@ impl Budget {
         Budget::new(total, total)
     }
 
-    /// One more user, which holds nothing yet. What others hold already stays theirs: until they give some of it back,
-    /// all together can hold more than the total, by the new one's own part.
+    /// Adds a user with an empty reservation. Existing reservations stay, so until they shrink, usage can exceed the
+    /// total by the new user's guarantee.
     pub fn join(self: &Arc<Self>) -> Share {
         self.users.fetch_add(1, Ordering::SeqCst);
         Share { budget: Arc::clone(self), held: 0 }
     }
 
-    /// The most bytes that a user may hold beyond its own part if others hold `others` beyond theirs.
+    /// The most bytes that a user may hold beyond its guarantee, if the other users hold `others` beyond theirs.
     fn threshold(&self, others: u64) -> u64 {
         let own = self.own.saturating_mul(self.users.load(Ordering::SeqCst));
         let left = self.total.saturating_sub(own).saturating_sub(others);
-        // Not in one step: totals may be as large as numbers get.
+        // Divide before multiplying: the total may be `u64::MAX`.
         left / (THRESHOLD + 1) * THRESHOLD + left % (THRESHOLD + 1) * THRESHOLD / (THRESHOLD + 1)
     }
 }
@@ -68,13 +68,13 @@ impl Share {
         self.held
     }
 
-    /// The most bytes that could be held now; it changes with what others hold, and is never less than the own part.
+    /// The most bytes that this user could hold now. It depends on the other users, but is at least the guarantee.
     pub fn room(&self) -> u64 {
         let others = self.budget.shared.load(Ordering::SeqCst).saturating_sub(self.beyond(self.held));
         self.budget.own.saturating_add(self.budget.threshold(others))
     }
 
-    /// Holds `bytes` in all from now on if there is room for them, or if they are no more than before.
+    /// Resizes the reservation to `bytes` if the budget allows it. Shrinking always succeeds.
     pub fn try_hold(&mut self, bytes: u64) -> bool {
         let (before, after) = (self.beyond(self.held), self.beyond(bytes));
         if after > before {
@@ -93,7 +93,7 @@ impl Share {
         true
     }
 
-    /// Holds `bytes` in all from now on, whether there is room for them or not.
+    /// Resizes the reservation to `bytes`, even if that exceeds the budget.
     pub fn hold(&mut self, bytes: u64) {
         let (before, after) = (self.beyond(self.held), self.beyond(bytes));
         self.held = bytes;
@@ -110,7 +110,7 @@ impl Share {
 }
 
 impl Default for Share {
-    /// Of a budget of its own that has no end.
+    /// Creates a share of a private, unlimited budget.
     fn default() -> Share {
         Budget::alone(u64::MAX).join()
     }
@@ -128,7 +128,7 @@ mod tests {
     use super::{Budget, Share};
     use proptest::prelude::{any, prop, proptest};
 
-    /// Takes as much as there is, one by one.
+    /// Grows a reservation byte by byte until the budget refuses.
     fn fill(share: &mut Share) {
         while share.try_hold(share.held() + 1) {}
     }
@@ -138,7 +138,7 @@ mod tests {
         for (users, least) in [(1, 800), (2, 440), (10, 90), (100, 8)] {
             let budget = Budget::new(1000 + users, 1);
             let mut shares: Vec<Share> = (0..users).map(|_| budget.join()).collect();
-            // All at once: an early user does not get more.
+            // Users grow in turns, so an early user does not get more.
             while shares.iter_mut().filter_map(|share| share.try_hold(share.held() + 1).then_some(())).count()
                 > 0
             {}
@@ -163,7 +163,7 @@ mod tests {
             assert!(share.held() == room && room > 2 << 10, "{room}");
             stuck.push(share);
         }
-        // The others have their guaranteed parts whatever happens, and all when the first ones are gone.
+        // Later users always get their guarantee, and the whole budget once the first users have left.
         let mut last: Vec<Share> = (0..2000).map(|_| budget.join()).collect();
         last.iter_mut().for_each(|share| assert!(share.try_hold(1 << 10)));
         assert!(!last[0].try_hold((1 << 10) + 1) && last[0].held() == 1 << 10);
@@ -178,7 +178,7 @@ mod tests {
         assert!(share.try_hold(u64::MAX) && share.room() == u64::MAX);
         let mut alone = Budget::alone(7).join();
         assert!(alone.try_hold(7) && !alone.try_hold(8) && alone.room() == 7);
-        // What is there already counts, and goes first.
+        // A reservation above the limit may shrink, but not grow again.
         alone.hold(9);
         assert!(alone.try_hold(8) && !alone.try_hold(9));
     }

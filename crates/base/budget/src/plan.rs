@@ -1,22 +1,22 @@
 //! The memory plan of an engine: every large bound in bytes is a part of one ceiling.
 
-/// The ceiling holds for so many mounts. Each further one takes its request buffers on top.
+/// The ceiling covers this many mounts. Each further mount adds its request buffers.
 pub const MOUNTS: u64 = 64;
 
-/// The ceiling holds for so many disks. Each further one may have [`PUTS_OF_DISK_MIN`] in flight on top.
+/// The ceiling covers this many disks. Each further disk may add [`PUTS_OF_DISK_MIN`] bytes in flight.
 pub const DISKS: u64 = 8;
 
-/// What each disk may have in flight, however many there are: a batch of deletes has to fit.
+/// The bytes in flight that each disk is allowed regardless of the disk count. A batch of deletes must fit.
 pub const PUTS_OF_DISK_MIN: u64 = 8 << 20;
 
-/// The parts of the ceiling, of which there are 65 in all.
+/// The ceiling is divided into this many equal parts.
 const PARTS: u64 = 65;
 
-/// How an engine's memory is divided, in bytes. What is small or grows with stored data alone is not in it: indexes of
-/// disks, inode caches, tables.
+/// How an engine's memory is divided, in bytes. It excludes structures that are small or grow only with stored data:
+/// disk indexes, inode caches and tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryPlan {
-    /// All of it.
+    /// The total memory limit.
     pub ceiling: u64,
     /// Dirty data: accepted writes in arenas, until they are written back.
     pub writes: u64,
@@ -33,7 +33,7 @@ pub struct MemoryPlan {
 }
 
 impl MemoryPlan {
-    /// That of an engine without another one: 520 MiB.
+    /// The plan used unless another is configured: 520 MiB.
     pub const DEFAULT: MemoryPlan = MemoryPlan::new(PARTS * (8 << 20));
 
     /// Divides `ceiling` bytes.
@@ -57,13 +57,13 @@ impl MemoryPlan {
         if capped > base { capped } else { base }
     }
 
-    /// The most bytes of puts in flight on one of so many disks.
+    /// The limit on bytes of puts in flight for each disk, if the process has `disks` disks.
     pub const fn puts_of_disk(&self, disks: u64) -> u64 {
         let share = self.puts / if disks == 0 { 1 } else { disks };
         if share > PUTS_OF_DISK_MIN { share } else { PUTS_OF_DISK_MIN }
     }
 
-    /// The most bytes that so many mounts and disks take together.
+    /// The maximum memory use, in bytes, with the given numbers of mounts and disks.
     pub const fn most(&self, mounts: u64, disks: u64) -> u64 {
         let shared = self.writes + self.rows + self.read_ahead + self.seals;
         shared + mounts * (self.requests / MOUNTS) + disks * self.puts_of_disk(disks)

@@ -9,10 +9,10 @@ use types::Nanos;
 
 /// Where a component takes its time from.
 pub trait Clock: Send + Sync + 'static {
-    /// The time of day. It may be set, so it can run back.
+    /// The wall-clock time. It can jump backward when the clock is set.
     fn now(&self) -> Nanos;
 
-    /// Time since some fixed point; never runs back.
+    /// Monotonic time since an arbitrary fixed point.
     fn elapsed(&self) -> Duration;
 
     /// Resolves when `span` has passed. Dropping it has no effect.
@@ -55,7 +55,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until it is moved; [`Clock::sleep`] resolves at once and moves it.
+/// A simulated clock that advances only on request. [`Clock::sleep`] advances it and returns at once.
 #[derive(Clone, Debug)]
 pub struct SimClock {
     /// The time of day, which can be set.
@@ -76,12 +76,12 @@ impl SimClock {
         self.set_ahead(span);
     }
 
-    /// Sets the time of day to a later one. No time passes.
+    /// Sets the wall clock forward without changing the monotonic time.
     pub fn set_ahead(&self, span: Duration) {
         self.now.fetch_add(span.as_nanos() as i64, Ordering::Relaxed);
     }
 
-    /// Sets the time of day to an earlier one. No time passes.
+    /// Sets the wall clock back without changing the monotonic time.
     pub fn set_back(&self, span: Duration) {
         self.now.fetch_sub(span.as_nanos() as i64, Ordering::Relaxed);
     }

@@ -19,22 +19,22 @@ use std::sync::Arc;
 
 /// A task, or tasks, that more than one thread can poll, one at a time.
 pub trait Help: Send + Sync {
-    /// Polls what is ready, unless another thread is polling it. What is ready all the time is left to its owner
-    /// after a while.
+    /// Polls the ready tasks, unless another thread is polling them. A task that stays ready is eventually left to its
+    /// owner.
     fn help(self: Arc<Self>);
 
-    /// Whether something is ready.
+    /// Whether a task is ready to be polled.
     fn is_ready(&self) -> bool;
 
-    /// Wakes the thread or task that it belongs to.
+    /// Wakes the thread or task that normally polls these tasks.
     fn wake_own(&self);
 }
 
-/// What the scope of a thread knows.
+/// The state of a thread's open scope.
 struct Open {
-    /// What was woken in it.
+    /// Tasks whose wake-ups the scope has deferred.
     owed: Vec<Arc<dyn Help>>,
-    /// What the thread is polling: what that wakes of itself it sees by itself.
+    /// The task that this thread is polling. Its wake-ups of itself need no entry in `owed`.
     here: Option<Arc<dyn Help>>,
 }
 
@@ -43,14 +43,14 @@ thread_local! {
     static OPEN: RefCell<Option<Open>> = const { RefCell::new(None) };
 }
 
-/// What `look` finds in the scope of the calling thread; `None` without one.
+/// Runs `look` on the calling thread's scope. Returns `None` if the thread has no scope.
 fn open<T>(look: impl FnOnce(&mut Open) -> T) -> Option<T> {
-    // A thread that is ending, which may wake something all the same, is in none.
+    // An exiting thread can still wake tasks after its thread-locals are destroyed. It then has no scope.
     OPEN.try_with(|open| open.borrow_mut().as_mut().map(look)).ok().flatten()
 }
 
-/// From now on the calling thread does short operations of real disks itself. For dedicated threads: one that drives
-/// a log, not one of a runtime.
+/// Makes the calling thread run short disk operations synchronously. Use it on dedicated threads, such as a log's
+/// driver, and not on runtime workers.
 pub fn wait_here() {
     WAITS_HERE.set(true);
 }
@@ -65,8 +65,8 @@ pub fn in_scope() -> bool {
     open(|_| ()).is_some()
 }
 
-/// Before the calling thread blocks for long: what waits for it in its scope is woken, because nothing else wakes it
-/// any more.
+/// Delivers the wake-ups that this thread's scope has deferred. Call it before blocking for long, because no other
+/// thread would wake those tasks.
 pub fn before_waiting() {
     let owed = open(|open| std::mem::take(&mut open.owed)).unwrap_or_default();
     wake(&owed);
@@ -76,7 +76,8 @@ fn wake(owed: &[Arc<dyn Help>]) {
     owed.iter().filter(|woken| woken.is_ready()).for_each(|woken| woken.wake_own());
 }
 
-/// Leaves what was woken to the scope of the calling thread. Without one it is to be woken otherwise: `false`.
+/// Defers a wake-up to the calling thread's scope. Returns `false` if there is no scope; the caller must then wake the
+/// task itself.
 pub fn leave(woken: Arc<dyn Help>) -> bool {
     let left = open(|open| {
         if !open.owed.iter().chain(&open.here).any(|other| Arc::ptr_eq(other, &woken)) {
@@ -86,22 +87,22 @@ pub fn leave(woken: Arc<dyn Help>) -> bool {
     left.is_some()
 }
 
-/// While it lives, the calling thread does what it wakes. Not across threads, and not one within another.
+/// A guard under which the calling thread polls the tasks that it wakes. Scopes cannot nest or move between threads.
 pub struct Scope(PhantomData<*const ()>);
 
 impl Scope {
-    /// Begins one.
+    /// Opens a scope on the calling thread.
     ///
     /// # Panics
-    /// If the thread is in one.
+    /// If the thread is already in a scope.
     pub fn enter() -> Scope {
         let before = OPEN.replace(Some(Open { owed: Vec::new(), here: None }));
         assert!(before.is_none(), "a scope within another");
         Scope(PhantomData)
     }
 
-    /// Does what was woken; `false` if there was nothing. Of several things one is done here and the others, which can
-    /// go on beside it, are woken: two disks write at the same time.
+    /// Polls one task with a deferred wake-up and wakes the others, so that two disks can write in parallel. Returns
+    /// `false` if no wake-up was deferred.
     pub fn help(&self) -> bool {
         let mut owed = open(|open| std::mem::take(&mut open.owed)).unwrap_or_default();
         owed.retain(|woken| woken.is_ready());
@@ -114,12 +115,12 @@ impl Scope {
     }
 }
 
-/// Ends what the thread polls, by a panic too.
+/// Clears the scope's current task when dropped, even during a panic.
 struct Done;
 
 impl Drop for Done {
     fn drop(&mut self) {
-        // Dropped outside of the look: it may wake something.
+        // Drop the task after the scope's borrow has ended: its destructor may wake other tasks.
         let here = open(|open| open.here.take());
         drop(here);
     }

@@ -10,27 +10,27 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use crate::Help;
 
-/// Polls in a row, after which it is the owner's turn: a thread that waits for one thing is not kept by all that
-/// comes behind it.
+/// After this many consecutive polls the future is left to its owner, so that later work cannot delay a helping thread
+/// indefinitely.
 const POLLS_MAX: usize = 32;
 
-/// A future that goes on wherever it is awaited, and in the scope of a thread that wakes it.
+/// A future that is polled both by the task that awaits it and by any thread that wakes it inside a scope.
 ///
-/// Dropping it drops the future at once; a helper that is at it is waited for.
+/// Dropping this wrapper drops the future at once, after waiting for any thread that is polling it.
 pub struct InlinePolled<F: Future>(Arc<Shared<F>>);
 
 struct Shared<F: Future> {
     turn: Mutex<Turn<F>>,
-    /// It was woken since it was last polled.
+    /// Whether the future was woken since its last poll.
     woken: AtomicBool,
-    /// The task that awaits it.
+    /// The waker of the task that awaits the future.
     owner: Mutex<Option<Waker>>,
 }
 
 enum Turn<F: Future> {
     Pending(Pin<Box<F>>),
     Done(F::Output),
-    /// It was taken or dropped.
+    /// The output was taken, or the future was dropped.
     Over,
 }
 
@@ -39,7 +39,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send,
 {
-    /// Nothing is polled before this is.
+    /// Wraps `future`, which does not start until the wrapper is first polled.
     pub fn new(future: F) -> InlinePolled<F> {
         InlinePolled(Arc::new(Shared {
             turn: Mutex::new(Turn::Pending(Box::pin(future))),
@@ -77,8 +77,8 @@ where
     F: Future + Send + 'static,
     F::Output: Send,
 {
-    /// Polls until nothing is left that woke it, and lets `look` see how it stands then. `None` if another thread is
-    /// polling it: that one looks at what came once more after giving the turn back.
+    /// Polls the future until no wake-up is pending, then runs `look` on its state. Returns `None` if another thread is
+    /// polling; that thread checks for new wake-ups after it releases the lock.
     fn run<T>(self: &Arc<Self>, look: impl Fn(&mut Turn<F>) -> T) -> Option<T> {
         let waker = Waker::from(Arc::clone(self));
         let mut polls = 0;
@@ -164,7 +164,7 @@ where
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let shared = &self.0;
-        // Before the look at what woke it: what comes from now on wakes this task.
+        // Register the waker before checking for wake-ups, so that none is missed.
         *shared.owner() = Some(cx.waker().clone());
         let done = shared.run(|turn| match std::mem::replace(turn, Turn::Over) {
             Turn::Done(done) => Some(done),
@@ -183,7 +183,7 @@ impl<F: Future> Drop for InlinePolled<F> {
         let mut turn = self.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let future = std::mem::replace(&mut *turn, Turn::Over);
         drop(turn);
-        // Outside of the turn: dropping it may wake it.
+        // Drop the future without the lock held: its destructor may wake it.
         drop(future);
     }
 }

@@ -199,7 +199,7 @@ fn the_owner_sees_a_panic_in_a_helping_thread() {
     let _: Poll<()> = owner.poll(&mut task);
 }
 
-/// Many threads that wait for one task, half of them helping: each is answered, on whichever thread it is done.
+/// Many threads wait for one task, and half of them help to poll it. Every thread must get its response.
 #[test]
 fn no_thread_waits_for_ever() {
     const CALLERS: u64 = 4;

@@ -36,7 +36,7 @@ pub enum Bug {
     SnapshotWithoutMembers = 13,
     /// The command slots of sessions are missing in a snapshot.
     SnapshotWithoutSlots = 14,
-    /// A replica that has lost all it had keeps its number.
+    /// A replica that has lost its data keeps its replica ID.
     SameReplicaId = 15,
     /// The sweep deletes copies under the open layout, which a relocation may still commit.
     SweepOpenLayout = 16,
@@ -74,11 +74,11 @@ pub enum Bug {
     InheritedVersionUncounted = 32,
     /// Deleting a snapshot drops versions that an older one sees too.
     PruneIgnoresOlderSnapshots = 33,
-    /// Reclaim frees an extent that a recovery point still has to upload.
+    /// Reclaim frees an extent that a recovery point has not uploaded yet.
     CutSparesNothing = 34,
-    /// A dead object is deleted although an older root names it.
+    /// Garbage collection deletes an object that an older recovery point still references.
     CollectIgnoresRoots = 35,
-    /// A root is written before the extents of its cut are uploaded.
+    /// A recovery point is published before its extents are uploaded.
     RootBeforeUploads = 36,
     /// A rebuilt cluster forgets the objects that were written after its recovery point.
     RebuildLeaks = 37,
@@ -106,9 +106,9 @@ pub enum Bug {
     LostWriteUnreported = 48,
     /// A mount assumes that a caller has woken up, and started the lifetime of a name, soon after the reply.
     WakeUpAssumed = 49,
-    /// The bucket has only one copy of each root and of each object with metadata.
+    /// The bucket has only one copy of each recovery point and of each metadata object.
     OneCopyOfMetadata = 50,
-    /// The leader does not verify the objects that its roots name.
+    /// The leader does not verify the objects that its recovery points reference.
     RootsUnverified = 51,
     /// A leader accepts any owner of its cluster and generation, so a copy of the cluster writes beside it.
     OwnerIgnoresWriter = 52,
@@ -198,44 +198,44 @@ impl Bug {
         Bug::ResolutionWidensAccess,
     ];
 
-    /// Whether it takes several replicas of a Raft group to show.
+    /// Whether the bug shows only with several Raft replicas.
     pub fn needs_replicas(self) -> bool {
         (Bug::ReadUnconfirmed as u8..=Bug::SameReplicaId as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in the placement driver, and takes a cluster of storage nodes to show.
+    /// Whether the bug is in the placement driver, and shows only in a cluster of storage nodes.
     pub fn is_in_placement(self) -> bool {
         (Bug::SweepOpenLayout as u8..=Bug::NoAuditAfterRestart as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in the intent log, and takes a mount to show.
+    /// Whether the bug is in the intent log, and shows only with a mount.
     pub fn is_in_intent_log(self) -> bool {
         (Bug::IntentAfterItsCommit as u8..=Bug::SyncTrustsFlush as u8).contains(&(self as u8))
     }
 
-    /// Whether it takes several shared mounts to show.
+    /// Whether the bug shows only with several shared mounts.
     pub fn is_in_leases(self) -> bool {
         self.is_in_lease_protocol()
             || (Bug::MapOutlivesLease as u8..=Bug::WakeUpAssumed as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in the lease protocol itself. The crate `protocol-models` catches those too.
+    /// Whether the bug is in the lease protocol itself. The crate `protocol-models` also catches these bugs.
     pub fn is_in_lease_protocol(self) -> bool {
         (Bug::GrantDuringChange as u8..=Bug::WriterNotFenced as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in snapshots or clones. The crate `snapshot-model` catches those.
+    /// Whether the bug is in snapshots or clones. The crate `snapshot-model` catches these bugs.
     pub fn is_in_snapshots(self) -> bool {
         (Bug::CloneHoldsNothing as u8..=Bug::PruneIgnoresOlderSnapshots as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in the bucket sync. The crate `bucket-model` catches those.
+    /// Whether the bug is in the bucket sync. The crate `bucket-model` catches these bugs.
     pub fn is_in_bucket(self) -> bool {
         (Bug::CutSparesNothing as u8..=Bug::RebuildLeaks as u8).contains(&(self as u8))
             || (Bug::OneCopyOfMetadata as u8..=Bug::RestoreSharesGeneration as u8).contains(&(self as u8))
     }
 
-    /// Whether it is in two-way replication. The crate `two-way-model` catches those.
+    /// Whether the bug is in two-way replication. The crate `two-way-model` catches these bugs.
     pub fn is_in_two_way(self) -> bool {
         (Bug::MergeDropsLoser as u8..=Bug::MergeMixesBytes as u8).contains(&(self as u8))
             || (Bug::RemovalTakesUnseen as u8..=Bug::ResolutionWidensAccess as u8).contains(&(self as u8))

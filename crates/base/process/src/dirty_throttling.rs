@@ -1,11 +1,11 @@
 //! Exemption from dirty-page throttling (PR_SET_IO_FLUSHER) for the process that serves a mount.
 //!
-//! A process that writes much is slowed down until written pages are clean. Pages of a mount are cleaned by its
-//! engine: throttled too, the engine would wait for itself, and all its callers with it.
+//! The kernel throttles a heavy writer until dirty pages are written back. A mount's engine performs that writeback, so
+//! a throttled engine would wait for itself and block all its callers.
 
 use std::io;
 
-/// Of linux/prctl.h; the crate libc has them for Android alone.
+/// From linux/prctl.h. The `libc` crate defines these constants only for Android.
 const SET_IO_FLUSHER: libc::c_int = 57;
 
 /// Exempts the calling thread and those that it starts from now on from being slowed down for dirty pages, and from waiting for them

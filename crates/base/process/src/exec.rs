@@ -6,11 +6,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Sets close-on-exec on every open descriptor but standard input, output and error, those that this process inherited
-/// itself included.
+/// Sets close-on-exec on every open descriptor, including inherited ones, except standard input, output and error.
 ///
-/// A process that serves a mount must not have a file of it open: the close at its death would wait for its own
-/// reply, and the process would never be gone.
+/// A process must not hold a file open on the mount that it serves: closing the file at exit would wait for the
+/// process's own reply, so it would never terminate.
 pub fn close_files_on_exec() {
     // SAFETY: with CLOSE_RANGE_CLOEXEC nothing is closed, only marked; see close_range(2).
     #[allow(unsafe_code)]

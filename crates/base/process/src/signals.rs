@@ -1,18 +1,18 @@
 //! The signal mask.
 
-/// Blocks SIGHUP, SIGINT and SIGTERM: between two programs there is no handler for them, and by default each ends the
+/// Blocks SIGHUP, SIGINT and SIGTERM. No handlers are installed during an exec, so these signals would kill the
 /// process.
 pub fn block_signals() {
     mask(libc::SIG_BLOCK);
 }
 
-/// Unblocks them; one that came meanwhile is delivered now.
+/// Unblocks SIGHUP, SIGINT and SIGTERM. Pending signals are delivered now.
 pub fn unblock_signals() {
     mask(libc::SIG_UNBLOCK);
 }
 
 fn mask(how: libc::c_int) {
-    // SAFETY: a set is made whole by sigemptyset(3) before it is read, and the old mask is not asked for.
+    // SAFETY: sigemptyset(3) initializes the set before it is read, and the old mask is not requested.
     #[allow(unsafe_code)]
     unsafe {
         let mut set = std::mem::zeroed();

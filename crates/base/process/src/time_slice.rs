@@ -1,21 +1,20 @@
-//! Time slices of the scheduler, for a low scheduling latency: how soon a thread gets a processor when all are busy.
+//! Short scheduler time slices, which lower the scheduling latency when all CPUs are busy.
 //!
-//! A request is many short turns of several threads. The kernel lets a running thread finish its slice, 3 ms or so,
-//! before one that was woken gets its turn, so on a busy machine a request takes as many slices as turns. A thread
-//! with a shorter slice of its own goes first (Linux 6.12 and later); over time it gets no more than its share all
-//! the same.
+//! A request passes through several threads. The kernel lets a running thread finish its slice (about 3 ms) before a
+//! woken thread runs, so on a busy machine each handoff costs a slice. Since Linux 6.12, a thread with a shorter slice
+//! runs first, without getting more CPU time overall.
 
 use std::io;
 use std::time::Duration;
 
-/// The shortest that the kernel gives.
+/// The shortest time slice that the kernel allows.
 const SLICE: Duration = Duration::from_micros(100);
 
-/// Asks for short time slices for the calling thread and for those that it starts from now on. To be called by the first
+/// Requests short time slices for the calling thread and the threads that it starts later. Call it from the first
 /// thread of a process that serves a mount.
 ///
-/// Only the default scheduling policy is changed, and nothing depends on it: an older kernel takes it and does as
-/// before, and where it is refused that is only logged.
+/// Only the default scheduling policy is affected. This is best effort: older kernels ignore the request, and a refusal
+/// is only logged.
 pub fn ask_for_short_time_slices() {
     if let Err(error) = ask() {
         tracing::debug!(%error, "the kernel refused short time slices");
@@ -34,8 +33,8 @@ fn ask() -> io::Result<()> {
     if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// How the calling thread is scheduled (sched_getattr(2)): changed back with one field of it another, its nice value and
-/// the rest stay.
+/// Reads the calling thread's scheduling attributes (sched_getattr(2)), so that one field can be changed while the nice
+/// value and the others are preserved.
 fn read() -> io::Result<libc::sched_attr> {
     let size = size_of::<libc::sched_attr>() as u32;
     let mut attr = libc::sched_attr {

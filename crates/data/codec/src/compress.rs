@@ -14,7 +14,7 @@ thread_local! {
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
-/// The room that [`compress`] needs for so many bytes.
+/// The output buffer size that [`compress`] needs for `len` input bytes.
 pub(crate) fn room_for(len: usize) -> usize {
     lz4_flex::block::get_maximum_output_size(len).max(zstd::zstd_safe::compress_bound(len))
 }

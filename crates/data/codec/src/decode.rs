@@ -9,7 +9,7 @@ use crate::compress::decompress;
 use crate::frames::{Frame, Frames, PREFIX, TAG};
 use crate::volume_key::{VolumeKey, nonce};
 
-/// Why stored bytes give no plaintext.
+/// Why stored bytes cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// A newer release has written the extent.
@@ -18,7 +18,7 @@ pub enum DecodeError {
     /// The extent is encrypted, and there is no key.
     #[error("it is encrypted, and the mount has no key")]
     NoKey,
-    /// The bytes or the row are not what was written, or the key is another one.
+    /// The stored bytes or the extent's metadata are corrupt, or the key is wrong.
     #[error("it is corrupt")]
     Damaged,
 }

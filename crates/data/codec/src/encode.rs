@@ -7,15 +7,15 @@ use crate::compress::{compress, room_for};
 use crate::frames::{FRAME, Frames, PREFIX, TAG, UNIT, id_of};
 use crate::volume_key::{VolumeKey, nonce, random};
 
-/// After two frames in a row that do not shrink, only one in so many is tried.
+/// After two consecutive incompressible frames, compression is tried on only one frame in this many.
 const SAMPLE: usize = 4;
 
-/// An extent whose stored bytes are not its plaintext.
+/// A compressed or encrypted extent.
 #[derive(Debug)]
 pub struct Encoded {
-    /// For its row.
+    /// The encoding parameters, which are stored in the extent's metadata row.
     pub codec: Codec,
-    /// At most a block more than the plaintext.
+    /// The bytes to store, at most one block longer than the plaintext.
     pub stored: Vec<u8>,
 }
 
@@ -48,7 +48,7 @@ pub fn encode(compression: Compression, key: Option<&VolumeKey>, plain: &[u8]) -
     Some(Encoded { codec, stored })
 }
 
-/// The frames, each followed by `tag` zeros, unless they take as many blocks as the plaintext.
+/// Compresses each frame and leaves `tag` zero bytes after it. Returns `None` if that saves no block.
 fn compressed(method: Compression, plain: &[u8], tag: usize) -> Option<Encoded> {
     if method == Compression::None || plain.len() as u64 <= BLOCK {
         return None;

@@ -17,7 +17,7 @@ const HEADER: usize = 1 + 4 + 16;
 
 const PURPOSE: &[u8] = b"holdfast volume key";
 
-/// Why there is no volume key. No message contains a key.
+/// Why a volume key cannot be obtained. The messages never contain key material.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyError {
     /// There are no master keys at all.
@@ -32,7 +32,7 @@ pub enum KeyError {
     /// The version that has wrapped the volume's key is not among the master keys.
     #[error("it lacks key {0}, which protects the volume")]
     Missing(u32),
-    /// That version is another key than it was.
+    /// The master key of this version is not the key that wrapped the volume key.
     #[error("its key {0} is not the one that protects the volume")]
     Wrong(u32),
     /// The wrapped key has another format.

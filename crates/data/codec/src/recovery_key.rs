@@ -30,7 +30,7 @@ impl RecoveryKey {
         (text.trim().len() >= KEY_MIN).then(|| RecoveryKey(Zeroizing::new(text.trim().to_owned())))
     }
 
-    /// The stored bytes of an object. They open only under the same `name`.
+    /// Compresses and encrypts an object. Decryption requires the same `name`.
     pub fn seal(&self, name: &str, content: &[u8]) -> Vec<u8> {
         let (salt, mut body) =
             (random::<SALT>(), zstd::bulk::compress(content, 1).expect("the buffer is large enough"));

@@ -71,7 +71,8 @@ impl VolumeKey {
         (salt, tag)
     }
 
-    /// The reverse of [`VolumeKey::encrypt_intent`]. `None` if any argument differs, or the key.
+    /// The reverse of [`VolumeKey::encrypt_intent`]. Returns `None` if the key or any argument differs from the
+    /// encryption.
     pub fn decrypt_intent(
         &self,
         context: &[u8],

@@ -6,7 +6,7 @@ const POLYNOMIAL: u8 = 0x1d;
 /// The products of one factor with each low nibble, and with each high nibble.
 pub(crate) type Nibbles = [[u8; 16]; 2];
 
-/// By factor.
+/// The nibble product tables, indexed by factor.
 pub(crate) static NIBBLES: [Nibbles; 256] = {
     let (mut tables, mut at) = ([[[0; 16]; 2]; 256], 0);
     while at < 256 * 16 {

@@ -25,10 +25,10 @@ enum Kind {
 }
 
 impl Kernel {
-    /// The one without vector instructions.
+    /// The kernel that uses no vector instructions.
     pub const PORTABLE: Kernel = Kernel(Kind::Portable);
 
-    /// The fastest one.
+    /// The fastest kernel that this processor supports.
     pub fn best() -> Kernel {
         #[cfg(target_arch = "x86_64")]
         if std::arch::is_x86_feature_detected!("avx2") {

@@ -16,7 +16,7 @@ pub struct Matrix {
     rows: Vec<Row>,
 }
 
-/// How a shard follows from the `k` data shards.
+/// The generator matrix row that computes `shard` from the `k` data shards.
 fn generator(k: usize, shard: usize) -> Row {
     std::array::from_fn(|data| match () {
         () if data >= k => 0,
@@ -29,7 +29,7 @@ fn add_multiple(sum: &mut Row, factor: u8, row: &Row) {
     sum.iter_mut().zip(row).for_each(|(sum, value)| *sum ^= multiply(factor, *value));
 }
 
-/// How each data shard follows from the shards `have`, by Gauss-Jordan elimination.
+/// The rows that recover the data shards from the shards `have`, found by Gauss-Jordan elimination.
 fn inverse(have: &[usize]) -> Vec<Row> {
     let k = have.len();
     let mut rows: Vec<[Row; 2]> = (0..k).map(|at| [generator(k, have[at]), generator(k, at)]).collect();

@@ -13,7 +13,7 @@ const PERIODS_PER_HOUR: u32 = 6;
 /// Periods are counted modulo this whole number of hours, which is 455 days.
 const PERIODS: u32 = 65_532;
 
-/// A time that seems to be so many periods ahead comes from a clock that was set back.
+/// A last read up to this many periods in the future means that the clock was set back.
 const AHEAD_MAX: u32 = 7 * 144;
 
 /// The probability of each next state, by state. The order is hot, warm, cold.
@@ -26,10 +26,10 @@ const EMISSIONS: [[f32; 4]; 3] =
 /// Data is hot or cold only with this probability, so that it does not move back and forth.
 const CERTAIN: f32 = 0.9;
 
-/// Further idle hours change nothing that matters.
+/// The probability at which the filter stops applying further idle hours, because they no longer matter.
 const SETTLED: f32 = 0.97;
 
-/// A stored probability is a multiple of one over this.
+/// Probabilities are stored as multiples of `1 / STEPS`.
 const STEPS: f32 = 127.0;
 
 /// How much data is in use, from least to most.
@@ -57,7 +57,7 @@ fn period_of(seconds: u64) -> u32 {
     (seconds / PERIOD_SECONDS % u64::from(PERIODS)) as u32
 }
 
-/// One hour with reads in so many periods.
+/// Advances the filter by one hour in which `reads` periods had a read.
 fn step(before: Belief, reads: u32) -> Belief {
     let next: Belief = core::array::from_fn(|to| {
         (0..3).map(|from| before[from] * TRANSITIONS[from][to]).sum::<f32>() * EMISSIONS[to][reads as usize]
@@ -67,7 +67,7 @@ fn step(before: Belief, reads: u32) -> Belief {
 }
 
 impl Heat {
-    /// That of data which is known to be cold. `now` is in seconds since 1970, here and below.
+    /// The heat of data that is known to be cold. In all methods, `now` is in seconds since 1970.
     pub fn cold(now: u64) -> Heat {
         Heat::of([0.0, 0.0, 1.0], 0, period_of(now))
     }
@@ -87,7 +87,7 @@ impl Heat {
         }
     }
 
-    /// The state by the hours that have ended.
+    /// Classifies the data, considering only completed hours.
     pub fn temperature(self, now: u64) -> Temperature {
         let known = self.or_new(now);
         match known.after(known.hours_until(period_of(now))) {

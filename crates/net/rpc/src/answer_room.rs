@@ -21,7 +21,7 @@ use crate::room::Held;
 /// Work that takes longer than this no longer counts against its connection.
 const SLOW_WORK: Duration = Duration::from_millis(250);
 
-/// An answer's part of its connection's room, and of the room of all connections.
+/// The memory reserved for a response in its connection's budget and in the server's budget.
 pub(crate) type AnswerRoom = (Option<Held>, Held);
 
 tokio::task_local! {
@@ -35,7 +35,7 @@ struct Current {
     answer: Cell<Option<AnswerRoom>>,
 }
 
-/// Runs a handler, and releases the room of its `call`. Returns the room that the handler has reserved for its answer.
+/// Runs a handler and releases the memory of its `call`. Returns the memory that the handler reserved for its response.
 pub(crate) fn handle<T>(
     caller: Arc<Caller>,
     call: [Held; 2],
@@ -53,7 +53,7 @@ pub(crate) fn handle<T>(
 /// server it only runs `work`.
 pub async fn with_answer_room<T>(bytes: usize, work: impl Future<Output = T>) -> T {
     let (bytes, mut work) = (bytes.min(BULK_MAX), pin!(work));
-    // Calls that kept their own room while they wait for more could block each other.
+    // Release the request's memory first: calls that hold memory while waiting for more could deadlock.
     let caller = CURRENT.try_with(|current| {
         drop(current.call.take());
         Arc::clone(&current.caller)

@@ -1,4 +1,4 @@
-//! Calls in flight of one side: what is still to be sent, and which are sent again after a lost connection.
+//! A client's calls in flight: which are still unsent, and which are resent after a lost connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) type Answer = Result<Message, CallError>;
 pub(crate) struct Calls {
     last: u64,
     open: BTreeMap<u64, Call>,
-    /// Those of `open` that this connection has not carried yet, by the transport that will. The oldest goes first.
+    /// The calls in `open` not yet sent on this connection, for each transport. The oldest is sent first.
     unsent: [BTreeSet<u64>; 2],
     /// Calls of a [`Share`](crate::Share) that the peer is still working on, although their callers have gone.
     abandoned: BTreeMap<u64, (Transport, Charge)>,
@@ -38,16 +38,16 @@ struct Call {
     message: Arc<Message>,
     request_id: RequestId,
     repeat: RetryPolicy,
-    /// The transport that has carried it, or will.
+    /// The transport that the call was or will be sent on.
     transport: Transport,
-    /// Some connection has carried it, or a part of it.
+    /// Whether any part of the call was ever sent.
     sent: bool,
     answer: oneshot::Sender<Answer>,
     charge: Charge,
 }
 
 impl Calls {
-    /// Takes a call in, to be sent.
+    /// Queues a call for sending.
     pub(crate) fn add(
         &mut self,
         message: Arc<Message>,
@@ -68,7 +68,7 @@ impl Calls {
         Ok((self.last, transport, later))
     }
 
-    /// The next one to send. It counts as sent from now on.
+    /// Returns the next call to send, and marks it as sent.
     pub(crate) fn next(&mut self, transport: Transport) -> Option<(u64, RequestId, Arc<Message>)> {
         let number = self.unsent[transport as usize].pop_first()?;
         let call = self.open.get_mut(&number)?;
@@ -111,20 +111,20 @@ impl Calls {
         }
     }
 
-    /// Ends a call by its answer. One without a waiting caller is dropped: it may have gone.
+    /// Completes a call with its response. The response is discarded if the caller no longer waits.
     pub(crate) fn answered(&mut self, number: u64, answer: Result<Message, Refused>) {
         self.abandoned.remove(&number);
         self.end(number, answer.map_err(CallError::Refused));
     }
 
-    /// The peer has not done it, and never will: it may be sent to another one.
+    /// Records that the peer has not executed the call and never will, so it may be sent to another peer.
     pub(crate) fn was_not_done(&mut self, number: u64) {
         if let Some(call) = self.open.get_mut(&number) {
             call.sent = false;
         }
     }
 
-    /// Its caller waits no more.
+    /// Removes a call whose caller no longer waits.
     pub(crate) fn forget(&mut self, number: u64) {
         let is_unsent = self.unsent.iter().any(|unsent| unsent.contains(&number));
         if let Some(call) = self.remove(number).filter(|call| !is_unsent && call.charge.admitted.is_some()) {
@@ -132,7 +132,7 @@ impl Calls {
         }
     }
 
-    /// What was sent is sent again over the next connection, or lost.
+    /// Handles a lost connection: each sent call is queued again or fails, according to its retry policy.
     pub(crate) fn connection_lost(&mut self) {
         for number in self.once(true) {
             self.end(number, Err(CallError::Lost));
@@ -142,14 +142,14 @@ impl Calls {
         self.unsent[Transport::Tcp as usize] = self.open.keys().copied().collect();
     }
 
-    /// There is no connection now: calls that are sent at most once end.
+    /// Fails the unsent at-most-once calls, because the peer is unreachable.
     pub(crate) fn unreachable(&mut self) {
         for number in self.once(false) {
             self.end(number, Err(CallError::NotSent));
         }
     }
 
-    /// There will be no connection any more.
+    /// Fails all calls, because the lane is closed for good.
     pub(crate) fn end_all(&mut self) {
         self.ended = true;
         self.unsent = Default::default();
@@ -160,7 +160,7 @@ impl Calls {
         }
     }
 
-    /// The calls that may be sent once, and were or were not.
+    /// The at-most-once calls whose sent flag equals `sent`.
     fn once(&self, sent: bool) -> Vec<u64> {
         let once = self.open.iter().filter(|(_, call)| call.repeat == RetryPolicy::Once && call.sent == sent);
         once.map(|(number, _)| *number).collect()

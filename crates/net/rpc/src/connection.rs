@@ -26,14 +26,14 @@ use crate::transports::{self, Accepted, Transport};
 use crate::upgrade::server::{self, Offers, Requests};
 use crate::wire::{Broken, Reader, Writer};
 
-/// So many small answers go before a large one that waits.
+/// At most this many small responses are sent ahead of a waiting large response.
 const SMALL_IN_A_ROW: u32 = 16;
 
 /// State that a server's connections share.
 pub(crate) struct Shared {
     pub limits: Limits,
     pub what: Arc<dyn Serve>,
-    /// Memory for the messages of all.
+    /// The memory budget for the messages of all connections.
     pub room: Room,
     pub who: Arc<Credentials>,
     pub fabric: Arc<dyn Fabric>,
@@ -49,7 +49,7 @@ pub(crate) struct Caller {
     large: mpsc::Sender<Outgoing>,
 }
 
-/// An answer that waits to be written, with all that its call holds until then.
+/// A response waiting to be written, with the resources that its call holds until then.
 struct Outgoing {
     what: What,
     call: u64,
@@ -103,13 +103,13 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(
     let Limits { calls, bytes, silence, .. } = shared.limits;
     let ping_every = shared.limits.ping_every();
     let calls = calls.clamp(1, Semaphore::MAX_PERMITS);
-    // No answer ever waits for a place in them: each has the one of its call.
+    // Sending to these queues never blocks: they have one slot for each call in flight.
     let (small, small_answers) = mpsc::channel(calls);
     let (large, large_answers) = mpsc::channel(calls);
     let caller = Arc::new(Caller { shared, what, peer, room: Room::new(bytes), small, large });
     let places = Arc::new(Semaphore::new(calls));
     let in_flight = || calls - places.available_permits();
-    // Dropping any of them is safe: the connection ends with all.
+    // Canceling any branch is safe, because the whole connection ends with the first one to finish.
     let Err(why) = tokio::select! {
         end = take_calls(Reader::new(from, &pulse, silence), &pulse, caller, &places, requests) => end,
         end = answer(Writer::new(to), small_answers, large_answers, in_flight, ping_every, offers) => end,
@@ -139,8 +139,8 @@ async fn take_calls<R: AsyncRead + Unpin>(
         }
         let request_id = begun.request_id.unwrap_or_else(RequestId::generate);
         let log = CallLog { request_id, kind: header.kind, began: Instant::now() };
-        // Here the peer waits as long as this server has too much to do (backpressure). Nothing is read meanwhile, so
-        // silence says nothing.
+        // Backpressure: an overloaded server stops reading here. It cannot hear pings meanwhile, so the keepalive
+        // timeout is paused.
         pulse.pause();
         let place = places.clone().acquire_owned().await.map_err(|_| Broken::Closed)?;
         let held = caller.hold(header.head + header.bulk).await;
@@ -152,12 +152,12 @@ async fn take_calls<R: AsyncRead + Unpin>(
 }
 
 impl Caller {
-    /// Room for a message, in the connection's memory and in that of all.
+    /// Reserves memory for a message in both the connection's budget and the server's.
     async fn hold(&self, bytes: usize) -> [Held; 2] {
         [self.room.take(bytes).await, self.shared.room.take(bytes).await]
     }
 
-    /// Has a call done, and its answer written if the connection is still there.
+    /// Executes a call, and queues its response if the connection is still open.
     async fn call(
         self: Arc<Self>,
         call: u64,

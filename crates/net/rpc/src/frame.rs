@@ -48,7 +48,7 @@ pub(crate) struct Header {
     pub bulk: usize,
 }
 
-/// Why bytes are no frame.
+/// Why bytes are not a valid frame.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("received data that is not a Holdfast RPC frame")]
@@ -88,7 +88,7 @@ impl Header {
         bytes
     }
 
-    /// Reads a header. Its checksum is for [`check`](Self::check), once the head is there.
+    /// Parses a header. [`check`](Self::check) verifies the checksum later, once the head has arrived.
     pub(crate) fn read(bytes: &[u8; HEADER_BYTES]) -> Result<Header, FrameError> {
         let what = match bytes[4] {
             1 => What::Hello,
@@ -146,7 +146,7 @@ pub(crate) fn code_to_wire(code: RefusedCode) -> u16 {
     }
 }
 
-/// A code that only a later version knows counts as a failure.
+/// Decodes a refusal code. An unknown code from a newer release is treated as a generic failure.
 pub(crate) fn code_from_wire(code: u16) -> RefusedCode {
     match code {
         1 => RefusedCode::NotAllowed,

@@ -32,11 +32,12 @@ pub(crate) struct Lane {
     pub role: Role,
     pub to: watch::Receiver<Option<SocketAddr>>,
     calls: Mutex<Calls>,
-    /// There is a call to send, by transport.
+    /// Signals, for each transport, that a call is ready to send.
     more: [Notify; 2],
-    /// Places for calls in flight.
+    /// Limits the number of calls in flight.
     places: Semaphore,
-    /// What is heard over TCP. RDMA has its own, so that its failure does not make the peer look silent.
+    /// Keepalive state of the TCP connection. RDMA is tracked separately, so that its failure does not make the peer
+    /// look dead.
     pub pulse: Liveness,
     /// The size of its RDMA buffers.
     pub window: Window,
@@ -53,13 +54,13 @@ pub(crate) struct Lane {
     reconnect: Notify,
 }
 
-/// When a lane has a connection. One with `idle` closes it after one whole period of that length without a call in flight.
+/// When a lane is connected. A lane with an `idle` period disconnects after one whole period without a call in flight.
 pub(crate) enum Kind {
-    /// Always.
+    /// The lane is always connected.
     Lasting,
-    /// While it has calls. `lasting` is the link's lane that finds the peer and shows that it is alive.
+    /// The lane connects while it has calls. `lasting` is the link's permanent lane, which finds and monitors the peer.
     OnDemand { idle: Duration, lasting: Arc<Lane> },
-    /// Once, to take load from the lane `first`.
+    /// The lane connects only once, to take load from the lane `first`.
     Extra { idle: Duration, first: Arc<Lane> },
 }
 
@@ -98,7 +99,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Ends all calls of a lane whose task ends, in whatever way.
+/// A guard that fails all calls of a lane when the lane's task ends for any reason.
 struct Ending(Arc<Lane>);
 
 impl Drop for Ending {
@@ -170,7 +171,7 @@ impl Lane {
         self.pulse.since()
     }
 
-    /// Waits for a place, then for the answer.
+    /// Waits until another call may be in flight, sends the call, and waits for its response.
     pub(crate) async fn call(
         &self,
         message: Arc<Message>,
@@ -226,7 +227,7 @@ impl Lane {
     }
 }
 
-/// Returns at each change, and never once the sender is gone.
+/// Waits until the peer's address changes. Never returns once the sender is dropped.
 async fn changed(to: &mut watch::Receiver<Option<SocketAddr>>) {
     if to.changed().await.is_err() {
         std::future::pending::<()>().await;

@@ -26,13 +26,13 @@ use crate::share::{Admitted, Share};
 /// A lane has a backlog from this many bytes of calls and expected answers.
 const BACKLOG: usize = 2 << 20;
 
-/// How long a call waits for new lanes in all, rather than join a backlog.
+/// The longest total time that a call waits for new lanes instead of joining a backlog.
 const LANE_WAIT: Duration = Duration::from_millis(250);
 
-/// With the first lane, so many have a backlog only when a [`Share`] is full.
+/// The most extra lanes of a link. With this many, all lanes have a backlog only when a [`Share`] is full.
 const EXTRA_MAX: usize = Share::BYTES / BACKLOG - 1;
 
-/// A process with few threads may still open so many, for networks that limit each connection.
+/// The extra lanes allowed even to a process with few threads, for networks that limit each connection's rate.
 const EXTRA_OF_FEW_THREADS: usize = 8;
 
 /// The extra lanes of all clients of one server. It is half of the default of [`Limits::connections`](crate::Limits).
@@ -199,7 +199,7 @@ impl Lanes {
             }
         }
         let (has_backlog, load) = (least.load() >= BACKLOG, Load::new(least, bytes));
-        // One at a time: a lane that is connecting, or was refused, keeps the next one back.
+        // Open one lane at a time: a lane that is still connecting, or was refused, blocks the next.
         if has_backlog && usable == extra.len() && usable < limit && self.large.is_connected() {
             let kind = Kind::Extra { idle, first: self.large.clone() };
             let lane = Lane::new(&self.peer, Window::Large, kind, self.small.traffic.clone());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::lanes::ExtraLanes;
 use crate::share::Share;
 
-/// Bounds of a server, and of a link. Beyond its bounds a server reads no more until it has answered, so its peers
+/// Resource limits of a server or a link. A server at its limits stops reading until it has responded, so its peers
 /// wait (backpressure).
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -16,10 +16,10 @@ pub struct Limits {
     /// The most bytes of calls and answers that a server holds for one connection. A quarter of them is for small messages
     /// alone. An answer counts once there is room for it, unless its handler uses [`with_answer_room`](crate::with_answer_room).
     pub bytes: usize,
-    /// The same for all connections of a server together.
+    /// The most bytes of calls and responses that a server holds for all connections together.
     pub bytes_of_all: usize,
-    /// The keepalive timeout: a peer that was silent for so long is given up, and one of several that could serve after
-    /// 1.5 s. Idle peers send a ping twice a second, or four times in this span if that is more often.
+    /// The keepalive timeout: a connection is closed after this much silence, or after 1.5 s if the peer is one of
+    /// several candidate servers. Idle peers ping twice a second, or four times per timeout if that is more often.
     pub silence: Duration,
     /// The time that a server gives a peer to authenticate.
     pub handshake: Duration,

@@ -31,9 +31,10 @@ pub struct Link {
 }
 
 impl Link {
-    /// Begins to connect to a process of `role` in this process's cluster, wherever `to` says that it is. Has to be called in
-    /// a runtime of tokio, with I/O and time, and works there until the last `Arc` is dropped: calls without an answer
-    /// then end with [`CallError::Lost`] or [`CallError::NotSent`].
+    /// Starts connecting to the process of this cluster that has `role` and whose address `to` publishes.
+    ///
+    /// Call it in a tokio runtime with I/O and timers. The link runs there until the last `Arc` is dropped; unanswered
+    /// calls then fail with [`CallError::Lost`] or [`CallError::NotSent`].
     pub fn new(
         to: watch::Receiver<Option<SocketAddr>>,
         role: Role,
@@ -43,8 +44,8 @@ impl Link {
         Link::begin(Peer { to, seek: None, role, who, limits, fabric: fabric::rdma() })
     }
 
-    /// As [`Link::new`], to the one of several processes that serves: it is looked for wherever `among` says that one of them is, and
-    /// looked for again whenever it is lost or says that another one serves.
+    /// Like [`Link::new`], but connects to the leader among the addresses in `among`. The link searches again whenever
+    /// it loses the connection or is redirected.
     pub fn among(
         among: watch::Receiver<Vec<SocketAddr>>,
         role: Role,
@@ -65,17 +66,16 @@ impl Link {
         Arc::new(Link { lanes, timers, to: peer.to, tasks, _registration })
     }
 
-    /// Calls the peer. The call begins when the future is first polled, which may be on any thread; dropping it
-    /// forgets the call, which the peer may still do. As many calls as [`Limits::calls`] are in flight on each
-    /// connection; others wait for their turn.
+    /// Calls the peer. The call starts when the future is first polled, on any thread. Dropping the future abandons the
+    /// call, but the peer may still execute it. Calls beyond [`Limits::calls`] per connection wait.
     ///
     /// The call carries the request ID that is current when this function is called, or a new one.
     pub fn call(&self, call: Message, repeat: RetryPolicy) -> BoxFuture<Result<Message, CallError>> {
         self.transfer(call, repeat, 0, None)
     }
 
-    /// As [`Link::call`], of a call whose answer is large: it goes with the large ones, so that small answers do not wait for
-    /// it.
+    /// Like [`Link::call`], for a call with a large response. It uses a lane for large calls, so it does not delay
+    /// small responses.
     pub fn fetch(&self, call: Message, repeat: RetryPolicy) -> BoxFuture<Result<Message, CallError>> {
         self.transfer(call, repeat, SMALL_MAX + 1, None)
     }
@@ -121,8 +121,8 @@ impl Link {
         self.lanes.heard()
     }
 
-    /// Waits for a connection. An error says why there can be none before a certificate is exchanged: one side
-    /// refuses the other's.
+    /// Waits for a connection. Fails with the reason if either side rejects the other's certificate, which must then be
+    /// replaced.
     pub async fn meet(&self) -> Result<(), String> {
         let (mut connected, mut mistrust) = (self.lanes.small.connected(), self.lanes.small.mistrust());
         // Dropping either wait loses nothing.

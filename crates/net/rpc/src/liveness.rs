@@ -39,7 +39,7 @@ pub(crate) struct Liveness {
 #[derive(Default)]
 struct State {
     heard: Option<Instant>,
-    /// Nothing is read now, so that silence says nothing.
+    /// Set while this side is not reading, so the peer's silence does not count toward the timeout.
     deaf: bool,
 }
 
@@ -49,7 +49,7 @@ impl Liveness {
         *state = State { heard: Some(Instant::now()), deaf: false };
     }
 
-    /// Silence does not count until the next beat.
+    /// Suspends the keepalive timeout until the peer is next heard.
     pub(crate) fn pause(&self) {
         self.state.lock().deaf = true;
     }

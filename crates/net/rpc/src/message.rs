@@ -29,8 +29,8 @@ pub struct Message {
     pub kind: u16,
     /// At most [`HEAD_MAX`] bytes, which are checked on the way.
     pub head: Vec<u8>,
-    /// Whole blocks, at most [`BULK_MAX`] bytes. They arrive in one buffer, however many they were sent in, and a disk can
-    /// take that as it is. Nothing but TLS checks them on the way: their users' own checksums do.
+    /// The payload: whole blocks, at most [`BULK_MAX`] bytes. It arrives in a single buffer that can be written to a
+    /// disk without copying. Only TLS protects it in transit, so callers verify their own checksums.
     pub bulk: IoVec,
 }
 
@@ -61,17 +61,17 @@ impl Message {
 
 /// Answers the calls that a server gets.
 pub trait Serve: Send + Sync + 'static {
-    /// Answers a call of `peer`, whose name is proven. What it may ask for has to be checked here. Each call runs in
-    /// a task of its own and to its end, even if its caller has gone.
+    /// Handles a call from the authenticated `peer`. The implementation must check authorization. Each call runs to
+    /// completion in its own task, even if the caller disconnects.
     fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>>;
 
-    /// The service for a connection of `peer` that begins now, for as long as it lives; `None`: this one.
+    /// Returns a service dedicated to a new connection of `peer`, or `None` to use this service.
     fn begins(&self, _peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
         None
     }
 
-    /// Called for each connection that was refused, or was ended for what the peer did, and for each call that the
-    /// peer may not make, or that is not known here; to be counted.
+    /// A hook for metrics. It is called for each connection that is refused or closed because of the peer's behavior,
+    /// and for each unauthorized or unknown call.
     fn rejected(&self, _why: Rejection) {}
 }
 
@@ -79,22 +79,22 @@ pub trait Serve: Send + Sync + 'static {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("refused ({code:?}): {why}")]
 pub struct Refused {
-    /// For programs.
+    /// The machine-readable reason.
     pub code: RefusedCode,
-    /// For people: what is wrong, and what to do. At most 4 KiB of it arrive.
+    /// A message that says what is wrong and what to do. It is truncated to 4 KiB in transit.
     pub why: String,
 }
 
 /// Why a call was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RefusedCode {
-    /// This peer may not ask for it.
+    /// The peer is not authorized to make this call.
     NotAllowed,
     /// There is no such kind of call.
     UnknownKind,
     /// The message cannot be read.
     Malformed,
-    /// Not now; later it may be done.
+    /// The server is busy; a later retry may succeed.
     Busy,
     /// It was tried, and failed.
     Failed,

@@ -28,14 +28,14 @@ impl Lane {
         self.state.connected(name.as_ref());
         let (silence, control) = (peer.silence(), Control::default());
         if matches!(&self.kind, Kind::Extra { first, .. } if first.has_rdma()) {
-            // It gets no call before it has RDMA too.
+            // An extra lane gets no calls until it has RDMA too.
             control.is_needed.notify_one();
         }
         let upgrade =
             Upgrade { lane: self, peer: peer.clone(), control: &control, name, answers_rdma_requests };
-        // Dropping any of them is safe: the connection ends with all.
+        // Canceling any branch is safe, because the whole connection ends with the first one to finish.
         tokio::select! {
-            // What has come is read before the peer counts as silent: this process may have been stopped.
+            // Read pending input before checking the keepalive timeout: this process may have been suspended.
             biased;
             end = self.take_answers(Reader::new(reader, &self.pulse, silence), Some(&control)) => end,
             end = self.send(writer, peer.limits.ping_every(), Some(&control)) => end,
