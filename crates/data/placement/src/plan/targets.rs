@@ -20,6 +20,32 @@ pub(crate) enum Purpose {
     Spread,
 }
 
+/// How well a disk suits a slot. The lowest rank wins: fields are compared in order, and `false` beats `true`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DiskRank {
+    /// Active nodes come first.
+    node_is_not_active: bool,
+    /// Among the other nodes, those that are still draining come first.
+    node_is_not_draining: bool,
+    /// The disk's zone would hold too many of the group's slots.
+    crowds_zone: bool,
+    /// The group's estimated size does not fit. Only a rebuild considers such a disk.
+    lacks_room: bool,
+    /// More than half of the group's bytes would have to be copied to the disk.
+    lacks_most_data: bool,
+    /// The slots already assigned to the disk in this plan. A rebuild is faster when spread over many disks.
+    /// Always 0 for a move, which goes where the space is.
+    rebuilds_assigned: usize,
+    /// The rebuild also reads from this disk. Always `false` for a move.
+    is_rebuild_source: bool,
+    /// How full the disk would be after all planned copies, in parts per million.
+    fullness_ppm: u64,
+    /// The disk's current and newly assigned slots.
+    slots: usize,
+    /// The disk's index in the view, which breaks ties deterministically.
+    disk: usize,
+}
+
 /// Chooses disks, and remembers what it has assigned to each.
 pub(crate) struct Targets<'a> {
     view: &'a View,
@@ -69,20 +95,21 @@ impl<'a> Targets<'a> {
             if !(has_room || may_try) || (purpose == Purpose::Spread && !fits_zones) {
                 return None;
             }
-            let node = [NodeState::Active, NodeState::Draining].map(|state| view.node_state(disk) != state);
-            let fullness = (disk.fullness(disk.incoming + bytes + lacks) * 1e6) as u64;
-            // A rebuild is spread over many disks to be quick. A move goes where the space is.
-            let spread = if is_rebuild { (slots, self.reading.contains(&disk.id)) } else { (0, false) };
-            Some((
-                (node, !fits_zones, !has_room),
-                lacks > group.bytes / 2,
-                spread,
-                fullness,
-                disk.slots + slots,
-                at,
-            ))
+            let node_state = view.node_state(disk);
+            Some(DiskRank {
+                node_is_not_active: node_state != NodeState::Active,
+                node_is_not_draining: node_state != NodeState::Draining,
+                crowds_zone: !fits_zones,
+                lacks_room: !has_room,
+                lacks_most_data: lacks > group.bytes / 2,
+                rebuilds_assigned: if is_rebuild { slots } else { 0 },
+                is_rebuild_source: is_rebuild && self.reading.contains(&disk.id),
+                fullness_ppm: (disk.fullness(disk.incoming + bytes + lacks) * 1e6) as u64,
+                slots: disk.slots + slots,
+                disk: at,
+            })
         };
-        (0..view.disks.len()).filter_map(rank).min().map(|(.., at)| at)
+        (0..view.disks.len()).filter_map(rank).min().map(|best| best.disk)
     }
 
     fn is_eligible(&self, group: &GroupView, index: usize, at: usize, purpose: Purpose) -> bool {
