@@ -167,6 +167,9 @@ fn is_due(view: &View, group: &GroupView) -> bool {
     complete.filter(|slot| !is_lost(&view.disks[slot.disk])).count() < group.needed.into()
 }
 
+/// The most volumes that are listed at once. Each listing asks every metadata partition.
+const VOLUMES_PER_PAGE: u32 = 256;
+
 /// Visits the live extents of all volumes that lie in one of `groups`, a page at a time.
 async fn each_extent_in<F: Future<Output = Result<(), SweepError>>>(
     driver: &Driver,
@@ -174,8 +177,12 @@ async fn each_extent_in<F: Future<Output = Result<(), SweepError>>>(
     mut visit: impl FnMut(Vec<ExtentRow>) -> F,
 ) -> Result<(), SweepError> {
     // The callers give up what is not found, so this must fail if a metadata partition cannot answer.
-    let mut last = VolumeId(0);
-    while let Some(volume) = driver.volume_after(last).await? {
+    let (mut last, mut page) = (VolumeId(0), Vec::new().into_iter());
+    loop {
+        if page.as_slice().is_empty() {
+            page = driver.volumes_after(last, VOLUMES_PER_PAGE).await?.into_iter();
+        }
+        let Some(volume) = page.next() else { break };
         last = volume.id;
         let mut after = None;
         loop {

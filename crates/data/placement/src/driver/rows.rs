@@ -141,15 +141,26 @@ impl Driver {
     }
 
     /// The first of [`Driver::volumes`] with a larger ID. Fails unless every metadata partition answers.
-    pub(crate) async fn volume_after(&self, mut after: VolumeId) -> Result<Option<VolumeInfo>, DriverError> {
+    pub(crate) async fn volume_after(&self, after: VolumeId) -> Result<Option<VolumeInfo>, DriverError> {
+        Ok(self.volumes_after(after, 1).await?.pop())
+    }
+
+    /// As [`Driver::volume_after`], for up to `max` volumes. Only an empty page is the end.
+    pub(crate) async fn volumes_after(
+        &self,
+        mut after: VolumeId,
+        max: u32,
+    ) -> Result<Vec<VolumeInfo>, DriverError> {
         loop {
-            let Answer::Volumes(mut next) = self.service.read(Query::VolumesAfter { after, max: 1 }).await?
+            let Answer::Volumes(mut page) = self.service.read(Query::VolumesAfter { after, max }).await?
             else {
                 return Err(DriverError::Protocol);
             };
-            match next.pop() {
-                Some(volume) if !volume.holds_data() => after = volume.id,
-                next => return Ok(next),
+            let Some(last) = page.last() else { return Ok(page) };
+            after = last.id;
+            page.retain(VolumeInfo::holds_data);
+            if !page.is_empty() {
+                return Ok(page);
             }
         }
     }
