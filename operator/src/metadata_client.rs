@@ -245,6 +245,18 @@ impl MetadataClient {
         }
     }
 
+    /// Changes options of the volume with this name. The answer is `Job` or `Done`.
+    pub async fn modify(
+        &self,
+        volume: &str,
+        changes: std::collections::BTreeMap<String, String>,
+    ) -> Result<AdminAnswer, AdminError> {
+        status::modify::send(status::modify::ModifyVolume::new(volume, changes), |request| {
+            self.admin(request)
+        })
+        .await
+    }
+
     /// Fetches the status report: the document that `holdfast status --json` prints.
     pub async fn report(&self) -> Result<Report, MetadataError> {
         let reply = self.call(message_kinds::REPORT, Vec::new()).await.map_err(MetadataError::unavailable)?;

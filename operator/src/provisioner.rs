@@ -4,7 +4,7 @@
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
 mod deletion;
-mod policy;
+mod modify;
 pub(crate) mod references;
 mod snapshots;
 
@@ -22,14 +22,14 @@ use kube::core::NamespaceResourceScope;
 use kube::runtime::wait::await_condition;
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 use tokio::runtime::Handle;
-use volume_api::{Answer, ErrorCode, Handler, Refusal, Request, Settings};
+use volume_api::{Answer, ErrorCode, Handler, Refusal, Request};
 
 use crate::api::reason;
 use crate::cache::{Cache, list};
 use crate::handle;
-use crate::volume::{NUMBER, settings};
+use crate::volume::NUMBER;
 
 /// How long a request waits for the operator. The CSI sidecars time out after 30 s and retry.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -101,9 +101,10 @@ impl Handler for Provisioner {
                     Ok(Answer::Volume(api_volume(&resource)?))
                 }
                 Request::Volumes { after, most } => self.list(after, most).await,
-                Request::Modify { volume, settings } => self.modify(volume, &settings).await,
-                Request::SetPolicy { volume, options } => self.set_policy(volume, &options).await,
-Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).await,
+                Request::ModifyVolume { volume, changes } => self.modify(volume, &changes).await,
+                Request::Modify { volume, settings } => self.modify(volume, &settings.changes()).await,
+                Request::SetPolicy { volume, options } => self.modify(volume, &options).await.map(|_| Answer::Done),
+                Request::TakeSnapshot { name, volumes } => self.take_snapshot(&name, &volumes).await,
                 Request::DeleteSnapshot { volume, number } => self.delete_snapshot(volume, number).await,
                 Request::Snapshots { volume, ref name, after, most } => match request.wanted_snapshot() {
                     Some((volume, number)) => self.find_snapshot(volume, number).await,
@@ -216,32 +217,6 @@ impl Provisioner {
             Err(kube::Error::Api(status)) if matches!(status.code, 409 | 422) => Ok(()),
             made => made.map(drop).map_err(api_failure),
         }
-    }
-
-    /// Sets the given settings in the spec, and waits until they have taken effect.
-    async fn modify(&self, number: u32, changes: &Settings) -> Result<Answer, Refusal> {
-        let name = self.find(number).await?.ok_or_else(|| missing(number))?.name_any();
-        let fields = Settings::NAMES.into_iter().zip(changes.values());
-        let spec: Map<String, Value> =
-            fields.filter_map(|(name, value)| Some((name.to_owned(), value?.into()))).collect();
-        let patched =
-            self.volumes().patch(&name, &PatchParams::default(), &Patch::Merge(json!({"spec": spec}))).await;
-        let has_changes = |settings: Settings| {
-            changes.values().into_iter().zip(settings.values()).all(|(new, has)| new.is_none() || new == has)
-        };
-        if !has_changes(settings::wanted(&patched.map_err(api_failure)?.spec)) {
-            return Err(outdated());
-        }
-        let outcome = |volume: &Volume| {
-            let status = volume.status.as_ref()?;
-            if has_changes(settings::applied(status)) {
-                return Some(api_volume(volume).map(Answer::Volume));
-            }
-            let is_current = status.observed_generation == volume.metadata.generation;
-            refusal_in(&status.conditions, settings::APPLIED).filter(|_| is_current).map(Err)
-        };
-        let volume = self.wait(&name, |volume| volume.is_none_or(|volume| outcome(volume).is_some())).await?;
-        volume.as_ref().and_then(outcome).unwrap_or_else(|| Err(missing(number)))
     }
 
     async fn grow(&self, number: u32, bytes: u64) -> Result<Answer, Refusal> {

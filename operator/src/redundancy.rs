@@ -6,7 +6,7 @@
 use k8s_api::{Volume, VolumeStatus};
 use status::admin::{AdminAnswer, AdminRequest};
 
-use types::Redundancy;
+use types::{Redundancy, VolumeOptions};
 
 use crate::api::set;
 use crate::metadata_client::{AdminError, MetadataClient};
@@ -30,7 +30,7 @@ pub enum Outcome {
 
 /// The value of `spec.redundancy`, if it was edited and the volume does not have it yet.
 pub fn pending(volume: &Volume) -> Option<&String> {
-    let wanted = volume.spec.redundancy.as_ref()?;
+    let wanted = volume.spec.redundancy()?;
     let status = volume.status.as_ref().filter(|status| status.volume_id.is_some())?;
     let is_edited = match &status.observed_redundancy {
         Some(observed) => observed != wanted,
@@ -52,10 +52,7 @@ pub async fn sync(volume: &Volume, name: &str, service: &MetadataClient) -> Outc
             _ => Outcome::Unknown,
         };
     };
-    match service
-        .admin(AdminRequest::SetRedundancy { volume: name.to_owned(), redundancy: wanted.clone() })
-        .await
-    {
+    match service.modify(name, [(VolumeOptions::REDUNDANCY.to_owned(), wanted.clone())].into()).await {
         Ok(AdminAnswer::Done) => settled(wanted),
         Ok(AdminAnswer::Job(job)) => {
             let detail = job.message.as_ref().map(|message| format!("; {message}")).unwrap_or_default();
@@ -92,11 +89,11 @@ pub fn verdict(status: &VolumeStatus, generation: Option<i64>, wanted: &str) -> 
 
 /// Adds the outcome to the new `status` of `volume`.
 pub fn record(status: &mut VolumeStatus, volume: &Volume, outcome: &Outcome) {
-    status.observed_redundancy.clone_from(&volume.spec.redundancy);
+    status.observed_redundancy = volume.spec.redundancy().cloned();
     status.target_redundancy = pending(volume).cloned();
     if let Outcome::Settled(redundancy) = outcome {
         let actual = redundancy.to_string();
-        if let Some(wanted) = volume.spec.redundancy.as_ref().filter(|wanted| **wanted != actual) {
+        if let Some(wanted) = volume.spec.redundancy().filter(|wanted| **wanted != actual) {
             status.message = Some(format!("the volume has {actual}, although spec.redundancy is {wanted}"));
             status.next_action =
                 Some(format!("to convert it, remove spec.redundancy and then set it to {wanted} again"));
@@ -135,7 +132,7 @@ mod tests {
     /// A volume with two copies whose status an earlier release wrote.
     fn volume(spec: Option<&str>) -> Volume {
         let mut volume = Volume::default();
-        volume.spec.redundancy = spec.map(str::to_owned);
+        volume.spec.fields.set("redundancy", spec);
         volume.metadata.generation = Some(1);
         volume.status = Some(VolumeStatus {
             observed_generation: Some(1),
@@ -147,7 +144,7 @@ mod tests {
     }
 
     fn edit(volume: &mut Volume, spec: Option<&str>) {
-        volume.spec.redundancy = spec.map(str::to_owned);
+        volume.spec.fields.set("redundancy", spec);
         volume.metadata.generation = volume.metadata.generation.map(|generation| generation + 1);
     }
 

@@ -136,7 +136,8 @@ fn of(
             volume.metadata.namespace.as_deref().unwrap_or("NAMESPACE")
         )
     })?;
-    let encryption = volume.status.as_ref().and_then(|status| status.encryption.as_deref());
+    let encryption =
+        volume.status.as_ref().and_then(|status| status.fields.get(types::VolumeOptions::ENCRYPTION));
     let is_encrypted = encryption.is_some_and(|encryption| encryption != types::Encryption::None.as_str());
     anyhow::ensure!(
         secret.is_some() || !is_encrypted,

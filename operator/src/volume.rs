@@ -2,8 +2,8 @@
 
 pub mod claims;
 mod deletion;
+pub mod options;
 mod partition;
-mod reduction;
 mod rollback;
 pub mod settings;
 mod survey;
@@ -104,7 +104,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     let mut is_busy = false;
     if let (Ok(actual), Some(service)) = (&done, service.as_deref()) {
         is_busy |= settings::sync(&volume, actual.id, service, &mut status).await;
-        is_busy |= reduction::sync(&volume, &actual.name, service, &mut status).await;
+        is_busy |= options::sync(&volume, &actual.name, service, &mut status).await;
         is_busy |= rollback::sync(&volume, actual.id, service, &mut status, Timestamp::now()).await;
         rollback::show_saved(&volume, &status, &operator).await?;
     }
@@ -341,7 +341,8 @@ fn status(
 fn record_consistency(status: &mut VolumeStatus, volume: &Volume, actual: &volume_api::Volume) {
     let mode = actual.consistency.as_deref().unwrap_or(Consistency::default().as_str());
     status.consistency = Some(mode.to_owned());
-    let wanted = volume.spec.consistency.as_deref().and_then(|text| text.parse::<Consistency>().ok());
+    let wanted =
+        volume.spec.fields.get(VolumeOptions::CONSISTENCY).and_then(|text| text.parse::<Consistency>().ok());
     if let Some(wanted) = wanted.filter(|wanted| wanted.as_str() != mode && status.message.is_none()) {
         status.message =
             Some(format!("the volume has consistency {mode}, although spec.consistency is {wanted}"));
@@ -434,7 +435,7 @@ mod tests {
         assert_eq!(states(&fits.conditions), ["CapacityOK True", "Ready True"]);
 
         let mut tiered = Volume::default();
-        tiered.spec.tier = Some("s3-only".into());
+        tiered.spec.fields.set("tier", Some("s3-only"));
         assert_eq!(status(&tiered, &Ok(actual()), redundancy, Some(&cluster(6 << 30))).message, None);
     }
 
@@ -470,7 +471,7 @@ mod tests {
     #[test]
     fn status_shows_the_actual_consistency_and_warns_if_the_spec_differs() {
         let mut volume = Volume::default();
-        volume.spec.consistency = Some("Cached".to_owned());
+        volume.spec.fields.set("consistency", Some("Cached"));
         let of = |actual| status(&volume, &Ok(actual), None, Some(&cluster(u64::MAX)));
         let same = of(volume_api::Volume { consistency: Some("cached".to_owned()), ..actual() });
         assert_eq!((same.consistency.as_deref(), same.message), (Some("cached"), None));

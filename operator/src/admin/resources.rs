@@ -5,15 +5,17 @@
 //! something that belongs to a claim, a Snapshot or a Node is refused, with the command that edits that object.
 
 use admin_api::{Call, HttpError, parse, routes, shell_word};
-use k8s_api::{Cluster, Quantity, Snapshot, Volume, VolumeSpec};
+use k8s_api::{Cluster, OptionFields, Quantity, Snapshot, Volume, VolumeSpec};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
+use status::modify::ModifyVolume;
 use status::replication::ReplicationRequest;
 use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
 use status::volume::{VolumeChange, VolumeRequest};
+use types::{NewSize, OptionStorage};
 
 use super::claims::{Binding, read_bindings};
 use super::{cluster, leader, unlisted};
@@ -66,16 +68,15 @@ pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Resul
 
 /// Decides what a request means for resources. It lets the request bypass the leader's refusal if they are taken care of.
 async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, HttpError> {
+    if let Some(modify) = ModifyVolume::of(request) {
+        if let AdminRequest::ModifyVolume(ModifyVolume { bypass_kubernetes, .. })
+        | AdminRequest::Volume(VolumeRequest::Change { bypass_kubernetes, .. }) = request
+        {
+            *bypass_kubernetes = true;
+        }
+        return plan_modify(operator, &modify).await;
+    }
     match request {
-        AdminRequest::SetRedundancy { volume, redundancy } => {
-            settings(operator, volume, json!({"redundancy": redundancy})).await
-        }
-        AdminRequest::SetReduction { volume, compression, dedupe } => {
-            settings(operator, volume, json!({"compression": compression, "dedupe": dedupe})).await
-        }
-        AdminRequest::SetTier { volume, tier, cold_redundancy } => {
-            settings(operator, volume, json!({"tier": tier, "coldRedundancy": cold_redundancy})).await
-        }
         AdminRequest::Volume(VolumeRequest::Change { name, change, bypass_kubernetes: bypass @ false }) => {
             *bypass = true;
             plan_volume(operator, name, change).await
@@ -125,6 +126,41 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, H
     }
 }
 
+async fn plan_modify(operator: &Operator, request: &ModifyVolume) -> Result<Edit, HttpError> {
+    let changes = request.validate().map_err(HttpError::refused)?;
+    // These are edited even if the request bypasses Kubernetes, or the operator would change them back.
+    let mut values = changes.stored_in(OptionStorage::Volume);
+    let mut capacity = None;
+    if !request.bypass_kubernetes {
+        values.extend(changes.stored_in(OptionStorage::Retention));
+        if let Some(size) = changes.size {
+            capacity = plan_resize(operator, &request.volume, size).await?;
+        }
+    }
+    if request.path.is_some() || values.is_empty() && capacity.is_none() {
+        return Ok(Edit::Nothing);
+    }
+    let mut spec = json!(OptionFields::from_iter(values));
+    spec["capacity"] = json!(capacity);
+    settings(operator, &request.volume, spec).await
+}
+
+/// The new `spec.capacity`, or `None` if the volume does not exist.
+async fn plan_resize(
+    operator: &Operator,
+    name: &str,
+    NewSize(bytes): NewSize,
+) -> Result<Option<String>, HttpError> {
+    let Some(volume) = find(operator, name).await? else { return Ok(None) };
+    check_unbound(operator, volume.id, "edit").await?;
+    match bytes.filter(|bytes| *bytes >= volume.bytes) {
+        Some(bytes) => Ok(Some(quantity(bytes))),
+        None => {
+            Err(HttpError::refused("on Kubernetes, a volume can only grow; give a larger --size in bytes"))
+        }
+    }
+}
+
 async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> Result<Edit, HttpError> {
     match change {
         VolumeChange::Clone { read_only: true, .. } => Err(HttpError::refused(
@@ -133,24 +169,8 @@ async fn plan_volume(operator: &Operator, name: &str, change: &VolumeChange) -> 
         VolumeChange::Create { .. } | VolumeChange::Clone { .. } | VolumeChange::Undelete { .. } => {
             Ok(resource_of(operator, name).await?.map_or(Edit::Adopt, |_| Edit::Nothing))
         }
-        VolumeChange::Flatten => Ok(Edit::Nothing),
-        VolumeChange::Set { snapshot_schedule: schedule, snapshot_limit: limit, trash_retention: trash } => {
-            settings(
-                operator,
-                name,
-                json!({"snapshotSchedule": schedule, "snapshotLimit": limit, "trashRetention": trash}),
-            )
-            .await
-        }
-        VolumeChange::Resize { bytes } => {
-            let Some(volume) = find(operator, name).await? else { return Ok(Edit::Nothing) };
-            check_unbound(operator, volume.id, "edit").await?;
-            let bytes = bytes.filter(|bytes| *bytes >= volume.bytes);
-            let bytes = bytes.ok_or_else(|| {
-                HttpError::refused("on Kubernetes, a volume can only grow; give a larger --size in bytes")
-            })?;
-            settings(operator, name, json!({"capacity": quantity(bytes)})).await
-        }
+        // `plan_modify` deals with the last two.
+        VolumeChange::Flatten | VolumeChange::Set { .. } | VolumeChange::Resize { .. } => Ok(Edit::Nothing),
         VolumeChange::Delete { id, .. } => {
             check_unbound(operator, *id, "delete").await?;
             settings(operator, name, json!({"erase": true})).await

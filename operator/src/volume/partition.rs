@@ -29,8 +29,7 @@ fn among(namespace: &str, all: &[Arc<Volume>]) -> PartitionChoice {
     let neighbors = all.iter().filter(|one| !one.spec.erase && namespace_of(one) == Some(namespace));
     let ranked = neighbors.filter_map(|one| {
         let id = u32::try_from(one.status.as_ref()?.volume_id?).ok()?;
-        let uses_bucket =
-            one.spec.tier.as_deref().and_then(Tier::parse).is_some_and(|tier| tier != Tier::Local);
+        let uses_bucket = one.spec.options().is_ok_and(|options| options.tier != Tier::Local);
         Some((uses_bucket, one.metadata.creation_timestamp.as_ref().map(|time| time.0), id))
     });
     match ranked.min() {

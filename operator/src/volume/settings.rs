@@ -14,8 +14,7 @@ pub const APPLIED: &str = "SettingsApplied";
 
 /// The settings in a spec.
 pub fn wanted(spec: &VolumeSpec) -> Settings {
-    let values = [&spec.snapshot_schedule, &spec.snapshot_limit, &spec.trash_retention];
-    Settings::from_values(values.map(Clone::clone))
+    Settings::from_values(Settings::NAMES.map(|name| spec.fields.get(name).cloned()))
 }
 
 /// The settings that have taken effect.
@@ -79,7 +78,7 @@ mod tests {
         };
         assert!(!sync(&volume, 7, &service, &mut status).await);
         assert_eq!((service.changes(), &status), (vec![], &VolumeStatus::default()));
-        volume.spec.trash_retention = Some("7d".to_owned());
+        volume.spec.fields.set("trashRetention", Some("7d"));
         service.state().refusal = Some(ErrorCode::Later);
         assert!(sync(&volume, 7, &service, &mut status).await);
         assert_eq!((&status.trash_retention, status.conditions[0].status.as_str()), (&None, "False"));
@@ -88,7 +87,7 @@ mod tests {
             sync(&volume, 7, &service, &mut status).await;
         }
         assert_eq!(service.changes(), [retention("7d"), retention("7d")]);
-        volume.spec.trash_retention = None;
+        volume.spec.fields.set("trashRetention", None);
         sync(&volume, 7, &service, &mut status).await;
         assert_eq!((service.changes(), status.conditions), (vec![retention("default")], vec![]));
     }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use status::admin::Policy;
 use types::ByteSize;
 
-use super::{CAPACITY_OK, NUMBER, capacity_warning, offloads, reduction, settings};
+use super::{CAPACITY_OK, NUMBER, capacity_warning, offloads, options, settings};
 use crate::api::holds;
 use crate::metadata_client::{MetadataClient, MetadataError};
 
@@ -74,7 +74,7 @@ fn is_current(volume: &Volume, status: &VolumeStatus, actual: &Actual, free: u64
         && status.used == Some(ByteSize(*used_bytes).to_string())
         && status.redundancy.as_ref() == Some(&policy.redundancy)
         && (free == u64::MAX || has_room == holds(&status.conditions, CAPACITY_OK))
-        && reduction::is_current(volume, status, policy)
+        && options::is_current(volume, status, policy)
 }
 
 #[cfg(test)]

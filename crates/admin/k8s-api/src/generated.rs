@@ -1,7 +1,8 @@
-//! Tests that keep generated files up to date: `crds/`, and the reference pages for resources and chart values.
+//! Tests that keep generated files up to date: `crds/`, and the reference pages for resources, volume options and chart values.
 //!
 //! A test fails if its file is out of date. With `HOLDFAST_UPDATE=1`, it rewrites the file instead.
 
+mod options;
 mod resources;
 mod values;
 
@@ -21,6 +22,11 @@ fn generated_crds_match_the_types() {
 #[test]
 fn generated_resource_reference_is_up_to_date() {
     check("docs/reference/resources.md", &resources::page());
+}
+
+#[test]
+fn generated_option_reference_is_up_to_date() {
+    check("docs/reference/volume-options.md", &options::page());
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication` | the resources |
 //! | `backup`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub; the bucket; RDMA devices |
 //! | `condition`, `resources`, `toleration`, `exposure` | Kubernetes' own types: conditions, quantities, tolerations and Services |
+//! | `option_fields` | the fields of a `Volume` that come from the table of volume options |
 //! | `spelling` | other spellings of redundancies and sizes |
 
 mod backup;
@@ -17,6 +18,7 @@ mod exposure;
 mod gateway;
 mod maintenance;
 mod object_store;
+mod option_fields;
 mod rdma;
 mod replication;
 mod resources;
@@ -37,6 +39,7 @@ pub use gateway::{
 };
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
 pub use object_store::ObjectStore;
+pub use option_fields::OptionFields;
 pub use rdma::Rdma;
 pub use replication::{ReplicatedClaim, Replication, ReplicationSpec, ReplicationStatus, SiteRole};
 pub use resources::{Quantity, Resources};
@@ -56,8 +59,13 @@ pub fn definitions() -> [CustomResourceDefinition; 6] {
     [Cluster::crd(), Volume::crd(), Snapshot::crd(), Gateway::crd(), Site::crd(), Replication::crd()].map(
         |definition| {
             let mut document = serde_json::json!(definition);
+            if definition.spec.names.kind == "Volume" {
+                option_fields::add_to_schema(
+                    &mut document["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
+                );
+            }
             join_lines(&mut document);
-            serde_json::from_value(document).expect("only texts have changed")
+            serde_json::from_value(document).expect("it is still a definition")
         },
     )
 }

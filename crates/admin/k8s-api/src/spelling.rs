@@ -85,7 +85,7 @@ mod tests {
         };
         assert_eq!(options(Some("strict")), options(None));
         let cached = options(Some(" Cached")).expect("a mode");
-        assert_eq!(VolumeSpec::with_options(&cached).consistency.as_deref(), Some("cached"));
+        assert_eq!(VolumeSpec::with_options(&cached).fields.get("consistency"), Some(&"cached".to_owned()));
         assert!(options(Some("fast")).is_err());
     }
 }

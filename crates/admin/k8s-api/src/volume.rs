@@ -2,10 +2,11 @@
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
-use types::{OptionError, VolumeOptions};
+use types::{OptionError, OptionStorage, VolumeOption, VolumeOptions};
 
 use crate::Quantity;
 use crate::condition::{Condition, condition_list};
+use crate::option_fields::OptionFields;
 use crate::spelling::{self, cel_is_size, cel_size};
 
 /// The desired state of a volume.
@@ -34,9 +35,6 @@ use crate::spelling::{self, cel_is_size, cel_size};
 #[x_kube(
     validation = Rule::new("has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)")
         .message("volumeID cannot be changed: it identifies the data of this Volume"),
-    validation = Rule::new("has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)")
-        .message("consistency cannot be changed: it is chosen when the volume is created"),
-    validation = Rule::new(immutable("encryption")).message("encryption cannot be changed: copy the files to a new volume instead"),
     validation = Rule::new(immutable("source")).message("source cannot be changed: it is chosen when the volume is created"),
     validation = Rule::new("(has(self.readOnly) && self.readOnly) == (has(oldSelf.readOnly) && oldSelf.readOnly)")
         .message("readOnly cannot be changed: clone the volume instead"),
@@ -55,48 +53,9 @@ pub struct VolumeSpec {
     #[serde(deserialize_with = "spelling::size")]
     pub capacity: Quantity,
 
-    /// Number of data copies, `replica:1` to `replica:8`, or an erasure code such as `ec:4+2`. Each copy or shard is on a
-    /// different node. Editing it converts the existing data while the volume is in use. Default: the Cluster's `status.redundancy` at creation.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "spelling::redundancy")]
-    #[schemars(regex(
-        pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$|^ *ec *[:=-]? *[0-9]{1,2} *[+] *[1-7] *$"
-    ))]
-    pub redundancy: Option<String>,
-
-    /// Compression of new data: `none`, `lz4` or `zstd`. Default: `none`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(none|lz4|zstd) *$"))]
-    pub compression: Option<String>,
-
-    /// Whether new data is deduplicated. Default: false.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dedupe: Option<bool>,
-
-    /// Which data goes to the Cluster's bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all).
-    /// Default: `local`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(local|tier|mirror|s3-only) *$"))]
-    pub tier: Option<String>,
-
-    /// Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none`. Default: that of all data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(
-        length(max = 32),
-        regex(pattern = "(?i)^ *(none|replicas? *[:=-]? *[1-8]|ec *[:=-]? *[0-9]{1,2} *[+] *[1-7]) *$")
-    )]
-    pub cold_redundancy: Option<String>,
-
-    /// Encryption of file data: `none` or `aes-256-gcm`. The PersistentVolume must name a Secret with the key. Immutable.
-    /// Default: `none`, or that of the source of a clone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(none|aes-256-gcm) *$"))]
-    pub encryption: Option<String>,
-
-    /// Consistency mode when several nodes can mount the volume: `strict`, `cached`, `close-to-open` or
-    /// `uncached`. Immutable. Default: `strict`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), regex(pattern = "(?i)^ *(strict|cached|close-to-open|uncached) *$"))]
-    pub consistency: Option<String>,
+    /// One field for each option in [`types::VOLUME_OPTIONS`].
+    #[serde(flatten)]
+    pub fields: OptionFields,
 
     /// Access modes of the PersistentVolume that `holdfast operator pv` prints. `ReadWriteMany` and
     /// `ReadOnlyMany` let several nodes mount the volume at once. Default: `ReadWriteOnce`.
@@ -131,21 +90,6 @@ pub struct VolumeSpec {
     #[schemars(length(min = 1, max = 80))]
     pub rollback_to: Option<String>,
 
-    /// Intervals at which snapshots are taken, each with the number to keep, for example `1h:24,1d:7`. Default: `none`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 256))]
-    pub snapshot_schedule: Option<String>,
-
-    /// No snapshot is taken while the volume's snapshots hold more than this, for example `100Gi`. Default: `none`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 256))]
-    pub snapshot_limit: Option<String>,
-
-    /// How long the volume stays in the trash after its deletion, for example `7d`. `"0"` deletes it at once. Default: `24h`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 256))]
-    pub trash_retention: Option<String>,
-
     /// Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is
     /// gone for good. Deleting only the resource keeps the volume. The operator removes the field while a PersistentVolume
     /// uses the volume.
@@ -164,39 +108,26 @@ impl VolumeSpec {
     /// A spec that sets only the fields of `options`.
     pub fn with_options(options: &VolumeOptions) -> VolumeSpec {
         VolumeSpec {
-            redundancy: options.get(VolumeOptions::REDUNDANCY),
-            consistency: options.get(VolumeOptions::CONSISTENCY),
-            compression: options.get(VolumeOptions::COMPRESSION),
-            dedupe: options.dedupe.then_some(true),
-            tier: options.get(VolumeOptions::TIER),
-            cold_redundancy: options.get(VolumeOptions::COLD_REDUNDANCY),
-            encryption: options.get(VolumeOptions::ENCRYPTION),
+            fields: options.values().into_iter().collect(),
             read_only: options.is_read_only,
             ..VolumeSpec::default()
         }
     }
 
-    /// The options that this spec sets, without the cluster's defaults.
+    /// The options of the volume's row that this spec sets, without the cluster's defaults.
     pub fn options(&self) -> Result<VolumeOptions, OptionError> {
-        let fields = [
-            (VolumeOptions::REDUNDANCY, &self.redundancy),
-            (VolumeOptions::CONSISTENCY, &self.consistency),
-            (VolumeOptions::COMPRESSION, &self.compression),
-            (VolumeOptions::ENCRYPTION, &self.encryption),
-            (VolumeOptions::TIER, &self.tier),
-            (VolumeOptions::COLD_REDUNDANCY, &self.cold_redundancy),
-        ];
-        let mut options = VolumeOptions {
-            is_read_only: self.read_only,
-            dedupe: self.dedupe.unwrap_or_default(),
-            ..VolumeOptions::default()
-        };
-        for (name, value) in fields {
-            if let Some(value) = value {
-                options.set(name, value)?;
+        let mut options = VolumeOptions { is_read_only: self.read_only, ..VolumeOptions::default() };
+        for option in VolumeOption::stored_in(OptionStorage::Volume) {
+            if let Some(value) = self.fields.get(option.name) {
+                options.set(option.name, value)?;
             }
         }
         Ok(options)
+    }
+
+    /// The field `redundancy`.
+    pub fn redundancy(&self) -> Option<&String> {
+        self.fields.get(VolumeOptions::REDUNDANCY)
     }
 }
 
@@ -267,21 +198,9 @@ pub struct VolumeStatus {
     /// The `spec.redundancy` that this status describes. The operator uses it to detect edits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_redundancy: Option<String>,
-    /// Compression of new data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compression: Option<String>,
-    /// Whether new data is deduplicated.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dedupe: Option<bool>,
-    /// Which data goes to the bucket.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tier: Option<String>,
-    /// Redundancy of cold data on the disks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cold_redundancy: Option<String>,
-    /// Encryption of file data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub encryption: Option<String>,
+    /// The values of the options that have no field here.
+    #[serde(flatten)]
+    pub fields: OptionFields,
     /// Version of the master key that protects the volume. Other versions can be removed from the Secret once no volume and no
     /// backup needs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -307,7 +226,7 @@ pub struct VolumeStatus {
     /// Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted.
     /// `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true
     /// until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash
-    /// settings of the spec have not taken effect.
+    /// settings of the spec have not taken effect. `OptionsApplied` is present, and false, while another option of the spec is refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,

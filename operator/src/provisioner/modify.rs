@@ -1,0 +1,105 @@
+//! Changes the options of a volume as a VolumeAttributesClass asks: edits the Volume, and waits for the operator's verdict.
+
+use std::collections::BTreeMap;
+
+use k8s_api::{OptionFields, Volume};
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use serde_json::{Value, json};
+use types::{OptionStorage, VolumeOptions};
+use volume_api::{Answer, ErrorCode, Refusal, Settings};
+
+use super::{Provisioner, api_failure, api_volume, missing, outdated, refusal_in};
+use crate::redundancy;
+use crate::volume::{options, settings};
+
+type Changes = BTreeMap<String, String>;
+
+impl Provisioner {
+    /// Invalid values change nothing. The redundancy comes next, because the cluster is most likely to refuse it.
+    pub(super) async fn modify(&self, number: u32, texts: &Changes) -> Result<Answer, Refusal> {
+        let changes = volume_api::validate_changes(texts)?;
+        let before = self.find(number).await?.ok_or_else(|| missing(number))?;
+        let (mut options, settings) =
+            (changes.stored_in(OptionStorage::Volume), Settings::among(&changes).changes());
+        if let Some(redundancy) = options.remove(VolumeOptions::REDUNDANCY) {
+            self.set_redundancy(number, &before, &redundancy).await?;
+        }
+        let fields: OptionFields = options.clone().into_iter().chain(settings.clone()).collect();
+        let name = before.name_any();
+        let edited = self.edit(&name, json!(fields)).await?;
+        // An old definition of the resource drops the fields.
+        if options.iter().chain(&settings).any(|(name, value)| edited.spec.fields.get(name) != Some(value)) {
+            return Err(outdated());
+        }
+        let outcome = |volume: &Volume| verdict(volume, &options, &settings);
+        let volume = self.wait(&name, |volume| volume.is_none_or(|volume| outcome(volume).is_some())).await?;
+        volume.as_ref().and_then(outcome).unwrap_or_else(|| Err(missing(number)))
+    }
+
+    /// Waits until the new redundancy is accepted. If it is refused, the edit is undone.
+    async fn set_redundancy(&self, number: u32, before: &Volume, wanted: &String) -> Result<(), Refusal> {
+        let name = before.name_any();
+        let edited = self.edit(&name, json!({"redundancy": wanted})).await?;
+        let verdict = |volume: &Volume| {
+            redundancy::verdict(volume.status.as_ref()?, edited.metadata.generation, wanted)
+        };
+        let volume = self.wait(&name, |volume| volume.is_none_or(|volume| verdict(volume).is_some())).await?;
+        let Err(why) = volume.as_ref().and_then(verdict).ok_or_else(|| missing(number))? else {
+            return Ok(());
+        };
+        let has = before.status.as_ref().and_then(|status| status.redundancy.as_ref());
+        let undone = if before.spec.redundancy() == Some(wanted) { has } else { before.spec.redundancy() };
+        self.edit(&name, json!({"redundancy": undone})).await?;
+        Err(Refusal::new(ErrorCode::Invalid, why))
+    }
+
+    async fn edit(&self, name: &str, spec: Value) -> Result<Volume, Refusal> {
+        self.volumes()
+            .patch(name, &PatchParams::default(), &Patch::Merge(json!({"spec": spec})))
+            .await
+            .map_err(api_failure)
+    }
+}
+
+/// The answer once the status shows these options and settings, or a refusal of them. `None` until then.
+fn verdict(volume: &Volume, options: &Changes, settings: &Changes) -> Option<Result<Answer, Refusal>> {
+    let status = volume.status.as_ref()?;
+    let applied = settings::applied(status).changes();
+    let lacks_options = options.iter().any(|(name, value)| !options::shows(status, name, value));
+    let lacks_settings = settings.iter().any(|(name, value)| applied.get(name) != Some(value));
+    if !lacks_options && !lacks_settings {
+        return Some(api_volume(volume).map(Answer::Volume));
+    }
+    if status.observed_generation != volume.metadata.generation {
+        return None;
+    }
+    match status.conditions.iter().find(|condition| lacks_options && condition.r#type == options::APPLIED) {
+        // The option stays in the spec, and the operator keeps trying.
+        Some(refused) => Some(Err(Refusal::new(ErrorCode::Later, &refused.message))),
+        None => refusal_in(&status.conditions, settings::APPLIED).filter(|_| lacks_settings).map(Err),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{Changes, ErrorCode, verdict};
+
+    #[test]
+    fn a_change_is_answered_once_the_status_shows_it_or_its_refusal() {
+        let verdict = |observed: i64, tier: &str| {
+            let refused = json!({"type": "OptionsApplied", "status": "False", "reason": "Refused", "message": "why", "lastTransitionTime": ""});
+            let status = json!({"observedGeneration": observed, "volumeID": 7, "capacityBytes": 1, "tier": tier, "conditions": [refused]});
+            let volume = json!({"metadata": {"name": "a", "generation": 2}, "spec": {"capacity": "1Gi"}, "status": status});
+            let options = [("tier".to_owned(), "mirror".to_owned())].into();
+            let outcome =
+                verdict(&serde_json::from_value(volume).expect("a Volume"), &options, &Changes::new());
+            outcome.map(|outcome| outcome.map(drop).map_err(|refusal| refusal.kind))
+        };
+        assert_eq!(verdict(1, "local"), None, "the refusal is about an earlier spec");
+        assert_eq!(verdict(2, "local"), Some(Err(ErrorCode::Later)));
+        assert_eq!(verdict(2, "mirror"), Some(Ok(())));
+    }
+}
