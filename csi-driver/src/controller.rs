@@ -204,16 +204,10 @@ impl Controller for Volumes {
     ) -> Result<Response<ControllerModifyVolumeResponse>, Status> {
         let (request, engine) = (request.into_inner(), self.engine.clone());
         let handle = Handle::parse(&request.volume_id)?;
-        let (options, settings) = parameters::of_attributes_class(&request.mutable_parameters)?;
+        let changes = parameters::of_attributes_class(&request.mutable_parameters)?;
         blocking(move || {
             engine.check_cluster(handle)?;
-            if !options.is_empty() {
-                engine.ask(
-                    &VolumeRequest::SetPolicy { volume: handle.volume, options },
-                    crate::engine::PATIENCE,
-                )?;
-            }
-            engine.ask_volume(&VolumeRequest::Modify { volume: handle.volume, settings })
+            engine.modify(handle.volume, changes)
         })
         .await?;
         Ok(Response::new(ControllerModifyVolumeResponse {}))
@@ -275,7 +269,7 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     check_consistency(&volume, wanted)?;
     // A read-only clone never changes and skips the trash, so the settings of its class do not apply.
     if settings != Settings::default() && !is_read_only {
-        engine.ask_volume(&VolumeRequest::Modify { volume: volume.id, settings })?;
+        engine.modify(volume.id, settings.changes())?;
     }
     // Kubelet passes these attributes to each node, but only the first of the access modes.
     let attributes = [(SHARED, modes.iter().any(|mode| is_of_many_nodes(*mode))), (READ_ONLY, is_read_only)];

@@ -1,11 +1,12 @@
 //! The client of the node's engine: sends requests, and translates refusals to gRPC status codes.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use tonic::Status;
 use uuid::Uuid;
-use volume_api::{Answer, AskError, Client, ErrorCode, Request, Volume};
+use volume_api::{Answer, AskError, Client, ErrorCode, Request, Settings, Volume};
 
 use crate::handle::Handle;
 
@@ -45,6 +46,24 @@ impl Engine {
             Answer::Volume(volume) => Ok(volume),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Changes options of a volume; blocks.
+    pub fn modify(&self, volume: u32, mut changes: BTreeMap<String, String>) -> Result<(), Status> {
+        let ask = |changes| self.ask(&Request::ModifyVolume { volume, changes }, PATIENCE).map(drop);
+        let is_invalid = |result: &Result<(), Status>| {
+            result.as_ref().is_err_and(|status| status.code() == tonic::Code::InvalidArgument)
+        };
+        let result = ask(changes.clone());
+        // Only an engine that does not know the request, such as one of release 0.2, calls it invalid without any changes.
+        if !is_invalid(&result) || !is_invalid(&ask(BTreeMap::new())) {
+            return result;
+        }
+        let settings = Settings::from_values(Settings::NAMES.map(|name| changes.remove(name)));
+        if !changes.is_empty() {
+            self.ask(&Request::SetPolicy { volume, options: changes }, PATIENCE)?;
+        }
+        self.ask(&Request::Modify { volume, settings }, PATIENCE).map(drop)
     }
 
     /// The id of its cluster. Not cached: the node may serve another cluster later.

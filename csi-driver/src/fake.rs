@@ -42,6 +42,8 @@ pub struct State {
     pub flush_refusal: Option<Refusal>,
     /// A detach is refused while the kernel still has the mount, as by the real engine.
     pub checks_mounts: bool,
+    /// It does not know `ModifyVolume`.
+    pub is_release_0_2: bool,
 }
 
 /// The fake engine, which listens in a directory of its own.
@@ -130,8 +132,17 @@ fn take_snapshot(
 impl Handler for Fake {
     fn handle(&self, request: Request, device: Option<OwnedFd>) -> Result<Answer, Refusal> {
         self.stall(&request);
-        let State { volumes, snapshots, devices, requests, elsewhere, flush_refusal, checks_mounts, .. } =
-            &mut *self.state();
+        let State {
+            volumes,
+            snapshots,
+            devices,
+            requests,
+            elsewhere,
+            flush_refusal,
+            checks_mounts,
+            is_release_0_2,
+            ..
+        } = &mut *self.state();
         if !matches!(
             request,
             Request::Cluster | Request::Volume { .. } | Request::Volumes { .. } | Request::Snapshots { .. }
@@ -197,7 +208,12 @@ impl Handler for Fake {
                 volume.bytes = bytes;
                 return Ok(Answer::Volume(volume.clone()));
             }
-            Request::Volume { volume } | Request::Modify { volume, .. } => {
+            Request::ModifyVolume { .. } if *is_release_0_2 => {
+                return Err(Refusal::new(ErrorCode::Invalid, "cannot read the request"));
+            }
+            Request::Volume { volume }
+            | Request::Modify { volume, .. }
+            | Request::ModifyVolume { volume, .. } => {
                 return Ok(Answer::Volume(known(volumes, volume)?.clone()));
             }
             Request::Volumes { after, most } => {

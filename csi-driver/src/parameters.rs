@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use tonic::Status;
-use types::VolumeOptions;
 use types::spelling::is_one_of;
+use types::{VOLUME_OPTIONS, VolumeOption, VolumeOptions};
 use volume_api::Settings;
 
 /// The prefix of parameters that the sidecars add themselves, such as the name of the claim.
@@ -17,44 +17,46 @@ type Parameters = HashMap<String, String>;
 
 /// The options and settings of a new volume. Its VolumeAttributesClass, `mutable`, overrides its StorageClass.
 pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOptions, Settings), Status> {
-    check_names(class, STORAGE_CLASS, &[VolumeOptions::PARAMETERS, &Settings::NAMES].concat())?;
+    let mut values = read(class, STORAGE_CLASS, VOLUME_OPTIONS.iter())?;
+    values.extend(of_attributes_class(mutable)?);
+    let settings = Settings::from_values(Settings::NAMES.map(|name| values.remove(name)));
     let mut options = VolumeOptions::default();
-    for name in VolumeOptions::PARAMETERS {
-        if let Some(value) = value(class, STORAGE_CLASS, name)? {
-            let set = options.set(name, &value);
-            set.map_err(|error| Status::invalid_argument(format!("{error} in the {STORAGE_CLASS}")))?;
-        }
-    }
-    let (base, (policy, changed)) = (settings(class, STORAGE_CLASS)?, of_attributes_class(mutable)?);
-    for (name, value) in policy {
+    for (name, value) in values {
         options.set(&name, &value).map_err(|error| Status::invalid_argument(error.to_string()))?;
     }
-    let settings = Settings {
-        snapshot_schedule: changed.snapshot_schedule.or(base.snapshot_schedule),
-        snapshot_limit: changed.snapshot_limit.or(base.snapshot_limit),
-        trash_retention: changed.trash_retention.or(base.trash_retention),
-    };
     Ok((options, settings))
 }
 
-/// The parts of the storage policy and the settings that a VolumeAttributesClass has.
-pub fn of_attributes_class(parameters: &Parameters) -> Result<(BTreeMap<String, String>, Settings), Status> {
-    if parameters.keys().any(|key| is_one_of(key, &[VolumeOptions::ENCRYPTION])) {
-        return Err(Status::invalid_argument(format!(
-            "encryption cannot be changed; remove it from the {ATTRIBUTES_CLASS}, and copy the files to a new claim instead"
-        )));
+/// The changes that a VolumeAttributesClass asks for, by the names of the options.
+pub fn of_attributes_class(parameters: &Parameters) -> Result<BTreeMap<String, String>, Status> {
+    for option in
+        VOLUME_OPTIONS.iter().filter(|option| parameters.keys().any(|key| is_one_of(key, &[option.name])))
+    {
+        let changeable = option.check_changeable();
+        changeable.map_err(|error| {
+            Status::invalid_argument(format!("{error}; remove it from the {ATTRIBUTES_CLASS}"))
+        })?;
     }
-    check_names(parameters, ATTRIBUTES_CLASS, &[VolumeOptions::MUTABLE, &Settings::NAMES].concat())?;
-    let mut policy = BTreeMap::new();
-    for name in VolumeOptions::MUTABLE {
-        if let Some(value) = value(parameters, ATTRIBUTES_CLASS, name)? {
-            let checked = VolumeOptions::default().set(name, &value);
-            checked
-                .map_err(|error| Status::invalid_argument(format!("{error} in the {ATTRIBUTES_CLASS}")))?;
-            policy.insert((*name).to_owned(), value);
+    read(parameters, ATTRIBUTES_CLASS, VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()))
+}
+
+/// The checked values of the `allowed` options. Any other parameter is an error.
+fn read(
+    parameters: &Parameters,
+    class: &str,
+    allowed: impl Iterator<Item = &'static VolumeOption> + Clone,
+) -> Result<BTreeMap<String, String>, Status> {
+    check_names(parameters, class, &Vec::from_iter(allowed.clone().map(|option| option.name)))?;
+    let mut values = BTreeMap::new();
+    for option in allowed {
+        if let Some(value) = value(parameters, class, option.name)? {
+            option
+                .parse(&value)
+                .map_err(|error| Status::invalid_argument(format!("{error} (in the {class})")))?;
+            values.insert(option.name.to_owned(), value);
         }
     }
-    Ok((policy, settings(parameters, ATTRIBUTES_CLASS)?))
+    Ok(values)
 }
 
 /// Rejects all parameters except the `allowed` ones and those that the sidecars add. `class` is the kind that has them.
@@ -71,13 +73,6 @@ pub fn check_names(parameters: &Parameters, class: &str, allowed: &[&str]) -> Re
 pub fn claim(parameters: &Parameters) -> Option<String> {
     let of = |what: &str| parameters.get(&format!("{ADDED}pvc/{what}"));
     Some(format!("{}/{}", of("namespace")?, of("name")?))
-}
-
-fn settings(parameters: &Parameters, class: &str) -> Result<Settings, Status> {
-    let [schedule, limit, retention] = Settings::NAMES.map(|name| value(parameters, class, name));
-    let settings = Settings::from_values([schedule?, limit?, retention?]);
-    settings.check().map_err(|error| Status::invalid_argument(format!("{error} (in the {class})")))?;
-    Ok(settings)
 }
 
 /// The value of a parameter, under any spelling of its name.

@@ -159,7 +159,7 @@ async fn an_attributes_class_overrides_the_settings_of_the_storage_class() {
     let volume = create(&service, request).await.expect("made").volume_id;
     let sent = |values: [Option<&str>; 3]| {
         let settings = Settings::from_values(values.map(|value| value.map(str::to_owned)));
-        Some(VolumeRequest::Modify { volume: 1, settings })
+        Some(VolumeRequest::ModifyVolume { volume: 1, changes: settings.changes() })
     };
     assert_eq!(fake.state().requests.pop(), sent([Some("1h:24"), None, Some("0")]));
     let modify = async |id: &str, name, value| {
@@ -173,9 +173,19 @@ async fn an_attributes_class_overrides_the_settings_of_the_storage_class() {
     assert_eq!(modify(&volume, "snapshotSchedule", "1h").await, Err(Code::InvalidArgument));
     assert_eq!(modify(&foreign(&volume), "snapshotLimit", "2Gi").await, Err(Code::FailedPrecondition));
     assert_eq!(fake.state().requests.pop(), sent([None, Some("1Gi"), None]));
+    assert_eq!(modify(&volume, "Redundancy", "ec:2+1").await, Ok(()));
+    let options: std::collections::BTreeMap<_, _> = [("redundancy".to_owned(), "ec:2+1".to_owned())].into();
+    assert_eq!(
+        fake.state().requests.pop(),
+        Some(VolumeRequest::ModifyVolume { volume: 1, changes: options.clone() })
+    );
+
+    fake.state().is_release_0_2 = true;
     assert_eq!(modify(&volume, "redundancy", "ec:2+1").await, Ok(()));
-    let options = [("redundancy".to_owned(), "ec:2+1".to_owned())].into();
     assert!(fake.state().requests.contains(&VolumeRequest::SetPolicy { volume: 1, options }));
+    assert_eq!(modify(&volume, "trashRetention", "7d").await, Ok(()));
+    let settings = Settings { trash_retention: Some("7d".into()), ..Settings::default() };
+    assert_eq!(fake.state().requests.pop(), Some(VolumeRequest::Modify { volume: 1, settings }));
 }
 
 #[tokio::test]
