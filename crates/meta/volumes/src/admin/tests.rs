@@ -1,6 +1,7 @@
 use meta_client::memory::MemoryService;
 use namespace::{Command, PlacementChange, Reply};
 use status::admin::AdminAnswer;
+use status::problem::Code;
 use status::volume::VolumeChange::{self, Create, Delete, Resize};
 use status::volume::{VolumeReport, VolumeRequest};
 use types::{Consistency, VolumeId, VolumeOptions};
@@ -90,6 +91,23 @@ async fn a_volume_is_created_once_and_other_settings_are_refused() {
     bench.refuses("w", create(Some(0), None), "out of range").await;
     bench.refuses("W", create(None, None), "invalid volume name").await;
     bench.refuses("w", Resize { bytes: None }, "does not exist").await;
+}
+
+#[tokio::test]
+async fn refusals_have_exact_codes() {
+    let bench = Bench::new(None);
+    bench.volume("v", create(None, None)).await;
+    for (name, change, expected) in [
+        ("v", create(Some(MIB), None), Code::Exists),
+        ("w", Resize { bytes: None }, Code::NotFound),
+        ("w", create(None, Some(3)), Code::Refused),
+    ] {
+        let answer = bench.change(name, change).await;
+        assert!(
+            matches!(answer, AdminAnswer::Refused { code, temporary: false, .. } if code == expected),
+            "{answer:?}"
+        );
+    }
 }
 
 #[tokio::test]
