@@ -2,8 +2,13 @@
 //!
 //! Doc comments on commands and flags are the help texts. `-h` shows the first paragraph, and `--help` shows all of them.
 //! `cargo xtask docs` generates `docs/reference/commands.md` from them.
+//!
+//! A new command also needs an example in `args/examples.txt` and, at the top level, a group in `args/help.rs`. Use the verbs `list`,
+//! `show`, `create`, `set` and `delete`; `args/tests.rs` checks these rules. A released name stays, and the standard verb is its alias.
 
-use clap::{Parser, Subcommand};
+use std::ffi::OsString;
+
+use clap::{FromArgMatches, Parser, Subcommand};
 
 mod admin;
 mod bench;
@@ -17,6 +22,7 @@ mod disk;
 mod doctor;
 mod export;
 mod gateway;
+mod help;
 mod job;
 mod lock;
 mod metadata;
@@ -31,6 +37,8 @@ mod replication;
 mod session;
 mod sizing;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod token;
 mod up;
 mod volume;
@@ -76,6 +84,18 @@ pub struct Args {
     pub command: Command,
 }
 
+impl Args {
+    /// Parses a command line, including the program's name. The help is returned as an error, as usual with clap.
+    pub fn from_words(mut words: Vec<OsString>) -> Result<Args, clap::Error> {
+        if words.get(1).is_some_and(|word| word == "quota") {
+            quota::accept_volume_name(&mut words);
+        }
+        let mut command = help::command();
+        let mut matches = command.try_get_matches_from_mut(words)?;
+        Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    }
+}
+
 /// The commands of `holdfast`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
@@ -100,7 +120,7 @@ pub enum Command {
     ///
     /// Runs until it receives SIGINT or SIGTERM.
     Gateway(Box<GatewayArgs>),
-    /// Show the certificates of a cluster, rotate its CA, or issue certificates by hand.
+    /// Show the certificates of a cluster, rotate its CA, or issue certificates.
     Cert(CertArgs),
     /// Create, list and revoke the tokens with which machines join a cluster.
     Token(TokenArgs),
@@ -116,7 +136,7 @@ pub enum Command {
     ///
     /// Reads that the kernel serves from its page cache are not counted.
     Top(TopArgs),
-    /// Check an installation, and show each problem with its cause and what to run.
+    /// Check an installation, and show each problem with its cause and remedy.
     ///
     /// The command changes nothing. It exits with code 0 if it finds nothing, 1 for warnings, and 2 for failures.
     Doctor(DoctorArgs),
@@ -129,9 +149,9 @@ pub enum Command {
     /// The console listens only on 127.0.0.1, and has the same access as your other commands. It runs until it
     /// receives SIGINT or SIGTERM.
     Console(ConsoleArgs),
-    /// List, describe, create, clone, resize, delete and recover volumes.
+    /// List, show, create, change, clone, delete and recover volumes.
     Volume(VolumeArgs),
-    /// Take, list, compare, restore and delete snapshots.
+    /// Create, list, compare, roll back to and delete snapshots.
     Snapshot(SnapshotArgs),
     /// Connect this cluster to other sites, for replication.
     Site(SiteArgs),
@@ -153,13 +173,13 @@ pub enum Command {
     Policy(PolicyArgs),
     /// Show how much data of each volume is hot, warm, cold or only in the bucket.
     Heat(HeatArgs),
-    /// Check the settings of an S3 bucket, take it over, or change its recovery key.
+    /// Show or test the S3 bucket, take it over, or change its recovery key.
     Bucket(BucketArgs),
-    /// Rebuild a cluster that has lost all disks and metadata from its bucket.
+    /// Rebuild a cluster from its bucket after the loss of all disks and metadata.
     ///
-    /// The command brings back the newest recovery point, with all volumes and snapshots, and takes the bucket over from the old
+    /// The command restores the newest recovery point, with all volumes and snapshots, and takes the bucket over from the old
     /// cluster. It asks first; without a terminal, it fails if the old cluster is running. File data stays in the bucket and is read
-    /// from there. The exit code is 1 if the bucket lacks something that it should have; the directory can be used even then.
+    /// from there. The exit code is 1 if objects are missing from the bucket; the directory is still usable.
     ///
     /// If the disks are intact, use `holdfast metadata restore --bucket` instead.
     Rebuild(RebuildArgs),
@@ -170,7 +190,7 @@ pub enum Command {
     /// Check the metadata and all stored data of a data directory.
     ///
     /// On one machine, stop `holdfast up` first. In a cluster, give the directory of the running metadata leader
-    /// to check that every file has its copies, or that of a stopped replica or agent to check its contents. The
+    /// to check that every file has its copies, or the directory of a stopped replica or agent to check its contents. The
     /// check changes nothing, and exits with code 1 if it finds a problem. Without --data, it checks the cluster of the kubeconfig.
     Fsck(FsckArgs),
     /// Print the on-disk structures of a data directory.
@@ -198,50 +218,4 @@ pub enum Command {
     /// Benchmark metadata commits in a cluster and print the results as JSON.
     #[command(hide = true)]
     BenchCommits(BenchCommitsArgs),
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Args;
-    use clap::{CommandFactory, Parser};
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Args::command().debug_assert();
-    }
-
-    #[test]
-    fn a_bucket_needs_one_kind_of_credentials() {
-        for (flags, is_valid) in [
-            ("", false),
-            ("--s3-credentials=c", true),
-            ("--s3-web-identity", true),
-            ("--s3-credentials=c --s3-web-identity", false),
-        ] {
-            let line = format!("holdfast bucket check --bucket=s3://b {flags}");
-            assert_eq!(Args::try_parse_from(line.split_whitespace()).is_ok(), is_valid, "{flags}");
-        }
-    }
-
-    #[test]
-    fn other_spellings_of_a_value_mean_the_same() {
-        let parsed = |command: &str, value: &str| {
-            let words = ["holdfast"].into_iter().chain(command.split(' ')).chain([value]);
-            format!("{:?}", Args::try_parse_from(words).unwrap_or_else(|error| panic!("{value}: {error}")))
-        };
-        let serve = "metadata serve --data=d --certs=c --listen=127.0.0.1:1 --backup-dir=b";
-        for (command, usual, other) in [
-            ("up --data=d --mount=m --redundancy", "replica:2", "Replica: 2"),
-            ("up --data=d --mount=m --scrub-days", "14", "2 weeks"),
-            ("up --data=d --mount=m --certs=c --metadata", "a:1,b:2", "a:1, b:2"),
-            (&format!("{serve} --backup-minutes"), "120", "2h"),
-            ("cert create d --ca=c --node=n --role", "agent", "Agent"),
-            ("cert create d --ca=c --node=n --role=agent --days", "730", "2y"),
-            ("quota set d --bytes", "none", "Unlimited"),
-            ("job limit", "2MiB", "2 mib/sec"),
-            ("scrub set --period", "default", " Default"),
-        ] {
-            assert_eq!(parsed(command, other), parsed(command, usual));
-        }
-    }
 }

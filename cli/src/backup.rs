@@ -27,7 +27,7 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::args::{BackupArgs, ServerArg};
-use crate::output::{print, print_line};
+use crate::output::{note, print, print_line};
 use crate::progress::{Progress, StatusLine};
 use crate::server::{Server, print_json};
 use crate::table::Table;
@@ -129,6 +129,9 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     let runtime = on_this_thread()?;
     if args.file == Path::new(STANDARD_STREAM) {
         return to_standard_output(args, &runtime);
+    }
+    if args.file == Path::new("list") {
+        note("writing a backup to the file `list`; to list backups, run `holdfast metadata list-backups`");
     }
     let (target, source) = (Target::check(&args.file)?, Source::of(args, &runtime)?);
     if let Source::Served(server @ Server::Local(_), _) = &source {

@@ -19,17 +19,25 @@ use status::bucket::{BucketReport, BucketState};
 use types::ByteSize;
 
 use crate::args::{BucketWhat, CacheArgs, RecoveryArgs, StoreArgs};
-use crate::output::print_line;
+use crate::output::{print, print_line};
+use crate::server::{Server, print_json};
 use crate::text::{count, escaped, span};
 
 /// Runs a subcommand of `bucket`.
 pub fn run(what: &BucketWhat) -> anyhow::Result<ExitCode> {
     let (order, args) = match what {
+        BucketWhat::Show { server, json } => return show(&Server::of(server)?, *json),
         BucketWhat::Check(args) => return check(args),
         BucketWhat::TakeOver(args) => (BucketOrder::TakeOver, args),
         BucketWhat::ChangeKey(args) => (BucketOrder::ChangeKey, args),
     };
     on_this_thread()?.block_on(orders::run(order, args))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(server: &Server, json: bool) -> anyhow::Result<ExitCode> {
+    let report = on_this_thread()?.block_on(orders::report(server))?;
+    if json { print_json(&report) } else { print(status_text(&report)) }?;
     Ok(ExitCode::SUCCESS)
 }
 

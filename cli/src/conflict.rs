@@ -8,10 +8,11 @@ use status::admin::{AdminAnswer, AdminRequest};
 use status::conflict::{ConflictAction, ConflictPage, ConflictReport, ConflictRequest, ConflictSide};
 
 use crate::args::{ConflictArgs, ConflictWhat, KeepArg};
+use crate::confirm::Question;
 use crate::output::{note, print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
-use crate::text::{escaped, time};
+use crate::text::{count, escaped, time};
 
 /// Runs a subcommand of `conflict`.
 pub fn run(args: &ConflictArgs) -> anyhow::Result<ExitCode> {
@@ -29,10 +30,18 @@ async fn handle(server: &Server, volume: Option<&str>, what: &ConflictWhat) -> a
             let conflict = ask_one(server, volume, ConflictAction::Show { id: *id }).await?;
             if *json { print_json(&conflict) } else { print(details(&conflict)) }
         }
-        ConflictWhat::Resolve { ids, all, keep, delete_tree } => {
+        ConflictWhat::Resolve { ids, all, keep, delete_tree, yes } => {
             let listed = if *all { list(server, volume).await? } else { Vec::new() };
             let listed = listed.iter().map(|conflict| (Some(conflict.volume.as_str()), conflict.id));
             let conflicts: Vec<_> = ids.iter().map(|id| (volume, *id)).chain(listed).collect();
+            if !conflicts.is_empty() {
+                let deleted = if *keep == KeepArg::Loser { "winning" } else { "losing" };
+                let number = count(conflicts.len() as u64, "conflict");
+                Question::new(format!(
+                    "Resolve {number} and delete the {deleted} versions at both sites? This cannot be undone."
+                ))
+                .ask(*yes)?;
+            }
             resolve(server, &conflicts, *keep == KeepArg::Loser, *delete_tree).await
         }
     }

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use crate::args::{DiskArgs, DiskWhat};
 use crate::check;
+use crate::confirm::Question;
 use crate::damage::{Damage, by_volume};
 use crate::job::follow;
 use crate::output::{note, print, print_line};
@@ -27,11 +28,16 @@ const STILL_WORKS: &str = "this disk still works and may have the only copy of s
 pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
     on_this_thread()?.block_on(async {
-        let report = server.report().await?;
+        let mut report = server.report().await?;
         match &args.what {
             DiskWhat::List { json } => {
                 follower_notice(&report).into_iter().for_each(note);
                 if *json { print_json(&report.disks) } else { print(disk_table(&report)) }
+            }
+            DiskWhat::Show { disk, json } => {
+                let disk = in_use(&report, disk)?;
+                report.disks.retain(|one| one.uuid == disk);
+                if *json { print_json(&report.disks[0]) } else { print(disk_table(&report)) }
             }
             DiskWhat::Drain { disk, wait } => {
                 let disk = in_use(&report, disk)?;
@@ -57,8 +63,10 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
                 }
                 if *json { print_json(&damage) } else { print(prediction(&damage)) }
             }
-            DiskWhat::Fail { disk, accept_data_loss: false, .. } => {
+            DiskWhat::Fail { disk, accept_data_loss: false, yes, .. } => {
                 let disk = in_use(&report, disk)?;
+                let effect = "Its data is rebuilt from the other copies. This cannot be undone.";
+                Question::new(format!("Retire {}? {effect}", identify(&report.disks, disk))).ask(*yes)?;
                 let outcome = fail(&server, disk, false).await;
                 // The refusal matters more than a check that fails.
                 if outcome.is_err()
@@ -69,8 +77,14 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
                 }
                 outcome
             }
-            DiskWhat::Fail { disk, accept_data_loss: true, .. } => {
-                fail(&server, disk.parse().or_else(|_| in_use(&report, disk))?, true).await?;
+            DiskWhat::Fail { disk, accept_data_loss: true, yes, .. } => {
+                let id = disk.parse().or_else(|_| in_use(&report, disk))?;
+                let effect =
+                    "Data that only this disk has is LOST; --dry-run lists it. This cannot be undone.";
+                Question::new(format!("Retire {}? {effect}", identify(&report.disks, id)))
+                    .naming(disk, true)
+                    .ask(*yes)?;
+                fail(&server, id, true).await?;
                 let checked = check::all(&server, None).await;
                 print(losses(
                     &checked.context("the disk is retired; `holdfast fsck` lists what has lost data")?.into(),
@@ -110,6 +124,17 @@ async fn fail(server: &Server, disk: Uuid, accept_data_loss: bool) -> anyhow::Re
 /// The files and snapshots that cannot be read, followed by these sentences.
 fn listing(damage: &Damage, summary: impl IntoIterator<Item = String>) -> String {
     damage.lines(by_volume).into_iter().chain(summary).map(|line| line + "\n").collect()
+}
+
+/// Names a disk in a question, with its place and state, so that the user notices a wrong ID.
+fn identify(disks: &[DiskReport], id: Uuid) -> String {
+    let Some(disk) = disks.iter().find(|disk| disk.uuid == id) else { return format!("disk {id}") };
+    let path = disk.device.clone().unwrap_or_else(|| disk.path.display().to_string());
+    let place = [disk.node.clone().unwrap_or_default(), path, format!("state {}", disk.state)];
+    format!(
+        "disk {id} ({})",
+        place.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
+    )
 }
 
 fn is_gone(disks: &[DiskReport], disk: Uuid) -> bool {

@@ -8,7 +8,7 @@ use daemon::runtime::on_this_thread;
 use status::admin::{AdminRequest, ExpectedJob, JobEvent, JobReport, JobState};
 use types::ByteSize;
 
-use crate::args::{JobArgs, JobWhat};
+use crate::args::{JobArgs, JobWhat, Rate};
 use crate::output::{print, print_line};
 use crate::progress::StatusLine;
 use crate::server::{Server, UNEXPECTED, print_json};
@@ -37,20 +37,22 @@ pub fn run(args: &JobArgs) -> anyhow::Result<ExitCode> {
                 change(&server, AdminRequest::CancelJob { id, expected }).await
             }
             JobWhat::Wait { id } => follow(&server, find(server.jobs().await?.0, id)?, true).await,
-            JobWhat::Limit { rate } => {
-                if let Some(rate) = rate {
-                    server.ask(AdminRequest::SetRateLimit { bytes_per_second: rate.0 }).await?;
-                }
-                match server.jobs().await?.1 {
-                    Some(rate) => {
-                        print_line(format_args!("jobs are limited to {}/s in total", ByteSize(rate)))
-                    }
-                    None => print_line("jobs have no rate limit"),
-                }
-            }
+            JobWhat::Set { bandwidth_limit } => limit(&server, Some(bandwidth_limit)).await,
+            JobWhat::Limit { rate } => limit(&server, rate).await,
         }
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Sets the bandwidth limit if one is given, and prints it.
+async fn limit(server: &Server, rate: Option<Rate>) -> anyhow::Result<()> {
+    if let Some(rate) = rate {
+        server.ask(AdminRequest::SetRateLimit { bytes_per_second: rate.0 }).await?;
+    }
+    match server.jobs().await?.1 {
+        Some(rate) => print_line(format_args!("jobs are limited to {}/s in total", ByteSize(rate))),
+        None => print_line("jobs have no rate limit"),
+    }
 }
 
 async fn list(server: &Server, json: bool) -> anyhow::Result<()> {

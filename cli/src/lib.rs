@@ -5,7 +5,7 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `args` | commands and flags |
+//! | `args` | commands, flags, help and examples |
 //! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
 //! | `serve` | `holdfast metadata serve`, `holdfast agent` and `holdfast replicator` |
 //! | `sizing` | `--threads` and `--memory` of all servers |
@@ -24,6 +24,7 @@
 //! | `recovery` | the steps that a restore and a rebuild share |
 //! | `fsck`, `dump`, `damage` | offline checks, stored formats as text, unreadable files and snapshots as text |
 //! | `doctor`, `support_bundle` | the commands that diagnose an installation |
+//! | `confirm` | the question before a dangerous action |
 //! | `advice` | the user's context in suggested commands |
 //! | `check` | the online check for files that cannot be read |
 //! | `output`, `table`, `text`, `progress`, `logging` | standard output, tables, times and escaped names, progress bars, logs |
@@ -39,6 +40,7 @@ pub mod bucket;
 pub mod cert;
 pub mod check;
 mod commits;
+mod confirm;
 mod conflict;
 pub mod console;
 pub mod damage;
@@ -87,14 +89,12 @@ pub mod volume;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 use crate::args::{Args, Command, CsiDriverArgs, MetadataWhat};
 
 /// Runs the command line and returns the exit code: 0 for success, 1 for a failure or problems found, 2 for a usage
 /// error.
 pub fn run() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::from_words(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
     logging::start();
     let configured = daemon::network::configure().and_then(|()| sizing::configure(&args.command));
     let done = configured.and_then(|()| match args.command {
@@ -148,9 +148,11 @@ pub fn run() -> ExitCode {
             MetadataWhat::Verify { file } => backup::describe(&file),
             MetadataWhat::Serve(args) => serve::metadata(*args),
             MetadataWhat::Replicas { server, json } => replicas::list(&server, json),
-            MetadataWhat::Partitions { server, count, json } => partitions::run(&server, count, json),
-            MetadataWhat::Remove { server, replicas } => replicas::remove(&server, &replicas),
-            MetadataWhat::Recover { data, .. } => replicas::recover(&data),
+            MetadataWhat::Partitions { server, count, json, yes } => {
+                partitions::run(&server, count, json, yes)
+            }
+            MetadataWhat::Remove { server, replicas, yes } => replicas::remove(&server, &replicas, yes),
+            MetadataWhat::Recover { data, yes, .. } => replicas::recover(&data, yes),
         },
         Command::Bench(args) => bench::run(args),
         Command::BenchFloor(args) => bench::serve_floor(&args),

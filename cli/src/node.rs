@@ -21,8 +21,13 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
     on_this_thread()?.block_on(async {
         let all = update(&server, Vec::new()).await?;
         match &args.what {
-            NodeWhat::List { json: true } => print_json(&all),
-            NodeWhat::List { json: false } => {
+            NodeWhat::List { revoked: true, json } | NodeWhat::Revoked { json } => access::list(&server, *json).await,
+            NodeWhat::Show { node, json } => {
+                let found = select(&all, std::slice::from_ref(node))?;
+                if *json { print_json(&found[0]) } else { print(node_table(&found)) }
+            }
+            NodeWhat::List { json: true, .. } => print_json(&all),
+            NodeWhat::List { json: false, .. } => {
                 if all.is_empty() {
                     note(NO_NODES);
                 }
@@ -54,8 +59,7 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
             }
             NodeWhat::Revoke { nodes } => access::revoke(&server, nodes, &all).await,
             NodeWhat::Admit { nodes } => access::admit(&server, nodes).await,
-            NodeWhat::Revoked { json } => access::list(&server, *json).await,
-            NodeWhat::Zone { node, zone } => {
+            NodeWhat::Set { node, zone } | NodeWhat::Zone { node, zone } => {
                 if all.iter().all(|known| known.name != *node) {
                     check_client(&server, node).await?;
                 }

@@ -9,14 +9,15 @@ use status::admin::{AdminAnswer, AdminRequest};
 use status::partitions::PartitionsReport;
 
 use crate::args::ServerArg;
+use crate::confirm::Question;
 use crate::job::Watch;
 use crate::output::{note, print};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
 
 /// Shows the partitions, after growing to `count` of them.
-pub fn run(server: &ServerArg, count: Option<u8>, json: bool) -> anyhow::Result<ExitCode> {
-    let report = on_this_thread()?.block_on(grow(&Server::of(server)?, count))?;
+pub fn run(server: &ServerArg, count: Option<u8>, json: bool, yes: bool) -> anyhow::Result<ExitCode> {
+    let report = on_this_thread()?.block_on(grow(&Server::of(server)?, count, yes))?;
     if json {
         print_json(&report)?;
     } else {
@@ -26,15 +27,22 @@ pub fn run(server: &ServerArg, count: Option<u8>, json: bool) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-async fn grow(server: &Server, count: Option<u8>) -> anyhow::Result<PartitionsReport> {
+async fn grow(server: &Server, count: Option<u8>, yes: bool) -> anyhow::Result<PartitionsReport> {
     let ask = async |count| match server.ask(AdminRequest::Partitions { count }).await? {
         AdminAnswer::Partitions(report) => Ok(report),
         _ => bail!(UNEXPECTED),
     };
+    if let Some(count) = count.filter(|_| !yes) {
+        let current: PartitionsReport = ask(None).await?;
+        if count > current.wanted.max(current.count) {
+            Question::new(format!("Grow to {count} metadata partitions? Partitions cannot be removed."))
+                .ask(false)?;
+        }
+    }
     let (mut report, mut watch) = (ask(count).await?, Watch::start());
     while count.is_some_and(|count| report.count < count) {
         ensure!(Some(report.wanted) >= count, "the request was lowered to {} partitions", report.wanted);
-        watch.line.show("adding metadata partitions; this goes on if you interrupt the command");
+        watch.line.show("adding metadata partitions; this continues if you interrupt the command");
         watch.explain(report.partitions.iter().find_map(|one| one.problem.clone()));
         report = watch.poll(async || ask(None).await).await?;
     }

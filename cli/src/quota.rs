@@ -44,6 +44,7 @@ struct Target {
 
 /// Sets, shows or removes a quota.
 pub fn run(args: &QuotaArgs) -> anyhow::Result<ExitCode> {
+    args.check_usage().unwrap_or_else(|error| error.exit());
     let runtime = on_this_thread()?;
     match &args.what {
         QuotaWhat::Set { of, owner, bytes, inodes, soft_bytes, soft_inodes, grace } => {

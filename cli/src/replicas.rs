@@ -9,6 +9,7 @@ use daemon::routes::LEAVE;
 use daemon::runtime::on_this_thread;
 
 use crate::args::ServerArg;
+use crate::confirm::Question;
 use crate::output::{print, print_line};
 use crate::server::Server;
 use crate::status::replica_table;
@@ -29,9 +30,12 @@ pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
 }
 
 /// Removes replicas from their Raft group.
-pub fn remove(server: &ServerArg, replicas: &[String]) -> anyhow::Result<ExitCode> {
+pub fn remove(server: &ServerArg, replicas: &[String], yes: bool) -> anyhow::Result<ExitCode> {
+    let server = Server::of(server)?;
+    let effect = "A removed replica can return only with an empty data directory.";
+    Question::new(format!("Remove {} from the metadata replicas? {effect}", replicas.join(", "))).ask(yes)?;
     let route = format!("{LEAVE}{}", replicas.join(","));
-    on_this_thread()?.block_on(Server::of(server)?.post(&route, String::new()))?;
+    on_this_thread()?.block_on(server.post(&route, String::new()))?;
     print_line(format_args!(
         "{}: removed from the group; stop the removed replicas and delete their data directories",
         replicas.join(", ")
@@ -40,8 +44,10 @@ pub fn remove(server: &ServerArg, replicas: &[String]) -> anyhow::Result<ExitCod
 }
 
 /// Makes the replica in a stopped data directory the only one.
-pub fn recover(data: &Path) -> anyhow::Result<ExitCode> {
+pub fn recover(data: &Path, yes: bool) -> anyhow::Result<ExitCode> {
     let dir = DataDir::open_whole(data)?;
+    let effect = "Changes that reached only the other replicas are lost. This cannot be undone.";
+    Question::new(format!("Make {} the only metadata replica? {effect}", data.display())).ask(yes)?;
     let last = metadata::recover(dir.path()).context("cannot recover the metadata from this replica")?;
     print_line(format_args!(
         "{} is now the only replica, with the log up to entry {}",

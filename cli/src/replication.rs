@@ -13,6 +13,7 @@ use status::replication::{
 use status::text::listed;
 
 use crate::args::{Named, ReplicationArgs, ReplicationWhat as What, SiteRoleArg};
+use crate::confirm::Question;
 use crate::job::Watch;
 use crate::output::{print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
@@ -65,14 +66,16 @@ async fn handle(server: &Server, what: &What) -> anyhow::Result<()> {
         }
         What::Verify(Named { name }) => one(name).verify().await?,
         What::Demote(Named { name }) => one(name).demote().await?,
-        What::Promote { name, force } => one(name).promote(*force).await?,
+        What::Promote { name, force, yes } => one(name).promote(*force, *yes).await?,
         What::Resync(Named { name }) => one(name).resync().await?,
         What::Delete { name, yes } => {
             one(name).read().await?;
-            ensure!(
-                *yes,
-                "replicating the volumes of {name} again would take a full transfer; add --yes to delete it"
-            );
+            let effect = format!("replicating the volumes of {name} again would take a full transfer");
+            Question::new(format!(
+                "Delete replication {name} at this site? Its volumes keep their data, but {effect}."
+            ))
+            .or_refuse(format!("{effect}; add --yes to delete it"))
+            .ask(*yes)?;
             one(name).change(Change::Delete).await?;
             format!("deleted replication {name} at this site; its volumes keep their data")
         }
@@ -121,8 +124,13 @@ impl Target<'_> {
         Ok(format!("this site is now a secondary of {}; promote site {site} next{warning}", self.name))
     }
 
-    async fn promote(&self, force: bool) -> anyhow::Result<String> {
+    async fn promote(&self, force: bool, yes: bool) -> anyhow::Result<String> {
         let before = self.read().await?;
+        if force {
+            let (name, site) = (self.name, &before.spec.site);
+            let effect = format!("Changes that have not arrived from site {site} will be missing.");
+            Question::new(format!("Force this site to be the primary of {name}? {effect}")).ask(yes)?;
+        }
         let after =
             self.find(self.change(Change::Promote { force_epoch: force.then_some(before.epoch) }).await?)?;
         let promoted = self.wait(|report| report.role == ReplicationRole::Primary).await?;

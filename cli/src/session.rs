@@ -1,9 +1,8 @@
 //! `holdfast session`: lists the sessions of mounted volumes, and evicts the session of a failed node.
 
-use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use daemon::admin_client::OldServer;
 use daemon::routes::{EVICT, SESSIONS, V1};
 use daemon::runtime::on_this_thread;
@@ -13,8 +12,9 @@ use status::text::span;
 use status::{LateCause, SessionReport};
 
 use crate::args::{SessionArgs, SessionWhat};
+use crate::confirm::Question;
 use crate::output::{print, print_line};
-use crate::server::Server;
+use crate::server::{Server, print_json};
 use crate::table::Table;
 
 /// Lists the sessions, or ends one.
@@ -40,13 +40,11 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
                 print(contended(&sessions))?;
             }
         }
+        SessionWhat::Show { id, json: true } => print_json(find(&sessions, id)?)?,
+        SessionWhat::Show { id, json: false } => print(table(std::slice::from_ref(find(&sessions, id)?)))?,
         SessionWhat::Evict { id, yes, .. } => {
-            let Some(session) = sessions.iter().find(|session| session.id == *id) else {
-                bail!("session {id} not found; `holdfast session list` shows the open sessions");
-            };
-            if !yes && !is_confirmed(session)? {
-                bail!("canceled; the session was not evicted");
-            }
+            let session = find(&sessions, id)?;
+            question(session).ask(*yes)?;
             runtime.block_on(evict(&server, session))?;
             if session.node.ends_with(identity::GATEWAY_SUFFIX) {
                 print_line(format_args!("{id}: evicted; if {} is running, it restarts", session.node))?;
@@ -61,6 +59,11 @@ pub fn run(args: &SessionArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn find<'a>(sessions: &'a [SessionReport], id: &str) -> anyhow::Result<&'a SessionReport> {
+    let found = sessions.iter().find(|session| session.id == id);
+    found.with_context(|| format!("session {id} not found; `holdfast session list` shows the open sessions"))
 }
 
 async fn evict(server: &Server, SessionReport { id, node, .. }: &SessionReport) -> anyhow::Result<()> {
@@ -128,19 +131,10 @@ fn contended(sessions: &[SessionReport]) -> Table {
     table
 }
 
-/// Asks for confirmation on the terminal. Without a terminal, `--yes` is required.
-fn is_confirmed(session: &SessionReport) -> anyhow::Result<bool> {
-    if !stdin().is_terminal() {
-        bail!("cannot ask for confirmation without a terminal; add --yes to evict session {}", session.id);
-    }
-    let heard =
-        session.silent_seconds.map_or(String::new(), |seconds| format!(" (last seen {seconds} s ago)"));
-    let SessionReport { volume, node, .. } = session;
-    print(format_args!(
-        "Evict {node}{heard} from volume {volume}? Applications on that node will get errors and lose \
-         unsynced writes. [y/N] "
-    ))?;
-    let mut line = String::new();
-    stdin().read_line(&mut line).context("cannot read the answer")?;
-    Ok(["y", "yes"].contains(&line.trim().to_lowercase().as_str()))
+/// The question before an eviction.
+fn question(SessionReport { id, volume, node, silent_seconds, .. }: &SessionReport) -> Question {
+    let heard = silent_seconds.map_or(String::new(), |seconds| format!(" (last seen {seconds} s ago)"));
+    let effect = "Applications on that node will get errors and lose unsynced writes.";
+    Question::new(format!("Evict {node}{heard} from volume {volume}? {effect}"))
+        .required(&format!("evict session {id}"))
 }

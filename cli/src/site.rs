@@ -37,10 +37,11 @@ pub async fn ask(server: &Server, request: ReplicationRequest) -> anyhow::Result
 
 async fn handle(server: &Server, what: &SiteWhat) -> anyhow::Result<()> {
     let SitesReport { local, sites, .. } = ask(server, ReplicationRequest::Status).await?;
-    let find = |name: &str| {
-        let found = sites.iter().find(|site| site.spec.name == name).map(|site| site.spec.clone());
+    let report = |name: &str| {
+        let found = sites.iter().find(|site| site.spec.name == name);
         found.with_context(|| format!("site {name} does not exist; see {}", server.command("site list")))
     };
+    let find = |name: &str| report(name).map(|site| site.spec.clone());
     match what {
         SiteWhat::Export { address } => export(local, address.clone()),
         SiteWhat::Add { name, file } => {
@@ -60,6 +61,8 @@ async fn handle(server: &Server, what: &SiteWhat) -> anyhow::Result<()> {
         }
         SiteWhat::List { json: true } => print_json(&sites),
         SiteWhat::List { json: false } => print(listing(&sites)),
+        SiteWhat::Show { name, json: true } => print_json(report(name)?),
+        SiteWhat::Show { name, json: false } => print(listing(std::slice::from_ref(report(name)?))),
         SiteWhat::Remove { name } => {
             ask(server, ReplicationRequest::RemoveSite { name: find(name)?.name }).await?;
             print_line(format_args!("removed site {name}"))

@@ -12,6 +12,7 @@ use status::snapshot::{ChangedFile, SnapshotReport, SnapshotRequest};
 use types::{ByteSize, calendar};
 
 use crate::args::{SnapshotArgs, SnapshotName, SnapshotWhat};
+use crate::confirm::Question;
 use crate::job::Watch;
 use crate::output::{self, note, print, print_line};
 use crate::progress::StatusLine;
@@ -25,8 +26,9 @@ pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
     let server = Server::of(&args.server)?;
     on_this_thread()?.block_on(async {
         match &args.what {
-            SnapshotWhat::Create { name, volumes, json } => {
-                let taken = snapshots(&server, SnapshotRequest::Create { name: name.clone(), volumes: volumes.clone() }).await?;
+            SnapshotWhat::Create { first, rest, json } => {
+                let (name, volumes) = SnapshotName::to_create(first, rest).unwrap_or_else(|error| error.exit());
+                let taken = snapshots(&server, SnapshotRequest::Create { name, volumes }).await?;
                 for snapshot in taken.iter().filter(|snapshot| !snapshot.flushed) {
                     note(format_args!(
                         "a mount of volume {} did not respond, so the snapshot lacks the writes that it had not synced",
@@ -44,9 +46,13 @@ pub fn run(args: &SnapshotArgs) -> anyhow::Result<ExitCode> {
                 }
                 show(&server, &listed, *json).await
             }
+            SnapshotWhat::Show { snapshot, json: true } => print_json(&find(&server, snapshot).await?),
+            SnapshotWhat::Show { snapshot, json: false } => show(&server, &[find(&server, snapshot).await?], false).await,
             SnapshotWhat::Diff { from, to, json } => diff(&server, from, to.as_deref(), *json).await,
             SnapshotWhat::Rollback { snapshot, bypass_kubernetes } => roll_back(&server, snapshot, *bypass_kubernetes).await,
-            SnapshotWhat::Delete { snapshot, dry_run, bypass_kubernetes } => delete(&server, snapshot, *dry_run, *bypass_kubernetes).await,
+            SnapshotWhat::Delete { snapshot, dry_run, bypass_kubernetes, yes } => {
+                delete(&server, snapshot, *dry_run, *bypass_kubernetes, *yes).await
+            }
         }
     })?;
     Ok(ExitCode::SUCCESS)
@@ -183,9 +189,15 @@ async fn delete(
     snapshot: &SnapshotName,
     dry_run: bool,
     bypass_kubernetes: bool,
+    yes: bool,
 ) -> anyhow::Result<()> {
     let found = find(server, snapshot).await?;
     if !dry_run {
+        Question::new(format!(
+            "Delete snapshot {snapshot}, taken {}? This cannot be undone.",
+            time(found.created)
+        ))
+        .ask(yes)?;
         let request = SnapshotRequest::Delete {
             volume: snapshot.volume.clone(),
             number: found.number,

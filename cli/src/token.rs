@@ -7,7 +7,7 @@ use daemon::runtime::on_this_thread;
 use enroll::join::Token;
 use identity::Role;
 use status::admin::{AdminAnswer, AdminRequest};
-use status::token::{TokenReport, TokenRequest};
+use status::token::{Secret, TokenReport, TokenRequest};
 
 use crate::args::{TokenArgs, TokenWhat};
 use crate::join::read_token;
@@ -43,16 +43,29 @@ pub fn run(args: &TokenArgs) -> anyhow::Result<ExitCode> {
         }
         TokenWhat::List { json: true } => print_json(&send(TokenRequest::List)?)?,
         TokenWhat::List { json: false } => print(table(send(TokenRequest::List)?))?,
+        TokenWhat::Show { token, json } => {
+            let id = id_of(token)?;
+            let found = send(TokenRequest::List)?.into_iter().find(|token| token.id == id);
+            let found = found.with_context(|| {
+                format!("token {id} not found; {} shows the tokens", server.command("token list"))
+            })?;
+            if *json { print_json(&found) } else { print(table(vec![found])) }?;
+        }
         TokenWhat::Revoke { token } => {
-            let id = match Token::is_id(&token.0) {
-                true => token.0.to_lowercase(),
-                false => read_token(token).context("expected an ID from `holdfast token list`")?.id,
-            };
+            let id = id_of(token)?;
             send(TokenRequest::Revoke { id: id.clone() })?;
             print_line(format_args!("revoked token {id}; processes that have joined with it stay members"))?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The ID of a token that is given by its ID, its text or its file.
+fn id_of(token: &Secret) -> anyhow::Result<String> {
+    match Token::is_id(&token.0) {
+        true => Ok(token.0.to_lowercase()),
+        false => Ok(read_token(token).context("expected an ID from `holdfast token list`")?.id),
+    }
 }
 
 fn table(mut tokens: Vec<TokenReport>) -> Table {

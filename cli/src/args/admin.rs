@@ -6,6 +6,9 @@ use clap::Parser;
 use clap::error::ErrorKind;
 use operator::KubeOptions;
 
+/// The heading of the flags that select the server.
+const CONNECTION: &str = "Connection options";
+
 /// Keeps the flags for Kubernetes together, after a command's own.
 const LAST: usize = 100;
 
@@ -37,7 +40,7 @@ pub struct TopArgs {
     #[arg(long, value_name = "N", default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
 
-    /// Print once and exit, as without a terminal.
+    /// Print once and exit; this is the default without a terminal.
     #[arg(long)]
     pub once: bool,
 
@@ -53,9 +56,9 @@ pub enum TopColumn {
     Throughput,
     /// Requests per second.
     Operations,
-    /// The mean time of a request.
+    /// Mean latency of requests.
     Latency,
-    /// File data.
+    /// Bytes of file data.
     Used,
 }
 
@@ -63,7 +66,7 @@ pub enum TopColumn {
 #[derive(clap::Args, Debug)]
 pub struct ServerArg {
     /// Data directory of a standalone `holdfast up` or of the metadata leader [default: use the kubeconfig].
-    #[arg(long, value_name = "DIR", global = true)]
+    #[arg(long, value_name = "DIR", global = true, help_heading = CONNECTION)]
     data: Option<PathBuf>,
 
     /// The installation on Kubernetes.
@@ -87,15 +90,15 @@ impl ServerArg {
 #[derive(clap::Args, Debug)]
 pub struct KubeArgs {
     /// Kubeconfig file [default: $KUBECONFIG, or ~/.kube/config].
-    #[arg(long, value_name = "FILE", global = true, display_order = LAST)]
+    #[arg(long, value_name = "FILE", global = true, help_heading = CONNECTION, display_order = LAST)]
     kubeconfig: Option<PathBuf>,
 
-    /// Context in the kubeconfig [default: the current one].
-    #[arg(long, value_name = "NAME", global = true, display_order = LAST)]
+    /// Context in the kubeconfig [default: the current context].
+    #[arg(long, value_name = "NAME", global = true, help_heading = CONNECTION, display_order = LAST)]
     context: Option<String>,
 
     /// Namespace in which Holdfast is installed [default: holdfast-system].
-    #[arg(long, short = 'n', value_name = "NAME", global = true, display_order = LAST, value_parser = namespace)]
+    #[arg(long, short = 'n', value_name = "NAME", global = true, help_heading = CONNECTION, display_order = LAST, value_parser = namespace)]
     namespace: Option<String>,
 }
 

@@ -4,16 +4,17 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use object_s3::Location;
-use types::ByteSize;
+use types::{ByteSize, spelling};
 
 use super::ServerArg;
+use super::parse::days_up_to;
 
 /// The flags that say where the bucket is.
 #[derive(clap::Args, Clone, Debug)]
 pub struct StoreArgs {
     /// Keep cold data and recovery points under this prefix of an S3 bucket.
     ///
-    /// Each cluster needs a prefix of its own. Give the same flags to all agents and metadata replicas, with --s3-credentials or
+    /// Each cluster needs its own prefix. Give the same flags to all agents and metadata replicas, with --s3-credentials or
     /// --s3-web-identity.
     #[arg(long, value_name = "s3://BUCKET/PREFIX", requires = "s3_access")]
     pub bucket: Option<Location>,
@@ -48,7 +49,7 @@ pub struct StoreArgs {
     #[arg(long, requires = "s3_endpoint")]
     pub s3_virtual_hosted: bool,
 
-    /// Reach the S3 and STS servers through this HTTP proxy; `env` for that of $HTTPS_PROXY, $HTTP_PROXY and $NO_PROXY.
+    /// Reach the S3 and STS servers through this HTTP proxy; `env` takes it from $HTTPS_PROXY, $HTTP_PROXY and $NO_PROXY.
     ///
     /// Without this flag, those variables are ignored.
     // Not parsed here, because clap would print a refused URL with its password.
@@ -69,13 +70,20 @@ pub struct RecoveryArgs {
     #[arg(long, value_name = "FILE", requires = "bucket")]
     pub recovery_key: Option<PathBuf>,
 
-    /// Keep the recovery point in the bucket at most SECONDS old (2 to 3600).
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "bucket", value_parser = clap::value_parser!(u16).range(2..=3600))]
+    /// Recovery point objective: the maximum age of the recovery point in the bucket, from 2s to 1h; a bare number is seconds.
+    #[arg(long, visible_alias = "rpo", value_name = "DURATION", default_value_t = 60, requires = "bucket", value_parser = rpo)]
     pub rpo_seconds: u16,
 
-    /// Keep deleted and overwritten data in the bucket for DAYS, so that an older metadata backup can bring it back (1 to 3650).
-    #[arg(long, value_name = "DAYS", default_value_t = 1, requires = "bucket", value_parser = clap::value_parser!(u16).range(1..=3650))]
+    /// Keep deleted and overwritten data in the bucket for DAYS, so that an older metadata backup can restore it (1 to 3650).
+    #[arg(long, value_name = "DAYS", default_value_t = 1, requires = "bucket", value_parser = days_up_to(3650))]
     pub keep_deleted_days: u16,
+}
+
+fn rpo(text: &str) -> Result<u16, &'static str> {
+    let seconds = spelling::seconds(text).and_then(|seconds| u16::try_from(seconds).ok());
+    seconds
+        .filter(|seconds| (2..=3600).contains(seconds))
+        .ok_or("expected 2 to 3600 seconds, for example 90 or 5m")
 }
 
 /// The flag of a process that reads from the bucket.
@@ -97,20 +105,31 @@ pub struct BucketArgs {
 /// The subcommands of `bucket`.
 #[derive(Subcommand, Debug)]
 pub enum BucketWhat {
-    /// Try the settings of a bucket, and explain what is wrong with them.
+    /// Show the state of the bucket and the age of its recovery point.
+    #[command(aliases = ["describe", "status"])]
+    Show {
+        /// The server.
+        #[command(flatten)]
+        server: ServerArg,
+
+        /// Print JSON instead of text.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Test the settings of a bucket, and explain any problems.
     ///
     /// The command writes, reads, replaces and deletes one small object, and reads the bucket's versioning and lifecycle rules if
-    /// it may. It exits with 1 if the bucket cannot be used or would lose data, and with 0 after warnings.
+    /// permitted. It exits with code 1 if the bucket cannot be used or would lose data, and with 0 if there are only warnings.
     #[command(mut_arg("bucket", |arg| arg.required(true)))]
     Check(StoreArgs),
-    /// Take the bucket from a rebuild, a restore or a copy of this cluster.
+    /// Take the bucket over from a rebuilt, restored or copied installation of this cluster.
     ///
-    /// Run it on the installation whose bucket is refused, for example to undo a takeover. The other installation deletes nothing
-    /// that this one needs for a day after it has taken the bucket.
+    /// Run it on the installation whose bucket is refused, for example to undo a takeover. For one day after a takeover, the
+    /// new owner deletes no data that the previous owner needs.
     TakeOver(OrderArgs),
     /// Accept the new recovery key with which the metadata leader was restarted.
     ///
-    /// Until then, the bucket is refused. Afterwards, the former key opens no new recovery point.
+    /// The leader refuses to use the bucket until you run this command. Afterward, the old key cannot decrypt new recovery points.
     ChangeKey(OrderArgs),
 }
 
@@ -121,8 +140,8 @@ pub struct OrderArgs {
     #[command(flatten)]
     pub server: ServerArg,
 
-    /// Do not ask for confirmation.
-    #[arg(long)]
+    /// Do not ask for confirmation; required if standard input is not a terminal.
+    #[arg(long, short = 'y')]
     pub yes: bool,
 }
 

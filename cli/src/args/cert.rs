@@ -22,6 +22,7 @@ pub struct CertArgs {
 #[derive(Subcommand, Debug)]
 pub enum CertWhat {
     /// Show the CA, the certificate of each member, and the progress of a rotation.
+    #[command(visible_aliases = ["show", "list"], alias = "describe")]
     Status {
         /// The server.
         #[command(flatten)]

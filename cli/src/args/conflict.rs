@@ -11,7 +11,7 @@ pub struct ConflictArgs {
     #[command(flatten)]
     pub server: ServerArg,
 
-    /// Only this volume [default: all that are replicated both ways].
+    /// Select only this volume [default: all volumes with two-way replication].
     #[arg(long, global = true, value_name = "VOLUME")]
     pub volume: Option<String>,
 
@@ -25,21 +25,24 @@ pub struct ConflictArgs {
 pub enum ConflictWhat {
     /// List the unresolved conflicts, oldest first.
     List {
-        /// Print JSON.
+        /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
     /// Show what both sites did, and where the losing version is kept.
+    #[command(alias = "describe")]
     Show {
-        /// The conflict.
+        /// ID of the conflict, as shown by `holdfast conflict list`.
         id: u64,
-        /// Print JSON.
+        /// Print JSON instead of text.
         #[arg(long)]
         json: bool,
     },
-    /// Keep one version and delete the other. The result replicates to the other site.
+    /// Keep one version and delete the other.
+    ///
+    /// The result replicates to the other site. This cannot be undone.
     Resolve {
-        /// The conflicts.
+        /// IDs of the conflicts, as shown by `holdfast conflict list`.
         #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
         ids: Vec<u64>,
         /// Resolve every conflict that `list` shows.
@@ -48,17 +51,21 @@ pub enum ConflictWhat {
         /// The version to keep.
         #[arg(long, value_name = "VERSION")]
         keep: KeepArg,
-        /// Also delete a losing directory that is not empty, with all that it contains.
+        /// Also delete a losing directory that is not empty, with all its contents.
         #[arg(long)]
         delete_tree: bool,
+
+        /// Do not ask for confirmation at a terminal.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
 }
 
 /// A version in a conflict.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeepArg {
-    /// Leave the files as they are, and delete the loser.
+    /// Leave the files as they are, and delete the losing version.
     Winner,
-    /// Put the loser's content in the place of the winner's.
+    /// Replace the winning version with the losing version.
     Loser,
 }

@@ -25,9 +25,19 @@ pub enum DiskWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Show one disk.
+    #[command(alias = "describe")]
+    Show {
+        /// ID or path of the disk, as shown by `holdfast disk list`.
+        disk: String,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
     /// Move all data off a disk and keep it empty.
     ///
-    /// The data keeps all its copies meanwhile. The disk stays in the cluster, and `disk undrain` lets it store
+    /// The data keeps its full redundancy during the move. The disk stays in the cluster, and `disk undrain` lets it store
     /// data again.
     Drain {
         /// ID or path of the disk, as shown by `holdfast disk list`.
@@ -45,7 +55,8 @@ pub enum DiskWhat {
     /// Move all data off a working disk, then retire the disk.
     ///
     /// Keep the disk attached until the job is done. A retired disk must be erased before it can be used again.
-    /// For a disk that no longer works, use `disk fail`; for a node that is already gone, use `node remove`.
+    /// For a disk that no longer works, use `disk fail`; for a node that is already gone, use `node fail`.
+    #[command(visible_alias = "delete")]
     Remove {
         /// ID or path of the disk, as shown by `holdfast disk list`.
         disk: String,
@@ -76,10 +87,14 @@ pub enum DiskWhat {
         /// Print the list of --dry-run as JSON.
         #[arg(long, requires = "dry_run")]
         json: bool,
+
+        /// Do not ask for confirmation at a terminal.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Move data from fuller disks to emptier ones.
     ///
-    /// A cluster also does this by itself when the usage of its disks differs by 10 percentage points.
+    /// A cluster also does this automatically when the usage of its disks differs by 10 percentage points.
     Rebalance {
         /// Wait until the job ends; exit with code 1 if it fails or is canceled.
         #[arg(long)]
@@ -104,9 +119,34 @@ pub struct NodeArgs {
 pub enum NodeWhat {
     /// List the storage nodes, with their zones and what each drain is waiting for.
     List {
+        /// List the refused nodes instead, as `node revoked` does.
+        #[arg(long)]
+        revoked: bool,
+
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
+    },
+    /// Show one storage node.
+    #[command(alias = "describe")]
+    Show {
+        /// Name of the node, as shown by `holdfast node list`.
+        node: String,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Set the zone of a node.
+    ///
+    /// The copies of each file are spread over zones, and reads prefer a copy in their own zone.
+    Set {
+        /// Name of the node, as shown by `holdfast node list`, or of a connected node that only mounts volumes.
+        node: String,
+
+        /// Name of the zone, such as a rack or a data center, or `none`.
+        #[arg(long)]
+        zone: String,
     },
     /// Prepare nodes for a reboot or a shutdown.
     ///
@@ -129,8 +169,9 @@ pub enum NodeWhat {
     },
     /// Declare that stopped nodes will not return, so that the rebuild starts now.
     ///
-    /// This copies nothing from the nodes: their data is rebuilt from the other copies, without the usual wait of
+    /// Like `disk fail`, this copies nothing from the nodes: their data is rebuilt from the other copies, without the usual wait of
     /// 10 minutes. A node that is still online is refused. To move data off a working disk, use `disk remove`.
+    #[command(visible_aliases = ["fail", "delete"])]
     Remove {
         /// Names of the nodes, as shown by `holdfast node list`.
         #[arg(value_name = "NODE", required = true)]
@@ -157,7 +198,7 @@ pub enum NodeWhat {
         #[arg(long)]
         json: bool,
     },
-    /// Set the zone of a node. The copies of each file are spread over zones, and reads prefer a copy in their own zone.
+    /// Set the zone of a node, as `node set --zone` does.
     Zone {
         /// Name of the node, as shown by `holdfast node list`, or of a connected node that only mounts volumes.
         node: String,

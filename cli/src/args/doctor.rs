@@ -14,7 +14,7 @@ pub struct DoctorArgs {
     #[command(flatten)]
     pub server: ServerArg,
 
-    /// Report only these checks, and `api` if facts are missing.
+    /// Report only these checks; the check `api` is added if the server cannot be queried.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(::doctor::CHECKS.iter().map(|check| check.name)))]
     pub check: Vec<String>,
@@ -35,9 +35,9 @@ pub struct SupportBundleArgs {
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
 
-    /// Add this log file; repeat the flag for more.
+    /// Add this log file; can be repeated.
     ///
-    /// With --data and without this flag, the bundle takes the systemd journal of the units holdfast*, and the logs in
+    /// With --data and without this flag, the bundle includes the systemd journal of the units holdfast*, and the logs in
     /// /var/log/holdfast.
     #[arg(long, value_name = "FILE")]
     pub log: Vec<PathBuf>,

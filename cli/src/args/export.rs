@@ -17,7 +17,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "data")]
     pub backup: Option<PathBuf>,
 
-    /// Export only this volume, or NAMESPACE/CLAIM with a kubeconfig; may be repeated.
+    /// Export only this volume, or NAMESPACE/CLAIM with a kubeconfig; can be repeated.
     #[arg(long, value_name = "VOLUME")]
     pub volume: Vec<String>,
 

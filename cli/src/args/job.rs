@@ -29,6 +29,7 @@ pub enum JobWhat {
         json: bool,
     },
     /// Show a job with its audit trail.
+    #[command(alias = "describe")]
     Show {
         /// Number of the job, as shown by `holdfast job list`.
         #[arg(value_name = "JOB")]
@@ -37,6 +38,14 @@ pub enum JobWhat {
         /// Print JSON instead of text.
         #[arg(long)]
         json: bool,
+    },
+    /// Set the bandwidth limit of all jobs together.
+    ///
+    /// The limit does not apply to rebuilds or to the scrub.
+    Set {
+        /// Bytes per second, at least 1MiB, or `none` for no limit.
+        #[arg(long, value_name = "RATE", value_parser = rate)]
+        bandwidth_limit: Rate,
     },
     /// Pause a job.
     Pause {
@@ -66,12 +75,12 @@ pub enum JobWhat {
         #[arg(value_name = "JOB")]
         id: u64,
     },
-    /// Show or set the rate limit of all jobs together.
+    /// Show the bandwidth limit of all jobs together, or set it as `job set` does.
     ///
     /// The limit does not apply to rebuilds or to the scrub.
     Limit {
         /// Bytes per second, at least 1MiB, or `none` for no limit.
-        #[arg(value_name = "SIZE", value_parser = rate)]
+        #[arg(value_name = "RATE", value_parser = rate)]
         rate: Option<Rate>,
     },
 }
@@ -109,6 +118,7 @@ pub struct PolicyArgs {
 #[derive(Subcommand, Debug)]
 pub enum PolicyWhat {
     /// Show the storage policy of a volume and of its directories and files, and the space that its data takes.
+    #[command(visible_alias = "show", aliases = ["describe", "list"])]
     Get {
         /// Name of the volume.
         volume: String,
@@ -160,7 +170,8 @@ pub enum PolicyWhat {
         #[arg(long)]
         wait: bool,
     },
-    /// Remove the policy of a directory or file, which then inherits that of its directory.
+    /// Remove the policy of a directory or file, which then inherits its parent's policy.
+    #[command(visible_alias = "delete")]
     Unset {
         /// Name of the volume.
         volume: String,
@@ -200,6 +211,7 @@ pub struct ScrubArgs {
 #[derive(Subcommand, Debug)]
 pub enum ScrubWhat {
     /// Show the progress, the settings and the latest changes.
+    #[command(visible_alias = "show", alias = "describe")]
     Status {
         /// Print JSON instead of text.
         #[arg(long)]
@@ -221,7 +233,8 @@ pub enum ScrubWhat {
     #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
     Set {
         /// Verify all data every DAYS days (1 to 365), or `default` for the server's --scrub-days.
-        #[arg(long = "period", value_name = "DAYS", value_parser = days, group = "setting")]
+        #[arg(long = "period", visible_alias = "scrub-period", alias = "scrub-days")]
+        #[arg(value_name = "DAYS", value_parser = days, group = "setting")]
         period_days: Option<u16>,
 
         /// Time of day in UTC at which the scrub may run, for example 22:00-06:00, or `always`.

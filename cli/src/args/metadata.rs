@@ -23,13 +23,15 @@ pub enum MetadataWhat {
     ///
     /// Works whether or not the data directory is in use. The backup does not contain file data, except for
     /// small files (up to 4 KiB) that are stored in the metadata.
+    #[command(visible_alias = "create-backup")]
     Backup(BackupArgs),
     /// List the scheduled backups of the metadata leader, or of the replica that --data names.
+    #[command(visible_alias = "list-backups")]
     Backups {
         /// The server.
         #[command(flatten)]
         server: super::ServerArg,
-        /// List all protected backups instead, manual ones too, and the space that they hold.
+        /// List all protected backups instead, including manual ones, and the space that they hold.
         #[arg(long)]
         protected: bool,
         /// Print JSON instead of a table.
@@ -38,13 +40,13 @@ pub enum MetadataWhat {
     },
     /// End the protection of backups, to free the space that they hold.
     ///
-    /// The files stay. Compaction and deduplication may then free data that a restore of them would need. A backup
+    /// The backup files are kept. Compaction and deduplication may then free data that a restore of them would need. A backup
     /// cannot be protected again.
     Release(ReleaseArgs),
     /// Export the names and attributes of all files as Parquet tables, with views for DuckDB.
     ///
     /// Reads a backup file, a running or stopped data directory, or the cluster of the kubeconfig. The export
-    /// shows one moment, and contains no file data.
+    /// is a consistent view of one moment, and contains no file data.
     Export(super::ExportArgs),
     /// Run a replica of a cluster's metadata service.
     ///
@@ -53,6 +55,7 @@ pub enum MetadataWhat {
     /// List the metadata replicas, and show which one leads and which ones lag.
     ///
     /// --data may name any running replica.
+    #[command(visible_alias = "list-replicas")]
     Replicas {
         /// The server.
         #[command(flatten)]
@@ -66,12 +69,13 @@ pub enum MetadataWhat {
     ///
     /// Each partition is a Raft group with some of the volumes, and their leaders are spread over the replicas.
     /// Existing volumes stay where they are.
+    #[command(visible_alias = "list-partitions")]
     Partitions {
         /// The server.
         #[command(flatten)]
         server: super::ServerArg,
 
-        /// Grow to this many partitions, and wait until they serve. Partitions in use cannot be removed.
+        /// Grow to this many partitions, and wait until they are ready. Partitions in use cannot be removed.
         ///
         /// A lower number withdraws the request for partitions that are still starting.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
@@ -80,11 +84,16 @@ pub enum MetadataWhat {
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
+
+        /// Do not ask for confirmation at a terminal.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Permanently remove metadata replicas from the cluster.
     ///
     /// 1, 3 or 5 replicas must remain. You do not need this command to replace a lost replica: start a new
     /// one at the same address with an empty data directory.
+    #[command(visible_alias = "delete-replicas")]
     Remove {
         /// The server.
         #[command(flatten)]
@@ -93,6 +102,10 @@ pub enum MetadataWhat {
         /// Addresses or IDs of the replicas to remove, as shown by `holdfast metadata replicas`.
         #[arg(required = true, value_name = "REPLICA")]
         replicas: Vec<String>,
+
+        /// Do not ask for confirmation at a terminal.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Recover from a permanent loss of quorum by making one replica the only replica.
     ///
@@ -108,6 +121,10 @@ pub enum MetadataWhat {
         /// Delete their data directories before you restart them.
         #[arg(long, required = true)]
         give_up_others: bool,
+
+        /// Do not ask for confirmation at a terminal.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Replace the metadata of a data directory with a backup, or with the newest recovery point of its bucket.
     ///
@@ -187,7 +204,7 @@ pub struct ServeMetadataArgs {
     pub run: Option<PathBuf>,
 
     /// Scrub all data every DAYS days (1 to 365) and report corruption.
-    #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = days_up_to(365))]
+    #[arg(long, visible_alias = "scrub-period", value_name = "DAYS", default_value_t = 7, value_parser = days_up_to(365))]
     pub scrub_days: u16,
 
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
@@ -256,6 +273,10 @@ pub struct ReleaseArgs {
     #[arg(long, conflicts_with = "ids")]
     pub all: bool,
 
+    /// Do not ask for confirmation at a terminal.
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+
     /// The server.
     #[command(flatten)]
     pub server: super::ServerArg,
@@ -286,11 +307,11 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 
-    /// Use an older recovery point if the store keeps failing to return the newest.
+    /// Use an older recovery point if the store repeatedly fails to return the newest one.
     #[arg(long)]
     pub allow_older: bool,
 
     /// Take the bucket over without asking.
-    #[arg(long)]
+    #[arg(long, short = 'y')]
     pub yes: bool,
 }

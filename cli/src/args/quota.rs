@@ -1,7 +1,9 @@
 //! Arguments of `quota`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
 use types::{ByteSize, spelling};
 
@@ -16,6 +18,8 @@ pub struct QuotaArgs {
     pub server: super::ServerArg,
 
     /// Work on this volume or NAMESPACE/CLAIM from outside a mount; DIR is then a path from its root.
+    ///
+    /// `--volume VOLUME` means the same. Without DIR, the command applies to the whole volume.
     ///
     /// The request goes to the standalone `holdfast up` or metadata leader that --data names, or else through the kubeconfig.
     #[arg(long = "in", value_name = "VOLUME", global = true)]
@@ -69,6 +73,7 @@ pub enum QuotaWhat {
         grace: Option<u64>,
     },
     /// Show the quota and usage of a directory, a user, a group or the volume.
+    #[command(visible_alias = "show", alias = "describe")]
     Get {
         /// The directory or volume.
         #[command(flatten)]
@@ -96,11 +101,12 @@ pub enum QuotaWhat {
         #[arg(long)]
         groups: bool,
 
-        /// Print JSON instead of a table. Without --users or --groups, it has only the volume and directories.
+        /// Print JSON instead of a table. Without --users or --groups, it covers only the volume and directories.
         #[arg(long)]
         json: bool,
     },
     /// Remove the quota of a directory, a user, a group or the volume.
+    #[command(visible_alias = "delete")]
     Remove {
         /// The directory or volume.
         #[command(flatten)]
@@ -114,15 +120,49 @@ pub enum QuotaWhat {
 
 /// The directory or volume that a quota applies to.
 #[derive(clap::Args, Debug)]
-#[group(required = true, multiple = false)]
+#[group(multiple = false)]
 pub struct QuotaOf {
     /// A directory in the mount; the mount point selects the whole volume.
     #[arg(value_name = "DIR")]
     pub dir: Option<PathBuf>,
 
-    /// Select the whole volume instead of DIR, if only one volume is mounted.
-    #[arg(long)]
+    /// Select the whole volume instead of DIR, if only one volume is mounted; with a name, the same as --in.
+    #[arg(long, visible_alias = "whole-volume")]
     pub volume: bool,
+}
+
+impl QuotaArgs {
+    /// Checks that the command names a directory or a volume. Clap cannot, because `--in` may precede the subcommand.
+    pub fn check_usage(&self) -> Result<(), clap::Error> {
+        let (QuotaWhat::Set { of, .. } | QuotaWhat::Get { of, .. } | QuotaWhat::Remove { of, .. }) =
+            &self.what
+        else {
+            return Ok(());
+        };
+        if of.dir.is_some() || of.volume || self.within.is_some() {
+            return Ok(());
+        }
+        Err(clap::Error::raw(
+            ErrorKind::MissingRequiredArgument,
+            "one of <DIR>, --volume and --in <VOLUME> is required\n",
+        ))
+    }
+}
+
+/// Turns `--volume NAME` into `--in NAME`, so that the flag takes a name as in all other commands.
+///
+/// The released `--volume` is a switch that excludes DIR, so no command line that was valid has a name after it.
+pub(super) fn accept_volume_name(words: &mut [OsString]) {
+    for at in 0..words.len() {
+        let has_value = words.get(at + 1).is_some_and(|next| !next.as_encoded_bytes().starts_with(b"-"));
+        let word = words[at].to_str().unwrap_or_default();
+        words[at] = match word.strip_prefix("--volume=") {
+            Some(name) => format!("--in={name}").into(),
+            None if word == "--volume" && has_value => "--in".into(),
+            None if word == "--" => return,
+            None => continue,
+        };
+    }
 }
 
 /// The user or group that a quota applies to.

@@ -14,7 +14,7 @@ pub struct RebuildArgs {
     #[arg(long, value_name = "DIR", required_unless_present = "rehearse")]
     pub data: Option<PathBuf>,
 
-    /// Only show what a rebuild would bring back. Nothing is changed, so the cluster can keep running.
+    /// Only show what a rebuild would restore. Nothing is changed, so the cluster can keep running.
     ///
     /// The metadata is unpacked in a temporary directory under $TMPDIR.
     #[arg(long, conflicts_with = "data")]
@@ -31,14 +31,14 @@ pub struct RebuildArgs {
     pub backup: Option<PathBuf>,
 
     /// Take the bucket over without asking.
-    #[arg(long)]
+    #[arg(long, short = 'y')]
     pub yes: bool,
 
-    /// Do not look for each blob of file data, which takes one request per blob.
+    /// Do not check that each blob of file data exists; the check takes one request per blob.
     #[arg(long)]
     pub skip_check: bool,
 
-    /// Use an older recovery point if the store keeps failing to return the newest.
+    /// Use an older recovery point if the store repeatedly fails to return the newest one.
     #[arg(long)]
     pub allow_older: bool,
 

@@ -74,6 +74,7 @@ pub enum SiteWhat {
         address: Option<String>,
     },
     /// Trust another site for replication, or update its address and CA certificates.
+    #[command(visible_alias = "create")]
     Add {
         /// Name for the other site.
         name: String,
@@ -84,14 +85,14 @@ pub enum SiteWhat {
     /// Change the address or the bandwidth limit of a site.
     #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
     Set {
-        /// The site.
+        /// Name of the site.
         name: String,
 
         /// Address of its replicator.
         #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, group = "settings")]
         address: Option<String>,
 
-        /// Bytes per second in each direction, for example 10MiB, or none.
+        /// Bytes per second in each direction, for example 10MiB, or `none` for no limit.
         #[arg(long, value_name = "RATE", value_parser = rate, group = "settings")]
         bandwidth_limit: Option<Rate>,
     },
@@ -101,9 +102,20 @@ pub enum SiteWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Show one site and the state of its link.
+    #[command(alias = "describe")]
+    Show {
+        /// Name of the site.
+        name: String,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
     /// Stop trusting a site. Delete its replications first.
+    #[command(visible_alias = "delete")]
     Remove {
-        /// The site.
+        /// Name of the site.
         name: String,
     },
 }
@@ -128,7 +140,7 @@ pub enum ReplicationWhat {
         /// Name of the replication, the same at both sites.
         name: String,
 
-        /// This site's volumes, in the same order at both sites. Those of a secondary must be empty.
+        /// This site's volumes, in the same order at both sites. A secondary's volumes must be empty.
         #[arg(value_name = "VOLUME", required = true)]
         volumes: Vec<String>,
 
@@ -141,13 +153,13 @@ pub enum ReplicationWhat {
         role: SiteRoleArg,
 
         /// Recovery point objective: how far the other site may fall behind, from 30s to 7d.
-        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = rpo)]
+        #[arg(long, alias = "rpo-seconds", value_name = "DURATION", default_value = "5m", value_parser = rpo)]
         rpo: u64,
     },
     /// Show the role, state and lag of replications.
-    #[command(alias = "list")]
+    #[command(visible_aliases = ["list", "show"], alias = "describe")]
     Status {
-        /// The replication [default: all].
+        /// Name of the replication [default: all].
         name: Option<String>,
 
         /// Print JSON instead of a table.
@@ -156,11 +168,11 @@ pub enum ReplicationWhat {
     },
     /// Change the recovery point objective at this site.
     Set {
-        /// The replication.
+        /// Name of the replication.
         name: String,
 
         /// How far the other site may fall behind, from 30s to 7d.
-        #[arg(long, value_name = "DURATION", value_parser = rpo)]
+        #[arg(long, alias = "rpo-seconds", value_name = "DURATION", value_parser = rpo)]
         rpo: u64,
     },
     /// Stop the transfers of a replication.
@@ -171,7 +183,7 @@ pub enum ReplicationWhat {
     Sync(Named),
     /// Compare the files of both sites.
     ///
-    /// Each site reads all its data, and only checksums cross the link. Changes that are still being replicated do not count. The
+    /// Each site reads all its data, and only checksums cross the link. Changes that are still being replicated are ignored. The
     /// exit code is 1 if the sites differ.
     Verify(Named),
     /// Make the primary a secondary, and wait until the other site has all its data.
@@ -180,24 +192,30 @@ pub enum ReplicationWhat {
     Demote(Named),
     /// Make the secondary the primary, so that its volumes can be mounted.
     Promote {
-        /// The replication.
+        /// Name of the replication.
         name: String,
 
-        /// Promote although the other site was not demoted. Changes that have not arrived will be missing.
+        /// Promote even if the other site was not demoted. Changes that have not arrived will be missing.
         #[arg(long)]
         force: bool,
+
+        /// With --force, do not ask for confirmation at a terminal.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// After a split brain, keep this site's state as a snapshot and follow the other site.
     ///
     /// Unmount the volumes first. A two-way replication is instead resynced at both sites, which then merge all files.
     Resync(Named),
     /// End a replication at this site. Its volumes keep their data and can be mounted.
+    ///
+    /// Replicating these volumes again takes a full transfer.
     Delete {
-        /// The replication.
+        /// Name of the replication.
         name: String,
 
-        /// Confirm that replicating these volumes again takes a full transfer.
-        #[arg(long)]
+        /// Do not ask for confirmation; required if standard input is not a terminal.
+        #[arg(long, short = 'y')]
         yes: bool,
     },
 }
@@ -205,20 +223,20 @@ pub enum ReplicationWhat {
 /// The only argument of several subcommands.
 #[derive(clap::Args, Debug)]
 pub struct Named {
-    /// The replication.
+    /// Name of the replication.
     pub name: String,
 }
 
 /// A site's part in a replication.
 #[derive(clap::ValueEnum, Clone, Copy, Debug)]
 pub enum SiteRoleArg {
-    /// One way: applications write here.
+    /// One-way replication: applications write at this site.
     Primary,
-    /// One way: receives the primary's snapshots.
+    /// One-way replication: this site receives the primary's snapshots.
     Secondary,
-    /// Both ways: takes the first turn.
+    /// Two-way replication: this site sends its changes first.
     Arbiter,
-    /// Both ways: the other site.
+    /// Two-way replication: this site is the arbiter's partner.
     Member,
 }
 

@@ -23,17 +23,29 @@ pub enum SessionWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Show one session.
+    #[command(alias = "describe")]
+    Show {
+        /// Session ID, as shown by `holdfast session list`.
+        #[arg(value_name = "SESSION")]
+        id: String,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
     /// Force a node to release a volume.
     ///
     /// Applications on that node get errors until the volume is mounted again. Writes that they have not
     /// synced are lost.
+    #[command(visible_alias = "delete")]
     Evict {
         /// Session ID, as shown by `holdfast session list`.
         #[arg(value_name = "SESSION")]
         id: String,
 
         /// Do not ask for confirmation; required if standard input is not a terminal.
-        #[arg(long)]
+        #[arg(long, short = 'y')]
         yes: bool,
     },
 }

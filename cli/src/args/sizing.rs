@@ -15,7 +15,7 @@ pub struct SizingArgs {
 
     /// Memory budget for buffers and caches, from 64MiB to 1TiB.
     ///
-    /// The memory is used only under load. Disk indexes and inode caches come on top.
+    /// The memory is used only under load. Disk indexes and inode caches need additional memory.
     ///
     /// [default: HOLDFAST_MEMORY, or 130MiB per thread; at most 1/32 of the RAM, at least 520MiB, and never more than
     /// half of the cgroup's memory limit]

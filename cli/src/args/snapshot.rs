@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
 
 use super::ServerArg;
@@ -24,16 +25,18 @@ pub struct SnapshotArgs {
 pub enum SnapshotWhat {
     /// Take a snapshot of one volume, or of several at the same instant.
     ///
-    /// It contains every call that returned before the command began. The volumes may be in use. To read a snapshot, clone it
-    /// with `holdfast volume clone`.
+    /// The snapshot contains every write that returned before the command began. The volumes may be in use. To read a snapshot,
+    /// clone it with `holdfast volume clone`.
+    #[command(override_usage = "holdfast snapshot create [OPTIONS] <VOLUME@NAME> [VOLUME@NAME]...\n       \
+                                holdfast snapshot create [OPTIONS] <NAME> <VOLUME>...")]
     Create {
-        /// Name of the snapshot: 1 to 63 lowercase letters, digits and hyphens.
-        #[arg(value_name = "NAME")]
-        name: String,
+        /// The new snapshot, or only its NAME: 1 to 63 lowercase letters, digits and hyphens.
+        #[arg(value_name = "VOLUME@NAME")]
+        first: String,
 
-        /// The volumes.
-        #[arg(value_name = "VOLUME", required = true)]
-        volumes: Vec<String>,
+        /// More snapshots with the same NAME, or the volumes if the first argument is only a NAME.
+        #[arg(value_name = "VOLUME@NAME")]
+        rest: Vec<String>,
 
         /// Print JSON instead of a table.
         #[arg(long)]
@@ -49,6 +52,17 @@ pub enum SnapshotWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Show one snapshot.
+    #[command(alias = "describe")]
+    Show {
+        /// The snapshot.
+        #[arg(value_name = "VOLUME@SNAPSHOT")]
+        snapshot: SnapshotName,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
     /// List the files that have changed since a snapshot.
     ///
     /// Each line starts with + (created), - (removed), M (modified) or R (renamed).
@@ -57,7 +71,7 @@ pub enum SnapshotWhat {
         #[arg(value_name = "VOLUME@SNAPSHOT")]
         from: SnapshotName,
 
-        /// A later snapshot of the same volume, with or without the volume's name [default: the volume's present state].
+        /// A later snapshot of the same volume, with or without the volume's name [default: the volume's current state].
         #[arg(value_name = "LATER")]
         to: Option<String>,
 
@@ -67,7 +81,7 @@ pub enum SnapshotWhat {
     },
     /// Restore a volume to a snapshot.
     ///
-    /// The volume must not be mounted. Its present state is saved as another snapshot first, and all later snapshots are kept.
+    /// The volume must not be mounted. Its current state is saved as another snapshot first, and all later snapshots are kept.
     Rollback {
         /// The snapshot.
         #[arg(value_name = "VOLUME@SNAPSHOT")]
@@ -92,6 +106,10 @@ pub enum SnapshotWhat {
         /// Delete it even if Kubernetes manages the volumes; VolumeSnapshots are not updated.
         #[arg(long)]
         bypass_kubernetes: bool,
+
+        /// Do not ask for confirmation at a terminal.
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
 }
 
@@ -102,6 +120,28 @@ pub struct SnapshotName {
     pub volume: String,
     /// Its own name.
     pub name: String,
+}
+
+impl SnapshotName {
+    /// Reads the arguments of `snapshot create` in either of their forms. Returns the name and the volumes.
+    pub fn to_create(first: &str, rest: &[String]) -> Result<(String, Vec<String>), clap::Error> {
+        let invalid = |why: &str| clap::Error::raw(ErrorKind::InvalidValue, format!("{why}\n"));
+        if !rest.is_empty() && !first.contains('@') && !rest.iter().any(|word| word.contains('@')) {
+            return Ok((first.to_owned(), rest.to_vec()));
+        }
+        let SnapshotName { volume, name } = first.parse::<SnapshotName>().map_err(invalid)?;
+        let mut volumes = vec![volume];
+        for word in rest {
+            let other = word.parse::<SnapshotName>().map_err(invalid)?;
+            if other.name != name {
+                return Err(invalid(
+                    "snapshots that are taken together must have the same name, as in db@nightly wal@nightly",
+                ));
+            }
+            volumes.push(other.volume);
+        }
+        Ok((name, volumes))
+    }
 }
 
 impl FromStr for SnapshotName {

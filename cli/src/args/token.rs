@@ -67,7 +67,19 @@ pub enum TokenWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Show one token, without its secret.
+    #[command(alias = "describe")]
+    Show {
+        /// ID from `holdfast token list`, the token itself, or a file that contains it.
+        #[arg(value_name = "ID", value_parser = secret)]
+        token: Secret,
+
+        /// Print JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
     /// Revoke a token. Processes that have joined with it stay members.
+    #[command(visible_alias = "delete")]
     Revoke {
         /// ID from `holdfast token list`, the token itself, or a file that contains it.
         #[arg(value_name = "ID", value_parser = secret)]

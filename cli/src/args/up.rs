@@ -116,7 +116,7 @@ pub struct UpArgs {
 
     /// Start even if a missing disk holds the only copy of some files.
     ///
-    /// Those files cannot be read until the disk is back. If it is lost, give it up with `holdfast disk fail`.
+    /// Those files cannot be read until the disk is back. If it is lost, retire it with `holdfast disk fail`.
     #[arg(long, conflicts_with = "metadata")]
     pub allow_missing_disks: bool,
 
@@ -133,7 +133,7 @@ pub struct UpArgs {
     /// Scrub all data every DAYS days (1 to 365) and report corruption [default: 7]
     ///
     /// In a cluster, set this on `holdfast metadata serve` instead.
-    #[arg(long, value_name = "DAYS", value_parser = days_up_to(365))]
+    #[arg(long, visible_alias = "scrub-period", value_name = "DAYS", value_parser = days_up_to(365))]
     pub scrub_days: Option<u16>,
 
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.

@@ -32,6 +32,7 @@ pub enum VolumeWhat {
         json: bool,
     },
     /// Show a volume's claim, health, sizes, policy, mounts and snapshots.
+    #[command(visible_alias = "show")]
     Describe {
         /// Name of the volume, or NAMESPACE/CLAIM.
         #[arg(value_name = "VOLUME")]
@@ -92,7 +93,7 @@ pub enum VolumeWhat {
         #[arg(long, value_name = "MODE")]
         consistency: Option<Consistency>,
 
-        /// Metadata partition of the volume [default: the partitions take turns].
+        /// Metadata partition of the volume [default: chosen round-robin].
         ///
         /// It cannot be changed later. Volumes that are snapshotted or replicated together must share a partition.
         #[arg(long, value_name = "N")]
@@ -120,7 +121,7 @@ pub enum VolumeWhat {
     },
     /// Create a volume with the content of a snapshot or of another volume.
     ///
-    /// This takes the same short time at any size, because the two share their data. The clone has the redundancy of its source.
+    /// This is fast at any size, because the clone shares the data of its source. It starts with the source's redundancy.
     Clone {
         /// The snapshot, or a volume to clone as it is now.
         #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = source)]
@@ -130,15 +131,15 @@ pub enum VolumeWhat {
         #[command(flatten)]
         target: VolumeTarget,
 
-        /// Make the clone read-only for good, for example to browse or back up a snapshot.
+        /// Make the clone permanently read-only, for example to browse or back up a snapshot.
         #[arg(long)]
         read_only: bool,
 
-        /// Maximum size of the contents, at least that of the source [default: that of the source].
+        /// Maximum size of the contents, at least the source's size [default: the source's size].
         #[arg(long, value_name = "SIZE")]
         size: Option<ByteSize>,
 
-        /// Consistency mode of the clone's shared mounts [default: that of the source].
+        /// Consistency mode of the clone's shared mounts [default: the source's mode].
         #[arg(long, value_name = "MODE")]
         consistency: Option<Consistency>,
 
@@ -148,7 +149,7 @@ pub enum VolumeWhat {
     },
     /// Make a clone independent of its source, in the background.
     ///
-    /// Only metadata is copied, and the clone may be in use. Afterwards its source snapshot can free its space.
+    /// Only metadata is copied, and the clone may be in use. Afterward, the clone no longer keeps its source snapshot from being freed.
     Flatten {
         /// The clone.
         #[command(flatten)]
@@ -186,7 +187,7 @@ pub enum VolumeWhat {
         target: VolumeTarget,
 
         /// Do not ask for confirmation; required if standard input is not a terminal.
-        #[arg(long)]
+        #[arg(long, short = 'y')]
         yes: bool,
     },
     /// Recover a volume from the trash.
@@ -201,7 +202,7 @@ pub enum VolumeWhat {
         #[arg(long = "as", value_name = "NAME")]
         new_name: Option<String>,
     },
-    /// Delete a volume in the trash for good, and free its space.
+    /// Permanently delete a volume in the trash, and free its space.
     ///
     /// This cannot be undone. If several deleted volumes have the name, give it as NAME~ID.
     Purge {
@@ -210,7 +211,7 @@ pub enum VolumeWhat {
         target: VolumeTarget,
 
         /// Do not ask for confirmation; required if standard input is not a terminal.
-        #[arg(long)]
+        #[arg(long, short = 'y')]
         yes: bool,
     },
 }

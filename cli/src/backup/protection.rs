@@ -15,6 +15,7 @@ use types::ByteSize;
 
 use super::Source;
 use crate::args::{ReleaseArgs, ServerArg};
+use crate::confirm::Question;
 use crate::output::{note, print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
@@ -100,8 +101,12 @@ pub fn list(server: &ServerArg, json: bool) -> anyhow::Result<ExitCode> {
 
 /// `holdfast metadata release`.
 pub fn release(args: &ReleaseArgs) -> anyhow::Result<ExitCode> {
+    let server = Server::of(&args.server)?;
+    let backups = if args.all { "all backups".to_owned() } else { count(args.ids.len() as u64, "backup") };
+    let effect = "Data that a restore would need may then be freed. This cannot be undone.";
+    Question::new(format!("End the protection of {backups}? {effect}")).ask(args.yes)?;
     let request = BackupRequest::Release { ids: (!args.all).then(|| args.ids.clone()) };
-    let released = on_this_thread()?.block_on(ask(&Server::of(&args.server)?, request))?;
+    let released = on_this_thread()?.block_on(ask(&server, request))?;
     print_line(format_args!(
         "released {}; compaction and deduplication may now free data that a restore would need",
         count(released.backups.len() as u64, "backup")

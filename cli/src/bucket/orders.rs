@@ -1,6 +1,5 @@
 //! `holdfast bucket take-over` and `holdfast bucket change-key`: the ways out of a refused bucket.
 
-use std::io::{IsTerminal, stdin};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -8,7 +7,8 @@ use status::admin::{AdminRequest, BucketOrder};
 use status::bucket::{BucketReport, BucketState};
 
 use crate::args::OrderArgs;
-use crate::output::{print, print_line};
+use crate::confirm::Question;
+use crate::output::print_line;
 use crate::server::Server;
 use crate::text::escaped;
 
@@ -25,8 +25,8 @@ pub(super) async fn run(order: BucketOrder, args: &OrderArgs) -> anyhow::Result<
         before.state != BucketState::ReadOnly,
         "this is a drill, which never writes to {location}; to replace the real installation, rebuild without --read-only"
     );
-    if before.state == BucketState::Refused && !args.yes {
-        confirm(order, &before)?;
+    if before.state == BucketState::Refused {
+        question(order, &before).ask(args.yes)?;
     }
     server.ask(AdminRequest::Bucket { order }).await?;
     let (began, status) = (Instant::now(), server.command("status"));
@@ -63,7 +63,7 @@ pub(super) async fn run(order: BucketOrder, args: &OrderArgs) -> anyhow::Result<
     Ok(())
 }
 
-async fn report(server: &Server) -> anyhow::Result<BucketReport> {
+pub(super) async fn report(server: &Server) -> anyhow::Result<BucketReport> {
     server
         .report()
         .await?
@@ -71,7 +71,7 @@ async fn report(server: &Server) -> anyhow::Result<BucketReport> {
         .context("this process uses no bucket; run the command on the metadata leader")
 }
 
-fn confirm(order: BucketOrder, bucket: &BucketReport) -> anyhow::Result<()> {
+fn question(order: BucketOrder, bucket: &BucketReport) -> Question {
     let effect = match order {
         BucketOrder::TakeOver => {
             "After a takeover, the recovery points are replaced with those of this installation. Any other installation stops \
@@ -82,14 +82,7 @@ fn confirm(order: BucketOrder, bucket: &BucketReport) -> anyhow::Result<()> {
              outside the cluster."
         }
     };
-    ensure!(stdin().is_terminal(), "cannot ask for confirmation without a terminal; add --yes. {effect}");
-    print(format_args!(
-        "{} is refused: {}.\n{effect}\nContinue? [y/N] ",
-        escaped(&bucket.location),
-        escaped(bucket.error.as_deref().unwrap_or_default())
-    ))?;
-    let mut line = String::new();
-    stdin().read_line(&mut line).context("cannot read the answer")?;
-    ensure!(["y", "yes"].contains(&line.trim().to_lowercase().as_str()), "canceled; nothing was changed");
-    Ok(())
+    let (location, why) = (escaped(&bucket.location), escaped(bucket.error.as_deref().unwrap_or_default()));
+    Question::new(format!("{location} is refused: {why}.\n{effect}\nContinue?"))
+        .required(&format!("continue. {effect}"))
 }

@@ -1,13 +1,12 @@
 //! Takes a prefix from the installation that owns it, after asking.
 
-use std::io::{self, IsTerminal, Write};
-
-use anyhow::{Context, bail, ensure};
+use anyhow::Context;
 use bucket::{Liveness, Recovery};
 use clock::SystemClock;
 use tokio::runtime::Runtime;
 
 use super::Points;
+use crate::confirm::Question;
 use crate::text::{escaped, time};
 
 const FOR_A_DRILL: &str = "for a drill or for single files, use `holdfast rebuild --read-only`";
@@ -19,30 +18,21 @@ pub(crate) fn confirm(runtime: &Runtime, points: &Points) -> anyhow::Result<()> 
         .block_on(bucket::probe_owner(points.store.as_ref(), &points.key, &clock))
         .with_context(|| format!("cannot find out whether {location} is in use (add --yes if its owner is stopped; {FOR_A_DRILL})"))?;
     let (cluster, newest) = (root.cluster, time(root.time));
-    let state = match (liveness, io::stdin().is_terminal()) {
-        (Liveness::Silent, false) => return Ok(()),
-        (Liveness::Alive, false) => bail!(
+    let question = |state: &str| {
+        Question::new(format!(
+            "Cluster {cluster} {state}. Its newest recovery point is from {newest}.\n\
+             After a takeover it no longer writes to {location}. It can take the bucket back for one day with `holdfast bucket \
+             take-over`.\nA drill needs no takeover: use `holdfast rebuild --read-only`.\nTake the bucket over?"
+        ))
+    };
+    let question = match liveness {
+        Liveness::Silent => question("does not answer, but may only be stopped or cut off"),
+        Liveness::Alive => question("IS RUNNING").or_refuse(format!(
             "cluster {cluster} is running and uses {location}; stop it first, or add --yes to take the bucket from it; \
              {FOR_A_DRILL}"
-        ),
-        (Liveness::Silent, true) => "does not answer, but may only be stopped or cut off",
-        (Liveness::Alive, true) => "IS RUNNING",
+        )),
     };
-    // Standard output may be JSON.
-    write!(
-        io::stderr(),
-        "Cluster {cluster} {state}. Its newest recovery point is of {newest}.\n\
-         After a takeover it no longer writes to {location}. It can take the bucket back for one day with `holdfast bucket \
-         take-over`.\nA drill needs no takeover: use `holdfast rebuild --read-only`.\nTake the bucket over? [y/N] "
-    )
-    .context("cannot ask for confirmation; add --yes")?;
-    let mut line = String::new();
-    io::stdin().read_line(&mut line).context("cannot read the answer")?;
-    ensure!(
-        ["y", "yes"].contains(&line.trim().to_lowercase().as_str()),
-        "canceled; the bucket was not taken over"
-    );
-    Ok(())
+    question.ask(false)
 }
 
 /// The highest generation that has owned the prefix.

@@ -1,14 +1,13 @@
 //! Deleted volumes: `holdfast volume delete`, `undelete`, `purge` and `list --deleted`.
 
-use std::io::{IsTerminal, stdin};
-
 use anyhow::{Context, bail, ensure};
 use status::volume::{EarlyPurge, VolumeChange, VolumeReport};
 use types::ByteSize;
 
 use super::{change, find, list, snapshots};
 use crate::args::VolumeTarget;
-use crate::output::{print, print_line};
+use crate::confirm::Question;
+use crate::output::print_line;
 use crate::server::Server;
 use crate::table::Table;
 use crate::text::{count, span, time};
@@ -25,8 +24,8 @@ pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) ->
              node is gone",
             volume.mounted_on.join(", ")
         );
-        confirm(&volume, name, volume.trash_retention_seconds == 0)?;
     }
+    question(&volume, name, volume.trash_retention_seconds == 0).ask(yes)?;
     change(server, target, VolumeChange::Delete { id: volume.id, purge: false }).await?;
     let deleted = find(server, &format!("{name}~{}", volume.id)).await?;
     match deleted.and_then(|deleted| Some((deleted.trash_seconds_left?, deleted.early_purge))) {
@@ -65,9 +64,7 @@ pub(super) async fn undelete(
 
 pub(super) async fn purge(server: &Server, target: &VolumeTarget, yes: bool) -> anyhow::Result<()> {
     let volume = find_in_trash(server, &target.name).await?;
-    if !yes {
-        confirm(&volume, &target.name, true)?;
-    }
+    question(&volume, &target.name, true).ask(yes)?;
     // No claim and no resource refers to a volume in the trash.
     let target = VolumeTarget { name: volume.name.clone(), bypass_kubernetes: true };
     change(server, &target, VolumeChange::Delete { id: volume.id, purge: true }).await?;
@@ -107,26 +104,20 @@ async fn find_in_trash(server: &Server, name: &str) -> anyhow::Result<VolumeRepo
     })
 }
 
-/// Asks the user to type the volume's name.
-fn confirm(volume: &VolumeReport, name: &str, is_final: bool) -> anyhow::Result<()> {
-    ensure!(
-        stdin().is_terminal(),
-        "cannot ask for confirmation without a terminal; add --yes to delete volume {name} and all its files"
-    );
+/// The question before a deletion. The user must type the name unless the trash keeps the volume.
+fn question(volume: &VolumeReport, name: &str, is_final: bool) -> Question {
     let outlook = match is_final {
         true => "This cannot be undone.".to_owned(),
         false => {
             format!("It moves to the trash {}.", stay(volume.trash_retention_seconds, volume.early_purge))
         }
     };
-    print(format_args!(
-        "Delete volume {name} and all its files ({})? {outlook} Type the volume's name to confirm: ",
+    Question::new(format!(
+        "Delete volume {name} and all its files ({})? {outlook}",
         ByteSize(volume.used_bytes)
-    ))?;
-    let mut line = String::new();
-    stdin().read_line(&mut line).context("cannot read the answer")?;
-    ensure!(line.trim() == name, "canceled; the volume was not deleted");
-    Ok(())
+    ))
+    .naming(name, is_final || matches!(volume.early_purge, Some(EarlyPurge::Imminent)))
+    .required(&format!("delete volume {name} and all its files"))
 }
 
 pub(super) fn table(volumes: &[VolumeReport]) -> Table {

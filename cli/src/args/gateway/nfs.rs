@@ -26,7 +26,7 @@ pub struct NfsArgs {
     /// Which machines may connect.
     #[command(flatten)]
     pub clients: NfsClientArgs,
-    /// Which users act as the anonymous user.
+    /// Users that are mapped to the anonymous user.
     #[arg(long, value_enum, value_name = "USERS", default_value_t = SquashArg::Root)]
     squash: SquashArg,
     /// The user ID of the anonymous user.
@@ -60,7 +60,7 @@ enum SquashArg {
     Root,
     /// All users.
     All,
-    /// Nobody: root on a client is root in the volume.
+    /// No user: root on a client is root in the volume.
     None,
 }
 
