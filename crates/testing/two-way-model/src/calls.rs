@@ -13,7 +13,7 @@ use types::Ino;
 use crate::cluster::{Cluster, ROOT};
 use crate::tree::{File, Tree, XATTR};
 
-/// `give PATH N` gives a file to the user and group with this ID plus N. The unique owners of `chown` are below it.
+/// `give PATH N [M]` gives a file to the user with this ID plus N, and to the group plus M or N. The unique owners of `chown` are below it.
 pub(crate) const USERS: u32 = 1 << 30;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -114,8 +114,8 @@ fn run(cluster: &mut Cluster, words: &[&str], unique: u32) -> Option<()> {
         "touch" => set(SetAttr { mtime: Some(SetTime::Now), ..SetAttr::default() })?,
         "chmod" => set(SetAttr { mode: u32::from_str_radix(words[2], 8).ok(), ..SetAttr::default() })?,
         "give" => {
-            let id = Some(USERS + number(2) as u32);
-            set(SetAttr { uid: id, gid: id, ..SetAttr::default() })?
+            let id = |index| Some(USERS + number(index) as u32);
+            set(SetAttr { uid: id(2), gid: id(words.len() - 1), ..SetAttr::default() })?
         }
         "chown" => {
             succeeds(cluster, set(SetAttr { uid: Some(unique), ..SetAttr::default() })?)?;

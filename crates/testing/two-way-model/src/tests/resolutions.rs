@@ -265,6 +265,29 @@ fn keeping_the_loser_does_not_reopen_a_file_that_the_merge_has_restricted() -> a
 }
 
 #[test]
+fn losing_permissions_are_restored_only_behind_directories_as_private_as_at_their_site() -> anyhow::Result<()>
+{
+    let _turn = with_bug(None);
+    let (common, conflict) =
+        ("east chmod d 700; east chmod d/f 640", "east chmod d/f 644; west chmod d/f 600");
+    for merger in 0..2 {
+        for (apart, later, path, is_restored) in [
+            ("", "east touch g", "d/f", true),
+            ("", "east chmod d 755", "d/f", false),
+            ("", "east ln d/f f", "f", false),
+            ("; west mv d/f f", "east touch g", "f", false),
+        ] {
+            let world = after(common, &format!("{conflict}{apart}"), merger)?;
+            world.script(later)?;
+            assert_eq!(resolve(&world, 0, Keep::Loser).is_ok(), is_restored, "{apart} {later} {merger}");
+            world.converge()?;
+            assert!(!can_read(&world, path, 3, &[3]));
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_file_that_another_user_has_saved_is_restored_with_its_owner() -> anyhow::Result<()> {
     let _turn = with_bug(None);
     let saved = "east put n 1; east give n 1; west put n 2; west give n 2";

@@ -18,7 +18,6 @@ const XATTR: &[u8] = b"trusted.holdfast.conflict.gates";
 const RECORDED_MAX: usize = 32;
 
 const SEARCH_BY_ALL: u32 = 0o111;
-const SEARCH_BY_OWNER: u32 = 0o100;
 
 /// Who may search a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,9 +44,9 @@ impl Gate {
         (search_bits != SEARCH_BY_ALL || list.is_some()).then_some(gate)
     }
 
-    /// Whether nobody passes but root.
-    pub(crate) fn admits_only_root(&self) -> bool {
-        self.uid == 0 && self.search_bits & !SEARCH_BY_OWNER == 0
+    /// Whether it stands for no directory, but marks the attributes that a merge has taken from an exposed file.
+    pub(crate) fn marks_exposure(&self) -> bool {
+        self.uid == 0 && self.search_bits == 0
     }
 
     /// Whether it stops everyone whom `other` stops.

@@ -74,11 +74,16 @@ impl Restore<'_> {
             return Ok(Vec::new());
         }
         self.check_winner(Fingerprint::of_attributes(&present.attributes))?;
-        // This marks the attributes that a merge has taken from an exposed file.
-        if self.conflict.gates.iter().any(Gate::admits_only_root) {
+        if self.conflict.gates.iter().any(Gate::marks_exposure) {
             return Err(self.refusal("would be open to users who could reach it at neither site"));
         }
-        Ok(vec![Step::ExpectMetadata(file, present.digest), Step::SetAttributes(file, attributes)])
+        // The losing permissions may have been harmless only behind the directories that the file had at their site.
+        let is_wider = !grants_no_more(&attributes, &present.attributes);
+        let restored = Node { attributes, ..present };
+        for name in restored.names.iter().filter(|_| is_wider) {
+            self.check_gates(&restored, &self.conflict.gates, name).await?;
+        }
+        Ok(vec![Step::ExpectMetadata(file, restored.digest), Step::SetAttributes(file, restored.attributes)])
     }
 
     /// The loser takes the winner's place and its attributes. Its own inode is used, because programs may have it open.

@@ -32,6 +32,13 @@ pub(super) fn common_mode(a: &Attributes, b: &Attributes) -> Option<u32> {
     is_comparable.then_some((a.mode & b.mode) | ((a.mode | b.mode) & STICKY))
 }
 
+/// Whether two directories differ in their owners, but belong to one team: its group may do anything in both, and it is the only way
+/// to create a directory in their `parent`. Neither owner then needs the ownership.
+pub(super) fn are_of_one_team(a: &Attributes, b: &Attributes, parent: &Attributes) -> bool {
+    let is_of_team = |dir: &Attributes| dir.gid == parent.gid && dir.mode & (STICKY | GROUP | 0o002) == GROUP;
+    a.uid != b.uid && lists(a).eq(lists(b)) && [a, b, parent].into_iter().all(is_of_team)
+}
+
 /// Whether `a` grants nothing that `b` does not.
 pub(super) fn is_within(a: &Attributes, b: &Attributes) -> bool {
     common_mode(a, b) == Some(a.mode)
@@ -122,6 +129,17 @@ mod tests {
             let gains =
                 (1..=3).any(|uid| (0..4).any(|groups| passes(a, uid, groups) && !passes(b, uid, groups)));
             assert_eq!(gate(a).implies(&gate(b)), !gains, "{a:?} and {b:?}");
+        }
+    }
+
+    #[test]
+    fn only_directories_that_a_group_shares_fully_are_of_one_team() {
+        let (alices, bobs) = (attributes(0o2775, 1, 9), attributes(0o2770, 2, 9));
+        assert!(are_of_one_team(&alices, &bobs, &alices));
+        for other in
+            [(0o2755, 9), (0o3770, 9), (0o777, 9), (0o2770, 8)].map(|(mode, gid)| attributes(mode, 2, gid))
+        {
+            assert!(!are_of_one_team(&alices, &other, &alices) && !are_of_one_team(&alices, &bobs, &other));
         }
     }
 

@@ -5,7 +5,7 @@ use namespace::two_way::{Name, Node, Step};
 use planted_bugs::Bug;
 use types::{Errno, Ino, Nanos};
 
-use super::access::common_mode;
+use super::access::{are_of_one_team, common_mode};
 use super::compare::written_at;
 use super::keep::Conflict;
 use super::{Merge, Plan};
@@ -146,7 +146,7 @@ impl Merge<'_> {
             && removal.is_directory
             && removal.stage == Stage::Deleting
             && ours.mode == theirs.mode
-            && common_mode(ours, &theirs).is_some()
+            && (common_mode(ours, &theirs).is_some() || self.is_of_same_team(plan, occupant).await?)
             && !planted_bugs::is(Bug::RemovalTakesUnseen)
             && self.volume.node(View::Base, removal.base).await?.is_some_and(|base| base.attributes == *ours))
     }
@@ -155,6 +155,7 @@ impl Merge<'_> {
     async fn is_twin(&self, plan: &mut Plan, occupant: &Node, name: &Name) -> Result<bool> {
         let theirs = plan.theirs()?;
         let may_join = common_mode(&occupant.attributes, &theirs.attributes).is_some()
+            || self.is_of_same_team(plan, occupant).await?
             || *name == conflicts_name()
             || planted_bugs::is(Bug::MergeWidensAccess);
         if occupant.kind != theirs.kind
@@ -180,6 +181,10 @@ impl Merge<'_> {
     async fn adopt(&self, plan: &mut Plan, twin: &Node, is_in_base: bool) -> Result<()> {
         plan.steps.push(Step::ExpectMetadata(twin.ino, twin.digest));
         let (mut ours, mut theirs) = (twin.clone(), plan.theirs()?.attributes);
+        if self.is_of_same_team(plan, twin).await? {
+            // Either owner would gain the right to open the other's files to anyone.
+            (ours.attributes.uid, theirs.uid) = (0, 0);
+        }
         if let Some(mode) =
             common_mode(&ours.attributes, &theirs).filter(|_| !planted_bugs::is(Bug::MergeWidensAccess))
         {
@@ -194,5 +199,18 @@ impl Merge<'_> {
         (plan.arrival.ino, plan.arrival.our_time) = (Some(twin.ino), twin.ctime);
         plan.arrival.add.pop();
         Ok(())
+    }
+
+    /// Whether two members of a team have made the arriving directory and this one, as Git does in a shared repository.
+    async fn is_of_same_team(&self, plan: &Plan, occupant: &Node) -> Result<bool> {
+        let theirs = plan.theirs()?.attributes;
+        if !plan.arrival.is_directory
+            || occupant.kind != NewKind::Directory
+            || occupant.attributes.uid == theirs.uid
+        {
+            return Ok(false);
+        }
+        let parent = self.volume.node(View::Present, occupant.names.first().map(|name| name.parent)).await?;
+        Ok(parent.is_some_and(|parent| are_of_one_team(&occupant.attributes, &theirs, &parent.attributes)))
     }
 }

@@ -146,7 +146,7 @@ impl Merge<'_> {
     /// Plans the directory and the report of a conflict. Returns the name for its loser, if it has one.
     pub(super) async fn report(&self, plan: &mut Plan, conflict: Conflict) -> Result<Name> {
         let mut origin = self.origin(plan, &conflict).await?.unwrap_or_default();
-        origin.gates.extend(conflict.is_exposure.then(|| private(0o700)));
+        origin.gates.extend(conflict.is_exposure.then(|| private(0)));
         let sites = self.content.site.names;
         let (ours, theirs) = (
             self.party(&sites.ours, conflict.ours).await?,

@@ -32,6 +32,26 @@ fn new_files_and_directories_become_one_only_for_the_same_users() -> anyhow::Res
 }
 
 #[test]
+fn directories_that_two_members_of_a_team_make_become_one_of_root() -> anyhow::Result<()> {
+    let alices = "east mkdir e/n; east give e/n 1 9; east chmod e/n 2775; east put e/n/a 1";
+    let bobs = |mode| format!("west mkdir e/n; west give e/n 2 9; west chmod e/n {mode}; west put e/n/b 2");
+    let (shared, private) = (format!("{alices}; {}", bobs(2775)), format!("{alices}; {}", bobs(2755)));
+    let cases = [
+        (shared.as_str(), "e:2775 e/n:2775 e/n/a e/n/b"),
+        (private.as_str(), "e:2775 e/n:2755 e/n~:2775 e/n~/a e/n/b [name]"),
+    ];
+    let common = "east rm d; east rm g; east give e 1 9; east chmod e 2775";
+    check(common, &cases, modes)?;
+    // `git gc` removes the directory, and the next commit makes it again.
+    let remade = format!("east put e/n/c 3; west rm e/n; {}", bobs(2775));
+    check(&format!("{common}; {alices}"), &[(&remade, "Some(0) e:2775 e/n:2775 e/n/b e/n/c")], |world| {
+        let paths = modes(world)?.replace(" [directory]", "");
+        let owner = world.state().sites[0].stat("e/n").map(|attr| attr.uid);
+        Ok(format!("{owner:?} {paths}"))
+    })
+}
+
+#[test]
 fn a_file_that_the_changes_of_both_sites_expose_is_left_to_its_owner() -> anyhow::Result<()> {
     let cases = [
         ("east chmod d 755; west put d/n 2", "d d/f d/n:700 d/s g [attributes]"),

@@ -117,11 +117,11 @@ fn admits_group(directory: &Attributes, gid: u32) -> bool {
 }
 
 impl Merge<'_> {
-    /// Where the loser of a conflict comes from. `None` if it has no content, or if that is not known.
+    /// Where the loser of a conflict comes from. `None` if there is no loser to restore, or if that is not known.
     pub(super) async fn origin(&self, plan: &Plan, conflict: &Conflict) -> Result<Option<Origin>> {
         let (change, _, place) = if conflict.peer_wins { &conflict.ours } else { &conflict.theirs };
-        // The owner of an `attributes` loser could change what the administrator is about to restore.
-        if matches!(conflict.rule, Rule::Attributes | Rule::Rename)
+        if conflict.is_exposure
+            || conflict.rule == Rule::Rename
             || matches!(change, Change::Deleted | Change::DeletedParent)
         {
             return Ok(None);
@@ -133,10 +133,12 @@ impl Merge<'_> {
             _ => plan.arrival.ino,
         };
         let ours = self.volume.node(View::Present, ino).await?;
-        match (conflict.peer_wins, ours, &plan.arrival.theirs) {
+        let origin = match (conflict.peer_wins, ours, &plan.arrival.theirs) {
             (true, Some(ours), _) => self.origin_here(&ours).await,
             // The loser is this site's inode under the peer's name, so it may have this site's content.
-            (false, Some(ours), Some(theirs)) if conflict.rule != Rule::Content => {
+            (false, Some(ours), Some(theirs))
+                if !matches!(conflict.rule, Rule::Content | Rule::Attributes) =>
+            {
                 let both = self.origin_there(theirs).await?.zip(self.origin_here(&ours).await?);
                 Ok(both.filter(|(there, here)| there.uid == here.uid).map(|(mut there, here)| {
                     there.gates.extend(here.gates);
@@ -145,7 +147,12 @@ impl Merge<'_> {
             }
             (false, _, Some(theirs)) => self.origin_there(theirs).await,
             _ => Ok(None),
-        }
+        }?;
+        Ok(match conflict.rule {
+            // Only root enters, because the loser's owner could change what the administrator is about to restore.
+            Rule::Attributes => origin.map(|origin| Origin { gates: origin.gates, ..Origin::default() }),
+            _ => origin,
+        })
     }
 
     /// The gates before the merge began and those of now both count: the merge may have opened one, and an application closed one.
