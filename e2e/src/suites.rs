@@ -86,6 +86,8 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("sites::recovery", Full, system::sites::recovery::run),
         suite("sites::faults", Full, system::sites::faults::of_transport),
         suite("sites::leaders", Full, system::sites::faults::of_leaders),
+        suite("sites::damage", Full, system::sites::damage::run),
+        suite("sites::restore", Full, system::sites::restore::run),
         suite("sites::trust", Full, system::sites::trust::run),
         suite("sites::two-way", Full, system::sites::two_way::run),
         suite("sites::programs", Full, system::sites::programs::run),

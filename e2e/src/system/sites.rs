@@ -4,15 +4,19 @@
 //! |---|---|
 //! | `recovery` | PostgreSQL through two disasters, with the commands of the manual |
 //! | `faults` | the link, a replicator or a leader fails during a round |
+//! | `damage` | a file rots before it is sent, in both kinds of replication |
+//! | `restore` | a site restores a metadata backup, and resyncs as the manual says |
 //! | `speed` | one-way replication over a slow link, beside rsync |
 //! | `trust` | what the other site's certificate reaches; bad input; the rotation of a CA |
 //! | `two_way` | both sites write, through a partition and kills |
 //! | `programs` | Git, Vim, rsync and a Maildir at both sites, while the link comes and goes |
 //! | `upgrade` | two sites of the last release are upgraded one after the other |
 
+pub mod damage;
 pub mod faults;
 pub mod programs;
 pub mod recovery;
+pub mod restore;
 pub mod speed;
 pub mod trust;
 pub mod two_way;

@@ -25,7 +25,7 @@ const MIB: u64 = 1 << 20;
 pub(super) const LISTING: &str =
     r"find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort; find . -type f -exec cksum {} + | sort";
 
-const METRICS: &str =
+pub(super) const METRICS: &str =
     r"exec 3<> /dev/tcp/127.0.0.1/7490; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; cat <&3";
 
 const BEFORE: &str = "mkdir removed x y; seq 200000 > content; chown 1000 content
@@ -63,6 +63,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         || partition(&sites),
     );
     tally.test("sites", "open files see the merge, and buffered writes are kept", || open_files(&sites));
+    tally.test(
+        "sites",
+        "`resolve --all` continues after a refusal, and deletes a tree only on request",
+        || resolutions(&sites),
+    );
     tally.test("sites", "only changed bytes cross the link, and none come back", || traffic(&sites));
     tally.test("sites", "arrivals follow path policies, copies stay shared, and verify agrees", || {
         policies::arrivals(&sites)
@@ -194,6 +199,34 @@ fn open_files(sites: &Sites) -> anyhow::Result<()> {
     east.holdfast(&format!("conflict resolve {id} --keep loser"))?;
     ensure!(shell(east, "cat written")? == "base\neast\n", "the mount does not show the restored loser");
     Ok(())
+}
+
+fn resolutions(sites: &Sites) -> anyhow::Result<()> {
+    let (east, west) = (sites.east(), sites.west());
+    shell(east, "echo base | tee first second")?;
+    converge(sites)?;
+    sites.on_both(|site| site.holdfast("replication pause team").map(drop))?;
+    shell(east, "echo east | tee first second")?;
+    shell(west, "echo west | tee first second")?;
+    sites.on_both(|site| site.holdfast("replication resume team").map(drop))?;
+    converge(sites)?;
+    let listed = conflicts(east)?;
+    let [ConflictReport { id, winner, .. }, other] = &listed[..] else {
+        bail!("expected two conflicts: {listed:?}")
+    };
+    // The command takes them in the order of the list, and refuses to overwrite a later change.
+    shell(east, &format!("echo later >> .{}", winner.path))?;
+    refused(east.holdfast("conflict resolve --all --keep loser"), "could not resolve 1 of 2")?;
+    ensure!(shell(east, &format!("cat .{}", other.winner.path))? == "east\n", "it stopped at the refusal");
+
+    // Release 0.2 kept a losing directory like this.
+    let loser = format!(".holdfast-conflicts/{id}/loser");
+    shell(east, &format!("rm {loser}; mkdir -p {loser}/below; touch {loser}/below/file"))?;
+    refused(east.holdfast("conflict resolve --all --keep winner"), "--delete-tree")?;
+    shell(east, &format!("test -e {loser}/below/file"))?;
+    east.holdfast("conflict resolve --all --keep winner --delete-tree")?;
+    converge(sites)?;
+    shell(west, &format!("test ! -e .holdfast-conflicts/{id}")).map(drop)
 }
 
 fn traffic(sites: &Sites) -> anyhow::Result<()> {
