@@ -7,19 +7,19 @@ use std::net::Ipv4Addr;
 use std::process::ExitCode;
 
 use admin_api::console::{Backend, CODE_LIFETIME};
-use admin_api::exact;
+use admin_api::{HttpError, exact};
 use anyhow::Context;
 use daemon::runtime::on_this_thread;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Response};
-use operator::KubeOptions;
+use operator::{ClaimPlan, KubeOptions};
 use serde_json::Value;
 use status::api::WhoAmI;
 use tokio::net::TcpListener;
 
 use crate::args::ConsoleArgs;
 use crate::output::{note, print_line};
-use crate::server::Server;
+use crate::server::{Server, UNEXPECTED};
 
 const WHOAMI: &str = "/api/v1/whoami";
 
@@ -59,6 +59,14 @@ impl Backend for Server {
             _ => str::from_utf8(&answer).ok().map(|text| exact::add(text).into_owned()),
         };
         completed.map_or(answer, Bytes::from)
+    }
+
+    async fn apply_claim_plan(&self, plan: Bytes) -> Result<(), HttpError> {
+        let parsed = self.kubernetes().zip(serde_json::from_slice::<ClaimPlan>(&plan).ok());
+        let (tunnel, plan) = parsed.ok_or_else(|| HttpError::refused(UNEXPECTED))?;
+        let client =
+            tunnel.client().await.map_err(|error| HttpError::unavailable(crate::sentence(&error)))?;
+        plan.apply(&client).await
     }
 
     fn show_link(&self, link: &str) {

@@ -1,9 +1,12 @@
 //! The JSON API and the console's pages over TLS. Every operator pod serves them, whether or not it leads.
 //!
 //! [`tokens`] authenticates callers. Calls go to the metadata leader; [`claims`] adds what Kubernetes knows to the answers, and
-//! [`resources`] keeps changes and resources in agreement.
+//! [`resources`] keeps changes and resources in agreement. [`objects`] reads other objects for the console, and [`claim_plan`]
+//! creates and expands claims.
 
+mod claim_plan;
 pub(crate) mod claims;
+mod objects;
 mod resources;
 pub(crate) mod tokens;
 
@@ -24,6 +27,7 @@ use kube::Resource;
 use kube::api::ListParams;
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::finding::Finding;
+use status::kubernetes::{ClaimRequest, ClaimSpec, DeletedClaim, GatewayReport, StorageClassReport};
 use status::overview::{Overview, Platform};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -32,8 +36,9 @@ use tokio_rustls::TlsAcceptor;
 use crate::api::{ApiError, with_timeout};
 use crate::cluster::ca_rotation;
 use crate::metadata_client::MetadataClient;
-use crate::{KubeOptions, Operator, diagnosis, events};
+use crate::{KubeOptions, Operator, diagnosis, events, trash};
 
+pub use self::claim_plan::ClaimPlan;
 pub use self::resources::quantity;
 
 /// The port of the API.
@@ -184,6 +189,31 @@ impl Backend for Kubernetes {
 
     async fn volume_of(&self, namespace: &str, claim: &str) -> Result<String, HttpError> {
         claims::volume_of(&self.operator, namespace, claim).await
+    }
+
+    async fn claim_spec(&self, claim: &str) -> Result<ClaimSpec, HttpError> {
+        objects::claim_spec(&self.operator, claim).await
+    }
+
+    async fn change_claim(&self, request: ClaimRequest) -> Result<(), HttpError> {
+        claim_plan::carry_out(&self.operator, request).await
+    }
+
+    async fn plan_claim(&self, request: ClaimRequest) -> Result<serde_json::Value, HttpError> {
+        Ok(serde_json::json!(claim_plan::plan(&self.operator, request).await?))
+    }
+
+    async fn storage_classes(&self) -> Result<Vec<StorageClassReport>, HttpError> {
+        objects::storage_classes(&self.operator).await
+    }
+
+    async fn gateways(&self) -> Result<Vec<GatewayReport>, HttpError> {
+        objects::gateways(&self.operator).await
+    }
+
+    async fn deleted_claims(&self) -> Result<Vec<DeletedClaim>, HttpError> {
+        let (client, namespace) = (self.operator.client.clone(), &self.operator.settings.namespace);
+        trash::claims(client, namespace).await.map_err(HttpError::unavailable)
     }
 
     async fn complete(&self, overview: &mut Overview) {

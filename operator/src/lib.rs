@@ -84,6 +84,7 @@ use crate::http::Metrics;
 use crate::leader::Candidate;
 use crate::metadata_client::MetadataClient;
 
+pub use crate::admin::ClaimPlan;
 pub use crate::connection::connect;
 pub use crate::settings::Settings;
 pub use crate::tunnel::{DEFAULT_NAMESPACE, KubeOptions, Tunnel};

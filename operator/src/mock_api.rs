@@ -111,6 +111,11 @@ impl MockApi {
         self.0.lock().replies.insert(what.to_owned(), failure(500, "InternalError"));
     }
 
+    /// Makes a request fail with 403, Forbidden.
+    pub fn forbid(&self, what: &str) {
+        self.0.lock().replies.insert(what.to_owned(), failure(403, "Forbidden"));
+    }
+
     /// Makes a request fail with 409, Conflict.
     pub fn conflict(&self, what: &str) {
         self.0.lock().replies.insert(what.to_owned(), failure(409, "AlreadyExists"));

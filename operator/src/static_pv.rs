@@ -1,6 +1,7 @@
 //! Static provisioning: generates a PersistentVolume and a claim for a manually created Volume.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::str::FromStr;
 
 use anyhow::Context;
@@ -22,8 +23,14 @@ const DEFAULT_CLASS: &str = "holdfast";
 /// A claim, written as `NAMESPACE/NAME`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClaimName {
-    namespace: String,
-    name: String,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+impl fmt::Display for ClaimName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
 }
 
 /// A text that is not a [`ClaimName`].
@@ -63,9 +70,9 @@ pub struct Options {
 }
 
 /// The claim and the class that the manifests name.
-struct Binding {
-    claim: ClaimName,
-    class: String,
+pub(crate) struct Binding {
+    pub claim: ClaimName,
+    pub class: String,
 }
 
 /// A claim for the Volume `name` in Holdfast's `namespace`, and a PersistentVolume that is reserved for it, as YAML.
@@ -126,6 +133,24 @@ fn of(
     secret: Option<SecretReference>,
     binding: Binding,
 ) -> anyhow::Result<String> {
+    let (persistent, claim) = objects(name, volume, secret, binding)?;
+    Ok(format!("{}---\n{}", serde_yaml::to_string(&persistent)?, serde_yaml::to_string(&claim)?))
+}
+
+/// Whether mounts of the volume need a Secret with its key.
+pub(crate) fn is_encrypted(volume: &Volume) -> bool {
+    let encryption =
+        volume.status.as_ref().and_then(|status| status.fields.get(types::VolumeOptions::ENCRYPTION));
+    encryption.is_some_and(|encryption| encryption != types::Encryption::None.as_str())
+}
+
+/// A claim for the Volume `name`, and a PersistentVolume that is reserved for it.
+pub(crate) fn objects(
+    name: &str,
+    volume: &Volume,
+    secret: Option<SecretReference>,
+    binding: Binding,
+) -> anyhow::Result<(PersistentVolume, PersistentVolumeClaim)> {
     let Binding { claim, class } = binding;
     let (claim_namespace, claim_name) = (Some(claim.namespace), Some(claim.name));
     let handle = volume.status.as_ref().and_then(|status| status.volume_handle.as_ref());
@@ -136,11 +161,8 @@ fn of(
             volume.metadata.namespace.as_deref().unwrap_or("NAMESPACE")
         )
     })?;
-    let encryption =
-        volume.status.as_ref().and_then(|status| status.fields.get(types::VolumeOptions::ENCRYPTION));
-    let is_encrypted = encryption.is_some_and(|encryption| encryption != types::Encryption::None.as_str());
     anyhow::ensure!(
-        secret.is_some() || !is_encrypted,
+        secret.is_some() || !is_encrypted(volume),
         "Volume {name} is encrypted; name the Secret with its key with --secret"
     );
     let pv_name = pv_name(name);
@@ -193,7 +215,7 @@ fn of(
         }),
         status: None,
     };
-    Ok(format!("{}---\n{}", serde_yaml::to_string(&persistent)?, serde_yaml::to_string(&claim)?))
+    Ok((persistent, claim))
 }
 
 #[cfg(test)]

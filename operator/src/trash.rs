@@ -14,6 +14,7 @@ use kube::api::{ListParams, ObjectMeta, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use status::admin::{AdminAnswer, AdminRequest};
+use status::kubernetes::DeletedClaim;
 use status::volume::VolumeRequest;
 use types::Period;
 
@@ -87,13 +88,21 @@ pub async fn forget(id: u32, operator: &Operator) {
     }
 }
 
-/// The former claim of each volume in the trash that had one, by the volume's ID.
-pub async fn claims(client: kube::Client, namespace: &str) -> Result<BTreeMap<u32, String>, ApiError> {
+/// The former claim of each volume in the trash that had one.
+pub async fn claims(client: kube::Client, namespace: &str) -> Result<Vec<DeletedClaim>, ApiError> {
     let all =
         trimmed(&Api::<ConfigMap>::namespaced(client, namespace), ListParams::default().labels(LABEL)).await;
     let all = all.map_err(|why| ApiError::new::<ConfigMap>("list", "objects in this namespace", why))?;
     let claim = |mut data: BTreeMap<String, String>| {
-        Some((data.get("volumeID")?.parse().ok()?, data.remove("claim").filter(|claim| !claim.is_empty())?))
+        let mut field = |name: &str| data.remove(name).filter(|value| !value.is_empty());
+        Some(DeletedClaim {
+            volume_id: field("volumeID")?.parse().ok()?,
+            claim: field("claim")?,
+            storage_class: field("storageClass"),
+            access_modes: field("accessModes")
+                .and_then(|list| serde_json::from_str(&list).ok())
+                .unwrap_or_default(),
+        })
     };
     Ok(all.into_iter().filter_map(|record| claim(record.data?)).collect())
 }

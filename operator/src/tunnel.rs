@@ -168,7 +168,8 @@ impl Tunnel {
 
     /// The former claims of the volumes in the trash, by their IDs.
     pub async fn deleted_claims(&self) -> anyhow::Result<BTreeMap<u32, String>> {
-        Ok(crate::trash::claims(self.client().await?, self.namespace()).await?)
+        let all = crate::trash::claims(self.client().await?, self.namespace()).await?;
+        Ok(all.into_iter().map(|one| (one.volume_id, one.claim)).collect())
     }
 
     async fn exchange(&self, mut request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {

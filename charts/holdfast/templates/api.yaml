@@ -11,6 +11,19 @@ spec:
     {{- include "holdfast.labels" (dict "component" "operator") | nindent 4 }}
   ports:
     - {name: https, port: 7443, targetPort: api, appProtocol: https}
+---
+# The chart does not bind this role. Bind it to the operator in each namespace whose claims the console behind an Ingress may
+# create and expand. `kubectl holdfast console` does not need it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-edit-claims
+  labels:
+    {{- include "holdfast.labels" (dict "component" "api") | nindent 4 }}
+rules:
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [create, patch]
 {{- range $access := list "viewer" "admin" }}
 ---
 # It has no permissions. Its tokens give {{ $access }} access to the API.

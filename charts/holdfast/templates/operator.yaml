@@ -140,6 +140,13 @@ rules:
   - apiGroups: [""]
     resources: [pods, persistentvolumeclaims]
     verbs: [list]
+  # The console offers Holdfast's classes, and does not change an option that a claim's class sets.
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses]
+    verbs: [list]
+  - apiGroups: [storage.k8s.io]
+    resources: [volumeattributesclasses]
+    verbs: [get]
   # Authenticates pods that enroll for a certificate, and callers of the API.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::api::Access;
 use status::finding::Finding;
+use status::kubernetes::{ClaimRequest, ClaimSpec, DeletedClaim, GatewayReport, StorageClassReport};
 use status::overview::{Overview, Platform, Sample};
 use status::quota::QuotaRequest;
 
@@ -81,6 +82,36 @@ pub trait Backend: Send + Sync + 'static {
             "cannot look up claim {namespace}/{claim} without Kubernetes; give the volume's name, or omit --data"
         );
         std::future::ready(Err(HttpError::new(StatusCode::NOT_FOUND, why)))
+    }
+
+    /// What a claim asks for. The claim is given as `namespace/name`.
+    fn claim_spec(&self, _claim: &str) -> impl Future<Output = Result<ClaimSpec, HttpError>> + Send {
+        std::future::ready(Err(no_claims()))
+    }
+
+    /// Creates or expands a claim with the server's permissions.
+    fn change_claim(&self, _request: ClaimRequest) -> impl Future<Output = Result<(), HttpError>> + Send {
+        std::future::ready(Err(no_claims()))
+    }
+
+    /// Checks such a request, and returns its writes for a caller that makes them with its own permissions.
+    fn plan_claim(&self, _request: ClaimRequest) -> impl Future<Output = Result<Value, HttpError>> + Send {
+        std::future::ready(Err(no_claims()))
+    }
+
+    /// Holdfast's StorageClasses.
+    fn storage_classes(&self) -> impl Future<Output = Result<Vec<StorageClassReport>, HttpError>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+
+    /// The Gateway resources.
+    fn gateways(&self) -> impl Future<Output = Result<Vec<GatewayReport>, HttpError>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+
+    /// The claims that the volumes in the trash had.
+    fn deleted_claims(&self) -> impl Future<Output = Result<Vec<DeletedClaim>, HttpError>> + Send {
+        std::future::ready(Ok(Vec::new()))
     }
 
     /// Adds to an overview what the server does not know.
@@ -229,7 +260,7 @@ impl<B: Backend> Api<B> {
         }
     }
 
-    async fn record(&self, caller: &Caller, mut what: Value, error: Option<String>) {
+    pub(crate) async fn record(&self, caller: &Caller, mut what: Value, error: Option<String>) {
         self.changes.fetch_add(1, Ordering::Relaxed);
         tracing::info!(by = caller.author(), credential = caller.credential, request = %what, error, "handled a change through the API");
         hide_file_names(&mut what);
@@ -280,7 +311,7 @@ impl<B: Backend> Api<B> {
     }
 }
 
-fn authorize(caller: &Caller, need: Need) -> Result<(), HttpError> {
+pub(crate) fn authorize(caller: &Caller, need: Need) -> Result<(), HttpError> {
     if need == Need::View || caller.access == Access::Admin {
         return Ok(());
     }
@@ -291,6 +322,10 @@ fn authorize(caller: &Caller, need: Need) -> Result<(), HttpError> {
     );
     let why = "a viewer may neither change anything nor see file names; ask for a RoleBinding to the Role holdfast-admin";
     Err(HttpError::new(StatusCode::FORBIDDEN, why))
+}
+
+fn no_claims() -> HttpError {
+    HttpError::refused("claims exist only on Kubernetes; use `kubectl holdfast`, without --data")
 }
 
 pub(crate) fn no_route(call: &Call) -> HttpError {

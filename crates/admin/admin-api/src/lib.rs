@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `api` | authorization, the audit trail, and the server's plain routes |
 //! | `v1`, `paging` | the routes under `/api/v1`; their parameters and pages |
+//! | `quotas` | the route that lists and changes quotas |
 //! | `rights` | what each request needs, and what a viewer does not see |
 //! | `exact` | integers as strings, for readers that would round them |
 //! | `history` | the last hour, for graphs |
@@ -21,6 +22,7 @@ pub mod forward;
 mod history;
 mod message;
 mod paging;
+mod quotas;
 mod rights;
 pub mod routes;
 pub mod stream;

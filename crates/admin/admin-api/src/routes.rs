@@ -60,3 +60,9 @@ pub const BACKUP_FILE: &str = "/backups/";
 
 /// The prefix of the versioned API.
 pub const V1: &str = "/api/v1/";
+
+/// Takes a `ClaimRequest`, and carries it out with the server's permissions.
+pub const CLAIMS: &str = "/api/v1/claims";
+
+/// Takes a `ClaimRequest`, and returns the writes that would carry it out.
+pub const CLAIM_PLANS: &str = "/api/v1/claim-plans";

@@ -107,6 +107,21 @@ async fn a_viewer_reaches_the_server_with_no_change_and_no_question_about_files(
 }
 
 #[tokio::test]
+async fn only_an_admin_may_change_a_claim_or_plan_that() {
+    let (api, request) =
+        (Api::new(Table::default()), json!({"action": "expand", "claim": "a/b", "bytes": 1}));
+    for route in [routes::CLAIMS, routes::CLAIM_PLANS] {
+        // This server has no claims, so it refuses whatever reaches it.
+        for (access, status) in
+            [(Access::Viewer, StatusCode::FORBIDDEN), (Access::Admin, StatusCode::CONFLICT)]
+        {
+            assert_eq!(ask(&api, access, Call::post(route, &request)).await.unwrap_err().status, status);
+        }
+    }
+    assert_eq!(api.backend().announced.lock().len(), 1);
+}
+
+#[tokio::test]
 async fn only_an_admin_sees_file_names() {
     let api = Api::new(Table::default());
     for call in

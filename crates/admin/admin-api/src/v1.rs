@@ -4,16 +4,19 @@ use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 use status::admin::{AdminAnswer, AdminRequest};
-use status::api::{Access, Eviction, WhoAmI};
+use status::api::{Access, BackupFile, Eviction, WhoAmI};
 use status::finding::Severity;
+use status::kubernetes::ClaimRequest;
 use status::overview::{Claim, Overview};
+use status::quota::What;
 use status::snapshot::SnapshotRequest;
 use status::{LockReport, SessionReport};
 
-use crate::api::{Api, Backend, Caller, Installation, no_route};
+use crate::api::{Api, Backend, Caller, Installation, authorize, no_route};
 use crate::message::{Call, HttpError, Reply, json};
 use crate::paging::{Parameters, decoded};
-use crate::routes::{EVICT, LOCKS, OVERVIEW_OF, SESSIONS};
+use crate::rights::Need;
+use crate::routes::{BACKUPS, EVICT, LOCKS, OVERVIEW_OF, SESSIONS};
 
 impl<B: Backend> Api<B> {
     pub(crate) async fn v1(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, HttpError> {
@@ -27,9 +30,23 @@ impl<B: Backend> Api<B> {
                 self.plain(caller, Call::post(&format!("{EVICT}{id}"), &())).await?;
                 Ok(json(&AdminAnswer::Done))
             }
-            (&Method::GET, _) => match route.strip_prefix("claims/") {
-                Some(name) => Ok(json(&self.claim(&decoded(name)).await?)),
-                None => self.read(caller, route, call).await,
+            (&Method::POST, "quotas") => Ok(json(&self.change_quota(caller, call.exact_document()?).await?)),
+            (&Method::POST, "claims") => {
+                authorize(caller, Need::Change)?;
+                let request: ClaimRequest = call.exact_document()?;
+                let what = serde_json::json!({"route": call.path, "request": request});
+                let changed = self.backend().change_claim(request).await;
+                self.record(caller, what, changed.as_ref().err().map(|error| error.why.clone())).await;
+                changed.map(|()| json(&AdminAnswer::Done))
+            }
+            (&Method::POST, "claim-plans") => {
+                authorize(caller, Need::Change)?;
+                Ok(json(&self.backend().plan_claim(call.exact_document()?).await?))
+            }
+            (&Method::GET, _) => match route.split_once('/') {
+                Some(("claims", name)) => Ok(json(&self.claim(&decoded(name)).await?)),
+                Some(("claim-specs", name)) => Ok(json(&self.backend().claim_spec(&decoded(name)).await?)),
+                _ => self.read(caller, route, call).await,
             },
             _ => Err(no_route(call)),
         }
@@ -144,6 +161,18 @@ impl<B: Backend> Api<B> {
                 // Equal keys keep the order of the table.
                 asked.page(&status::options::table(claim.as_ref()), |_| String::new())
             }
+            "quotas" => {
+                let volume =
+                    volume.clone().ok_or_else(|| HttpError::malformed("give the parameter volume"))?;
+                json(&self.quota(caller, volume, What::List).await?)
+            }
+            "backups" => {
+                let backups: Vec<BackupFile> = self.fetch(BACKUPS).await?;
+                asked.page(&backups, |backup| format!("{:020}", u64::MAX - backup.created))
+            }
+            "storage-classes" => asked.page(&self.backend().storage_classes().await?, |one| one.name.clone()),
+            "gateways" => asked.page(&self.backend().gateways().await?, |one| one.name.clone()),
+            "deleted-claims" => asked.page(&self.backend().deleted_claims().await?, |one| one.claim.clone()),
             "history" => asked.page(&self.samples(volume.as_deref()), |sample| format!("{:020}", sample.at)),
             _ => return Err(no_route(call)),
         })

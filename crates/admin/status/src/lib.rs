@@ -10,6 +10,7 @@
 //! | `released` | the frozen phrases by which releases without codes recognize problems |
 //! | `overview`, `members` | claims, nodes and disks in one document; what each process reports to the leader |
 //! | `api`, `finding` | the envelopes of the JSON API; the findings of `holdfast doctor` |
+//! | `kubernetes` | claims, classes and gateways as the API shows them; requests that change claims |
 //! | `backup` | the protection of metadata backups |
 //! | `damage` | what can be read, and with how many copies |
 //! | `bucket` | the state of the bucket, and the temperature of data |
@@ -45,6 +46,7 @@ mod certificate;
 pub mod conflict;
 pub mod damage;
 pub mod finding;
+pub mod kubernetes;
 mod leases;
 mod locks;
 pub mod members;

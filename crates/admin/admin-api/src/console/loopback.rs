@@ -18,6 +18,8 @@ use crate::console::assets::asset;
 use crate::console::origin::{refuse_foreign_host, refuse_foreign_origin, text};
 use crate::console::response::{Answer, JSON, answer, problem};
 use crate::console::sign_in::{Redeemed, SignIn};
+use crate::message::HttpError;
+use crate::routes::{CLAIM_PLANS, CLAIMS};
 
 /// Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -38,6 +40,9 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Adds to the body of an answer what the API has left out.
     fn complete(&self, path_and_query: &str, answer: Bytes) -> Bytes;
+
+    /// Makes the writes in an answer of [`CLAIM_PLANS`] with the user's own credentials.
+    fn apply_claim_plan(&self, plan: Bytes) -> impl Future<Output = Result<(), HttpError>> + Send;
 
     /// Shows the user a link that signs in one browser: at the start, and whenever the previous link has been used.
     fn show_link(&self, link: &str);
@@ -151,9 +156,18 @@ impl<B: Backend> Console<B> {
                 return Ok(problem(StatusCode::BAD_REQUEST, &format!("cannot read the request: {why}")));
             }
         };
+        // The operator only checks a change of a claim. The user's permissions decide whether it is made.
+        let changes_claim = method == Method::POST && target.split('?').next() == Some(CLAIMS);
+        let target = if changes_claim { CLAIM_PLANS } else { target };
         let (head, body) = self.backend.send(method, target, body).await?.into_parts();
         let body =
             read(body, RESPONSE_BYTES_MAX).await.map_err(|why| format!("cannot read the answer: {why}"))?;
+        if changes_claim && head.status.is_success() {
+            return Ok(match self.backend.apply_claim_plan(body).await {
+                Ok(()) => answer(StatusCode::OK, JSON, r#"{"type":"done"}"#),
+                Err(error) => problem(error.status, &error.why),
+            });
+        }
         // A 401 concerns the command's credentials, and must not sign the browser out.
         let status =
             if head.status == StatusCode::UNAUTHORIZED { StatusCode::BAD_GATEWAY } else { head.status };
