@@ -29,7 +29,9 @@ async function call(url, { body, token = storedToken(), timeout = READ_TIMEOUT_M
     const wantsLink = response.headers.get("www-authenticate")?.includes('realm="link"');
     refusal = { wantsLink, why: token && why };
   }
-  throw new Error(why);
+  // A server of release 0.2 sends no code.
+  const code = answer && "code" in answer ? answer.code : null;
+  throw Object.assign(new Error(why), { code, status: response.status });
 }
 
 /** Reads a document, or all pages of a list. */

@@ -6,13 +6,15 @@ import { peek } from "./store.js";
 /** The subcommands that run on a node, or do not use a kubeconfig. */
 const LOCAL = /^holdfast (up|agent|gateway|upgrade|sync|dump|metadata (serve|recover))\b|--data\b/;
 
+export const platformName = () =>
+  ({ standalone: "One machine", kubernetes: "Kubernetes" })[peek("whoami").platform] ?? "Several machines";
+
 /** `{ name, detail }`, or `null` before the first answers. Every cluster has an ID, but people know its context. */
 export function cluster() {
   const [user, overview] = [peek("whoami"), peek("overview")];
   if (!user) return null;
   const id = overview?.report && `Cluster ${overview.report.cluster.slice(0, 8)}`;
-  const kind = { standalone: "One machine", kubernetes: "Kubernetes" }[user.platform] ?? "Several machines";
-  const [name, ...others] = [user.context, id, overview?.namespace ?? kind].filter(Boolean);
+  const [name, ...others] = [user.context, id, overview?.namespace ?? platformName()].filter(Boolean);
   return { name, detail: others.join(" · ") };
 }
 

@@ -7,8 +7,11 @@ import { refusal, signInWithCode } from "./api.js";
 import { cluster } from "./cluster.js";
 import { redraw, render } from "./dom.js";
 import { capital } from "./format.js";
+import { backupsPage } from "./pages/backups.js";
 import { claimPage } from "./pages/claim.js";
 import { claimsPage } from "./pages/claims.js";
+import { clusterPage } from "./pages/cluster.js";
+import { gatewaysPage } from "./pages/gateways.js";
 import { jobsPage } from "./pages/jobs.js";
 import { nodesPage } from "./pages/nodes.js";
 import { overviewPage } from "./pages/overview.js";
@@ -16,13 +19,17 @@ import { sessionsPage } from "./pages/sessions.js";
 import { signInPage } from "./pages/sign-in.js";
 import { sitesPage } from "./pages/sites.js";
 import { snapshotsPage } from "./pages/snapshots.js";
+import { trashPage } from "./pages/trash.js";
 import { focusContent, shell } from "./shell.js";
 import { claimNoun, refresh, track, watch } from "./store.js";
 import { heading, pending } from "./widgets.js";
 
 const REFRESH_MS = 5000;
 
-/** `id` is both the path and the icon. `detail` draws the page when the URL has `?name=`. */
+/**
+ * `id` is both the path and the icon. `detail` draws the page when the URL has `?name=`. A page with a `parent` is reached
+ * from that one, not from the navigation.
+ */
 const pages = () => [
   { id: "overview", title: "Overview", view: overviewPage },
   { id: "claims", title: `${capital(claimNoun())}s`, view: claimsPage, detail: claimPage },
@@ -31,6 +38,10 @@ const pages = () => [
   { id: "snapshots", title: "Snapshots", view: snapshotsPage },
   { id: "sites", title: "Sites", view: sitesPage },
   { id: "sessions", title: "Sessions", view: sessionsPage },
+  { id: "gateways", title: "Gateways", view: gatewaysPage },
+  { id: "backups", title: "Backups", view: backupsPage },
+  { id: "cluster", title: "Cluster", view: clusterPage },
+  { id: "trash", title: "Trash", view: trashPage, parent: "claims" },
 ];
 
 function view() {
@@ -79,7 +90,7 @@ addEventListener("hashchange", async () => {
 
 addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
-  if (event.key !== "/" || !search || event.target instanceof HTMLInputElement) return;
+  if (event.key !== "/" || !search || event.target.closest("input, dialog")) return;
   event.preventDefault();
   search.focus();
   search.select();

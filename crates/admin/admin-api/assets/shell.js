@@ -27,7 +27,7 @@ export function shell(pages, current, content) {
   const link = ({ id, title }) =>
     h(
       "a",
-      { href: `#/${id}`, "aria-current": id === current.id ? "page" : null },
+      { href: `#/${id}`, "aria-current": id === (current.parent ?? current.id) ? "page" : null },
       icon(id),
       title,
       id === "overview" && findingCount(),
@@ -39,7 +39,7 @@ export function shell(pages, current, content) {
       h("button.skip", { onclick: focusContent }, "Skip to the content"),
       brand(),
       clusterName(),
-      h("nav", pages.map(link)),
+      h("nav", pages.filter((page) => !page.parent).map(link)),
       account(),
     ),
     h(

@@ -14,31 +14,42 @@ export function track(draw) {
 }
 
 /** The latest answer of a route, or `undefined` before the first. `body` is for reads that are a POST. */
-export function watch(route, body) {
+export function watch(route, body, isOptional) {
   const key = JSON.stringify([route, body]);
   let source = watched.get(key) ?? previous.get(key);
-  if (!source) load((source = { route, body }));
+  if (!source) load((source = { route, body, isOptional }));
   watched.set(key, source);
   return source.value;
 }
 
+/** Like `watch`, for a route that a server of release 0.2 does not have. The answer is then `null`. */
+export const watchIfServed = (route) => watch(route, undefined, true);
+
 /** The latest answer of a route that is watched already. It never starts a call. */
 export const peek = (route) => watched.get(JSON.stringify([route, undefined]))?.value;
 
-async function load(source) {
-  if (source.isLoading) return;
-  source.isLoading = true;
+const load = (source) => (source.loading ??= fetchInto(source));
+
+async function fetchInto(source) {
   try {
     source.value = await read(source.route, source.body);
     source.error = null;
   } catch (error) {
-    source.error = error.message;
+    if (source.isOptional && error.status === 404) source.value = source.error = null;
+    else source.error = error.message;
   }
-  source.isLoading = false;
+  source.loading = null;
   redraw();
 }
 
 export const refresh = () => watched.forEach(load);
+
+/** Refreshes after a change, and promises the new overview. A call that began before the change does not count. */
+export function reload() {
+  const again = (source) => Promise.resolve(source.loading).then(() => load(source));
+  const calls = [...watched.values()].map((source) => [source.route, again(source)]);
+  return new Map(calls).get("overview");
+}
 
 /** Why the latest calls failed: those of one route, or of all. */
 export function errors(route) {

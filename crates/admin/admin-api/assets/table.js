@@ -60,6 +60,14 @@ export function table({ name, rows, key, columns, search, blank }) {
   ];
 }
 
+/** A sortable column with a numeric field. */
+export const numberColumn = (title, field, format) => ({
+  title,
+  kind: "number",
+  cell: (row) => format(row[field]),
+  sort: (row) => row[field],
+});
+
 /** The rows that contain every word of the search, in the chosen order. */
 function select(rows, columns, search, { query, sortedBy, direction }) {
   const words = query.toLowerCase().split(/\s+/).filter(Boolean);

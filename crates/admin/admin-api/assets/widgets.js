@@ -4,13 +4,25 @@ import { inContext } from "./cluster.js";
 import { h } from "./dom.js";
 import { bytes, capital, count, dateTime, duration, quote, share } from "./format.js";
 import { icon } from "./icons.js";
-import { errors, findClaim, titleOf, watch } from "./store.js";
+import { claimNoun, errors, findClaim, titleOf, watch } from "./store.js";
 
 const TONES = {
-  good: ["healthy", "ok", "done", "connected", "held", "idle"],
-  warn: ["degraded", "warning", "away", "paused", "waiting", "silent", "stalled", "unreachable"],
-  bad: ["failed", "failure", "split-brain"],
-  busy: ["running", "filling", "draining", "syncing", "demoting", "promoting"],
+  good: ["healthy", "ok", "done", "connected", "held", "idle", "ready", "valid", "protected", "current"],
+  warn: [
+    "degraded",
+    "warning",
+    "away",
+    "paused",
+    "waiting",
+    "silent",
+    "stalled",
+    "unreachable",
+    "not ready",
+    "grace",
+    "behind",
+  ],
+  bad: ["failed", "failure", "split-brain", "expired", "full", "damaged", "refused"],
+  busy: ["running", "filling", "draining", "syncing", "demoting", "promoting", "counting", "removing"],
 };
 
 /** The color class of a state. States that this release does not know are gray. */
@@ -56,8 +68,8 @@ export function meter(part, whole, tone) {
   return h(".meter", { class: tone }, filled > 0 && h("div", { style: { width: `${100 * filled}%` } }));
 }
 
-export const usage = (part, whole, tone) =>
-  h(".usage", bytes(part), h("span.muted", ` of ${bytes(whole)}`), meter(part, whole, tone));
+export const usage = (part, whole, tone, show = bytes) =>
+  h(".usage", show(part), h("span.muted", ` of ${show(whole)}`), meter(part, whole, tone));
 
 /** A time relative to the server's clock. */
 export function moment(at) {
@@ -73,6 +85,8 @@ export function claimLink(name) {
   return h("a.name", { href }, claim.claim ? [h("span.muted", `${claim.namespace}/`), claim.claim] : name);
 }
 
+export const backToClaims = () => h("a.back", { href: "#/claims" }, `← All ${claimNoun()}s`);
+
 /** The first items of a list, and the number of the others. */
 export function some(items, limit, show = (item) => item) {
   const first = items.slice(0, limit).map((item, index) => [index > 0 && ", ", show(item)]);
@@ -85,13 +99,16 @@ export function commandLine(...words) {
   return [command, ...words.map(quote), flags].join(" ").trim();
 }
 
-/** A command to copy. Each word is a box, so that lines do not break inside a flag. */
+/** A command to copy, or the commands of a pipeline. Each word is a box, so that lines do not break inside a flag. */
 export const command = (line) =>
   h(
     ".command",
     h(
       "code",
-      inContext(line)
+      [line]
+        .flat()
+        .map(inContext)
+        .join(" | ")
         .split(/( )/)
         .map((word) => (word === " " ? word : h("span", word))),
     ),

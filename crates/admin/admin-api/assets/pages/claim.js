@@ -1,11 +1,16 @@
-// One claim: its findings, sizes, traffic, mounts, settings and snapshots.
+// One claim: its findings, sizes, traffic, mounts, settings, snapshots and quotas.
 
 import { LATENCY, OPERATIONS, THROUGHPUT, chart } from "../chart.js";
 import { h } from "../dom.js";
-import { bytes, count, duration, rate } from "../format.js";
-import { claimNoun, findClaim, titleOf, watch } from "../store.js";
+import { bytes, capital, count, duration, rate } from "../format.js";
+import { addClaim } from "../forms/claims.js";
+import { changeOptions, optionsRoute } from "../forms/options.js";
+import { takeSnapshot } from "../forms/snapshots.js";
+import { clone, resize } from "../forms/volumes.js";
+import { claimNoun, findClaim, isKubernetes, titleOf, watch, watchIfServed } from "../store.js";
 import { table } from "../table.js";
 import {
+  backToClaims,
   badge,
   card,
   command,
@@ -15,29 +20,39 @@ import {
   finding,
   heading,
   notice,
+  pending,
   prose,
   some,
   tile,
   toneOf,
 } from "../widgets.js";
 import { SIZES, sizeOf } from "./claims.js";
-import { snapshotTable, takeSnapshot } from "./snapshots.js";
+import { pathPolicies, quotas } from "./limits.js";
+import { snapshotTable } from "./snapshots.js";
 
 export function claimPage(name) {
   const claim = findClaim(name);
-  const back = h("a.back", { href: "#/claims" }, `← All ${claimNoun()}s`);
+  const back = backToClaims();
   if (!claim) return [back, heading(name), h(".card", empty("search", `This ${claimNoun()} was not found`))];
   const title = titleOf(claim);
   const query = `?volume=${encodeURIComponent(claim.volume)}`;
   const findings = (watch("findings") ?? []).filter((found) => found.claims.includes(title));
   const history = watch(`history${query}`);
+  const spec = claim.claim && watchIfServed(`claim-specs/${encodeURIComponent(title)}`);
+  const options = claim.details && watchIfServed(optionsRoute(claim));
+  const isWritable = claim.details && !claim.details.read_only;
   return [
     back,
     heading(
       [title, " ", badge(claim.health)],
       claim.pods.length > 0 && ["Used by ", some(claim.pods, 8)],
-      takeSnapshot(claim),
+      claim.details && isKubernetes() && !claim.claim && addClaim(claim),
+      isWritable && resize(claim),
+      claim.details && clone(claim.volume, claim),
     ),
+    claim.details &&
+      spec?.requested_bytes > claim.requested_bytes &&
+      notice("plain", `Kubernetes is expanding this claim to ${bytes(spec.requested_bytes)}.`),
     claim.why && notice(toneOf(claim.health), prose(claim.why)),
     findings.length > 0 && card("Findings", null, findings.map(finding)),
     h(
@@ -48,9 +63,14 @@ export function claimPage(name) {
       ".grid.thirds",
       [THROUGHPUT, OPERATIONS, LATENCY].map((kind) => chart(kind, history)),
     ),
+    claim.details && h(".grid.halves", details(claim.details, spec), settings(claim, options)),
+    card(
+      "Snapshots",
+      isWritable && [options && changeOptions(claim, "Set the schedule", "schedule"), takeSnapshot(claim)],
+      snapshotTable(watch(`snapshots${query}`), claim),
+    ),
+    isWritable && [quotas(claim), options && pathPolicies(claim)],
     card("Mounts", null, mounts(claim)),
-    h(".grid.halves", claim.details && details(claim.details), claim.policy && policy(claim.policy)),
-    card("Snapshots", null, snapshotTable(watch(`snapshots${query}`), claim)),
     command(commandLine("volume", "describe", title)),
   ];
 }
@@ -74,33 +94,31 @@ function mounts(claim) {
   });
 }
 
-const details = (volume) =>
+const details = (volume, spec) =>
   card(
     "Volume",
     null,
     facts({
       Name: volume.name,
+      StorageClass: spec?.storage_class,
+      VolumeAttributesClass: spec?.attributes_class,
+      "Access modes": spec?.access_modes.join(", "),
       "Files and directories": count(volume.inodes),
       Quota: volume.limit_bytes < volume.size_bytes && bytes(volume.limit_bytes),
-      "Consistency when shared": volume.consistency,
       "Clone of": volume.source,
       Access: volume.read_only && "read-only",
       "In progress": volume.rolling_back ? "rollback" : volume.flattening && "flattening",
-      "Snapshot schedule": volume.snapshot_schedule,
-      "Kept after deletion": volume.trash_retention_seconds ? duration(volume.trash_retention_seconds) : "no",
     }),
   );
 
-const policy = (options) =>
-  card(
-    "Storage policy",
-    null,
-    facts({
-      Redundancy: options.redundancy,
-      "Redundancy of cold data": options.cold_redundancy,
-      Compression: options.compression,
-      Deduplication: options.dedupe ? "on" : "off",
-      Encryption: options.encryption,
-      Tier: options.tier,
-    }),
+function settings(claim, options) {
+  if (options === undefined) return card("Settings", null, pending());
+  // A server of release 0.2 does not describe its options, but has some of them in the policy.
+  const pairs = options?.map(({ label, value }) => [label, value]) ?? Object.entries(claim.policy);
+  const texts = pairs.filter(([, value]) => typeof value === "string");
+  return card(
+    "Settings",
+    options && changeOptions(claim, "Change the settings"),
+    facts(Object.fromEntries(texts.map(([label, value]) => [capital(label), value]))),
   );
+}

@@ -2,9 +2,10 @@
 
 import { h } from "../dom.js";
 import { NONE, bytes, capital, percent, plural, rate, share } from "../format.js";
-import { claimNoun, isKubernetes, titleOf } from "../store.js";
+import { create } from "../forms/volumes.js";
+import { claimNoun, titleOf } from "../store.js";
 import { table } from "../table.js";
-import { badge, claimLink, command, commandLine, empty, heading, meter, prose, some } from "../widgets.js";
+import { badge, claimLink, empty, heading, meter, some } from "../widgets.js";
 
 /** The four sizes of a claim. */
 export const SIZES = [
@@ -48,10 +49,12 @@ export function claimsPage({ claims, totals, errors }) {
     },
   ];
   return [
-    heading(`${capital(noun)}s`, [
-      plural(claims.length, noun),
-      totals.used_bytes > 0 && ` with ${bytes(totals.used_bytes)} of file data`,
-    ]),
+    heading(
+      `${capital(noun)}s`,
+      [plural(claims.length, noun), totals.used_bytes > 0 && ` with ${bytes(totals.used_bytes)} of file data`],
+      h("a.button", { href: "#/trash" }, "Trash"),
+      create(),
+    ),
     h(
       ".card",
       table({
@@ -60,9 +63,7 @@ export function claimsPage({ claims, totals, errors }) {
         key: (claim) => claim.volume,
         columns,
         search: (claim) => [titleOf(claim), claim.volume, claim.health, ...claim.pods, ...nodesOf(claim)],
-        blank: errors.length
-          ? empty("plain", `The ${noun}s are not known`)
-          : empty("claims", `No ${noun}s yet`, firstStep()),
+        blank: errors.length ? empty("plain", `The ${noun}s are not known`) : empty("claims", `No ${noun}s yet`),
       }),
     ),
   ];
@@ -75,8 +76,3 @@ function users(claim) {
   if (claim.pods.length) return some(claim.pods, 1);
   return claim.mounts.length ? ["on ", some(nodesOf(claim), 2)] : claim.details && "not mounted";
 }
-
-const firstStep = () =>
-  isKubernetes()
-    ? h("p", prose("Create a PersistentVolumeClaim with `storageClassName: holdfast`."))
-    : command(commandLine("volume", "create", "data", "--size", "10GiB"));

@@ -8,7 +8,7 @@ import { isKubernetes, isStale } from "../store.js";
 import { table } from "../table.js";
 import { badge, card, empty, heading, prose, usage } from "../widgets.js";
 
-const REPLICA_ROLES = { leads: "leader", follows: "follower", learns: "learner" };
+export const REPLICA_ROLES = { leads: "leader", follows: "follower", learns: "learner" };
 
 /** `null` if it is not known: a disk that is away reports no free space. */
 const taken = ({ state, data_bytes, free_bytes }) =>
@@ -113,7 +113,11 @@ function nodeAction({ name, storage }) {
     const line = drains
       ? `kubectl drain ${quote(name)} --ignore-daemonsets --delete-emptydir-data`
       : `kubectl uncordon ${quote(name)}`;
-    return action({ ...spec, about: `${spec.about} Kubernetes controls this, so run the command yourself.`, line });
+    return action({
+      ...spec,
+      about: `${spec.about} Kubernetes controls this, so run the command yourself.`,
+      lines: [line],
+    });
   }
   const request = { type: "update-nodes", nodes: [{ name, intent: drains ? "drain" : "stay" }] };
   return action({ ...spec, words: ["node", spec.label.toLowerCase(), name], request });

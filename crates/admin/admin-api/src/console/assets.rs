@@ -19,21 +19,34 @@ static FILES: &[(&str, &str)] = embed![
     "chart.js",
     "cluster.js",
     "dom.js",
+    "fields.js",
     "format.js",
+    "forms/claims.js",
+    "forms/common.js",
+    "forms/options.js",
+    "forms/quotas.js",
+    "forms/snapshots.js",
+    "forms/volumes.js",
     "icons.js",
     "index.html",
     "layout.css",
     "logo.svg",
     "main.js",
+    "pages/backups.js",
     "pages/claim.js",
     "pages/claims.js",
+    "pages/cluster.js",
+    "pages/gateways.js",
     "pages/jobs.js",
+    "pages/limits.js",
     "pages/nodes.js",
     "pages/overview.js",
     "pages/sessions.js",
     "pages/sign-in.js",
     "pages/sites.js",
     "pages/snapshots.js",
+    "pages/trash.js",
+    "parse.js",
     "shell.js",
     "store.js",
     "table.js",
@@ -62,7 +75,7 @@ mod tests {
 
     #[test]
     fn every_file_is_served_and_nothing_else() {
-        for dir in ["/", "/pages/"] {
+        for dir in ["/", "/forms/", "/pages/"] {
             let entries =
                 std::fs::read_dir(format!("{}/assets{dir}", env!("CARGO_MANIFEST_DIR"))).expect("listed");
             for entry in entries.map(|entry| entry.expect("an entry")) {

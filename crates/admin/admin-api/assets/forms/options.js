@@ -1,0 +1,133 @@
+// Forms for the options of a volume or a path. The server describes the options, so no code here names one.
+
+import { action } from "../actions.js";
+import { read } from "../api.js";
+import { capital } from "../format.js";
+import { titleOf } from "../store.js";
+import { readIfServed } from "./common.js";
+
+export const optionsRoute = ({ volume }) => `volume-options?volume=${encodeURIComponent(volume)}`;
+
+/** The field of an option. An empty value stands for what `blank` says, if that is given. */
+export function optionField(option, value, blank) {
+  const isSwitch = option.kind === "boolean" && !blank;
+  const choices = option.kind === "choice" ? option.choices : option.kind === "boolean" && ["true", "false"];
+  return {
+    name: `option-${option.name}`,
+    label: capital(option.label),
+    help: option.help,
+    value: value ?? "",
+    placeholder: blank,
+    choices: choices && [...(blank ? [["", blank]] : []), ...choices],
+    isSwitch,
+    isOptional: !value,
+    isHalf: true,
+  };
+}
+
+/** The options whose fields differ from `before(option)`, as `[option, value]` pairs. */
+export const edited = (options, values, before) =>
+  options
+    .map((option) => [option, values[`option-${option.name}`]])
+    .filter(([option, value]) => value && value !== before(option));
+
+export const asChanges = (pairs) => Object.fromEntries(pairs.map(([option, value]) => [option.name, value]));
+
+export const asFlags = (pairs) =>
+  pairs.flatMap(([{ kind, flag }, value]) => (kind === "boolean" ? [`${flag}=${value}`] : [flag, value]));
+
+export const modifyVolume = (volume, changes, path) => ({ type: "modify-volume", volume, path, changes });
+
+/** How many disks the data can lose, or `null` if the text is not a redundancy. */
+function tolerance(text) {
+  const [, scheme, first, parity] = text?.match(/^(replica|ec)\D*(\d+)(?:\D+(\d+))?$/i) ?? [];
+  if (!scheme) return null;
+  return scheme.toLowerCase() === "ec" ? Number(parity) : first - 1;
+}
+
+/** A lower redundancy needs a warning, and a single copy needs the volume's name. */
+function danger(pairs, before, title) {
+  const isLower = ([option, value]) => tolerance(value) < (tolerance(before(option)) ?? 1);
+  const lowered = pairs.filter((pair) => pair[0].kind === "redundancy" && tolerance(pair[1]) !== null && isLower(pair));
+  if (lowered.some(([, value]) => tolerance(value) === 0)) {
+    return { warning: "With a single copy, the loss of one disk loses data.", confirm: title };
+  }
+  if (lowered.length) return { warning: "The data will survive fewer lost disks." };
+  const thins = pairs.some(([option]) => option.kind === "schedule" && before(option) !== option.default);
+  return thins && { warning: "Scheduled snapshots beyond the new counts are deleted." };
+}
+
+const NO_EDIT = "Change a setting first.";
+
+/** Changes the options of a volume: all that can change, or those of one `kind`. */
+export function changeOptions(claim, label, kind) {
+  const title = titleOf(claim);
+  const current = (option) => option.value;
+  return action({
+    label,
+    subject: `of ${title}`,
+    submit: "Save",
+    about: "The volume can stay in use.",
+    async load() {
+      const route = claim.claim && `claim-specs/${encodeURIComponent(title)}`;
+      const [all, spec] = await Promise.all([read(optionsRoute(claim)), route && readIfServed(route)]);
+      return { spec, options: all.filter((option) => option.changeable && (!kind || option.kind === kind)) };
+    },
+    fields: ({ options, spec }) =>
+      options.map((option) => {
+        const field = { ...optionField(option, option.value), isHalf: options.length > 1 };
+        // Otherwise the claim would name a class that its volume does not follow.
+        if (!spec || !(option.name in spec.attributes)) return field;
+        return {
+          ...field,
+          isLocked: true,
+          help: `The claim's VolumeAttributesClass \`${spec.attributes_class}\` sets this.`,
+        };
+      }),
+    filled(values, { options }) {
+      const pairs = edited(options, values, current);
+      return {
+        words: ["volume", "set", title, ...asFlags(pairs)],
+        request: modifyVolume(claim.volume, asChanges(pairs)),
+        obstacle: pairs.length === 0 && NO_EDIT,
+        done: `Changed the settings of ${title}`,
+        ...danger(pairs, current, title),
+      };
+    },
+  });
+}
+
+/** Gives a directory or a file options of its own. */
+export function setPathPolicy(claim) {
+  const title = titleOf(claim);
+  return action({
+    label: "Set a policy",
+    subject: `for a path in ${title}`,
+    submit: "Save",
+    about: "It applies to everything below the path. Options that you leave out stay as they are.",
+    load: async () => (await read(optionsRoute(claim))).filter((option) => option.per_path),
+    fields: (options) => [
+      { name: "path", label: "Directory or file", placeholder: "/archive", help: "From the root of the volume" },
+      ...options.map((option) => optionField(option, "", "unchanged")),
+    ],
+    filled(values, options) {
+      const pairs = edited(options, values, () => "");
+      return {
+        words: ["policy", "set", title, "--path", values.path || "PATH", ...asFlags(pairs)],
+        request: modifyVolume(claim.volume, asChanges(pairs), values.path),
+        // A request without changes would remove the policy.
+        obstacle: pairs.length === 0 && NO_EDIT,
+        ...danger(pairs, (option) => option.value, title),
+      };
+    },
+  });
+}
+
+export const removePathPolicy = (claim, path) =>
+  action({
+    label: "Remove",
+    subject: `the policy of ${path}`,
+    about: "The path then follows its directory or the volume. A job converts its data if the redundancy differs.",
+    words: ["policy", "unset", titleOf(claim), "--path", path],
+    request: modifyVolume(claim.volume, {}, path),
+  });

@@ -1,0 +1,97 @@
+// The backups of the metadata, and the copy in the bucket.
+
+import { action } from "../actions.js";
+import { h } from "../dom.js";
+import { bytes, count, duration, plural } from "../format.js";
+import { watch, watchIfServed } from "../store.js";
+import { numberColumn, table } from "../table.js";
+import { badge, card, claimLink, facts, heading, moment, notice, prose, some, tile } from "../widgets.js";
+
+const ago = (seconds) => (seconds === null ? "None" : `${duration(seconds)} ago`);
+
+export function backupsPage({ report }) {
+  if (!report?.placement) return [heading("Backups"), h("p.empty", "Not available without the metadata leader")];
+  const { metadata, bucket } = report;
+  const { backup_interval_seconds: interval, backup_error: error, backup_protection: protection } = metadata;
+  const scheduled = interval ? watchIfServed("backups") : null;
+  return [
+    heading("Backups", "Without the metadata, the data on the disks cannot be read", backUp()),
+    error && notice("warn", h("strong", "The last scheduled backup failed: "), prose(error)),
+    protection?.rewrites_paused && notice("warn", "Backups hold so much space that their data is not compacted."),
+    h(
+      ".grid.tiles",
+      tile("Last backup", ago(metadata.backup_age_seconds), "Of the metadata"),
+      tile(
+        "Schedule",
+        interval ? `Every ${duration(interval)}` : "None",
+        interval && plural(metadata.backup_failures, "failure"),
+      ),
+      tile("Held for backups", protection ? bytes(protection.held_bytes) : "None", "Rewritten data that they need"),
+      tile(
+        "Recovery point",
+        bucket ? ago(bucket.recovery_point_age_seconds) : "None",
+        bucket ? "In the bucket" : "No bucket",
+      ),
+    ),
+    scheduled !== null && card("Scheduled backups", null, scheduledTable(scheduled)),
+    protection &&
+      card("Protected backups", null, protectedTable(watch("admin", { type: "backups", action: "list" })?.backups)),
+    bucket && bucketCard(bucket),
+  ];
+}
+
+const backUp = () =>
+  action({
+    label: "Back up",
+    subject: "the metadata",
+    about: "A backup contains the names and the small files of all volumes, so it never passes through the browser.",
+    words: ["metadata", "backup", "holdfast.meta"],
+  });
+
+const name = { title: "Backup", cell: (row) => h("span.name", row.name || "unknown file") };
+const data = (row) =>
+  row.fault ? [badge("failed"), h("small", `Some of its data is ${row.fault}`)] : badge("protected");
+
+const scheduledTable = (rows) =>
+  table({
+    name: "scheduled backups",
+    rows,
+    key: (row) => row.name,
+    columns: [
+      name,
+      { title: "Data", cell: (row) => (row.protection_id === null ? badge("unprotected") : data(row)) },
+      numberColumn("Taken", "created", moment),
+      numberColumn("Size", "bytes", bytes),
+    ],
+    blank: h("p.empty", "None yet"),
+  });
+
+const protectedTable = (rows) =>
+  table({
+    name: "protected backups",
+    rows,
+    key: (row) => row.id_exact,
+    columns: [
+      name,
+      { title: "Data", cell: data },
+      { title: "Kind", cell: (row) => (row.scheduled ? "Scheduled" : "Manual") },
+      numberColumn("Taken", "created", moment),
+      numberColumn("Protection ends", "until", moment),
+    ],
+    blank: h("p.empty", "No backup is protected from compaction"),
+  });
+
+const bucketCard = (bucket) =>
+  card(
+    "Bucket",
+    badge(bucket.state),
+    bucket.error && notice("warn", prose(bucket.error)),
+    facts({
+      Location: bucket.location,
+      "Recovery point objective": duration(bucket.rpo_seconds),
+      Stored: `${bytes(bucket.blob_bytes)} in ${plural(bucket.blobs, "blob")}`,
+      "Waiting for upload": bytes(bucket.backlog_bytes),
+      "Still uploading": bucket.syncing.length > 0 && some(bucket.syncing, 3, claimLink),
+      "Damaged blobs": bucket.damaged_blobs > 0 && count(bucket.damaged_blobs),
+    }),
+  );
