@@ -36,12 +36,12 @@ impl Rules {
     }
 }
 
-/// A look at all files of a volume, which compares the labels of their extents with their policies.
+/// A scan of a volume's files that compares each extent's redundancy label with the file's policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Walk {
     pub(crate) volume: VolumeId,
     pub(crate) rules: Rules,
-    /// The owners whose extents are looked at.
+    /// The volumes whose extents are scanned, with their redundancy rules.
     pub(crate) owners: BTreeMap<VolumeId, Rules>,
     /// The volume is the target of a job. Only then can its own extents get a lower redundancy, and only then does it override the
     /// cold redundancy of its sources.
@@ -49,7 +49,7 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
-    /// Whether some file could ask for more than its extents have.
+    /// Whether some file's policy could require more redundancy than its extents have.
     fn may_raise(&self) -> bool {
         let has = |owner: &Rules| {
             let cold = owner.cold.filter(|_| self.is_target).map(Redundancy::tolerated);
@@ -59,7 +59,7 @@ impl Walk {
     }
 }
 
-/// A volume that is being converted, with its relatives.
+/// A volume whose redundancy is being changed, with the volumes that share extents with it.
 pub(crate) struct Family {
     /// The volume and its sources.
     pub(crate) owners: BTreeMap<VolumeId, Rules>,
@@ -101,7 +101,7 @@ impl Driver {
         Some(Family { walks: walks.collect(), owners: own.owners.clone() })
     }
 
-    /// For each volume whose files could ask for more than their extents have, the walk that finds out.
+    /// The scans needed for the volumes whose path policies could require more redundancy than the data has.
     pub(crate) fn reviews(&self) -> BTreeMap<VolumeId, Walk> {
         let default = Redundancy::copies(self.default_copies());
         let schemes = self.schemes();

@@ -31,7 +31,7 @@ const STEP_BYTES: u64 = 16 << 20;
 /// The most groups that are emptied at a time because no disk has space for a whole slot.
 const EMPTIED_MAX: usize = 4;
 
-/// Whether there is more to do right now.
+/// Whether the jobs have more work to do immediately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum JobsStep {
     Idle,

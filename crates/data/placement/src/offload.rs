@@ -1,6 +1,7 @@
-//! What placement and the bucket sync tell each other. It is in memory only: a new leader finds all of it again.
+//! The state shared between placement and the bucket sync. It is kept only in memory; a new leader reconstructs it.
 //!
-//! The bucket sync uploads extents. Placement decides which of them stay on the disks, and brings them back.
+//! The bucket sync uploads extents. Placement decides which of them stay on the disks, and recalls the others when
+//! needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,11 +51,11 @@ pub enum Ownership {
     /// This leader has not reached the bucket yet.
     #[default]
     Unknown,
-    /// It is. Only then may data leave the disks.
+    /// The prefix belongs to this cluster. Only then may data be evicted from the disks.
     Owned,
-    /// It belongs to another cluster, or to a rebuild of this one.
+    /// The prefix belongs to another cluster, or to a restored copy of this one.
     Refused,
-    /// This is a drill. The prefix has its data, but is never written.
+    /// This installation is a recovery drill, which reads the prefix but never writes to it.
     ReadOnly,
 }
 
@@ -63,15 +64,15 @@ pub enum Ownership {
 pub struct Offload {
     /// There is a bucket. Only then can volumes choose a tier.
     pub is_configured: bool,
-    /// Whose the bucket is.
+    /// Whether this cluster owns the bucket prefix.
     pub ownership: Ownership,
     /// Extents have lost their disks, and should be brought back before the next regular pass.
     pub is_pass_wanted: bool,
-    /// The way to the bucket on one machine. In a cluster, each agent is one.
+    /// The bucket client of a single-machine installation. In a cluster, each agent has its own.
     pub mover: Option<Arc<dyn BucketMover>>,
     /// Takes the administrator's orders, if this installation may write to a bucket.
     pub orders: Option<OrderHandler>,
-    /// Reclaim spares these extents.
+    /// Selects the dead extents that reclaim must keep for a recovery point.
     pub is_needed: Option<IsNeeded>,
     /// Extents that placement wants uploaded, with their stored bytes.
     pub wanted: BTreeMap<ExtentId, u32>,
@@ -81,7 +82,7 @@ pub struct Offload {
     pub hot: BTreeSet<ExtentId>,
     /// Blobs that are missing or damaged.
     pub damaged: BTreeSet<ObjectId>,
-    /// Those of them of which the store has told the leader that they do not exist. A check need not try to read them.
+    /// The damaged blobs that the object store has reported as nonexistent. A check need not try to read them.
     pub absent: BTreeSet<ObjectId>,
     /// Looks for blobs on behalf of `fsck`.
     pub blob_search: Option<BlobSearch>,
@@ -95,11 +96,11 @@ pub struct Offload {
 
 /// Where an extent can be read for its upload.
 pub enum Readable {
-    /// From here.
+    /// The extent can be read from this source.
     From(Checksummed, Origin),
-    /// Its disks are away.
+    /// The extent's disks are temporarily unavailable.
     Later,
-    /// It is lost.
+    /// The extent is lost.
     Never,
 }
 

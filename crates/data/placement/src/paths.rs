@@ -7,7 +7,7 @@ use types::{Ino, PathPolicy, VolumeId};
 
 use crate::driver::{Driver, DriverError};
 
-/// Deeper than any tree that is not being moved under the walk.
+/// A bound on directory depth that only concurrent renames can make a lookup reach.
 const DEPTH_MAX: usize = 1 << 16;
 
 /// Looks up policies. It remembers the directories that it has seen, so it is for one request or one step of a job.

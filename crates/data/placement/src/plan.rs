@@ -60,7 +60,7 @@ pub(crate) fn commands(view: &View, step: Step) -> Vec<Command> {
         Step::TakeOver => slots::take_over(view),
         Step::Retarget => slots::retarget(view),
         Step::Draw => groups::add(view),
-        // A new leader that has heard only some disks would undo what its predecessor decided.
+        // A new leader that has heard from only some disks would undo its predecessor's decisions.
         Step::Move | Step::Close if view.level == 0 || !view.is_settled => Vec::new(),
         Step::Move => moves::commands(view),
         Step::Close => groups::close(view),

@@ -8,7 +8,7 @@ use extents::Stores;
 use store::{DiskId, FragmentStore, Space};
 use types::GroupId;
 
-/// How long a disk that has refused a copy for lack of space is assigned no more.
+/// How long a disk gets no new slots after it has refused a write for lack of space.
 const FULL_FOR: Duration = Duration::from_secs(30);
 
 /// After its fragments last changed, a disk is still measured for this long, so that the gaps between heartbeats delay nothing.
@@ -31,12 +31,12 @@ pub(crate) type Usage = Arc<BTreeMap<GroupId, u64>>;
 /// The timeouts of absent disks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AbsenceTimeouts {
-    /// Until its slots turn Absent, and its groups are written without it.
+    /// The time until an absent disk's slots are marked Absent, and writes continue without it.
     pub silent: Duration,
     /// The grace period after a start of the driver, in which disks that it has not seen yet do not turn Absent: after a power cut
     /// they return one by one.
     pub cold: Duration,
-    /// Until its slots are assigned to other disks, which re-replicate the data.
+    /// The time until an absent disk's slots are reassigned to other disks, which rebuild the data.
     pub away: Duration,
 }
 
@@ -67,8 +67,8 @@ pub(crate) struct Presence {
     patience: Option<AbsenceTimeouts>,
     started: Duration,
     disks: BTreeMap<DiskId, Seen>,
-    /// When the latest disk first reported in the rush after the start. Hundreds of agents take a while to connect to a new
-    /// leader, so the silence of the others counts from here.
+    /// When the most recent disk first reported after the driver started. Hundreds of agents take a while to reach a
+    /// new leader, so the timeout of the remaining disks counts from here.
     last_report: Duration,
     /// Disks that clients could not write to and that were not seen since the start.
     missed: BTreeSet<DiskId>,
@@ -77,25 +77,25 @@ pub(crate) struct Presence {
 struct Seen {
     /// The failure domain: disks of one node share no group.
     node: String,
-    /// `None` while it is absent.
+    /// The disk's fragment store, or `None` while the disk is absent.
     store: Option<Arc<dyn FragmentStore>>,
     /// Suspected to have failed: a client could not write to it, and it did not answer a probe.
     is_suspected: bool,
-    /// It was removed from its node, which is alive.
+    /// Whether the disk was removed from a node that is still alive.
     is_gone: bool,
-    /// When it last worked.
+    /// When the disk last worked.
     useful: Duration,
-    /// It may have fragments of groups in which it has no slot any more.
+    /// Whether the disk may hold fragments of groups in which it no longer has a slot.
     is_unclean: bool,
-    /// Others take over its slots for good.
+    /// Whether the disk's slots are permanently reassigned to other disks.
     is_retired: bool,
-    /// As last reported.
+    /// The space used by each group, as the disk last reported it.
     usage: Option<Usage>,
     /// When the request for `usage` was sent.
     measured: Duration,
-    /// Its last stamp, and since when it has had it. `None` if its changes are not reported.
+    /// The disk's last change stamp, and when it first appeared. `None` if the disk does not report changes.
     stamp: Option<(FragmentsStamp, Duration)>,
-    /// Until when it counts as full, whatever its free space.
+    /// The time until which the disk counts as full, regardless of its free space.
     full_until: Duration,
 }
 
@@ -161,7 +161,7 @@ impl Presence {
         }
     }
 
-    /// The disk is used no more. While it is there it may still have the last good copy of something.
+    /// Marks a disk as retired. While it stays connected, it may still supply the last good copy of an extent.
     pub(crate) fn retired(&mut self, disk: DiskId) {
         if let Some(seen) = self.disks.get_mut(&disk) {
             seen.is_retired = true;
@@ -228,7 +228,7 @@ impl Presence {
             && self.patience.is_none_or(|patience| now.saturating_sub(self.started) >= patience.cold)
     }
 
-    /// Whether disks have kept reporting since the start, without a pause as long as the timeout of a silent one.
+    /// Whether disks are still reporting in after the driver's start, with no gap as long as the silence timeout.
     fn is_in_rush(&self, now: Duration) -> bool {
         self.patience.is_some_and(|patience| now.saturating_sub(self.last_report) < patience.silent)
     }
@@ -245,7 +245,7 @@ impl Presence {
         }
     }
 
-    /// Notes `now` as the last time at which the disks worked that work now.
+    /// Records `now` as the last working time of every disk that currently works.
     pub(crate) fn note(&mut self, now: Duration) {
         for seen in self.disks.values_mut().filter(|seen| seen.works()) {
             seen.useful = now;
@@ -258,7 +258,7 @@ impl Presence {
         self.disks.iter().filter_map(here).collect()
     }
 
-    /// A disk that works and was not taken since it arrived or lost a slot.
+    /// Returns a working disk that needs a cleanup because it arrived or lost a slot, and clears that mark.
     pub(crate) fn take_unclean(&mut self) -> Option<DiskId> {
         let (disk, seen) = self.disks.iter_mut().find(|(_, seen)| seen.is_unclean && seen.works())?;
         seen.is_unclean = false;
@@ -270,7 +270,7 @@ impl Presence {
         self.disks.values().any(|seen| seen.is_unclean && seen.works())
     }
 
-    /// It may have fragments of slots that are not its own.
+    /// Marks a disk for cleanup: it may hold fragments of slots that are not assigned to it.
     pub(crate) fn set_unclean(&mut self, disk: DiskId) {
         if let Some(seen) = self.disks.get_mut(&disk) {
             seen.is_unclean = true;
@@ -301,7 +301,7 @@ impl Presence {
         store.map_or(Space::default(), |store| store.grown_space())
     }
 
-    /// Whether its groups are to be written without it.
+    /// Whether writes to the disk's groups should continue without the disk.
     pub(crate) fn is_given_up(&self, disk: DiskId, now: Duration) -> bool {
         let Some(AbsenceTimeouts { silent, cold, .. }) = self.patience else { return !self.works(disk) };
         if self.works(disk) {

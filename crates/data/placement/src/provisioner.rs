@@ -11,7 +11,7 @@ use types::{Errno, Redundancy};
 
 use crate::Driver;
 
-/// A metadata service at which a new volume has groups of its redundancy, so that it can be written at once.
+/// Wraps the metadata service so that a new volume has placement groups for its redundancy, and is writable at once.
 pub struct GroupProvisioner {
     service: Arc<dyn MetaService>,
     driver: Arc<Driver>,
@@ -53,7 +53,7 @@ impl GroupProvisioner {
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
         Box::pin(async move {
             let is_supported = match &change {
-                // Deleting a volume is no reason to end the time in which an upgrade can be rolled back.
+                // Deleting a volume must not raise the feature level, which would prevent rolling back an upgrade.
                 SnapshotChange::Trash { .. } => driver.level() > 0,
                 SnapshotChange::Clone { options, .. } if !options.extensions().is_empty() => {
                     options_blocker(&driver, options.level()).await.is_none()

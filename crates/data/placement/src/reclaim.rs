@@ -36,9 +36,9 @@ pub enum ReclaimError {
 
 /// Reclaims the space of dead extents, volume by volume.
 ///
-/// A dead extent never lives again. Its fragments are deleted durably on every present slot of its group, and its row only after
-/// that, so an interrupted step is found again and repeated. Fragments on disks that are given up become orphans, which are
-/// deleted if the disk returns.
+/// A dead extent is never referenced again. Its fragments are deleted durably from every present slot of its group
+/// before its row is deleted, so an interrupted step is simply repeated. Fragments on disks that were given up become
+/// orphans, which are deleted if the disk returns.
 pub struct Reclaim {
     driver: Arc<Driver>,
     service: Arc<dyn MetaService>,
@@ -56,7 +56,7 @@ struct Tally {
 }
 
 impl Reclaim {
-    /// For the groups of `driver`.
+    /// Creates the reclaim task for the groups of `driver`.
     pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, stats: Arc<PlacementStats>) -> Reclaim {
         Reclaim { driver, service, stats, watch: Mutex::default() }
     }
@@ -84,7 +84,7 @@ impl Reclaim {
 
     /// Reclaims dead extents of one volume.
     async fn reclaim(&self, mut dead: Vec<ExtentRow>, tally: &mut Tally) -> Result<(), ReclaimError> {
-        // Only now: a recovery point that is begun later does not have these extents.
+        // Check this after listing the dead extents: a recovery point that starts later cannot reference them.
         let is_needed = self.driver.offload().is_needed.clone();
         dead.retain(|row| is_needed.as_ref().is_none_or(|is_needed| !is_needed(row.id)));
         // Extents on a disk that keeps failing would fill every batch. The sweep deletes their fragments later.

@@ -28,13 +28,13 @@ pub(crate) const RESTORE: &str = "restore";
 /// The key of the last restore after which all groups were found.
 pub(crate) const RESTORE_COMPLETE: &str = "restore-complete";
 
-/// What outlives a leader about a disk.
+/// The persistent state of a disk, which survives a change of leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DiskRecord {
     /// The node on which it was last seen.
     pub(crate) node: String,
-    /// It is to be emptied and kept empty.
+    /// Whether the disk is to be emptied and kept empty.
     pub(crate) draining: bool,
     /// When it last worked, in seconds since 1970, while it is given up.
     pub(crate) absent_since: Option<u64>,

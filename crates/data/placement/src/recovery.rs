@@ -176,7 +176,7 @@ async fn each_extent_in<F: Future<Output = Result<(), SweepError>>>(
     groups: &BTreeSet<GroupId>,
     mut visit: impl FnMut(Vec<ExtentRow>) -> F,
 ) -> Result<(), SweepError> {
-    // The callers give up what is not found, so this must fail if a metadata partition cannot answer.
+    // Callers treat data that is not found as lost, so this must fail if a metadata partition cannot answer.
     let (mut last, mut page) = (VolumeId(0), Vec::new().into_iter());
     loop {
         if page.as_slice().is_empty() {

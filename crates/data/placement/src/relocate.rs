@@ -24,14 +24,14 @@ use crate::stats::{PlacementStats, add};
 /// Extents that are copied concurrently: group commit makes them durable with one flush.
 const AT_ONCE: usize = 8;
 
-/// What became of some extents.
+/// The outcome of relocating a batch of extents.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Relocated {
-    /// Stored bytes of those that were moved.
+    /// The stored bytes of the extents that were moved.
     pub(crate) bytes: u64,
-    /// Those of which no copy is left.
+    /// The number of extents with no remaining copy.
     pub(crate) lost: usize,
-    /// Those that may be moved later: a disk is away or full, or a group has changed.
+    /// The number of extents to retry later, because a disk is unavailable or full, or a group has changed.
     pub(crate) deferred: usize,
 }
 
@@ -136,7 +136,7 @@ impl Relocator {
         Ok(Relocated { bytes: row.stored_len.into(), ..Relocated::default() })
     }
 
-    /// Has the disks of a relocation cleaned.
+    /// Schedules a cleanup of the disks involved in a relocation.
     fn note_leftovers(&self, layout: LayoutId, rows: &[ExtentRow], to: &Group) {
         let groups = rows.iter().filter_map(|row| self.driver.group(row.group)).chain([to.clone()]);
         let slots: Vec<_> =
@@ -161,8 +161,8 @@ impl Relocator {
         }
     }
 
-    /// Deletes the fragments of extents that are in the bucket, after their rows have let go of them. `false` if some rows have changed.
-    /// The sweep deletes what this leaves behind.
+    /// Evicts extents that are in the bucket: removes the disk location from their rows, then deletes their fragments.
+    /// Returns `false` if some rows have changed. The sweep deletes any leftovers.
     pub(crate) async fn evict(&self, rows: &[ExtentRow]) -> Result<bool, DriverError> {
         self.driver.change(PlacementChange::Bucket(BucketChange::Evict { extents: rows.to_vec() })).await?;
         let now = copies::live_rows(self.driver.service(), rows.iter().map(|row| row.id)).await?;
@@ -268,7 +268,7 @@ impl Relocator {
         Copied::worst(&join_all(copies).await)
     }
 
-    /// Has the disk of one slot of the target compute its fragment.
+    /// Asks the disk of one target slot to compute its fragment.
     async fn recode(
         &self,
         row: &ExtentRow,

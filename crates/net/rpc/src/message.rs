@@ -96,24 +96,24 @@ pub enum RefusedCode {
     Malformed,
     /// The server is busy; a later retry may succeed.
     Busy,
-    /// It was tried, and failed.
+    /// The call was attempted and failed.
     Failed,
-    /// Another process does it. `why` is where that one is, as `HOST:PORT`, or nothing. A link that knows of several places
-    /// ([`Link::among`](crate::Link::among)) goes on there by itself.
+    /// A redirect: another process handles this call. `why` is its `HOST:PORT`, or empty if unknown. A link created by
+    /// [`Link::among`](crate::Link::among) follows the redirect automatically.
     Elsewhere,
 }
 
-/// The retry policy of a call whose connection is lost before the answer, or that has none yet.
+/// What happens to a call when there is no connection, or the connection is lost before the response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RetryPolicy {
-    /// It is sent again over each new connection, however long that takes. The peer may see it several times.
+    /// Resend the call on each new connection, without a time limit. The peer may receive it several times.
     UntilAnswered,
-    /// As long, but for no longer than this; then [`CallError::TimedOut`].
+    /// Resend the call until this much time has passed, then fail with [`CallError::TimedOut`].
     Within(Duration),
-    /// As long as the peer is heard: a slow one is waited for, and one that was silent for so long is not; then
-    /// [`CallError::TimedOut`], at once if it has been silent before.
+    /// Resend the call while the peer shows signs of life, however slow it is. Fail with [`CallError::TimedOut`] once
+    /// the peer has been silent for this long, or at once if it already has.
     WhileHeard(Duration),
-    /// It is sent once at most. While there is no connection it waits for the end of one attempt to get one.
+    /// Send the call at most once. Without a connection, the call waits for one connection attempt.
     Once,
 }
 
@@ -128,7 +128,7 @@ impl RetryPolicy {
 /// Why a call has no answer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
-    /// The peer has seen nothing of it.
+    /// The call was never sent, so the peer has not executed it.
     #[error("cannot reach the peer; the request was not sent and is safe to retry")]
     NotSent,
     /// The connection was lost before the answer.
@@ -139,7 +139,7 @@ pub enum CallError {
     /// The peer refused it.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The call is larger than any can be.
+    /// The call exceeds the maximum message size.
     #[error(transparent)]
     TooLarge(#[from] TooLarge),
     /// There was no answer in time.

@@ -13,7 +13,7 @@ use crate::message::RetryPolicy;
 /// The timers of a link's calls. They run as tasks, because a timer needs its runtime and a caller's thread may have none.
 pub(crate) struct Timers {
     lanes: Arc<Lanes>,
-    /// The calls of a peer that is heard share one timer: a task for each would cost more than a small read.
+    /// Calls to a live peer share one timer, because a task for each call would cost more than a small read.
     shared: Mutex<Option<SharedTimer>>,
 }
 
@@ -69,7 +69,7 @@ impl Timers {
         let _ = has_ended.await;
     }
 
-    /// The shared timer; `None` if the peer is not being heard, or the timer is for another silence.
+    /// Returns the shared timer, or `None` if the peer is silent or the timer has a different timeout.
     fn shared(&self, silence: Duration) -> Option<watch::Receiver<bool>> {
         self.lanes.heard().filter(|since| *since < silence)?;
         let mut shared = self.shared.lock();

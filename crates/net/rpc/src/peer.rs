@@ -25,18 +25,19 @@ use crate::wire::{Broken, Reader, Writer};
 /// The timeout of an attempt to connect, up to the peer's hello.
 pub(crate) const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
-/// The keepalive timeout where the peer is one of several: another one serves soon after it has frozen.
+/// The keepalive timeout when there are several candidate servers. It is short because a frozen leader is soon
+/// replaced.
 const SEEK_SILENCE: Duration = Duration::from_millis(1_500);
 
-/// The timeout of the first attempt to connect to one of several, doubled with each that fails: a frozen one accepts and
-/// says nothing.
+/// The first connect timeout when there are several candidate servers; it doubles after each failure. It is short
+/// because a frozen server accepts the connection but never responds.
 const SEEK_WITHIN: Duration = Duration::from_secs(1);
 
 /// The peer that a lane connects to.
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub to: watch::Receiver<Option<SocketAddr>>,
-    /// Sets `to`, if the peer is one of several.
+    /// The leader search that updates `to`, if there are several candidate servers.
     pub seek: Option<Arc<Seek>>,
     pub role: Role,
     pub who: Arc<Credentials>,
@@ -59,14 +60,14 @@ impl Peer {
         if self.has_others() { SEEK_WITHIN } else { CONNECT_WITHIN }
     }
 
-    /// No replica serves at `address`; one may at the addresses in `told`.
+    /// Records that the leader is not at `address`. `told` are the addresses of a redirect, if any.
     pub(crate) fn not_at(&self, address: SocketAddr, told: &[SocketAddr]) {
         if let Some(seek) = &self.seek {
             seek.not_at(address, told);
         }
     }
 
-    /// The process at `address` says nothing.
+    /// Records that the process at `address` does not respond.
     pub(crate) fn is_silent(&self, address: SocketAddr) {
         if let Some(seek) = &self.seek {
             seek.is_silent(address);
@@ -121,7 +122,7 @@ impl ConnectError {
     }
 }
 
-/// A connection over which the peer has said hello: only then has it accepted our certificate.
+/// A connection on which the peer has sent its hello, which proves that it accepted our certificate.
 pub(crate) struct Connected<S> {
     pub reader: ReadHalf<TlsStream<S>>,
     pub writer: Writer<WriteHalf<TlsStream<S>>>,

@@ -42,33 +42,33 @@ pub(crate) fn note_alert(who: &Credentials, peer: SocketAddr, why: &io::Error) -
 pub enum Rejection {
     /// The peer showed no certificate.
     NoCertificate,
-    /// Its certificate is of an authority that is not trusted here.
+    /// The peer's certificate was issued by an untrusted CA.
     ForeignAuthority,
-    /// Its certificate is not valid now: it has expired, or a clock is wrong.
+    /// The peer's certificate has expired, or a clock is wrong.
     Expired,
-    /// Its certificate names no process of this cluster.
+    /// The peer's certificate does not name a process of this cluster.
     ForeignName,
-    /// The peer refuses this server's certificate: it looks for another role or cluster, or has other authorities.
+    /// The peer rejected this server's certificate: it expects another role or cluster, or trusts other CAs.
     Declined,
-    /// It speaks another version of the protocol.
+    /// The peer uses another protocol version.
     OtherVersion,
-    /// What it sent is not the protocol.
+    /// The peer sent bytes that violate the protocol.
     Garbage,
-    /// It sent a message that is larger than any can be.
+    /// The peer sent a message above the maximum size.
     Oversized,
-    /// It was silent, or did not finish a frame that it began.
+    /// The peer timed out, either silent or in the middle of a frame.
     Silent,
-    /// There are as many connections as there may be.
+    /// The server has reached its connection limit.
     TooMany,
-    /// It called for something that its role or its node does not allow.
+    /// The peer's role or node is not authorized for the call.
     NotAllowed,
-    /// It asked an agent for data of a volume that its node does not have open.
+    /// The peer asked an agent for data of a volume that the peer's node does not have open.
     NoSession,
-    /// Its node was removed from the cluster.
+    /// The peer's node was removed from the cluster.
     RemovedNode,
-    /// It called for something that is not known here.
+    /// The server does not know this kind of call.
     UnknownKind,
-    /// What it called for cannot be read.
+    /// The request cannot be decoded.
     Malformed,
 }
 
@@ -94,7 +94,7 @@ impl Rejection {
         }
     }
 
-    /// What a failed handshake was; none if the peer just left.
+    /// Classifies a failed handshake. Returns `None` if the peer simply disconnected.
     pub(crate) fn of_handshake(why: &io::Error) -> Option<Rejection> {
         Some(match tls_error(why)? {
             Error::NoCertificatesPresented => Rejection::NoCertificate,
@@ -117,7 +117,7 @@ impl Rejection {
         })
     }
 
-    /// What the end of a connection was; none if the peer just left.
+    /// Classifies the end of a connection. Returns `None` if the peer simply disconnected.
     pub(crate) fn of_connection(why: &Broken) -> Option<Rejection> {
         match why {
             Broken::Closed | Broken::Idle | Broken::Elsewhere(_) => None,
@@ -129,7 +129,7 @@ impl Rejection {
         }
     }
 
-    /// What a refused call was; none if the peer may ask for it, and it was not done for another reason.
+    /// Classifies a refused call. Returns `None` if the call was valid and authorized, but failed for another reason.
     pub(crate) fn of_call(code: RefusedCode) -> Option<Rejection> {
         match code {
             RefusedCode::NotAllowed => Some(Rejection::NotAllowed),

@@ -6,7 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::message::SMALL_MAX;
 
-/// A number of bytes that messages share. A quarter is for small ones alone, so that they never wait for large ones.
+/// A memory budget for messages. A quarter is reserved for small messages, so that they never wait for large ones.
 pub(crate) struct Room {
     small: Part,
     large: Part,
@@ -17,7 +17,7 @@ struct Part {
     free: Arc<Semaphore>,
 }
 
-/// A message's part of a room, given back when dropped.
+/// A message's memory reservation, released on drop.
 pub(crate) struct Held {
     _permit: OwnedSemaphorePermit,
 }
@@ -31,7 +31,7 @@ impl Room {
         Room { small: part(bytes / 4), large: part(bytes - bytes / 4) }
     }
 
-    /// Waits until there is room for a message, in turn. One that is larger than the room gets all of it.
+    /// Reserves memory for a message, waiting in FIFO order. A message larger than the budget reserves all of it.
     pub(crate) async fn take(&self, bytes: usize) -> Held {
         let part = if bytes <= SMALL_MAX { &self.small } else { &self.large };
         let permits = u32::try_from(bytes.min(part.bytes)).unwrap_or(u32::MAX);

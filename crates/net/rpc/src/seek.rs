@@ -1,4 +1,4 @@
-//! Leader discovery: one of several processes serves, and the others answer where it is.
+//! Leader discovery: one of several replicas serves calls, and the others redirect to it.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// A process that was silent is not tried again for so long, unless another one says that it serves: each attempt would
-/// wait for its answer, and meanwhile another one may begin to serve.
+/// How long an unresponsive replica is skipped, unless a redirect names it. Each attempt would wait for a timeout,
+/// while another replica may have become the leader.
 const REST: Duration = Duration::from_secs(2);
 
-/// The search for the process that serves. All connections of a link share it.
+/// The search for the leader. All connections of a link share it.
 pub(crate) struct Seek {
     among: watch::Receiver<Vec<SocketAddr>>,
     now: watch::Sender<Option<SocketAddr>>,
-    /// The present address was answered by another process, and need not be among the known ones.
+    /// Whether the current address came from a redirect, in which case it need not be a known address.
     is_told: AtomicBool,
-    /// The process that was silent last, and when.
+    /// The replica that most recently timed out, and when.
     silent: Mutex<Option<(SocketAddr, Instant)>>,
     /// The remaining addresses of the last redirect. A name can resolve to an IPv6 and an IPv4 address, of which only one works.
     untried: Mutex<VecDeque<SocketAddr>>,
@@ -32,17 +32,17 @@ impl Seek {
         Arc::new(Seek { among, now, is_told, silent: Mutex::default(), untried: Mutex::default() })
     }
 
-    /// The address to try, now and from then on.
+    /// Subscribes to the address that should be tried.
     pub(crate) fn place(&self) -> watch::Receiver<Option<SocketAddr>> {
         self.now.subscribe()
     }
 
-    /// Whether it can be at several places.
+    /// Whether there is more than one candidate address.
     pub(crate) fn has_others(&self) -> bool {
         self.among.borrow().len() > 1
     }
 
-    /// The process at `address` says nothing.
+    /// Records that the process at `address` does not respond.
     pub(crate) fn is_silent(&self, address: SocketAddr) {
         *self.silent.lock() = Some((address, Instant::now()));
         self.not_at(address, &[]);
@@ -56,7 +56,8 @@ impl Seek {
         }
     }
 
-    /// No replica serves at `address`; one may at the addresses in `told`. Only the first answer about an address counts.
+    /// Records that the leader is not at `address`; `told` are the addresses of a redirect. Only the first report about
+    /// an address counts.
     pub(crate) fn not_at(&self, address: SocketAddr, told: &[SocketAddr]) {
         let all = self.among.borrow();
         let silent = *self.silent.lock();
@@ -78,7 +79,7 @@ impl Seek {
         });
     }
 
-    /// Follows the places where it can be, until none come any more.
+    /// Tracks changes to the candidate addresses until their sender is dropped.
     pub(crate) async fn follow(self: Arc<Seek>) {
         let mut among = self.among.clone();
         while among.changed().await.is_ok() {
@@ -113,7 +114,7 @@ mod tests {
         check(1);
         seek.not_at(at(1), &[]);
         check(2);
-        // The other connection says the same later.
+        // The link's other connection reports the same address later.
         seek.not_at(at(1), &[]);
         check(2);
         seek.not_at(at(2), &[]);
@@ -125,7 +126,7 @@ mod tests {
         check(1);
         seek.not_at(at(1), &[at(1)]);
         check(2);
-        // One that is silent is passed over, unless it is named.
+        // An unresponsive replica is skipped, unless a redirect names it.
         seek.is_silent(at(2));
         check(3);
         seek.not_at(at(3), &[]);

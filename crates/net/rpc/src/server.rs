@@ -22,7 +22,7 @@ use crate::rejected::{Rejection, note_alert};
 use crate::room::Room;
 use crate::socket::{BURST, Socket, socket};
 
-/// The most peers without a certificate yet. One more waits in the listen queue until a handshake ends or is overdue.
+/// The most concurrent handshakes. Further peers wait in the listen queue until a handshake ends or is overdue.
 const HANDSHAKES_MAX: usize = 128;
 
 /// A handshake is overdue after this long if its peer has sent nothing.
@@ -34,17 +34,17 @@ const GRACE: Duration = Duration::from_secs(1);
 /// How often overdue handshakes are looked for while there is no room.
 const ROOM_POLL: Duration = Duration::from_millis(20);
 
-/// How long to wait when the system has no more connections to give.
+/// The pause after `accept` fails, for example because the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The first bytes of a connection that asks for a certificate. No TLS record begins with them.
 pub const ENROLLMENT_PREFACE: [u8; 8] = *b"HFJOIN1\n";
 
-/// Receives such connections, of which nothing has been read.
+/// The channel that receives enrollment connections, with all their bytes still unread.
 type Enrollment = Option<mpsc::Sender<TcpStream>>;
 
-/// Answers calls of this cluster's processes until it is dropped, which ends its connections; calls that have begun run to
-/// their end. Has to run in a runtime of tokio with I/O and time.
+/// Serves calls from this cluster's processes. Dropping the future closes the connections, but started calls run to
+/// completion. Needs a tokio runtime with I/O and timers.
 pub async fn serve(on: TcpListener, who: Arc<Credentials>, limits: Limits, what: Arc<dyn Serve>) {
     serve_with_enrollment(on, who, limits, what, None).await;
 }
@@ -77,7 +77,7 @@ pub(crate) async fn serve_over(
     let mut failing = false;
     loop {
         let has_room = handshakes.has_room();
-        // Dropping any of them is safe: none has taken anything then.
+        // Every branch is cancel safe: a branch that loses has consumed nothing.
         tokio::select! {
             () = tokio::time::sleep(ROOM_POLL), if !has_room => {}
             accepted = on.accept(), if has_room => match accepted {
@@ -104,7 +104,7 @@ pub(crate) async fn serve_over(
                     shared.what.rejected(Rejection::TooMany);
                 }
                 Ok(Err(Some(why))) => shared.what.rejected(why),
-                // It left, is enrolling, or had to make room.
+                // The peer disconnected, is enrolling, or was displaced by a newer handshake.
                 Ok(Err(None)) | Err(_) => {}
             },
             Some(_) = connections.join_next() => {}
@@ -114,9 +114,8 @@ pub(crate) async fn serve_over(
 
 async fn run(mut stream: TlsStream<Socket>, peer: Arc<Name>, shared: Arc<Shared>) {
     stream.get_mut().1.set_buffer_limit(Some(BURST));
-    // Ends the connection to a node that is gone, or to a peer that takes no answers, even while nothing is read
-    // here.
-    // A client does not set it: its server may well read nothing for longer, when it has too much to do.
+    // TCP_USER_TIMEOUT closes the connection to a dead node, or to a peer that reads no responses, even while the
+    // server is not reading. Clients do not set it, because an overloaded server may stop reading for longer.
     let silence_ms = u32::try_from(shared.limits.silence.as_millis()).unwrap_or(u32::MAX);
     if let Err(why) = rustix::net::sockopt::set_tcp_user_timeout(stream.get_ref().0.get_ref(), silence_ms) {
         tracing::debug!(%why, "cannot set TCP_USER_TIMEOUT");
@@ -149,7 +148,7 @@ struct Handshake {
 }
 
 impl Handshakes {
-    /// Whether another handshake can begin, if need be in the place of an overdue one.
+    /// Whether another handshake can start, if necessary by displacing an overdue one.
     fn has_room(&mut self) -> bool {
         self.waiting.retain(|handshake| !handshake.task.is_finished());
         self.waiting.len() < HANDSHAKES_MAX
@@ -164,7 +163,7 @@ impl Handshakes {
         self.waiting.iter().position(is_overdue)
     }
 
-    /// Begins the handshake with a peer. Returns whether another one was ended for it.
+    /// Starts a handshake. Returns whether it displaced another handshake.
     fn greet(&mut self, stream: TcpStream, who: &Arc<Credentials>, timeout: Duration) -> bool {
         self.waiting.retain(|handshake| !handshake.task.is_finished());
         let full = self.waiting.len() >= HANDSHAKES_MAX;
@@ -179,7 +178,7 @@ impl Handshakes {
     }
 }
 
-/// A peer's name, proven.
+/// Performs the server's side of the handshake, which authenticates the peer's name.
 async fn meet(
     stream: TcpStream,
     who: Arc<Credentials>,

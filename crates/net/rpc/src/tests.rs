@@ -35,10 +35,10 @@ use crate::{BoxFuture, Limits, Link, Message, Refused, RefusedCode, Rejection, S
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Nothing here takes as long, unless it hangs.
+/// A timeout that only a hanging test reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Answered with what came.
+/// The server echoes the request.
 const ECHO: u16 = 1;
 /// As `ECHO`, once the test lets it through the gate.
 const GATED: u16 = 2;
@@ -53,7 +53,7 @@ const REQUEST_ID: u16 = 5;
 /// As `ECHO`, and not counted.
 const WARM_UP: u16 = 6;
 
-/// An authority, and folders of certificates that it has issued.
+/// A test CA, and the directories with the certificates that it has issued.
 struct Cluster {
     authority: Authority,
     dir: TempDir,
@@ -151,7 +151,7 @@ impl Service {
     }
 }
 
-/// A service that can wait holds itself.
+/// Wraps the test service so that its waiting calls can keep it alive.
 struct Shown(Arc<Service>);
 
 impl Serve for Shown {
@@ -210,7 +210,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Limits under which silence is noticed soon.
+/// Limits with a short keepalive timeout.
 fn quick() -> Limits {
     Limits { silence: Duration::from_secs(1), ..Limits::default() }
 }

@@ -77,9 +77,9 @@ impl Reason {
 /// A reason, with its details.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fallback {
-    /// For programs.
+    /// The machine-readable reason.
     pub reason: Reason,
-    /// For people.
+    /// The human-readable details.
     pub why: String,
 }
 
@@ -92,9 +92,9 @@ impl Fallback {
 /// The bytes of messages over one transport, without framing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
-    /// From this process.
+    /// Bytes sent by this process.
     pub sent: u64,
-    /// To this process.
+    /// Bytes received by this process.
     pub received: u64,
 }
 
@@ -112,7 +112,7 @@ pub struct LinkState {
     /// Why one or both connections use only TCP. A connection that has not needed RDMA counts only if the other has not
     /// either.
     pub fallback: Option<Fallback>,
-    /// By transport.
+    /// The link's traffic, indexed by transport.
     pub traffic: [Traffic; 2],
 }
 

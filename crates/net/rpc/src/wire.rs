@@ -14,7 +14,7 @@ use crate::liveness::Liveness;
 use crate::message::{Message, SMALL_MAX};
 use crate::rejected::explain;
 
-/// A frame that takes longer than this many silences to arrive is given up, however much is heard meanwhile.
+/// A frame must arrive completely within this many keepalive timeouts, even if bytes keep trickling in.
 const FRAME_SILENCES: u32 = 6;
 
 /// With this many calls in flight on a connection, its writer lets other tasks run before it writes, so that one system call
@@ -106,7 +106,7 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
         }
     }
 
-    /// Reads the rest of a frame, for which there has to be memory now.
+    /// Reads the rest of a frame. The caller must have reserved memory for it.
     pub(crate) async fn finish(&mut self, begun: Begun) -> Result<Message, Broken> {
         let within = self.silence * FRAME_SILENCES;
         let rest = async {
@@ -142,7 +142,7 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
     async fn some(&mut self, buf: &mut [u8]) -> Result<usize, Broken> {
         let read = match self.from.read(buf).await {
             Ok(read) => read,
-            // How rustls says that the peer has left without a word.
+            // rustls reports this error when the peer closes the socket without a TLS close_notify.
             Err(why) if why.kind() == io::ErrorKind::UnexpectedEof => 0,
             Err(why) => return Err(why.into()),
         };

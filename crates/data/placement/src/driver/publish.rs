@@ -134,7 +134,7 @@ impl Placement for Driver {
     }
 
     fn bad_copy(&self, copy: BadCopy) {
-        // If the queue is full, the next read finds it again.
+        // If the queue is full, the report is dropped; the next read finds the bad copy again.
         let _ = self.bad_copies.try_send(copy);
     }
 }

@@ -181,7 +181,7 @@ impl Driver {
         })
     }
 
-    /// The layout number to which extents may be relocated. All lower ones are closed for good.
+    /// The layout number under which extents may be relocated. All lower numbers are permanently closed.
     pub(crate) async fn open_layout(&self) -> Result<LayoutId, DriverError> {
         match self.ask(PlacementQuery::Layout).await? {
             PlacementAnswer::Layout(layout) => Ok(layout),
@@ -195,7 +195,7 @@ impl Driver {
         self.change(PlacementChange::OpenLayout { layout }).await.map(|()| layout)
     }
 
-    /// The metadata service that it was started with.
+    /// The metadata service that the driver was started with.
     pub fn shared_service(&self) -> Arc<dyn MetaService> {
         Arc::clone(&self.service)
     }

@@ -33,7 +33,7 @@ impl Jobs {
         };
         let disk = &view.disks[at];
         if !disk.is_draining {
-            // The leader that started the job has failed before it could do this.
+            // The leader that started the job failed before it completed this step.
             let _changing = self.driver.lock_changes().await;
             if self.driver.running_job(job.id()).is_some() {
                 self.driver.set_draining(view, disk, true).await?;

@@ -23,7 +23,7 @@ const EXHAUSTED_FOR: Duration = Duration::from_secs(20);
 #[derive(Default)]
 pub(super) struct Emptying {
     cursors: BTreeMap<GroupId, FragmentId>,
-    /// Until when.
+    /// The groups from which nothing could be moved, each with the time of the next attempt.
     exhausted: BTreeMap<GroupId, Duration>,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Emptying {
 pub(super) struct Emptied {
     /// Stored bytes that were moved.
     pub(super) bytes: u64,
-    /// Where to go on, unless nothing more can be moved for now.
+    /// Where the next step resumes, or `None` if nothing more can be moved for now.
     cursor: Option<FragmentId>,
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum Position {
 /// Where a walk begins.
 pub(crate) const START: Position = Position::Files(Ino(0), 0);
 
-/// What the map rows of one page ask of an extent.
+/// The redundancy that the files in one page of map rows require for an extent.
 pub(crate) struct Wish {
     pub(crate) row: ExtentRow,
     /// The highest redundancy among their files; `None` is that of the volume.
@@ -38,7 +38,8 @@ pub(crate) struct Wish {
     references: u32,
 }
 
-/// The wishes of a page of map rows, and the next page. `own` is the volume's redundancy.
+/// Returns the required redundancy of each extent in a page of map rows, and the next page's position. `own` is the
+/// volume's redundancy.
 pub(crate) async fn wishes(
     driver: &Driver,
     (volume, own): (VolumeId, Redundancy),
@@ -87,7 +88,8 @@ async fn of_files(
     Ok((labels, next))
 }
 
-/// Only a clone has. The extents that a volume wrote itself follow its redundancy without a label.
+/// Whether the volume is a clone with snapshots. Other volumes need no scan of their snapshots, because extents that a
+/// volume wrote itself follow its redundancy without a label.
 async fn has_snapshots_to_walk(driver: &Driver, volume: VolumeId) -> Result<bool, DriverError> {
     let answer = driver.service().read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await?;
     let Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) = answer else { return Ok(false) };

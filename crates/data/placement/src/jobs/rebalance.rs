@@ -22,7 +22,7 @@ use crate::view::View;
 /// The interval at which the cluster checks whether it needs a rebalance.
 const CHECK_EVERY: Duration = Duration::from_secs(15);
 
-/// No rebalance starts by itself for this many seconds after one was canceled, or was in vain and no disk was added since.
+/// Seconds without an automatic rebalance after one was canceled, or achieved nothing and no disk was added since.
 const AFTER_CANCEL: u64 = 86_400;
 const AFTER_IDLE: u64 = 600;
 
@@ -147,7 +147,7 @@ impl Jobs {
         let exhausted = self.emptying.exhausted();
         let (mut is_busy, copied) = (is_in_flux(view), self.rebalance.follow_slots(view));
         let mut transfers = if is_busy { Vec::new() } else { balance::transfers(view, &exhausted) };
-        // During the search after a restore, a slot may be full of data that no row names and that cannot be deleted yet.
+        // During the search after a restore, a slot may be full of unreferenced data that cannot be deleted yet.
         let wants_slot = !is_busy
             && transfers.iter().all(|transfer| transfer.is_tight(view))
             && !self.driver.is_restoring();

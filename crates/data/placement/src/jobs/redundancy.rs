@@ -42,7 +42,7 @@ const AFTER_LOSS: u64 = 86_400;
 pub(super) struct Pass {
     /// The generation of the volume's path policies, and since when this leader runs the job for it.
     since: Option<(u32, Duration)>,
-    /// The job ends with this pass unless it finds something.
+    /// Whether the job ends after this pass, provided that the pass finds nothing to move.
     is_final: bool,
     lost: usize,
     deferred: usize,
@@ -89,7 +89,8 @@ impl Jobs {
                 .values()
                 .rfind(|job| job.goal.volume() == Some(volume.id))
                 .cloned();
-            // Lost extents may have been found since the last job. If that was such a retry and moved nothing, so would this.
+            // Lost extents may have reappeared since the last job. But if that job was already a retry and moved
+            // nothing, another retry is pointless.
             let is_needed = last.is_none_or(|Job { goal, report, .. }| {
                 let is_retry = matches!(goal, Goal::Redundancy { from, to, .. } if from == to);
                 let was_in_vain = is_retry && report.done_bytes == 0 && report.message.is_some();
@@ -124,7 +125,7 @@ impl Jobs {
             if !have_mounts_followed {
                 return Ok(JobsStep::Idle);
             }
-            // Before the step, which may fail after it has changed labels.
+            // Clear the flag first: the step may fail after it has changed labels.
             let was_final = std::mem::take(&mut pass.is_final);
             pass.is_final = !pass.labeling.step(&self.driver, walk).await? && was_final;
             return Ok(JobsStep::More);
@@ -256,7 +257,8 @@ impl Jobs {
         Ok(Moved { relocated, next: [next, other].into_iter().flatten().min(), obstacle })
     }
 
-    /// Makes the volume ask for `wanted`, which the leader that started the job may not have done. `false` if the job is over.
+    /// Sets the volume's redundancy to `wanted`, in case the leader that started the job did not. Returns `false` if
+    /// the job has ended.
     async fn apply_policy(
         &self,
         job: &Job,
@@ -284,7 +286,8 @@ impl Jobs {
     }
 }
 
-/// On full disks, how many of the first rows can move, and where, because their old fragments free as much as the new ones take.
+/// For full disks: how many leading rows can move, and to which group, by reusing the space that their old fragments
+/// free.
 fn exchange<'a>(view: &'a View, rows: &[ExtentRow], scheme: Redundancy) -> Option<(usize, &'a GroupView)> {
     let from = view.find_group(rows.first()?.group)?;
     let frees = |row: &&ExtentRow| {

@@ -35,8 +35,8 @@ const READS_MAX: usize = 32;
 /// The most extents that wait for the bucket sync to take them.
 const WANTED_MAX: usize = 1 << 16;
 
-/// Usage of the disks in percent: from which data leaves them early, down to which it does, and up to which data returns. The first
-/// lies below the usage at which the trash is purged.
+/// Disk usage thresholds in percent: above the first, data is evicted early; eviction stops at the second; data is
+/// recalled only up to the third. The first is below the usage at which the trash is purged.
 const PRESSED: u64 = 70;
 const RELIEVED: u64 = 60;
 const FULL: u64 = 95;
@@ -61,12 +61,12 @@ pub(super) struct State {
     is_unfinished: bool,
     /// While the disks are too full: the temperature up to which data leaves them.
     pressure: Option<Temperature>,
-    /// The bytes that this pass may still send away early.
+    /// The bytes that this pass may still evict early to relieve the disks.
     excess: u64,
     is_full: bool,
 }
 
-/// Why some extents are looked at.
+/// What triggered the examination of some extents.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Occasion {
     Pass,
@@ -76,7 +76,7 @@ enum Occasion {
 
 impl Jobs {
     pub(super) async fn tier(&mut self, view: &View) -> Result<JobsStep, DriverError> {
-        // A drill fetches only what is read, however much is mirrored.
+        // A recovery drill fetches only the data that is read, even from mirrored volumes.
         if self.driver.is_drill() {
             return Ok(JobsStep::Idle);
         }
@@ -146,7 +146,7 @@ impl Jobs {
         state.pressure.map_or(0, |_| above(RELIEVED))
     }
 
-    /// Deals with extents that need no pass. Returns whether there were any.
+    /// Handles newly uploaded and newly hot extents without waiting for a pass. Returns whether there were any.
     async fn settle_urgent(&mut self, view: &View) -> Result<bool, DriverError> {
         let (uploaded, hot): (Vec<_>, Vec<_>) = {
             let mut offload = self.driver.offload();
@@ -175,7 +175,7 @@ impl Jobs {
         Ok(has_any)
     }
 
-    /// Moves those of the extents that are not where they belong. If they are too many for one step, returns the last that was dealt with.
+    /// Moves the extents that are in the wrong tier. If there are too many for one step, returns the last one handled.
     async fn settle(
         &mut self,
         view: &View,
@@ -221,7 +221,8 @@ impl Jobs {
                 self.tiering.excess = self.tiering.excess.saturating_sub(row.stored_len.into());
             }
             match wanted {
-                // Only the bucket has it. Once its row says so, the next pass brings it back if its tier asks for that.
+                // Only the bucket still has this extent. Once its row records that, the next pass recalls it if its
+                // tier requires.
                 _ if missing.contains(&row.id) => work.lost.push(row),
                 Some(Move::Detach) => work.detach.push(row),
                 Some(Move::Evict) if occasion == Occasion::Uploaded => work.evict.push(row),
@@ -262,7 +263,7 @@ impl Jobs {
             }
             offload.ownership == Ownership::Owned
         };
-        // The copy in the bucket goes only if the disks are known to have the extent.
+        // Delete the bucket's copy only after confirming that the disks have the extent.
         for row in std::mem::take(&mut work.detach) {
             self.driver.charge(row.stored_len.into());
             match copies::is_intact(&self.driver, &row).await {
@@ -272,7 +273,7 @@ impl Jobs {
             }
         }
         self.tiering.is_unfinished |= self.driver.fall_back_to_bucket(&work.lost).await?;
-        // The last copy on the disks goes only if the bucket is known to have the extent.
+        // Delete the last disk copy only after confirming that the bucket has the extent.
         let verify = if is_owned { work.verify } else { Vec::new() };
         for (read, (row, evicts)) in join_all(verify.iter().map(|(row, _)| self.driver.read_blob(row, 1)))
             .await

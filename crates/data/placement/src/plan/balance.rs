@@ -1,11 +1,21 @@
-//! Rebalancing: which extents move from which group to which.
+//! Rebalancing: which extents move from which placement group to which.
 //!
-//! The load of a group is the sum of the fullness of its disks. Moving data to a group with a lower load evens out the
-//! disks, whatever their sizes and whichever disks the two groups share. So the work ends when all loads are close, even if
-//! the disks cannot be equally full.
+//! An extent occupies every disk of its group, so data cannot move between two disks in isolation. Instead, each group
+//! has a *load*: the sum of its disks' fill ratios, including incoming copies. Moving data to a group with a lower load
+//! evens out the disks, whatever their sizes and whichever disks the two groups share. The work ends when all loads are
+//! close, even if the disks cannot be equally full.
 //!
-//! When one disk joins a full cluster, each of its groups has full partners. Two moves still work. A whole slot needs room only
-//! on its new disk. And a disk that is in both groups of a transfer gets back what it is given, so it needs room for one step only.
+//! For each redundancy scheme, source groups are taken in order of falling load. Each is paired with the least loaded
+//! target that has room. A transfer is limited to the bytes that would equalize the two loads, so it does not
+//! overshoot. The transfers of one round share no disk, so they do not invalidate each other's estimates. Only groups
+//! that have all their copies, on disks that are not being drained, take part.
+//!
+//! Rebalancing starts at a difference of `START` and continues down to `STOP`, which keeps it from starting and
+//! stopping repeatedly.
+//!
+//! The hard case is one new disk in a full cluster: each of its groups also contains full disks. Two moves still work.
+//! Moving a whole slot needs room only on the new disk. And a disk that is in both groups of a transfer frees as much
+//! as it receives, so it needs room for only one step.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -38,7 +48,7 @@ pub(crate) struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Whether it uses the reserve of a disk, and so takes small steps.
+    /// Whether the transfer uses a disk's reserved space, and must therefore take small steps.
     pub(crate) fn is_tight(&self, view: &View) -> bool {
         room_in_exchange(view, self.to, |_| false) == 0
     }
@@ -85,7 +95,8 @@ pub(crate) fn large_spread(view: &View) -> Option<u64> {
     Some(spread(view)).filter(|spread| *spread >= START).map(|spread| (spread * 100.0).round() as u64)
 }
 
-/// For a cluster without [`transfers`]: `None` if it is as even as its redundancies and nodes allow.
+/// Explains why there are no [`transfers`]. Returns `None` if the cluster is as balanced as its redundancy schemes and
+/// nodes allow.
 pub(crate) fn obstacle(view: &View) -> Option<Obstacle> {
     if let Some(disk) = view.disks.iter().find(|disk| !disk.works && disk.slots > 0 && view.is_in_use(disk)) {
         return Some(Obstacle::Away(disk.id));
@@ -178,7 +189,8 @@ fn transfers_above<'a>(
     transfers
 }
 
-/// The largest slot of a full disk whose new disk stays clearly emptier than the old one was, so that no slot moves back.
+/// Picks the largest slot to move off a full disk. The new disk must end up clearly emptier than the old one is now, so
+/// that the slot never moves back.
 pub(crate) fn slot_move(view: &View) -> Option<SlotMove<'_>> {
     let is_full = |disk: &DiskView| !disk.fits_extent(disk.room());
     let most = balanced_disks(view).map(DiskView::room).max()?;
@@ -198,7 +210,7 @@ pub(crate) fn slot_move(view: &View) -> Option<SlotMove<'_>> {
     })
 }
 
-/// The fullness of a disk once the copies of the slots that it has lost are deleted.
+/// A disk's fill ratio once it has deleted the leftover data of slots that moved away.
 fn fullness_without_strays(view: &View, at: usize) -> f64 {
     let disk = &view.disks[at];
     let is_lost = |id: types::GroupId| view.find_group(id).is_some_and(|group| !group.has_disk(at));
@@ -223,7 +235,7 @@ pub(crate) fn has_too_many_closed(view: &View) -> bool {
     closed_with_data(view).count() > closed_max(view) && merge(view, &BTreeSet::new()).is_some()
 }
 
-/// The transfer that empties the smallest closed group, until half of the acceptable number is left.
+/// The transfer that empties the smallest closed group. Returns `None` once closed groups are down to half their limit.
 pub(crate) fn merge<'a>(view: &'a View, exhausted: &BTreeSet<types::GroupId>) -> Option<Transfer<'a>> {
     if closed_with_data(view).count() <= closed_max(view) / 2 {
         return None;

@@ -17,7 +17,7 @@ const COMBINATIONS_MAX: u64 = 64;
 /// The quota of a disk of average size, if the limit on groups allows it.
 const SLOTS_PER_DISK: usize = 12;
 
-/// How often partners are drawn for a disk before it counts as having all combinations that there are.
+/// The attempts to draw a new combination for a disk before assuming that none is left.
 const ATTEMPTS: u64 = 8;
 
 /// Draws the groups of one redundancy. Disks are indexes of the view.
@@ -36,7 +36,7 @@ pub(super) struct Draw<'a> {
 impl<'a> Draw<'a> {
     pub(super) fn new(view: &'a View, scheme: Redundancy) -> Draw<'a> {
         let width = scheme.width();
-        // Absent disks count, or the answer would depend on who has reported to a new leader.
+        // Count absent disks too, or the result would depend on which disks have reported to a new leader.
         let members = view.disks.iter().filter(|disk| view.is_in_use(disk) && (disk.works || disk.slots > 0));
         let (mut per_node, mut size, mut count) = (vec![0; view.nodes.len()], 0, 0);
         for disk in members {

@@ -59,7 +59,7 @@ pub(super) fn add_group(scheme: Redundancy, mut disks: Vec<[u8; 16]>) -> Command
     if !scheme.is_coded() {
         return Command::AddGroup { disks };
     }
-    // Parity is rarely read, so each group has it on other disks.
+    // Parity is rarely read, so rotate it across disks to spread the read load.
     let first = disks.iter().map(|disk| usize::from(disk[0])).sum::<usize>() % disks.len();
     disks.rotate_left(first);
     Command::Placement(PlacementChange::AddCodedGroup { disks, needed: scheme.needed() as u8 })
@@ -128,7 +128,7 @@ fn is_safe(view: &View, disks: &[usize]) -> bool {
     drained <= usize::from(disks.len() > 1)
 }
 
-/// A group for writers that have none: on distinct nodes, but regardless of zones and of nodes that are about to leave.
+/// Chooses a group when writers have none. It uses distinct nodes, but ignores zones and pending node drains.
 fn last_resort(view: &View, scheme: Redundancy) -> Option<Vec<usize>> {
     let is_usable = |disk: &DiskView| disk.works && !disk.is_leaving();
     let mut disks: Vec<usize> = (0..view.disks.len()).filter(|disk| is_usable(&view.disks[*disk])).collect();

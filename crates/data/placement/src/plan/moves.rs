@@ -23,9 +23,9 @@ pub(crate) enum Reason {
     Node,
     /// Its disk is draining.
     Disk,
-    /// It shares a node, or a zone with too many others, or the rebalance job is moving it off a full disk.
+    /// The slot shares a node with another slot, crowds a zone, or is being rebalanced off a full disk.
     Spread,
-    /// The job that wants it moved is paused.
+    /// The job that requested the move is paused.
     Paused,
 }
 

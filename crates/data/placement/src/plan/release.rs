@@ -18,7 +18,7 @@ pub(crate) enum Verdict {
     Wait(String),
 }
 
-/// What the slots alone do not tell.
+/// Facts that a drain decision needs in addition to the slot states.
 pub(crate) struct Doubts {
     /// Groups whose slots may lack fragments although they count as complete.
     pub(crate) unaudited: BTreeSet<GroupId>,

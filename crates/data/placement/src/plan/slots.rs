@@ -8,10 +8,11 @@ use super::targets::{Purpose, Targets};
 use crate::presence::Successors;
 use crate::view::{GroupView, View};
 
-/// Turns the slots of absent and failed disks Absent, each only if enough disks that work are complete: else the group could
-/// not be written all the same, and the disk that returns first would not count as complete.
+/// Marks the slots of unavailable and failed disks Absent, but only where enough complete slots remain on working
+/// disks. Otherwise the group would still be unwritable, and the first disk to return would no longer count as
+/// complete.
 pub(super) fn give_up(view: &View) -> Vec<Command> {
-    // For each disk, the groups that go on without it, and whether others have to wait.
+    // For each disk: the groups that can continue without it, and whether any other group must wait for it.
     let mut disks: BTreeMap<usize, (Vec<&GroupView>, bool)> = BTreeMap::new();
     for group in &view.groups {
         for slot in group.slots.iter().filter(|slot| slot.state != SlotState::Absent) {
@@ -30,7 +31,7 @@ pub(super) fn give_up(view: &View) -> Vec<Command> {
     for (disk, (without, waits)) in disks {
         let disk = view.disks[disk].id.0;
         match waits {
-            // The last complete slot of a group stays In all the same.
+            // The last complete slot of a group keeps the state In regardless.
             false if !without.is_empty() => commands.push(Command::DiskAbsent { disk }),
             _ => commands.extend(without.iter().map(|group| Command::SlotAbsent { group: group.id, disk })),
         }
@@ -46,8 +47,8 @@ pub(super) fn take_back(view: &View) -> Vec<Command> {
     back.into_iter().map(|disk| Command::DiskBack { disk: view.disks[disk].id.0 }).collect()
 }
 
-/// Assigns Absent slots to other disks, if their own was absent for too long, or is retired. One slot of a group at a
-/// time, and only while there is a complete copy to fill it from: without one the old disk may have the only copy.
+/// Reassigns the Absent slots of disks that are retired or have been away too long. Each group reassigns one slot at a
+/// time, and only while a complete copy exists to rebuild from; otherwise the old disk may hold the only copy.
 pub(super) fn take_over(view: &View) -> Vec<Command> {
     let mut groups: Vec<&GroupView> = view.groups.iter().filter(|group| !view.is_stranded(group)).collect();
     // The most endangered groups get the space first.
@@ -77,7 +78,7 @@ pub(super) fn take_over(view: &View) -> Vec<Command> {
 pub(super) fn cramped_slot(view: &View, group: &GroupView) -> Option<usize> {
     group.slots.iter().position(|slot| {
         let disk = &view.disks[slot.disk];
-        // Its usage may count copies of another slot, so a refused copy says more.
+        // The disk's usage may include another slot's copies, so a refused write is the more reliable sign.
         let lacks_space =
             disk.is_full || (group.is_measured && disk.lacks(group.id, group.bytes) > disk.space.free);
         slot.state == SlotState::Filling && disk.works && group.bytes > 0 && lacks_space

@@ -1,4 +1,15 @@
-//! The choice of a disk for a slot, and of a group for extents.
+//! Chooses the disk that receives a slot, and the group that receives relocated extents.
+//!
+//! For a slot, hard constraints filter the disks first. A candidate must work, must not be leaving, and must be allowed
+//! to share a group with the other slots' disks. It also needs room for the data that it lacks, except that a rebuild
+//! may try a disk when the group's size is only an estimate. A move that exists only to improve the spread must satisfy
+//! the zone rule too. `DiskRank` orders the remaining candidates.
+//!
+//! One plan may assign many slots before any data is copied. `Targets` therefore counts the slots and bytes that it has
+//! promised to each disk, so that they do not all go to the disk that looks emptiest.
+//!
+//! For extents, the candidates are the open groups that have all their copies, on distinct nodes. Groups with the
+//! fewest disks out of normal use come first, then those whose fullest disk is emptiest.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +23,11 @@ use crate::view::{DiskView, GroupView, View};
 /// Why a slot needs another disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// A copy is missing, and these disks may take over. A node that is about to leave is better than none.
+    /// A missing copy must be rebuilt on one of these disks. Even a node that is about to leave is acceptable.
     Rebuild(Successors),
-    /// The slot is to leave its disk or node.
+    /// The slot must leave its disk or node.
     Move,
-    /// The slot is to move to a better node or zone, or not at all.
+    /// The slot moves only if a better node or zone is available.
     Spread,
 }
 
@@ -67,7 +78,7 @@ impl<'a> Targets<'a> {
         Targets { reading, ..Targets::new(view) }
     }
 
-    /// As [`Targets::find`], and counts the slot as the disk's.
+    /// Like [`Targets::find`], but also counts the slot and its bytes against the chosen disk.
     pub(crate) fn assign(&mut self, group: &GroupView, index: usize, purpose: Purpose) -> Option<usize> {
         let at = self.find(group, index, purpose)?;
         self.assigned[at].0 += 1;
@@ -90,7 +101,7 @@ impl<'a> Targets<'a> {
             let has_room = !disk.is_full && (lacks == 0 || lacks + bytes <= disk.room());
             let fits_zones = view.fits_zones(at, group.disks_except(index), group.slots.len());
             let is_rebuild = matches!(purpose, Purpose::Rebuild(_));
-            // An estimate does not keep a copy from being rebuilt.
+            // A group size that is only estimated must not prevent a rebuild.
             let may_try = is_rebuild && !group.is_measured && !disk.is_full;
             if !(has_room || may_try) || (purpose == Purpose::Spread && !fits_zones) {
                 return None;
@@ -164,7 +175,8 @@ pub(crate) fn room_in_exchange(view: &View, to: &GroupView, frees: impl Fn(usize
     to.disks().map(room).min().unwrap_or(0)
 }
 
-/// The open group on nodes that stay with the most [`room_in_exchange`], if possible without a disk that has just refused a copy.
+/// The open group with the most [`room_in_exchange`] among those on disks in normal use. Groups with a disk that
+/// recently refused a write come last.
 pub(crate) fn roomiest_group(
     view: &View,
     scheme: Redundancy,
@@ -177,7 +189,7 @@ pub(crate) fn roomiest_group(
         .max_by_key(|(group, room)| (group.disks().all(|disk| !view.disks[disk].is_full), *room))
 }
 
-/// The group that gets the extents of `from` in its own redundancy.
+/// Chooses the group that receives the extents of `from`, with the same redundancy scheme.
 pub(crate) fn group_instead_of<'a>(view: &'a View, from: &GroupView) -> Option<(&'a GroupView, u64)> {
     let best = best_group(view, from.redundancy());
     let is_ample = |(to, room): &(&GroupView, u64)| {

@@ -15,13 +15,13 @@ pub(crate) enum Place {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Move {
     Upload,
-    /// Delete its fragments.
+    /// Delete the extent's fragments from the disks.
     Evict,
-    /// Bring it back to the disks.
+    /// Copy the extent from the bucket back to the disks.
     Recall,
-    /// Forget its place in the bucket.
+    /// Drop the extent's reference to its copy in the bucket.
     Detach,
-    /// Give it the volume's cold redundancy, or its usual one.
+    /// Convert the extent to the volume's cold redundancy. `Reheat` converts it back.
     Cool,
     Reheat,
 }

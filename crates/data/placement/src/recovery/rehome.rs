@@ -17,12 +17,12 @@ use crate::plan::targets::{best_group, roomiest_group};
 use crate::relocate::{Relocator, footprint};
 use crate::view::{GroupView, View};
 
-/// What was found and is still not where a row says.
+/// Data that the search found, but could not yet move to where its extent row points.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Unplaced {
     /// An estimate of the stored bytes for which there is no space.
     pub(super) cramped: u64,
-    /// Fragments whose relocation failed for another reason that passes.
+    /// Fragments whose relocation failed for another, transient reason.
     pub(super) deferred: usize,
 }
 

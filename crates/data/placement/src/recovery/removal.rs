@@ -16,13 +16,13 @@ use crate::view::{GroupView, View};
 /// After a search of the rows, the next one waits this many times as long as it took.
 const REST_FACTOR: u32 = 20;
 
-/// How long a group that a row names is left alone.
+/// How long removal skips a group that an extent row still references.
 const NAMED_FOR: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct State {
     next_search: Duration,
-    /// Until when.
+    /// The groups that extent rows still reference, each with the time of the next attempt.
     named: BTreeMap<GroupId, Duration>,
     /// Closed groups that were fenced for old clients, with that epoch.
     fenced: BTreeMap<GroupId, Epoch>,

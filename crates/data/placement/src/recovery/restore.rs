@@ -26,13 +26,13 @@ use crate::view::{DiskView, GroupView, View};
 const REST: Duration = Duration::from_secs(5);
 const REST_FACTOR: u32 = 3;
 
-/// No job follows one that is done within this time, unless other disks work.
+/// After a job has finished, no new one starts for this long, unless the set of working disks changes.
 const AFTER_DONE: Duration = Duration::from_secs(3_600);
 
 /// No job follows a canceled one for this many seconds.
 const AFTER_CANCEL: u64 = 86_400;
 
-/// Until when another search would be in vain, as long as the same disks work.
+/// The pause before the next search. It applies only while the same disks work.
 pub(super) struct Rest {
     until: Duration,
     working: Vec<DiskId>,

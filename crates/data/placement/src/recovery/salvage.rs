@@ -38,7 +38,7 @@ pub(super) struct Salvaged {
 /// How far a search of the disks got.
 #[derive(Default, Debug)]
 pub(super) struct Search {
-    /// The disks of which nothing was left out.
+    /// The disks that were searched completely.
     pub(super) disks: BTreeSet<DiskId>,
     pub(super) unplaced: Unplaced,
 }

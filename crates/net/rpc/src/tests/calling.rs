@@ -1,4 +1,4 @@
-//! Calls and answers when all is well, or there is too much of it.
+//! Calls and responses in normal operation and under overload.
 
 use std::future::Future;
 use std::pin::pin;
@@ -78,7 +78,7 @@ async fn a_small_call_passes_large_ones_that_wait() {
     let link = cluster.ready_link(served.address, Limits::default()).await;
     let waiting: Vec<_> =
         (0..20).map(|_| tokio::spawn(link.call(large(GATED), RetryPolicy::UntilAnswered))).collect();
-    // Six fit into the three quarters that are for large ones.
+    // Six calls fit into the three quarters of the memory that large messages may use.
     until("its memory is full", || service.begun() == 6).await;
     for number in 0..20 {
         soon(link.call(message(ECHO, &[0; 4096]), plain())).await.unwrap();
@@ -97,7 +97,7 @@ async fn a_server_takes_no_more_calls_than_its_limit_and_loses_none() {
     let link = cluster.ready_link(served.address, super::quick()).await;
     let waiting: Vec<_> = (0..30).map(|_| tokio::spawn(link.call(message(GATED, &[]), plain()))).collect();
     until("three run", || service.begun() == 3).await;
-    // Longer than a silence: a server that does not read must not take its peer for dead, nor the peer it.
+    // Wait past the keepalive timeout: under backpressure, neither side may consider the other dead.
     let mut connected = link.connected();
     assert!(*connected.borrow_and_update());
     let lost = tokio::time::timeout(super::quick().silence * 3, connected.changed()).await;

@@ -110,7 +110,7 @@ async fn certificates_are_exchanged_under_a_running_server() {
     let old = cluster.link(served.address, Limits::default());
     soon(old.call(message(ECHO, &[]), RetryPolicy::UntilAnswered)).await.unwrap();
 
-    // A client of the next authority: not known here yet.
+    // This client's certificate is from a new CA, which the server does not trust yet.
     let next = Authority::new(cluster.authority.cluster()).unwrap();
     let both = format!("{}{}", cluster.authority.certificate(), next.certificate());
     let dir = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ use super::faults::relay;
 use super::{Cluster, PATIENCE};
 use crate::{BoxFuture, Limits, Link, Message, Refused, RefusedCode, RetryPolicy, Serve, serve};
 
-/// Answers with its number while it is the one that serves, and else says where that one is.
+/// A replica that responds with its port while it is the leader, and redirects to the leader otherwise.
 struct One {
     port: u16,
     serving: Arc<Mutex<Option<SocketAddr>>>,
@@ -62,7 +62,7 @@ async fn a_link_among_several_follows_the_one_that_serves() {
             tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));
         assert_eq!(answered(answer.await.unwrap().unwrap()), all[next].port());
     }
-    // It is gone without a word, and another one serves.
+    // The leader dies without notice, and another replica takes over.
     tasks[1].abort();
     *serving.lock() = Some(all[0]);
     let answer = tokio::time::timeout(PATIENCE, link.call(Message::default(), RetryPolicy::UntilAnswered));

@@ -1,4 +1,4 @@
-//! Peers that must not be heard, while a good one goes on.
+//! Untrusted or misbehaving peers are rejected, while a valid client continues to work.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::{Cluster, DAY, ECHO, Service, message, quick, soon, until};
 use crate::frame::{Header, VERSION, What};
 use crate::{Limits, Rejection, RetryPolicy};
 
-/// A server, a good client of it, and what strangers do to it.
+/// Runs `stranger` against a server that also has a valid client, and expects the rejection `why`.
 async fn check<F: Future<Output = ()>>(why: Rejection, stranger: impl FnOnce(Arc<Cluster>, SocketAddr) -> F) {
     let (cluster, service) = (Arc::new(Cluster::new()), Service::new());
     let served = cluster.serve(&service, quick()).await;
@@ -169,7 +169,7 @@ async fn with_a_frame_that_never_ends() {
         frame[16..20].copy_from_slice(&1_000_000u32.to_le_bytes());
         stream.write_all(&[&hello()[..], &frame].concat()).await.unwrap();
         let began = Instant::now();
-        // It is heard all the time.
+        // Keep sending bytes, so that the keepalive timeout never expires.
         while stream.write_all(&[0]).await.is_ok() && stream.flush().await.is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -61,7 +61,7 @@ async fn serve(
 ) -> Result<String, String> {
     let shared = &session.shared;
     let listening = match window_from_wire(kind) {
-        // The addresses of this site are of no use to another one.
+        // A peer at another site cannot reach this site's RDMA addresses.
         _ if shared.who.name().role == Role::Replicator => Err("replication uses only TCP".to_owned()),
         _ if kind == EXTRA_WINDOW && !has_memory_for_extra_lane() => Err(NO_MEMORY_FOR_EXTRA_LANE.to_owned()),
         Some(window) => shared.fabric.listen(window, local).await.map_err(|fallback| fallback.why),
