@@ -6,8 +6,10 @@
 
 use alloc::string::{String, ToString};
 
+use crate::bucket::Tier;
 use crate::option_kind::OptionKind;
 use crate::retention::{Period, Schedule};
+use crate::spelling::is_one_of;
 use crate::volume_options::{OptionError, VolumeOptions};
 
 /// All options, in the order in which they are shown.
@@ -84,7 +86,8 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         kind: OptionKind::Choice(&["local", "tier", "mirror", "s3-only"]),
         default: "local",
         help: "Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all).\n\n\
-               Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB.",
+               Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. \
+               Except in a Volume resource, `tiered` is another spelling of `tier`.",
         fixed: None,
         per_path: false,
         level: 1,
@@ -204,6 +207,9 @@ impl VolumeOption {
     /// # Errors
     /// The option does not accept the value.
     pub fn parse(&self, value: &str) -> Result<String, OptionError> {
+        if self.name == VolumeOptions::TIER && is_one_of(value, &["tiered"]) {
+            return Ok(Tier::Tier.to_string());
+        }
         self.kind.canonical(value).ok_or_else(|| {
             // These two parsers can say more precisely what is wrong.
             let detail = match self.kind {

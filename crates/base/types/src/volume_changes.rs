@@ -127,6 +127,10 @@ mod tests {
         assert_eq!(changes.size, Some(NewSize(Some(1024))));
         assert_eq!(changes.stored_in(OptionStorage::Volume), texts(&[("dedupe", "true"), ("tier", "local")]));
         assert_eq!(changes.stored_in(OptionStorage::Retention), texts(&[("trashRetention", "7d")]));
+        assert_eq!(
+            VolumeChanges::parse(&texts(&[("tier", "Tiered")])).expect("valid").get("tier"),
+            Some("tier")
+        );
         let old = VolumeOptions { tier: crate::Tier::Mirror, ..VolumeOptions::with_copies(Some(2)) };
         assert_eq!(
             changes.applied_to(&old),
