@@ -28,6 +28,7 @@ mod lock;
 mod metadata;
 mod offline;
 mod operator;
+mod options;
 mod parse;
 mod quota;
 mod rebuild;

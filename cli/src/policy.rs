@@ -1,5 +1,6 @@
 //! `holdfast policy`: shows and changes the storage policy of a volume.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::bail;
@@ -7,6 +8,8 @@ use daemon::runtime::on_this_thread;
 use serde::Serialize;
 use status::admin::{AdminAnswer, AdminRequest, JobKind, JobReport, PathRule, Policy};
 use status::damage::StoredData;
+use status::modify::ModifyVolume;
+use types::{OptionStorage, VolumeOption, VolumeOptions};
 
 use crate::args::{PolicyArgs, PolicyWhat};
 use crate::job::{follow, job_table};
@@ -14,6 +17,7 @@ use crate::output::{print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
 use crate::text::{escaped, time};
+use crate::volume::modify::{readable, send};
 
 /// The output of `policy get --json`.
 #[derive(Serialize)]
@@ -33,65 +37,14 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     on_this_thread()?.block_on(async {
         match &args.what {
             PolicyWhat::Get { volume, json } => get(&server, volume, *json).await,
-            PolicyWhat::Set { volume, path: Some(path), redundancy, compression, dedupe, wait, .. } => {
-                let rule = PathRule {
-                    path: path.clone(),
-                    redundancy: redundancy.map(|redundancy| redundancy.to_string()),
-                    compression: compression.map(|method| method.to_string()),
-                    dedupe: *dedupe,
-                };
-                set_path(&server, volume, rule, *wait).await
+            PolicyWhat::Set { volume, path: Some(path), options, wait } => {
+                set_path(&server, volume, path, options.values.clone(), *wait).await
+            }
+            PolicyWhat::Set { volume, path: None, options, wait } => {
+                set(&server, volume, &options.values, *wait).await
             }
             PolicyWhat::Unset { volume, path, wait } => {
-                set_path(&server, volume, PathRule { path: path.clone(), ..PathRule::default() }, *wait).await
-            }
-            PolicyWhat::Set {
-                volume,
-                path: None,
-                redundancy,
-                compression,
-                dedupe,
-                tier,
-                cold_redundancy,
-                wait,
-                encryption: _,
-            } => {
-                // The redundancy comes first, because it is the one that the cluster may refuse.
-                let job = match redundancy {
-                    Some(redundancy) => {
-                        let set = AdminRequest::SetRedundancy {
-                            volume: volume.clone(),
-                            redundancy: redundancy.to_string(),
-                        };
-                        Some((redundancy, server.start(set).await?))
-                    }
-                    None => None,
-                };
-                if compression.is_some() || dedupe.is_some() {
-                    let compression = compression.map(|method| method.to_string());
-                    server
-                        .ask(AdminRequest::SetReduction {
-                            volume: volume.clone(),
-                            compression,
-                            dedupe: *dedupe,
-                        })
-                        .await?;
-                    let Policy { compression, dedupe, .. } = policy(&server, volume).await?;
-                    print_line(format_args!(
-                        "{}: new data gets compression {compression} and dedupe {dedupe}",
-                        escaped(volume)
-                    ))?;
-                }
-                if tier.is_some() || cold_redundancy.is_some() {
-                    set_tier(&server, volume, *tier, cold_redundancy.clone()).await?;
-                }
-                match job {
-                    Some((_, Some(job))) => follow(&server, job, *wait).await,
-                    Some((redundancy, None)) => {
-                        print_line(format_args!("{}: already {redundancy}", escaped(volume)))
-                    }
-                    None => Ok(()),
-                }
+                set_path(&server, volume, path, BTreeMap::new(), *wait).await
             }
             PolicyWhat::History { volume, json } => {
                 let jobs = changes(&server, volume).await?;
@@ -121,25 +74,60 @@ async fn paths(server: &Server, volume: &str) -> anyhow::Result<Vec<PathRule>> {
     }
 }
 
-async fn set_tier(
+async fn set(
     server: &Server,
     volume: &str,
-    tier: Option<types::Tier>,
-    cold_redundancy: Option<String>,
+    changes: &BTreeMap<String, String>,
+    wait: bool,
 ) -> anyhow::Result<()> {
-    let tier = tier.map(|tier| tier.to_string());
-    server.ask(AdminRequest::SetTier { volume: volume.to_string(), tier, cold_redundancy }).await?;
-    let Policy { tier, cold_redundancy, .. } = policy(server, volume).await?;
-    let cold = cold_redundancy.map(|cold| format!(", cold redundancy {cold}")).unwrap_or_default();
-    print_line(format_args!(
-        "{}: tier {tier}{cold}; {} shows where its data is",
-        escaped(volume),
-        server.command("heat")
-    ))
+    let job = send(server, ModifyVolume::new(volume, changes.clone())).await?;
+    let (policy, volume) = (policy(server, volume).await?, escaped(volume));
+    let has = |names: &[&str]| names.iter().any(|name| changes.contains_key(*name));
+    if has(&[VolumeOptions::COMPRESSION, VolumeOptions::DEDUPE]) {
+        let Policy { compression, dedupe, .. } = &policy;
+        print_line(format_args!("{volume}: new data gets compression {compression} and dedupe {dedupe}"))?;
+    }
+    if has(&[VolumeOptions::TIER, VolumeOptions::COLD_REDUNDANCY]) {
+        let cold = policy
+            .cold_redundancy
+            .as_ref()
+            .map(|cold| format!(", cold redundancy {cold}"))
+            .unwrap_or_default();
+        let heat = server.command("heat");
+        print_line(format_args!("{volume}: tier {}{cold}; {heat} shows where its data is", policy.tier))?;
+    }
+    for option in other_options().filter(|option| has(&[option.name])) {
+        print_line(format_args!("{volume}: {}", option_text(option, &policy)))?;
+    }
+    match job {
+        Some(job) => follow(server, job, wait).await,
+        None if has(&[VolumeOptions::REDUNDANCY]) => {
+            print_line(format_args!("{volume}: already {}", policy.redundancy))
+        }
+        None => Ok(()),
+    }
 }
 
-async fn set_path(server: &Server, volume: &str, rule: PathRule, wait: bool) -> anyhow::Result<()> {
-    match server.start(AdminRequest::SetPathPolicy { volume: volume.to_string(), rule }).await? {
+/// The options that have no column in `policy get`.
+fn other_options() -> impl Iterator<Item = &'static VolumeOption> {
+    VolumeOption::stored_in(OptionStorage::Volume)
+        .filter(|option| !VolumeOptions::NAMES.contains(&option.name))
+}
+
+fn option_text(option: &VolumeOption, policy: &Policy) -> String {
+    escaped(&format!("{} {}", option.label(), readable(option, policy.value(option))))
+}
+
+async fn set_path(
+    server: &Server,
+    volume: &str,
+    path: &str,
+    changes: BTreeMap<String, String>,
+    wait: bool,
+) -> anyhow::Result<()> {
+    match send(server, ModifyVolume { path: Some(path.to_owned()), ..ModifyVolume::new(volume, changes) })
+        .await?
+    {
         Some(job) => follow(server, job, wait).await,
         None => match paths(server, volume).await? {
             rules if rules.is_empty() => {
@@ -165,7 +153,8 @@ fn path_table(rules: Vec<PathRule>) -> Table {
 async fn changes(server: &Server, volume: &str) -> anyhow::Result<Vec<JobReport>> {
     let (volume, (mut jobs, _)) = (server.volume(volume).await?, server.jobs().await?);
     jobs.retain(|job| {
-        matches!(job.kind, JobKind::Redundancy | JobKind::Reduction | JobKind::Tier) && job.target == volume
+        matches!(job.kind, JobKind::Redundancy | JobKind::Reduction | JobKind::Tier | JobKind::Options)
+            && job.target == volume
     });
     Ok(jobs)
 }
@@ -177,6 +166,8 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
         return print_json(&Shown { volume, policy, paths, job });
     }
     let actual = stored_text(policy.stored.as_ref());
+    let others = other_options().filter(|option| policy.value(option) != option.default);
+    let others: Vec<_> = others.map(|option| option_text(option, &policy)).collect();
     let Policy {
         redundancy,
         compression,
@@ -214,6 +205,9 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
         stored,
     ]);
     print(table)?;
+    if !others.is_empty() {
+        print_line(format_args!("\n{}", others.join(", ")))?;
+    }
     print(format_args!("\n{actual}"))?;
     if !paths.is_empty() {
         print(format_args!("\n{}", path_table(paths)))?;

@@ -3,6 +3,7 @@
 mod claims;
 mod deleted;
 mod describe;
+pub(crate) mod modify;
 
 use std::process::ExitCode;
 
@@ -10,7 +11,7 @@ use anyhow::bail;
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::{ByteSize, Period};
+use types::{ByteSize, NewSize, VolumeOptions};
 
 use crate::args::{CloneSource, VolumeArgs, VolumeTarget, VolumeWhat};
 use crate::output::{note, print, print_line};
@@ -24,52 +25,30 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
         match &args.what {
             VolumeWhat::List { deleted, json } => claims::print_list(&server, *deleted, *json).await,
             VolumeWhat::Describe { name, json } => describe::run(&server, name, *json).await,
-            VolumeWhat::Create {
-                target,
-                size,
-                redundancy,
-                compression,
-                encryption,
-                dedupe,
-                tier,
-                cold_redundancy,
-                consistency,
-                partition,
-                json,
-            } => {
-                let (redundancy, compression, encryption, dedupe) =
-                    (*redundancy, *compression, *encryption, *dedupe);
-                let policy = types::VolumeOptions {
-                    redundancy,
-                    compression,
-                    encryption,
-                    dedupe,
-                    tier: *tier,
-                    cold_redundancy: *cold_redundancy,
-                    ..Default::default()
-                };
-                let options =
-                    policy.extensions().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-                let consistency = consistency.map(|mode| mode.to_string());
+            VolumeWhat::Create { target, size, options, partition, json } => {
+                let mut options = options.values.clone();
+                // In its own field, `strict` is compared with the mode of a volume that already exists.
+                let consistency = options.remove(VolumeOptions::CONSISTENCY);
                 let create = VolumeChange::Create {
                     bytes: size.0,
-                    copies: policy.copies(),
+                    copies: None,
                     consistency,
                     options,
                     partition: *partition,
                 };
-                show(change(&server, target, create).await?, *json)
+                show(report(change(&server, target, create).await?)?, *json)
             }
-            VolumeWhat::Resize { target, size, json } => {
-                show(claims::resize(&server, target, size.0).await?, *json)
-            }
+            VolumeWhat::Resize { target, size, json } => show(
+                modify::modify(&server, target, Default::default(), Some(NewSize(size.0))).await?.0,
+                *json,
+            ),
             VolumeWhat::Clone { source, target, read_only, size, consistency, json } => {
                 let (CloneSource { volume: source, snapshot }, bytes) =
                     (source.clone(), size.map(|size| size.0));
                 let consistency = consistency.map(|mode| mode.to_string());
                 let clone =
                     VolumeChange::Clone { source, snapshot, bytes, consistency, read_only: *read_only };
-                show(change(&server, target, clone).await?, *json)
+                show(report(change(&server, target, clone).await?)?, *json)
             }
             VolumeWhat::Flatten { target } => {
                 match report(change(&server, target, VolumeChange::Flatten).await?)? {
@@ -79,18 +58,10 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                     VolumeReport { name, .. } => print_line(format_args!("{name}: it reads no other volume")),
                 }
             }
-            VolumeWhat::Set { target, snapshot_schedule, snapshot_limit, trash_retention, json } => {
-                let [snapshot_schedule, snapshot_limit, trash_retention] =
-                    [snapshot_schedule, snapshot_limit, trash_retention].map(Clone::clone);
-                let volume = report(
-                    change(
-                        &server,
-                        target,
-                        VolumeChange::Set { snapshot_schedule, snapshot_limit, trash_retention },
-                    )
-                    .await?,
-                )?;
-                if *json { print_json(&volume) } else { print_settings(&volume) }
+            VolumeWhat::Set { target, size, options, wait, json } => {
+                let size = size.map(|size| NewSize(size.0));
+                let modified = modify::modify(&server, target, options.values.clone(), size).await?;
+                modify::show_settings(&server, modified, *wait, *json).await
             }
             VolumeWhat::Delete { target, yes } => deleted::delete(&server, target, *yes).await,
             VolumeWhat::Undelete { target, new_name } => {
@@ -132,8 +103,7 @@ fn report(answer: AdminAnswer) -> anyhow::Result<VolumeReport> {
     Ok(volume)
 }
 
-fn show(answer: AdminAnswer, json: bool) -> anyhow::Result<()> {
-    let volume = report(answer)?;
+fn show(volume: VolumeReport, json: bool) -> anyhow::Result<()> {
     if volume.limit_bytes < volume.size_bytes {
         note(format_args!(
             "a quota limits volume {} to {}; to use its full size, run `holdfast quota set MOUNT --bytes none`",
@@ -142,15 +112,6 @@ fn show(answer: AdminAnswer, json: bool) -> anyhow::Result<()> {
         ));
     }
     if json { print_json(&volume) } else { print(table(&[volume])) }
-}
-
-fn print_settings(volume: &VolumeReport) -> anyhow::Result<()> {
-    let limit = volume.snapshot_limit_bytes.map_or("none".to_owned(), |bytes| ByteSize(bytes).to_string());
-    let retention = Period(volume.trash_retention_seconds as u32);
-    print_line(format_args!(
-        "snapshot schedule  {}\nsnapshot limit     {limit}\ntrash retention    {retention}",
-        volume.snapshot_schedule
-    ))
 }
 
 /// The number of a volume's snapshots, and what they hold.

@@ -5,7 +5,8 @@ use status::scrub::{ScrubIntensity, ScrubWindow};
 use types::{ByteSize, spelling};
 
 use super::ServerArg;
-use super::parse::{boolean, cold_redundancy, compression, days_up_to, tier};
+use super::options::{OfPolicy, OptionFlags};
+use super::parse::days_up_to;
 
 /// Arguments of `job`.
 #[derive(Parser, Debug)]
@@ -140,31 +141,9 @@ pub enum PolicyWhat {
         #[arg(long)]
         path: Option<String>,
 
-        /// Number of copies, from replica:1 to replica:8, or an erasure code such as ec:4+2.
-        #[arg(long, value_name = "SCHEME", group = "policy")]
-        redundancy: Option<types::Redundancy>,
-
-        /// Compression of new data: none, lz4 or zstd.
-        #[arg(long, value_name = "METHOD", value_parser = compression, group = "policy")]
-        compression: Option<types::Compression>,
-
-        /// Whether new data is deduplicated: true or false.
-        #[arg(long, value_name = "BOOL", value_parser = boolean, group = "policy")]
-        dedupe: Option<bool>,
-
-        /// Which data goes to the bucket: local (none), tier (cold data), mirror (a copy of all) or s3-only (all).
-        ///
-        /// Existing data follows in the background, as `holdfast heat` shows.
-        #[arg(long, value_name = "TIER", value_parser = tier, group = "policy", conflicts_with = "path")]
-        tier: Option<types::Tier>,
-
-        /// Redundancy of cold data that stays on the disks, such as ec:4+2, or `none`.
-        #[arg(long, value_name = "SCHEME", value_parser = cold_redundancy, group = "policy", conflicts_with = "path")]
-        cold_redundancy: Option<String>,
-
-        /// Always refused, with the reason.
-        #[arg(long, hide = true, value_parser = |_: &str| Err::<String, _>(FIXED_ENCRYPTION), group = "policy")]
-        encryption: Option<String>,
+        /// The new values.
+        #[command(flatten)]
+        options: OptionFlags<OfPolicy>,
 
         /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
         #[arg(long)]
@@ -257,8 +236,6 @@ fn days(text: &str) -> Result<u16, String> {
         false => days_up_to(365)(text).map_err(|why| format!("{why}, or `default`")),
     }
 }
-
-const FIXED_ENCRYPTION: &str = "encryption cannot be changed; create another volume and copy the files";
 
 #[cfg(test)]
 mod tests {

@@ -8,28 +8,6 @@ pub(super) fn copies(text: &str) -> Result<u8, String> {
     types::copies(text).ok_or("expected replica:1 to replica:8".to_string())
 }
 
-pub(super) fn compression(text: &str) -> Result<types::Compression, String> {
-    types::Compression::parse(text).ok_or_else(|| format!("expected {}", types::Compression::CHOICES))
-}
-
-pub(super) fn encryption(text: &str) -> Result<types::Encryption, String> {
-    types::Encryption::parse(text).ok_or_else(|| format!("expected {}", types::Encryption::CHOICES))
-}
-
-pub(super) fn tier(text: &str) -> Result<types::Tier, String> {
-    types::Tier::parse(text).ok_or_else(|| format!("expected {}", types::Tier::CHOICES))
-}
-
-/// A redundancy or `none`, as text.
-pub(super) fn cold_redundancy(text: &str) -> Result<String, String> {
-    let checked = types::VolumeOptions::default().set(types::VolumeOptions::COLD_REDUNDANCY, text);
-    checked.map(|()| text.to_owned()).map_err(|error| error.to_string())
-}
-
-pub(super) fn boolean(text: &str) -> Result<bool, String> {
-    spelling::boolean(text).ok_or("expected true or false".to_string())
-}
-
 /// A parser for 1 to `max` days.
 pub(super) fn days_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
     move |text| {

@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 use types::{ByteSize, Consistency, spelling};
 
-use super::parse::{compression, encryption, tier};
+use super::options::{OfNewVolume, OfVolume, OptionFlags};
 use super::{ServerArg, SnapshotName};
 
 /// Arguments of `volume`.
@@ -55,43 +55,9 @@ pub enum VolumeWhat {
         #[arg(long, value_name = "SIZE", value_parser = size, default_value = "max")]
         size: VolumeSize,
 
-        /// Number of copies of file data, from replica:1 to replica:8, or an erasure code such as ec:4+2.
-        ///
-        /// [default: one copy per storage node, up to 3; on one machine, the --redundancy of `holdfast up`]
-        #[arg(long, value_name = "SCHEME")]
-        redundancy: Option<types::Redundancy>,
-
-        /// Compression of file data: none, lz4 or zstd.
-        #[arg(long, value_name = "METHOD", value_parser = compression, default_value = "none")]
-        compression: types::Compression,
-
-        /// Encryption of file data: none or aes-256-gcm. It cannot be changed.
-        ///
-        /// Mounts then need `holdfast up --key-file`.
-        #[arg(long, value_name = "CIPHER", value_parser = encryption, default_value = "none")]
-        encryption: types::Encryption,
-
-        /// Store equal data only once.
-        #[arg(long)]
-        dedupe: bool,
-
-        /// Which data goes to the bucket: local (none), tier (cold data), mirror (a copy of all) or s3-only (all).
-        ///
-        /// With tier and s3-only, the size `max` is 1PiB.
-        #[arg(long, value_name = "TIER", value_parser = tier, default_value = "local")]
-        tier: types::Tier,
-
-        /// Redundancy of cold data that stays on the disks, such as ec:4+2 [default: that of all data].
-        #[arg(long, value_name = "SCHEME")]
-        cold_redundancy: Option<types::Redundancy>,
-
-        /// Consistency mode of the volume's shared mounts: strict, cached, close-to-open or uncached.
-        ///
-        /// It cannot be changed later. `holdfast up --consistency` overrides it, and its help describes the modes.
-        ///
-        /// [default: strict]
-        #[arg(long, value_name = "MODE")]
-        consistency: Option<Consistency>,
+        /// Its options.
+        #[command(flatten)]
+        options: OptionFlags<OfNewVolume>,
 
         /// Metadata partition of the volume [default: chosen round-robin].
         ///
@@ -155,23 +121,25 @@ pub enum VolumeWhat {
         #[command(flatten)]
         target: VolumeTarget,
     },
-    /// Show or change a volume's schedule of snapshots, their limit, and its time in the trash.
+    /// Show or change the options and the size of a volume, which can stay in use.
+    ///
+    /// All changes are checked before any is made. A job converts the existing data to a new redundancy.
     Set {
         /// The volume.
         #[command(flatten)]
         target: VolumeTarget,
 
-        /// Take snapshots at these intervals and keep this many of each, for example 1h:24,1d:7; or `none`.
-        #[arg(long, value_name = "SCHEDULE")]
-        snapshot_schedule: Option<String>,
+        /// New size, for example 200GiB, or `max` for the capacity of the disks.
+        #[arg(long, value_name = "SIZE", value_parser = size)]
+        size: Option<VolumeSize>,
 
-        /// Take no snapshot while the existing ones hold more than this, for example 100GiB; or `none`.
-        #[arg(long, value_name = "SIZE")]
-        snapshot_limit: Option<String>,
+        /// The new values.
+        #[command(flatten)]
+        options: OptionFlags<OfVolume>,
 
-        /// Keep the volume in the trash for this long after its deletion, for example 7d; 0 for not at all, or `default` for 24h.
-        #[arg(long, value_name = "DURATION")]
-        trash_retention: Option<String>,
+        /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
+        #[arg(long, conflicts_with = "json")]
+        wait: bool,
 
         /// Print JSON instead of text.
         #[arg(long)]

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use operator::Tunnel;
 use serde::Serialize;
-use status::admin::AdminAnswer;
-use status::volume::{VolumeChange, VolumeReport};
-use types::ByteSize;
+use status::volume::VolumeReport;
+use types::{ByteSize, NewSize};
 
-use super::{change, deleted, find, list, table};
+use super::{deleted, find, list, table};
 use crate::advice::keep_context;
 use crate::args::VolumeTarget;
 use crate::job::Watch;
@@ -55,27 +55,43 @@ pub(super) async fn print_list(server: &Server, of_deleted: bool, json: bool) ->
     print(table.led_by("CLAIM", claims.collect()))
 }
 
-/// Resizes a volume. If it has a claim, edits that and waits for the volume to follow.
-pub(super) async fn resize(
-    server: &Server,
-    target: &VolumeTarget,
-    bytes: Option<u64>,
-) -> anyhow::Result<AdminAnswer> {
-    if let Some(tunnel) = server.kubernetes().filter(|_| !target.bypass_kubernetes)
-        && let found = server.claim(&target.name).await?
-        && let Some((namespace, claim)) = found.namespace.zip(found.claim)
-    {
+/// The expansion of a claim, which the command makes with the user's own permissions.
+pub(super) struct Expansion<'a> {
+    server: &'a Server,
+    tunnel: &'a Tunnel,
+    namespace: String,
+    claim: String,
+    volume: String,
+    bytes: u64,
+}
+
+impl<'a> Expansion<'a> {
+    /// Checks the new size of a volume that has a claim. `None` if the server is to resize the volume itself.
+    pub(super) async fn check(
+        server: &'a Server,
+        target: &VolumeTarget,
+        NewSize(bytes): NewSize,
+    ) -> anyhow::Result<Option<Expansion<'a>>> {
+        let Some(tunnel) = server.kubernetes().filter(|_| !target.bypass_kubernetes) else { return Ok(None) };
+        let found = server.claim(&target.name).await?;
+        let Some((namespace, claim)) = found.namespace.zip(found.claim) else { return Ok(None) };
         let bytes = bytes.filter(|bytes| *bytes >= found.requested_bytes);
         let bytes = bytes.with_context(|| {
             format!("a claim can only grow; give a --size above {}", ByteSize(found.requested_bytes))
         })?;
+        Ok(Some(Expansion { server, tunnel, namespace, claim, volume: found.volume, bytes }))
+    }
+
+    /// Edits the claim, and waits for the volume to follow.
+    pub(super) async fn run(self) -> anyhow::Result<VolumeReport> {
+        let Expansion { server, tunnel, namespace, claim, volume, bytes } = self;
         tunnel.expand(&namespace, &claim, bytes).await?;
         let (watch, began) = (Watch::start(), Instant::now());
         watch.line.show("waiting for Kubernetes to expand the claim");
         loop {
-            let volume = watch.poll(async || find(server, &found.volume).await).await?;
-            if let Some(grown) = volume.filter(|volume| volume.size_bytes >= bytes) {
-                return Ok(AdminAnswer::Volume(grown));
+            let found = watch.poll(async || find(server, &volume).await).await?;
+            if let Some(grown) = found.filter(|volume| volume.size_bytes >= bytes) {
+                return Ok(grown);
             }
             if began.elapsed() >= EXPANDED_WITHIN {
                 let mut describe = format!("kubectl -n {namespace} describe pvc {claim}");
@@ -84,5 +100,4 @@ pub(super) async fn resize(
             }
         }
     }
-    change(server, target, VolumeChange::Resize { bytes }).await
 }

@@ -1,9 +1,9 @@
 //! `holdfast volume describe`: everything about one volume on one screen.
 
-use status::admin::Policy;
 use status::overview::{Claim, ClaimMount};
-use types::{ByteSize, Period};
+use types::{ByteSize, VOLUME_OPTIONS};
 
+use super::modify::readable;
 use super::{notes, snapshots};
 use crate::job::job_table;
 use crate::output::print;
@@ -19,7 +19,7 @@ pub(super) async fn run(server: &Server, name: &str, json: bool) -> anyhow::Resu
     }
     for (name, value) in fields(&claim).into_iter().filter(|(_, value)| !["", "-"].contains(&value.as_str()))
     {
-        print(format_args!("{:<19}{}\n", format!("{name}:"), escaped(&value)))?;
+        print(format_args!("{:<18} {}\n", format!("{name}:"), escaped(&value)))?;
     }
     if !claim.mounts.is_empty() {
         print(format_args!("\n{}", mount_table(&claim.mounts)))?;
@@ -29,7 +29,21 @@ pub(super) async fn run(server: &Server, name: &str, json: bool) -> anyhow::Resu
     if jobs.is_empty() { Ok(()) } else { print(format_args!("\n{}", job_table(&jobs))) }
 }
 
-fn fields(claim: &Claim) -> Vec<(&'static str, String)> {
+fn fields(claim: &Claim) -> Vec<(String, String)> {
+    let mut fields = Vec::from_iter(usage(claim).into_iter().map(|(name, value)| (name.to_owned(), value)));
+    let (Some(volume), Some(policy)) = (&claim.details, &claim.policy) else { return fields };
+    for option in VOLUME_OPTIONS {
+        let value = status::options::value(option, volume, policy);
+        if !option.kind.is_absent(&value) {
+            fields.push((option.label(), readable(option, value)));
+        }
+    }
+    fields.push(("note".to_owned(), notes(volume)));
+    fields
+}
+
+/// The fields that come before the options.
+fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
     let size = |bytes| ByteSize(bytes).to_string();
     let mut fields = vec![
         ("claim", claim.claim.as_ref().map(|_| claim.title()).unwrap_or_default()),
@@ -37,8 +51,7 @@ fn fields(claim: &Claim) -> Vec<(&'static str, String)> {
         ("pods", claim.pods.join(", ")),
         ("health", claim.why.iter().fold(claim.health.to_string(), |health, why| format!("{health}: {why}"))),
     ];
-    let (Some(volume), Some(policy)) = (&claim.details, &claim.policy) else { return fields };
-    let Policy { redundancy, compression, encryption, dedupe, tier, cold_redundancy, .. } = policy.clone();
+    let Some(volume) = &claim.details else { return fields };
     let percent = claim.used_bytes as f64 * 100.0 / volume.limit_bytes.max(1) as f64;
     fields.extend([
         ("requested", size(claim.requested_bytes)),
@@ -50,18 +63,7 @@ fn fields(claim: &Claim) -> Vec<(&'static str, String)> {
         ("stored", claim.stored_bytes.map_or("not measured yet".to_owned(), size)),
         ("reclaimable", size(claim.reclaimable_bytes)),
         ("inodes", volume.inodes.to_string()),
-        ("redundancy", redundancy),
-        ("cold redundancy", cold_redundancy.unwrap_or_default()),
-        ("compression", compression),
-        ("dedupe", dedupe.to_string()),
-        ("encryption", encryption),
-        ("tier", tier),
-        ("consistency", volume.consistency.clone()),
         ("snapshots", snapshots(volume)),
-        ("snapshot schedule", volume.snapshot_schedule.clone()),
-        ("snapshot limit", volume.snapshot_limit_bytes.map(size).unwrap_or_default()),
-        ("trash retention", Period(volume.trash_retention_seconds as u32).to_string()),
-        ("note", notes(volume)),
     ]);
     fields
 }
