@@ -130,6 +130,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::outage", Full, system::bucket::long_outage),
         suite("bucket::load", Full, system::bucket::load::run),
         suite("snapshots::postgres", Full, postgres::from_snapshots),
+        suite("volumes::commands", Full, system::volumes::commands::run),
         suite("volumes::cluster", Full, system::volumes::in_cluster),
         suite("nfs::protocol", Gate, system::nfs::protocol::run),
         suite("nfs::locks", Full, system::nfs::locks::run),

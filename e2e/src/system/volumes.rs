@@ -1,6 +1,7 @@
 //! `holdfast volume` on one machine, and volumes and the status of each kind of process in a cluster.
 
 mod cluster;
+pub mod commands;
 
 use std::fs;
 use std::path::Path;
