@@ -74,8 +74,10 @@ fn described(option: &'static VolumeOption) -> Arg {
 }
 
 fn with_value(option: &'static VolumeOption) -> Arg {
-    // The value stays as it was written, because a Volume resource may repeat it.
-    let check = move |text: &str| option.parse(text).map(|_| text.to_owned());
+    // A Volume resource repeats the settings of snapshots and the trash as they were written.
+    let keeps_text = option.storage == OptionStorage::Retention;
+    let check =
+        move |text: &str| option.parse(text).map(|value| if keeps_text { text.to_owned() } else { value });
     described(option).value_name(option.value_name).value_parser(check)
 }
 

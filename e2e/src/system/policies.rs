@@ -113,7 +113,10 @@ fn reduction(dir: &Path) -> anyhow::Result<()> {
     refused(up.ask("policy set small --compression gzip"), "none, lz4 or zstd")?;
     refused(up.ask("policy set small --redundancy ec:4+2"), "6 shards need 6 disks")?;
     refused(up.ask("policy set small --encryption aes-256-gcm"), "cannot be changed")?;
-    up.ask("policy set small --compression lz4 --dedupe false")?;
+    // The history below shows that a refused request has not changed the compression.
+    refused(up.ask("volume set small --compression none --tier mirror"), "needs a bucket")?;
+    refused(up.ask("volume set small --compression none --size 4KiB"), "cannot shrink")?;
+    up.ask("volume set small --compression lz4 --dedupe false")?;
     let history = up.ask("policy history small")?;
     ensure!(history.contains("compression zstd to lz4, dedupe true to false"), "{history}");
     served.stop()?;
