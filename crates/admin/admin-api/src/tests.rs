@@ -230,3 +230,22 @@ async fn only_a_session_of_the_named_node_is_evicted() {
         assert_eq!(calls.iter().any(|call| call.path.starts_with(routes::EVICT)), is_evicted);
     }
 }
+
+#[tokio::test]
+async fn a_viewer_may_read_the_options_and_only_an_admin_may_modify_them() {
+    let api = Api::new(Table::default());
+    let table = ask(&api, Access::Viewer, get("volume-options", "")).await.unwrap();
+    assert_eq!(table["items"][0]["name"], "redundancy");
+    let compression =
+        table["items"].as_array().unwrap().iter().find(|one| one["name"] == "compression").unwrap();
+    assert_eq!(
+        (&compression["choices"], &compression["changeable"]),
+        (&json!(["none", "lz4", "zstd"]), &json!(true))
+    );
+    let request = json!({"type": "modify-volume", "volume": "shop/db", "changes": {"compression": "lz4"}});
+    let modify = |access| ask(&api, access, Call::post("/api/v1/admin", &request));
+    assert_eq!(modify(Access::Viewer).await.unwrap_err().status, StatusCode::FORBIDDEN);
+    modify(Access::Admin).await.unwrap();
+    let sent: Value = api.backend().calls.lock()[0].document().unwrap();
+    assert_eq!(sent["request"]["volume"], "pvc-db");
+}
