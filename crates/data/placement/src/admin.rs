@@ -130,7 +130,7 @@ impl Driver {
         }
     }
 
-    /// Refuses if the job does something else than the caller expects.
+    /// Refuses the request if the job's kind or target differs from what the caller expects.
     fn check_job(&self, id: u64, expected: &ExpectedJob) -> Result<(), Problem> {
         // An older client cannot name a kind that is newer than itself.
         let is_kind = |kind: JobKind| [kind, JobKind::Unknown].contains(&expected.kind);

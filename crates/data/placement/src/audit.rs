@@ -1,7 +1,7 @@
-//! Compares the complete slots of a group with each other, to find a disk that was put back to an older state.
+//! Compares the complete slots of a group with each other, to detect a disk that was rolled back to an older state.
 //!
-//! It reads only the disks' indexes. A slot that lacks a fragment turns Filling, so that status shows it and a fill mends it.
-//! A fragment whose extent is not committed yet is looked at again later.
+//! The audit compares the disks' indexes. A slot that lacks a fragment is marked Filling, so that status shows it and
+//! the backfill repairs it. A fragment whose extent is not committed yet is checked again later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -176,14 +176,14 @@ async fn lacking(
 ) -> Result<Option<DiskId>, SweepError> {
     let name = |member: &Member<'_>| group.fragment(row.id, row.layout, member.index);
     let (mut lacking, mut others) = (None, Vec::new());
-    // Asked again after the row was read, because the puts may have been in flight during the listing.
+    // Ask the disks again after reading the row: the puts may have been in flight during the listing.
     for member in members {
         match member.store.have(vec![name(member)]).await? == [true] {
             true => others.push(member),
             false => lacking = lacking.or(Some(member.disk)),
         }
     }
-    // And the row again, because the extent may have been deleted or relocated since.
+    // Read the row again too: the extent may have been deleted or relocated since.
     if lacking.is_none()
         || !copies::live_rows(driver.service(), [row.id].into_iter()).await?.values().eq([row])
     {
@@ -202,7 +202,7 @@ async fn lacking(
     for member in others {
         match member.store.check(name(member)).await {
             Ok(_) => return Ok(lacking),
-            // No answer says nothing about the copy, so the audit is repeated.
+            // A disk that does not respond proves nothing about its copy, so the audit is repeated.
             Err(ReadError::Io(IoError::Gone)) => return Err(SweepError::Read(member.disk)),
             Err(_) => {}
         }

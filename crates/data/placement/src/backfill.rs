@@ -28,7 +28,7 @@ use slot::{Cursor, SlotFill};
 /// The most slots that are filled at a time.
 const SLOTS_MAX: usize = 256;
 
-/// The most of them that read from one disk. One writes to each disk.
+/// The most concurrent fills that read from one disk. Only one fill writes to each disk.
 const READERS_MAX: usize = 4;
 
 /// Why a step failed. It can be retried; what was copied stays.
@@ -37,21 +37,21 @@ pub enum BackfillError {
     /// A store did not list its fragments.
     #[error("cannot list fragments")]
     List(#[from] ListError),
-    /// A store of the group did not take its new epoch.
+    /// A disk of the group could not be fenced with the new epoch.
     #[error("cannot update the placement group's epoch on a disk")]
     Fence(#[from] IoError),
-    /// The disk that is filled did not take a copy.
+    /// The target disk did not accept a copy.
     #[error("cannot write a missing copy to disk {disk}")]
     Put {
-        /// Which.
+        /// The target disk.
         disk: DiskId,
-        /// Why.
+        /// The disk's error.
         source: PutError,
     },
     /// The only disk that may have a good copy does not answer.
     #[error("disk {0} is not responding and may hold the only copies of some extents")]
     Away(DiskId),
-    /// What was copied could not be compared with the rows.
+    /// The copied fragments could not be checked against the extent rows.
     #[error(transparent)]
     Compare(#[from] SweepError),
     /// The groups could not be changed.
@@ -76,7 +76,7 @@ pub struct Backfill {
     service: Arc<dyn MetaService>,
     stats: Arc<PlacementStats>,
     cursors: BTreeMap<(GroupId, DiskId), Cursor>,
-    /// Slots whose last step failed. They let others go first.
+    /// Slots whose last step failed. Other slots take priority over them.
     failed: BTreeMap<(GroupId, DiskId), Failed>,
     /// How often steps were planned.
     steps: u64,
@@ -111,7 +111,7 @@ struct Task<'a> {
     index: usize,
     disk: usize,
     key: (GroupId, DiskId),
-    /// Why it moves, if the disk is a successor.
+    /// Why the slot moves, if this fill is a move and not a rebuild.
     moves: Option<Reason>,
 }
 
@@ -176,7 +176,7 @@ impl Backfill {
                     outcomes.push((step.key, Ok(BackfillStep::More)));
                 }
                 Ok(None) => complete.push(step),
-                // Another slot of the group has fenced it meanwhile. This one starts over with the new epoch.
+                // The fill of another slot has fenced the group meanwhile. This fill restarts with the new epoch.
                 Err(BackfillError::Put { source: PutError::StaleEpoch { current, .. }, .. })
                     if self.driver.group(step.key.0).is_some_and(|group| group.epoch >= current) =>
                 {
@@ -221,7 +221,8 @@ impl Backfill {
                 false => Command::SlotFilled { group, disk: disk.0, epoch },
             }
         });
-        // A disk that returns may have fragments that the others lack. Requested first, so that no drain is granted before.
+        // A returning disk may have fragments that the others lack. Request the audit first, so that no drain is
+        // granted before it.
         let request_audits = || tasks.iter().for_each(|task| self.driver.hints().request_audit(task.key.0));
         request_audits();
         let outcomes = self.driver.try_changes(commands.collect()).await?;
@@ -251,7 +252,7 @@ impl Backfill {
                 Some(Reason::Paused) => true,
                 Some(Reason::Disk | Reason::Spread) => is_throttled,
             };
-            // A member that cannot be reached cannot be fenced, and may still take the writes of an old epoch.
+            // An unreachable disk cannot be fenced, and may still accept writes with an old epoch.
             let can_run = view.disks[task.disk].works && view.joined(task.group).is_reachable();
             !is_held_back && can_run && !view.is_stranded(task.group)
         });

@@ -28,13 +28,13 @@ const SWEEP_AGAIN: Duration = Duration::from_secs(2);
 /// Intervals of the background tasks, and how far they yield to foreground I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pace {
-    /// Between two searches for dead extents, when there were none.
+    /// The interval between searches for dead extents, after a search found none.
     pub reclaim_every: Duration,
-    /// Between two sweeps over all fragments; shorter after a start.
+    /// The interval between sweeps over all fragments. It is shorter just after a start.
     pub sweep_every: Duration,
-    /// Between two checks for failed disks, or for slots to fill.
+    /// The interval between checks for failed disks and for slots to fill.
     pub watch_every: Duration,
-    /// Between two steps of a task.
+    /// The pause between two steps of a task.
     pub between_steps: Duration,
     /// While disks serve clients, the tasks that copy or read data pause for this many times as long as their last step took.
     /// From feature level 2 on, slots are filled without these pauses.
@@ -238,7 +238,7 @@ impl Loops {
 
     async fn recovery(mut self, mut recovery: Recovery) {
         let mut trouble = None;
-        // A search can take long, and loses only time if it is dropped.
+        // A search can take long. Canceling it loses only time.
         while let Some(outcome) = self.unless_stopped(recovery.step()).await {
             let outcome = outcome.map(|()| self.pace.watch_every);
             let pause = self.judge("recovering placement groups", outcome, &mut trouble);
@@ -257,7 +257,7 @@ impl Loops {
         }
     }
 
-    /// How long disks are left to clients, if they served any since a step `began`.
+    /// How long to pause in favor of client I/O, if there was any since the step `began`.
     fn yielding(&self, driver: &Driver, began: Duration, served: u64) -> Duration {
         match driver.served() != served || driver.has_served_elsewhere() {
             true => self.clock.elapsed().saturating_sub(began) * self.pace.yields,
@@ -318,7 +318,7 @@ impl Loops {
 
     /// Pauses; `true` when the task has to stop.
     async fn pause(&mut self, pause: Duration) -> bool {
-        // A simulated clock does not wait: other tasks run here.
+        // A simulated clock's sleep never yields, so yield here to let other tasks run.
         tokio::task::yield_now().await;
         let sleep = self.clock.sleep(pause);
         tokio::select! {

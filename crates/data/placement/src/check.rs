@@ -50,10 +50,10 @@ const QUERY_ROWS: usize = 64;
 /// A page ends once its lists have this many bytes, so that it fits into a message.
 const LIST_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
 
-/// What an entry of a list takes besides its names.
+/// The estimated size of a list entry, excluding its names.
 const ENTRY_BYTES: usize = 384;
 
-/// What the entry of a backup takes.
+/// The estimated size of a backup's list entry.
 const BACKUP_BYTES: usize = 48;
 
 /// Where a check continues. It holds all of the check's state, so a new leader can take over.
@@ -81,7 +81,8 @@ impl Cursor {
         serde_json::from_str(text).ok()
     }
 
-    /// The modulus is prime, because the IDs of a partition's volumes have a common step.
+    /// A volume's bit in the Bloom filter. The modulus is prime, because the volume IDs of a partition share a common
+    /// stride.
     fn bit(volume: VolumeId) -> u64 {
         1 << (volume.0 % 61)
     }
@@ -136,7 +137,7 @@ fn has_missing(page: &CheckPage) -> bool {
     page.files.iter().map(|file| file.fault).chain(of_backups).any(|fault| fault == FileFault::Missing)
 }
 
-/// A page for a command of release 0.2, which would take the file of a snapshot for a present one.
+/// Adapts a page for the CLI of release 0.2, which would mistake a snapshot's file for a current file.
 pub(crate) fn for_old_command(mut page: CheckPage) -> CheckPage {
     for file in &mut page.files {
         file.volume.extend(file.snapshots.take().map(|range| format!("@{}", range.last)));
@@ -194,7 +195,7 @@ impl Check<'_> {
             self.skip(volume, &error.to_string());
             self.cursor.faulty |= Cursor::bit(volume.id);
             self.cursor.go_to(None);
-            // The failure may have taken long.
+            // The failed query may have taken long, so count it as a full page.
             self.rows += LOOK as usize;
         }
     }
@@ -317,7 +318,7 @@ fn backup_queries(
 /// Some uses of extents by the files and snapshots of a volume.
 struct Uses {
     uses: Vec<ExtentUse>,
-    /// It lacks the extents that have died meanwhile.
+    /// The health of each extent, except those that were deleted meanwhile.
     health: BTreeMap<ExtentId, Health>,
     next: Option<MapPosition>,
 }
@@ -335,7 +336,7 @@ async fn next_uses(probe: &Probe<'_>, volume: VolumeId, from: MapPosition) -> Re
 async fn catalog(driver: &Driver, volume: VolumeId) -> Result<Catalog, DriverError> {
     Ok(match driver.service().read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await? {
         Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) => catalog,
-        // It is gone.
+        // The volume was deleted.
         _ => Catalog::default(),
     })
 }

@@ -104,12 +104,12 @@ pub(crate) enum Scope<'a> {
     Gather(&'a BTreeSet<GroupId>),
 }
 
-/// Whether a fragment is still of use.
+/// Whether a stray fragment is still needed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
     Redundant,
     Needed,
-    /// Its row's location lacks a copy and cannot take it.
+    /// The location in the extent's row lacks a copy, and has no room for it.
     Homeless,
 }
 
@@ -122,7 +122,7 @@ pub(crate) struct Examined {
     pub(crate) has_left_some: bool,
     /// The fragments that were not examined, because their metadata partition has no leader.
     pub(crate) skipped: usize,
-    /// The strays whose row's location lacks a copy and cannot take it.
+    /// The strays whose extent lacks a copy at its recorded location, where there is no room for it.
     pub(crate) homeless: Vec<(FragmentId, ExtentRow)>,
 }
 
@@ -140,7 +140,8 @@ impl Cleanup<'_> {
     pub(crate) async fn step(&self, after: Option<FragmentId>) -> Result<Examined, SweepError> {
         let store = self.driver.presence().store(self.disk).filter(|store| !store.has_failed());
         let Some(store) = store else { return Ok(Examined::default()) };
-        // Read before the successor: setting that raises the epoch, which then makes the deletion fail.
+        // Read the group before its successor. Setting a successor raises the epoch, which then makes the deletion fail
+        // safely.
         let group = self.driver.group(self.group);
         let own_slot = self.own_slot(group.as_ref());
         let mut listed = store.list(self.group, after, LISTED).await?;
@@ -158,7 +159,7 @@ impl Cleanup<'_> {
         if listed.is_empty() {
             return Ok(Examined { last, has_left_some: skipped > 0, skipped, homeless: Vec::new() });
         }
-        // Read before the rows: no row moves to a layout that is closed by now.
+        // Read the open layout before the rows: no row can move to a layout that is already closed.
         let open = self.driver.open_layout().await?;
         let Sorted { mut orphans, mut live } = sort(self.driver.service(), &listed).await?;
         if let Some(group) = group.as_ref().filter(|group| self.gathers(group.id)) {
@@ -299,7 +300,7 @@ impl Cleanup<'_> {
             };
         }
         match Arc::clone(&to).recode(recode, copies::anywhere(self.driver, from).await).await {
-            // Its siblings may turn up later.
+            // The extent's other shards may be found later.
             Err(FetchError::Read(_)) if id == from => {
                 let stored_len = id.kind.len_for(stored_len);
                 to.fetch(Fetch { id, epoch, from, stored_len, content_crc: None, replaces }, store).await
@@ -308,10 +309,11 @@ impl Cleanup<'_> {
         }
     }
 
-    /// Whether the row can never come to name fragments of this layout.
+    /// Whether the extent's row can never again point to fragments of this layout.
     fn is_closed(&self, layout: LayoutId, row: &ExtentRow, open: LayoutId) -> bool {
         if layout > row.layout && layout >= open {
-            // It belongs to a move that is running or has failed, or that followed the backup that was restored.
+            // The fragment belongs to a move that is running, has failed, or happened after the restored backup was
+            // taken.
             let unsettled = &mut self.driver.hints().unsettled_layout;
             *unsettled = Some(layout).max(*unsettled);
         }
@@ -343,7 +345,8 @@ impl Cleanup<'_> {
         }
     }
 
-    /// Makes the copies that the row's location lacks from `fragment`, and returns whether that is of further use.
+    /// Restores the copies missing at the row's location from `fragment`, and returns whether `fragment` is still
+    /// needed.
     async fn use_of(
         &self,
         store: &Arc<dyn FragmentStore>,
@@ -414,7 +417,7 @@ impl Cleanup<'_> {
                     return Err(SweepError::Read(self.disk));
                 }
                 Err(FetchError::Read(ReadError::Damaged { .. }) | FetchError::OtherContent(_)) => {
-                    // Of shards, it may be a sibling that is damaged.
+                    // With erasure coding, the damage may be in another shard.
                     is_damaged = fragment.kind == FragmentKind::Data
                 }
                 Err(_) => {}

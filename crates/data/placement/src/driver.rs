@@ -70,7 +70,7 @@ pub struct Driver {
     selector: Option<extents::CopySelector>,
     /// Counts reads and writes, to see whether there is foreground I/O.
     served: AtomicU64,
-    /// The time of the last known foreground I/O on other nodes, in ms of the clock.
+    /// The time of the last known foreground I/O on other nodes, in milliseconds of the driver's clock.
     served_elsewhere: AtomicU64,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Schemes {
     pub(crate) unread: BTreeSet<VolumeId>,
     /// For each source, the labels that its clones ask for. They are also among the paths of its options.
     pub(crate) of_clones: BTreeMap<VolumeId, BTreeSet<Redundancy>>,
-    /// Rises with each change of the above.
+    /// A counter that increases whenever the fields above change.
     pub(crate) version: u64,
     /// See [`Driver::mirrored`].
     pub(crate) mirrored: BTreeSet<VolumeId>,
@@ -200,9 +200,9 @@ impl Driver {
         retired.map_or(Ok(()), |row| Err(DriverError::Retired(DiskId(row.disk))))
     }
 
-    /// A disk can be reached on this node. It gets its own slots back, and is filled with the copies that it lacks; if
-    /// others have taken them over, it is a new disk. A retired disk is not used. Idempotent; after an error
-    /// [`Driver::reconcile`] does the rest.
+    /// Reports that a disk is reachable on a node. The disk gets its slots back and is backfilled; if other disks have
+    /// taken the slots over, it counts as a new disk. A retired disk is not used. Idempotent; after an error,
+    /// [`Driver::reconcile`] completes the work.
     pub async fn arrived(
         &self,
         disk: DiskId,
@@ -231,8 +231,8 @@ impl Driver {
         if self.can_defer_plan(&disks) { Ok(()) } else { self.plan_arrival().await }
     }
 
-    /// Whether these disks are as the rows expect them, while others have yet to report to a new leader. Planning for each of
-    /// them would cost time that grows with the square of the cluster.
+    /// Whether planning can wait: these disks match the metadata, and others have yet to report to a new leader.
+    /// Planning for each arrival would take time quadratic in the cluster size.
     fn can_defer_plan(&self, arrived: &[DiskId]) -> bool {
         let (state, presence) = (self.state(), self.presence());
         let slots = || state.groups.iter().flat_map(|group| &group.slots);
@@ -250,7 +250,7 @@ impl Driver {
         self.encode_after(|group| group.slots.iter().any(|slot| slot.disk == disk));
     }
 
-    /// A disk cannot be reached any more. What follows depends on how long, see [`AbsenceTimeouts`].
+    /// Reports that a disk is unreachable. [`AbsenceTimeouts`] determines what follows, and when.
     pub fn left(&self, disk: DiskId) {
         self.left_all(&[disk]);
     }
@@ -342,14 +342,14 @@ impl Driver {
         usage
     }
 
-    /// Puts to these disks failed. With disks on other nodes the cause may be the client's network, so each is probed
+    /// Handles failed puts to these disks. In a cluster the cause may be the client's network, so each disk is probed
     /// before it counts as failed.
     async fn suspect(&self, disks: Vec<DiskId>) -> Result<(), DriverError> {
         match self.patience {
             None => {
                 let mut presence = self.presence();
                 let stores = presence.stores();
-                // One that hangs counts as failed by itself, and not for ever.
+                // A hanging disk reports its own failure and may recover, so it is not marked here.
                 let hangs = |disk: &DiskId| stores.get(disk).is_some_and(|store| store.may_recover());
                 disks.into_iter().filter(|disk| !hangs(disk)).for_each(|disk| presence.suspect(disk, true));
             }

@@ -18,7 +18,7 @@ pub enum RepairError {
     /// The metadata service did not answer.
     #[error(transparent)]
     Ask(#[from] CallError),
-    /// The disk did not take the new copy.
+    /// The disk did not accept the new copy.
     #[error("cannot write the new copy to the disk")]
     Put(#[from] PutError),
     /// The type of the metadata service's answer is not that of the request.
@@ -47,7 +47,7 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// For the groups of `driver`.
+    /// Creates the repair task for the groups of `driver`.
     pub fn new(driver: Arc<Driver>, service: Arc<dyn MetaService>, stats: Arc<PlacementStats>) -> Repair {
         Repair { driver, service, stats }
     }

@@ -50,19 +50,19 @@ pub enum ScrubError {
 pub enum Scrubbed {
     /// This many bytes were read.
     Bytes(u64),
-    /// That was the end of a pass.
+    /// The step completed a pass.
     Pass,
 }
 
-/// Reads every copy of every live extent and compares header, blocks and content with the extent's row, step by step,
-/// again and again.
+/// Repeatedly reads every copy of every live extent, and verifies its header, blocks and content against the extent's
+/// row.
 ///
-/// A bad copy is logged with its extent, once in a pass, and so is a copy that is missing from a complete slot. It is reported
-/// to the placement, which repairs it, or else names its files in the check. Fragments without a row are left to
-/// [`Sweep`](crate::Sweep): their extent may just be committed.
+/// Each bad copy, and each copy missing from a complete slot, is logged once per pass and reported to placement.
+/// Placement repairs it, or else lists the affected files in the check. Fragments without a row are left to
+/// [`Sweep`](crate::Sweep), because their extent may be about to commit.
 ///
-/// A disk that cannot be read is deferred to a second round at the end of the pass, so it does not hold up the others. If it
-/// fails there too, the pass skips it.
+/// An unreadable disk is deferred to a second round at the end of the pass, so it does not delay the others. If it
+/// fails again, the pass skips it.
 pub struct Scrub {
     placement: Arc<dyn Placement>,
     service: Arc<dyn MetaService>,

@@ -41,7 +41,7 @@ pub struct Counts {
     pub listed: u64,
     /// Orphaned fragments, without a row, that were deleted.
     pub orphans: u64,
-    /// Their stored bytes.
+    /// The stored bytes of the deleted orphans.
     pub orphan_bytes: u64,
     /// Dead extents that were reclaimed, fragments and row.
     pub dead_extents: u64,
@@ -51,11 +51,11 @@ pub struct Counts {
     pub failures: u64,
     /// Copies that were found bad while another one served.
     pub bad_copies: u64,
-    /// Of these, those that were repaired.
+    /// The bad copies that were repaired.
     pub repaired: u64,
     /// Copies that re-replication has made.
     pub filled_fragments: u64,
-    /// Their stored bytes.
+    /// The stored bytes of the copies made by re-replication.
     pub filled_bytes: u64,
     /// Copies that could not be made because no source could be read.
     pub unfillable: u64,

@@ -11,16 +11,16 @@ use crate::cleanup::{Cleanup, Scope, SweepError};
 use crate::driver::Driver;
 use crate::stats::PlacementStats;
 
-/// Until fragments are looked at again that had to stay although their group was whole.
+/// The delay before rechecking fragments that could not be deleted although their group had all its copies.
 const AGAIN: Duration = Duration::from_secs(60);
 
 /// Deletes the fragments that do not belong on their disk, step by step.
 pub struct StrayFragments {
     driver: Arc<Driver>,
     stats: Arc<PlacementStats>,
-    /// What is left to look at, the last one first, and whether all of its fragments are suspect.
+    /// The disks and groups left to examine, taken from the end, each with whether all its fragments are suspect.
     queue: Vec<(DiskId, GroupId, bool)>,
-    /// The cursor in the last one.
+    /// The cursor within the last entry of the queue.
     after: Option<FragmentId>,
     has_left_some: bool,
     /// Where fragments had to stay, and when to look again.
@@ -28,7 +28,7 @@ pub struct StrayFragments {
 }
 
 impl StrayFragments {
-    /// For the disks of `driver`.
+    /// Creates the cleanup task for the disks of `driver`.
     pub fn new(driver: Arc<Driver>, stats: Arc<PlacementStats>) -> StrayFragments {
         StrayFragments {
             driver,
@@ -112,7 +112,7 @@ impl StrayFragments {
         );
         self.later.retain(|pair, _| !suspects.contains(pair));
         self.queue = suspects.into_iter().map(|(disk, group)| (disk, group, true)).collect();
-        // Set first, so that a check never finds the disk neither waiting nor being searched.
+        // Set the flag first, so that a check always sees the disk as either waiting or being searched.
         let has_arrived = self.driver.presence().has_unclean();
         self.driver.hints().is_searching_disk = has_arrived;
         let arrived = has_arrived.then(|| self.driver.presence().take_unclean()).flatten();

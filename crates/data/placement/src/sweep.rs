@@ -19,9 +19,9 @@ const SAVE_EVERY: Duration = Duration::from_secs(60);
 pub struct Sweep {
     driver: Arc<Driver>,
     stats: Arc<PlacementStats>,
-    /// What is left of this round; `None` between two rounds.
+    /// The groups and disks left in this round; `None` between rounds.
     left: Option<BTreeSet<(GroupId, DiskId)>>,
-    /// The cursor in the first of these.
+    /// The cursor within the first entry of `left`.
     after: Option<FragmentId>,
     saved: Duration,
     /// The fragments of unavailable metadata partitions that this round has passed.

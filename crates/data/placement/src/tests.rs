@@ -1,4 +1,4 @@
-//! The loops over the real state machine and stores in memory.
+//! Tests of the background tasks, with the real state machine and in-memory stores.
 
 mod background;
 mod loops;
@@ -32,7 +32,7 @@ struct Cluster {
     groups: Vec<Group>,
 }
 
-/// A mount of it.
+/// A mount of the test cluster's volume.
 struct Mount {
     session: Session,
     extents: Extents,

@@ -23,7 +23,7 @@ pub enum Problem {
     NoGroup {
         /// Which extent.
         extent: ExtentId,
-        /// Which group.
+        /// The extent's group.
         group: GroupId,
     },
     /// A disk whose slot is Filling or Absent has no copy yet; others have.
@@ -47,7 +47,7 @@ pub enum Problem {
     Unreadable {
         /// Which.
         fragment: FragmentId,
-        /// Why.
+        /// The read error.
         source: ReadError,
     },
     /// The fragment is intact, but its checksum is not that of its extent's row.
@@ -72,9 +72,9 @@ impl Problem {
 /// Garbage: fragments that no live extent needs, of dead extents or of writers that died. It is reclaimed when the cluster runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Garbage {
-    /// How many.
+    /// The number of garbage fragments.
     pub fragments: u64,
-    /// Their stored bytes.
+    /// The stored bytes of the garbage fragments.
     pub bytes: u64,
 }
 

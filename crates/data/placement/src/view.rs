@@ -17,7 +17,7 @@ use crate::records::{Goal, NodeRecord, Records};
 const RESERVE_DIVISOR: u64 = 32;
 const RESERVE_MAX: u64 = 16 << 30;
 
-/// The free bytes of a disk that are not left for applications.
+/// A disk's free bytes beyond the reserve that is kept for applications.
 pub(crate) fn above_reserve(space: Space) -> u64 {
     space.free.saturating_sub((space.total / RESERVE_DIVISOR).min(RESERVE_MAX))
 }
@@ -52,24 +52,24 @@ pub(crate) struct DiskView {
     /// `None` while it cannot be reached.
     pub(crate) store: Option<Arc<dyn FragmentStore>>,
     pub(crate) works: bool,
-    /// Whether its groups are to be written without it.
+    /// Whether writes to the disk's groups should continue without the disk.
     pub(crate) is_given_up: bool,
     /// How long it has not worked.
     pub(crate) absent_for: Duration,
     /// Which disks may take over its Absent slots.
     pub(crate) successors: Successors,
     pub(crate) space: Space,
-    /// It has recently refused a copy for lack of space.
+    /// Whether the disk recently refused a write for lack of space.
     pub(crate) is_full: bool,
     pub(crate) usage: Option<Usage>,
-    /// It is to be emptied and kept empty.
+    /// Whether the disk is to be emptied and kept empty.
     pub(crate) is_draining: bool,
     /// The goal and the state of its active job.
     pub(crate) job: Option<(Goal, JobState)>,
-    /// Its slots in any state, and those that it is the successor of.
+    /// The number of the disk's slots in any state, including slots that are moving to it.
     pub(crate) slots: usize,
     pub(crate) in_slots: usize,
-    /// Bytes that it has yet to receive for these.
+    /// The bytes that the disk has yet to receive for its slots.
     pub(crate) incoming: u64,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct GroupView {
     pub(crate) id: GroupId,
     pub(crate) epoch: Epoch,
     pub(crate) slots: Vec<SlotView>,
-    /// How many slots give the data.
+    /// The number of slots needed to read the data.
     pub(crate) needed: u8,
     pub(crate) is_closed: bool,
     pub(crate) successor: Option<SuccessorView>,
@@ -201,7 +201,7 @@ impl View {
             let group = &self.groups[at];
             let measured = self.sources(group).filter_map(|disk| disk.bytes_of(group.id)).max();
             let estimated = || self.sources(group).map(|disk| disk.used() / disk.in_slots as u64).min();
-            // Of a group without a complete slot, any disk may hold the most.
+            // If a group has no complete slot, any disk may hold the largest part of it.
             let scattered = || reporting.iter().filter_map(|disk| self.disks[*disk].bytes_of(group.id)).max();
             let (id, bytes) = (group.id, measured.or_else(estimated).or_else(scattered).unwrap_or(0));
             let receivers: Vec<usize> = group.receivers().map(|(_, disk)| disk).collect();
@@ -244,7 +244,8 @@ impl View {
         self.sources(group).count() == group.slots.len()
     }
 
-    /// The number of whole copies that would survive as many further losses as a group does.
+    /// A group's effective number of copies: one more than the further disk losses it survives, or 0 if it is
+    /// unreadable.
     pub(crate) fn copies_held(&self, group: &GroupView) -> usize {
         (self.sources(group).count() + 1).saturating_sub(group.needed.into())
     }
@@ -402,7 +403,7 @@ impl DiskView {
         self.usage.as_ref().map(|usage| usage.get(&group).copied().unwrap_or(0))
     }
 
-    /// How much it lacks of a group of `bytes`.
+    /// The bytes that this disk still needs to hold a group of size `bytes`.
     pub(crate) fn lacks(&self, group: GroupId, bytes: u64) -> u64 {
         bytes.saturating_sub(self.bytes_of(group).unwrap_or(0))
     }
@@ -412,7 +413,7 @@ impl DiskView {
         if self.is_full { 0 } else { above_reserve(self.space).saturating_sub(self.incoming) }
     }
 
-    /// Whether so many bytes are enough for any extent. A tiny disk is taken to hold small extents.
+    /// Whether `room` bytes are enough for any extent. A tiny disk is assumed to hold small extents.
     pub(crate) fn fits_extent(&self, room: u64) -> bool {
         room >= (self.space.total / (4 * RESERVE_DIVISOR)).clamp(1, EXTENT_MAX + 2 * BLOCK)
     }
@@ -441,7 +442,7 @@ impl GroupView {
         self.disks().enumerate().filter(move |(at, _)| *at != index).map(|(_, disk)| disk)
     }
 
-    /// Its disks in order, which identifies duplicates.
+    /// The group's disks in sorted order, which identifies duplicate groups.
     pub(crate) fn set(&self) -> Vec<usize> {
         let mut set: Vec<usize> = self.disks().collect();
         set.sort_unstable();

@@ -13,8 +13,8 @@ fn find(view: &View, disk: DiskId) -> Result<&DiskView, DriverError> {
     view.find_disk(disk).map(|at| &view.disks[at]).ok_or(DriverError::NoDisk(disk))
 }
 
-/// A disk with a complete slot of a group that could not be read from working disks without `id`. The rows would let `id` be
-/// retired, although that disk may never return.
+/// Finds an unavailable disk that a group would depend on if disk `id` were retired. The metadata would allow the
+/// retirement, although that other disk may never return.
 fn unavailable_partner(view: &View, id: DiskId) -> Option<DiskId> {
     view.groups.iter().find_map(|group| {
         let complete = group.slots.iter().filter(|slot| slot.state == SlotState::In);
@@ -34,7 +34,7 @@ impl Driver {
         self.records().active_jobs().find(|job| job.goal.disk() == Some(disk)).cloned()
     }
 
-    /// Starts a job for a disk in place of the one that it has, unless that has the same goal. The caller holds the lock.
+    /// Starts a job for a disk, replacing its current job unless that has the same goal. The caller holds the lock.
     async fn replace_job(
         &self,
         disk: &DiskView,
@@ -112,7 +112,7 @@ impl Driver {
             view.find_disk(id).is_some_and(|disk| group.complete_besides(disk) < group.needed.into())
         };
         let has_data = view.groups.iter().filter(is_last).any(|group| group.bytes > 0);
-        // A disk that works is better drained, and one that is alone has nobody to hand over to.
+        // A working disk should be drained instead, and the only disk has no other to take over its data.
         let is_alone = !view.disks.iter().any(|disk| disk.id != id && disk.works);
         if is_alone || (find(&view, id)?.works && has_data && !accept_data_loss) {
             return Err(DriverError::LastCopy(id).into());

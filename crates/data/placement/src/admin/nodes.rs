@@ -12,7 +12,7 @@ const ZONE_MAX: usize = 63;
 /// The prefix of the records with the zones of nodes that have no disks. The node's name follows.
 const CLIENT_ZONE: &str = "client-zone/";
 
-/// The most of them that one request writes. The operator's next request continues.
+/// The most client zone records that one request writes. The operator's next request writes the rest.
 const CLIENT_ZONE_WRITES_MAX: usize = 256;
 
 /// The longest name of a node, as in Kubernetes.

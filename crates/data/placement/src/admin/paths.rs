@@ -13,7 +13,7 @@ use crate::paths::Paths;
 use crate::provisioner::options_blocker;
 use crate::records::Goal;
 
-/// Mounts buffer new names, so a missing path is looked up so many times, at this interval.
+/// How many times, and at what interval, a missing path is looked up. Mounts buffer new names before committing them.
 const LOOKUPS: (u32, Duration) = (12, Duration::from_millis(250));
 
 /// A deleted path as `@SNAPSHOT/PATH`, if a snapshot contains it.
@@ -98,7 +98,7 @@ impl Driver {
                 "volume {name} already has {PATH_POLICIES_MAX} path policies; set one on a common directory instead"
             )));
         }
-        // The job comes first: a leader that fails in between leaves no change without one.
+        // Record the job first, so that a leader failure cannot leave a policy change without its conversion job.
         let root = if deleted.is_some() && path.starts_with('@') { "" } else { "/" };
         let action = format!("{root}{}: {old} to {}", path.trim_start_matches('/'), changed(old));
         let goal = match moves_data {

@@ -13,13 +13,13 @@ use crate::driver::Driver;
 use crate::paths::Paths;
 use crate::records::{Goal, Job};
 
-/// What it takes to give a volume a redundancy.
+/// The work needed to give a volume a new redundancy.
 pub(super) enum Conversion {
-    /// Nothing.
+    /// The volume needs no conversion.
     Needless,
     /// This job is already converting it.
     Running(Box<JobReport>),
-    /// A new job, which moves about so many bytes.
+    /// A new job is needed, which moves about `bytes`.
     Needed { wanted: Redundancy, bytes: u64 },
 }
 

@@ -48,11 +48,11 @@ pub(crate) fn stored_size(row: &ExtentRow, scheme: Redundancy) -> u64 {
 /// The extents that a change moves.
 #[derive(Default)]
 struct Moves {
-    /// Their bytes, before replication.
+    /// The size of the extents before replication.
     bytes: u64,
-    /// Their disk space afterwards.
+    /// The disk space that the extents need after the change.
     needed: u64,
-    /// Their disk space now, by node.
+    /// The disk space that the extents use now, by node.
     released: BTreeMap<Option<usize>, u64>,
 }
 

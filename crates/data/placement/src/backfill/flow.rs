@@ -25,14 +25,14 @@ pub(super) enum Length {
 }
 
 impl Flow {
-    /// For disks that may not prefer applications: short steps, between which the caller sleeps.
+    /// The flow for disks that may not prioritize application I/O: short steps, between which the caller sleeps.
     pub(super) const PACED: Flow = Flow { fragments: 8, bytes: u64::MAX, length: Length::Bytes(4 << 20) };
 
     /// For an idle cluster, or data that has one copy left.
     pub(super) const FULL: Flow =
         Flow { fragments: 64, bytes: 64 << 20, length: Length::Time(Duration::from_secs(1)) };
 
-    /// Leaves the network and the agents' memory to applications.
+    /// The flow while clients are active, which leaves network bandwidth and agent memory for them.
     pub(super) const BESIDE_CLIENTS: Flow = Flow { bytes: 8 << 20, ..Flow::FULL };
 
     /// Copies the first of `fragments`, and further ones while `goes_on` agrees, given the bytes started so far. A copy starts

@@ -1,9 +1,17 @@
-//! The fill of one slot.
+//! Fills one slot of a group, by copying or recomputing the fragments that it lacks.
 //!
-//! First every present store of the group is fenced with its epoch. From then on writers either write to the slot too, or,
-//! if the group is closed for a move, not at all; so what the slot lacks is among what the others list now. The lists are
-//! compared from the beginning whenever the epoch changes, and after a restart: that takes no I/O, so no cursor is stored that
-//! could be wrong.
+//! The difficulty is concurrent writes: a writer with an old map does not know the new slot. So the fill first fences
+//! every present disk of the group with the group's epoch. From then on, writers either write to the new slot too or,
+//! if the group is closed for a move, cannot write at all. Everything that the slot lacks is therefore in the listings
+//! of the complete slots.
+//!
+//! The fill walks those listings one slot after another and copies what the target lacks. Fragments of uncommitted
+//! extents are copied too, because their commit may still arrive. Copies of extents that were deleted meanwhile are
+//! removed again afterward.
+//!
+//! The cursor passes only fragments whose copies have finished. It restarts from the beginning whenever the epoch
+//! changes, and after a restart. Comparing listings needs no disk I/O, so the cursor is never stored, and cannot be
+//! stale.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +36,7 @@ use crate::stats::{PlacementStats, add};
 /// Fragments that are compared per call.
 const BATCH: usize = 512;
 
-/// How far a slot is filled. It passes only fragments whose copies are finished.
+/// The progress of a fill. It advances only past fragments whose copies have finished.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor {
     epoch: Epoch,
@@ -101,7 +109,7 @@ impl SlotFill {
         let missing = self.missing(to.as_ref(), &listed).await?;
         let copied = self.copy_some(to, &missing).await?;
         let bytes = copied.iter().map(|fragment| u64::from(fragment.stored_len)).sum();
-        // Without a rest the slot has everything that was listed.
+        // If every missing fragment was copied, the cursor skips to the end of the listing.
         let after = copied.last().filter(|_| copied.len() < missing.len()).unwrap_or(last).id;
         Ok(Some(Cursor { source, after: Some(after), left: cursor.left.saturating_sub(bytes), ..cursor }))
     }
@@ -192,13 +200,13 @@ impl SlotFill {
             match fetched {
                 Ok(()) => return Ok(()),
                 Err(FetchError::Read(ReadError::NotFound(_))) => continue,
-                // It may have a good copy, and come back.
+                // The unreachable disk may have a good copy, and may return.
                 Err(FetchError::Read(ReadError::Io(IoError::Gone))) => away = Some(slot.disk),
                 Err(error) => tracing::warn!(id = %from, disk = %slot.disk, %error, "cannot read a copy"),
             }
             is_deleted = false;
         }
-        // It was reclaimed or relocated since it was listed.
+        // The extent was reclaimed or relocated after it was listed.
         if is_deleted {
             return Ok(());
         }
@@ -274,7 +282,7 @@ impl SlotFill {
         Ok(())
     }
 
-    /// Copies a fragment from another store. The inner error: that one does not give it.
+    /// Copies a fragment from another store. The inner error means that the source could not supply it.
     async fn copy_from(
         &self,
         to: &Arc<dyn FragmentStore>,
@@ -288,7 +296,7 @@ impl SlotFill {
         self.count(fragment, Arc::clone(to).fetch(fetch, Arc::clone(store)).await)
     }
 
-    /// Counts a fragment if it was made. Only an error of the slot's own disk is returned as the outer one.
+    /// Counts a fragment if it was written. The outer error is only for failures of the target disk.
     fn count(
         &self,
         fragment: &FragmentInfo,

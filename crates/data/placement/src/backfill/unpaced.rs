@@ -34,7 +34,7 @@ impl Backfill {
         self.collect(&mut ended, usize::MAX, pace.between_steps).await;
         match self.settle(ended).await {
             Err(error) if self.running.is_empty() || matches!(error, BackfillError::Driver(_)) => Err(error),
-            // The slot that failed waits by itself.
+            // A failed slot has its own backoff, so the caller need not pause.
             Ok(BackfillStep::Nothing) | Err(_) => Ok(BackfillStep::More),
             step => step,
         }
@@ -67,7 +67,7 @@ impl Backfill {
     async fn collect(&mut self, ended: &mut Vec<Ended>, count: usize, patience: Duration) {
         let driver = &self.driver;
         let mut timeout = std::pin::pin!(async {
-            // A simulated clock does not wait: the steps run here.
+            // A simulated clock's sleep never yields, so yield here to let the steps run.
             tokio::task::yield_now().await;
             driver.sleep(patience).await;
         });

@@ -13,7 +13,7 @@ use types::FragmentId;
 use crate::copies;
 use crate::driver::Driver;
 
-/// The most that are remembered.
+/// The most corrupt fragments that are remembered.
 const KNOWN_MAX: usize = 1_024;
 
 /// After this long, the check reads a fragment again, because something may have replaced it.
@@ -24,7 +24,8 @@ pub(crate) const TRUSTED_FOR: Duration = Duration::from_secs(600);
 pub(crate) struct Corrupt(BTreeMap<(DiskId, FragmentId), Duration>);
 
 impl Corrupt {
-    /// At the limit, the oldest one is forgotten. The check renews those of live extents.
+    /// Records a corrupt fragment. At the limit, the oldest record is dropped; the check refreshes the records of live
+    /// extents.
     pub(crate) fn note(&mut self, disk: DiskId, id: FragmentId, now: Duration) {
         self.0.insert((disk, id), now);
         if self.0.len() > KNOWN_MAX
@@ -39,7 +40,7 @@ impl Corrupt {
     }
 }
 
-/// Whether a read has shown wrong bytes. An I/O error does not count, because it may pass.
+/// Whether a read proves corruption. An I/O error does not, because it may be transient.
 pub(crate) fn is_proven(read: &Result<Checked, ReadError>, group: &Group, row: &ExtentRow) -> bool {
     match read {
         Ok(fragment) => !copies::is_of(fragment, group, row),

@@ -25,7 +25,7 @@ pub(super) enum Health {
         redundancy: Redundancy,
         copies: usize,
     },
-    /// Only the bucket has it. `is_intended` is false if the disks should have it too.
+    /// Only the bucket has the extent. `is_intended` is false if the disks should have it too.
     InBucket {
         is_intended: bool,
     },
@@ -86,8 +86,8 @@ pub(super) struct Probe<'a> {
     pub(super) driver: &'a Driver,
     /// An unavailable disk that counts as retired.
     without: Option<DiskId>,
-    /// Why data that is not where it belongs may still be found. They are noted before any disk is asked, so a search that ends
-    /// meanwhile does not turn an earlier answer into a loss.
+    /// The reasons why missing data may still be found. They are recorded before any disk is asked, so that a search
+    /// ending meanwhile cannot make an earlier answer look like a loss.
     pub(super) may_return: Vec<String>,
 }
 

@@ -27,8 +27,8 @@ use super::tally::{self, Checked};
 use crate::driver::{Driver, DriverError};
 use crate::offload::Ownership;
 
-/// The pause after a pass: at least this long, and this much more for each row. It ends after a tenth if the disks change,
-/// or if a fragment cannot be repaired, and also while any volume has a fault.
+/// The pause after a pass: a base time, plus a time for each row read. It is cut to a tenth if the disks change, if a
+/// fragment cannot be repaired, or while any volume has a fault.
 const PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 const URGENT_DIVISOR: u32 = 10;
@@ -46,7 +46,7 @@ const ON_DEMAND_TIME: Duration = Duration::from_secs(2);
 /// The damaged volumes that the status lists, and the damaged files that are named.
 const LISTED_MAX: usize = 32;
 
-/// Everything besides its rows that the result for a volume depends on.
+/// The cluster state, apart from a volume's own rows, on which its check result depends.
 struct Situation {
     groups: Arc<Vec<Group>>,
     may_return: Vec<String>,
@@ -95,12 +95,12 @@ impl State {
     }
 }
 
-/// Whether a fault is still reported. That data was unavailable means nothing once the disks have changed.
+/// Whether a fault is still reported. An "unavailable" result is obsolete once the disks have changed.
 fn is_shown(fault: FileFault, is_current: bool) -> bool {
     is_current || fault != FileFault::Unavailable
 }
 
-/// What one pass leaves to the next.
+/// The state carried from one pass to the next.
 #[derive(Default)]
 pub(crate) struct Backlog {
     watch: VolumeWatch,

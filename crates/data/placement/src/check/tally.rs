@@ -143,7 +143,7 @@ pub(super) async fn check(
     let allowed: BTreeSet<usize> =
         volume.options.redundancies().map(|one| one.unwrap_or(default).as_copies().width()).collect();
     let wanted_copies = allowed.first().copied().unwrap_or(1);
-    // The default rises with the widest group, which promises nothing for existing data.
+    // The default number of copies rises with the widest group, so it is no promise about existing data.
     let is_below = volume.options.redundancy.is_some()
         && used.copies.keys().any(|has| has.as_copies().width() < wanted_copies);
     let is_degraded = used.copies.iter().any(|(has, copies)| *copies < has.as_copies().width());

@@ -72,7 +72,7 @@ impl Driver {
         presence.stores().into_keys().filter_map(joins).collect()
     }
 
-    /// Sends a command about groups, and has the disks cleaned that may lose a slot by it.
+    /// Sends a command that changes groups, and schedules a cleanup of the disks that may lose a slot.
     async fn run(&self, command: Command) -> Result<(), DriverError> {
         let state = self.state();
         let successor =
@@ -125,7 +125,8 @@ impl Driver {
         Ok(outcomes)
     }
 
-    /// Has a complete slot filled again, because its disk turned out to lack fragments. Does nothing if the group has changed.
+    /// Schedules a backfill of a complete slot whose disk turned out to lack fragments. Does nothing if the group has
+    /// changed.
     pub(crate) async fn refill(&self, group: GroupId, epoch: Epoch, disk: DiskId) -> Result<(), DriverError> {
         let _changing = self.changing.lock().await;
         if self.view().find_group(group).is_some_and(|known| known.epoch == epoch) {

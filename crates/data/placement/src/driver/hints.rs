@@ -1,4 +1,4 @@
-//! What the background tasks tell each other. It is in memory only: a new leader finds all of it again.
+//! State that the background tasks share. It is kept only in memory; a new leader reconstructs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,9 +24,9 @@ type Meter = Box<dyn Fn(VolumeId) -> Option<u64> + Send>;
 
 #[derive(Default)]
 pub(crate) struct Hints {
-    /// Disks with the groups of which they may have fragments that do not belong there.
+    /// Pairs of disk and group for which the disk may hold stray fragments.
     pub(crate) unclean: BTreeSet<(DiskId, GroupId)>,
-    /// Disks with the groups in which they have no slot, and were found to hold no live extent.
+    /// Pairs of disk and group for which the disk has no slot, and was found to hold no live extent.
     pub(crate) cleaned: BTreeSet<(DiskId, GroupId)>,
     /// A disk that has arrived is being searched for fragments that belong elsewhere.
     pub(crate) is_searching_disk: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Hints {
     /// Groups whose complete slots have to be compared, each with the number of its latest request.
     pub(crate) unaudited: BTreeMap<GroupId, u64>,
     audit_requests: u64,
-    /// How often arriving disks have needed a plan, and how many of those arrivals have had one.
+    /// The number of disk arrivals that needed a plan, and how many of them a plan has covered.
     pub(super) arrivals: u64,
     pub(super) planned_arrivals: u64,
     /// The highest layout that is to be closed, because it may have fragments that no row will name.
@@ -57,7 +57,7 @@ pub(crate) struct Hints {
     last_new_client: Duration,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
-    /// A live client could not replay the intents of encrypted volumes and shared mounts.
+    /// Whether some live client is too old to replay the intents of encrypted volumes and shared mounts.
     pub(super) has_clients_below_level_2: bool,
     /// The metadata service has room for intents.
     admits_intents: bool,
@@ -172,8 +172,8 @@ impl Driver {
         }
     }
 
-    /// Some groups were unavailable until now. Where a code has no other whole group, writers have stored copies instead,
-    /// so its volumes are checked for those.
+    /// Call it when groups become available again. Writers that found no complete erasure-coded group stored replicas
+    /// instead, so the affected volumes are checked for extents to convert.
     pub(crate) fn encode_after(&self, was_away: impl Fn(&Group) -> bool) {
         let groups = self.for_writers();
         let open = || groups.iter().filter(|group| !group.is_closed() && group.redundancy().is_coded());

@@ -88,7 +88,7 @@ impl Driver {
         message: Option<String>,
     ) -> Result<JobReport, DriverError> {
         let report = &mut job.report;
-        // Such a job is done before any data has moved.
+        // A tier job only records the change, so it ends before any data has moved.
         let is_recorded = state == JobState::Done && report.kind == JobKind::Tier;
         let message = message.or_else(|| is_recorded.then(|| "the data follows in the background".into()));
         let action = match (state, &message) {

@@ -21,7 +21,7 @@ pub(crate) type TierMap = BTreeMap<VolumeId, (Tier, Option<Redundancy>)>;
 #[derive(Clone, Default)]
 pub(crate) struct Tiers {
     pub(crate) all: Arc<TierMap>,
-    /// Those with a cold redundancy.
+    /// The tiers of the volumes that have a cold redundancy.
     pub(crate) cold: Arc<TierMap>,
     /// The ancestors of mirrored clones. What they have in the bucket stays there, because a clone may share it.
     pub(crate) shared: Arc<BTreeSet<VolumeId>>,
@@ -33,13 +33,13 @@ pub(super) struct Followed {
     watch: VolumeWatch,
     /// Their options and their ancestors, which never change.
     volumes: BTreeMap<VolumeId, (VolumeOptions, Vec<VolumeId>)>,
-    /// Those whose ancestors have yet to be read.
+    /// The volumes whose ancestors have not been read yet.
     unread: BTreeSet<VolumeId>,
-    /// Those that have no redundancy of their own and may have to get one.
+    /// The volumes without an explicit redundancy, which may need the default recorded.
     unset: BTreeSet<VolumeId>,
     /// All their redundancies; `None` is the default.
     redundancies: BTreeSet<Option<Redundancy>>,
-    /// Whether [`Schemes`] lacks a change.
+    /// Whether there is a change that has not been applied to [`Schemes`] yet.
     is_ahead: bool,
 }
 
@@ -114,7 +114,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Without a number of its own, a volume would write to the groups of any volume with more copies.
+    /// Records the default number of copies in volumes that have none. Such a volume would otherwise write to the
+    /// groups of any volume with more copies.
     async fn set_defaults(&self, followed: &mut Followed) -> Result<(), DriverError> {
         let default = Redundancy::copies(self.default_copies());
         for id in followed.unset.clone().into_iter().filter(|id| self.service().is_reachable(*id)) {

@@ -10,7 +10,8 @@ use types::{Epoch, GroupId};
 
 use super::Driver;
 
-/// A writer retries after this time: a disk that did not answer it may do so again, though the driver never saw it absent.
+/// A writer retries after this time. A disk that did not answer the writer may recover without the driver ever seeing
+/// it absent.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Foreground I/O on other nodes counts for this long; they report it each second.
@@ -110,7 +111,7 @@ impl Placement for Driver {
         }
         Box::pin(async move {
             let retry = async {
-                // A simulated clock does not wait: other tasks run here.
+                // A simulated clock's sleep never yields, so yield here to let other tasks run.
                 tokio::task::yield_now().await;
                 clock.sleep(RETRY).await;
             };

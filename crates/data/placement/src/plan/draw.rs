@@ -1,7 +1,16 @@
-//! The choice of disks for new groups: on distinct nodes, spread over zones, and a function of the view alone.
+//! Chooses the disks of new placement groups: on distinct nodes, and spread over zones.
 //!
-//! A small cluster has a group for every combination of disks, so that disks of any sizes can fill up. In a larger one each
-//! disk has a quota of slots with pseudo-random partners, so that many disks share the rebuild of one.
+//! A small cluster gets a group for every valid combination of disks, so that disks of any size can fill up. In a
+//! larger cluster that would be too many groups. There, each disk has a quota of slots in proportion to its size,
+//! within bounds, and pseudorandom partners, so that many disks share the work of rebuilding one.
+//!
+//! To meet the quotas, the disk that is furthest below its quota starts the next group. Its partners are ranked by a
+//! hash of the disk IDs divided by their quota, which favors large disks. The first attempts prefer partners that are
+//! below their own quota; later attempts accept any. A combination that already exists is rejected, and a disk that
+//! finds no new one in `ATTEMPTS` tries is skipped.
+//!
+//! The result depends only on the view, with no random state, so a new leader makes the same choices. For the same
+//! reason, absent disks that hold slots count toward the quotas, although new groups use only working disks.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +83,7 @@ impl<'a> Draw<'a> {
             && self.view.fits_zones(disk, members.iter().copied(), self.width)
     }
 
-    /// Whether these disks would make a new group.
+    /// Whether these disks are usable and satisfy the node and zone rules for a new group.
     pub(super) fn accepts(&self, disks: &[usize]) -> bool {
         let is_usable =
             |disk: usize| self.view.disks[disk].works && self.view.is_in_use(&self.view.disks[disk]);
@@ -107,7 +116,8 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// Groups that bring every disk to its quota. `known` are the sets that exist, to which it adds these.
+    /// Draws groups until every disk has its quota or no new combination. `known` holds the existing disk sets, and
+    /// gains the new ones.
     pub(super) fn up_to_quota(&mut self, known: &mut BTreeSet<Vec<usize>>) -> Vec<Vec<usize>> {
         let mut drawn = Vec::new();
         let mut needy: Vec<usize> = self.usable.clone();

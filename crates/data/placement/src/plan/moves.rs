@@ -1,5 +1,13 @@
-//! Slots that leave a working disk. A slot moves as a whole to a successor; if no disk has space for all of it, its group is
-//! emptied extent by extent instead.
+//! Moves slots off working disks, to drain a disk or node or to improve the spread.
+//!
+//! A slot moves as a whole. Its group is closed to writes and gets a *successor*, the disk to which the backfill copies
+//! the slot. A group moves one slot at a time; node drains come first, then disk drains, then improvements of the
+//! spread. If no other group of the redundancy would stay writable, a new group with the successor in place of the old
+//! disk is added first.
+//!
+//! The move is canceled if its reason disappears, or if the successor fails, fills up or starts to leave. Pausing the
+//! job keeps the successor, but starts no new move. If no disk has room for the whole slot, the group is emptied extent
+//! by extent instead; see `needs_emptying`.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +27,9 @@ const SPREADING_MAX: usize = 32;
 /// Why a slot has to move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reason {
-    /// Its node is draining, and the group would not survive its loss.
+    /// The slot's node is draining, and the group would not survive the node's loss.
     Node,
-    /// Its disk is draining.
+    /// The slot's disk is draining.
     Disk,
     /// The slot shares a node with another slot, crowds a zone, or is being rebalanced off a full disk.
     Spread,

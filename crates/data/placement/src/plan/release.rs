@@ -1,4 +1,18 @@
-//! Whether a node may be rebooted or removed: afterwards each group must still have a complete copy, and lack at most one.
+//! Decides whether a node may be rebooted or removed.
+//!
+//! Without the node, each of its groups must stay readable. A group with a complete slot on the node must have all its
+//! other slots complete, on working disks of distinct nodes. Nodes that were already declared drained do not count,
+//! because they may go down at any time.
+//!
+//! Slot states alone do not prove that the data is safe. The drain also waits while:
+//!
+//! - the leader has not heard from all disks;
+//! - a job is searching all disks for data;
+//! - the node is the target of a slot move;
+//! - the node holds stray fragments that may be the only good copies;
+//! - one of its groups awaits an audit, so that a complete slot may still lack fragments.
+//!
+//! The only storage node of a cluster is released with a warning, because waiting could never help.
 
 use std::collections::BTreeSet;
 

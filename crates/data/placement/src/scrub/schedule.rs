@@ -87,7 +87,7 @@ impl Schedule {
 
     /// The seconds until the next pass must begin in order to end a period after the last one.
     fn due_in(&self, state: &ScrubState, now: u64) -> u64 {
-        // An end in the future comes from a wrong clock: how long ago it was is unknown.
+        // A pass that ended in the future indicates a wrong clock, so its real age is unknown.
         let Some(last) = state.last_pass.filter(|last| state.is_between_passes() && *last <= now) else {
             return 0;
         };

@@ -15,7 +15,7 @@ const DEFERRED_MAX: usize = 1_000;
 pub struct ScrubState {
     /// Completed passes.
     pub passes: u64,
-    /// The end of the last one, in seconds since 1970.
+    /// When the last pass ended, in seconds since 1970.
     pub last_pass: Option<u64>,
     /// Bad fragments of the current pass, or of the last one.
     pub bad_in_pass: u64,
@@ -23,7 +23,7 @@ pub struct ScrubState {
     pub skipped_disks: u64,
     /// Fragments that the current pass has read.
     pub fragments: u64,
-    /// Their stored bytes.
+    /// The stored bytes that the current pass has read.
     pub bytes: u64,
     /// The position of the current pass: the group.
     pub group: u32,

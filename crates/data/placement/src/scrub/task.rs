@@ -95,7 +95,7 @@ impl Scrubbing {
     }
 }
 
-/// The driver's groups, without counting each access as I/O of applications, to which jobs and rebuilds would yield.
+/// The driver's groups, accessed without counting as application I/O, which would slow down jobs and rebuilds.
 struct Uncounted(Arc<Driver>);
 
 impl Placement for Uncounted {
@@ -145,7 +145,7 @@ impl Task {
         let mut saved_at = shared.clock.elapsed();
         let (mut schedule, mut scheduled_at) = (shared.schedule(), saved_at);
         loop {
-            // Not for every step: it adds up the usage of all slots.
+            // Do not recompute the schedule for every step: it sums the usage of all slots.
             if shared.clock.elapsed().saturating_sub(scheduled_at) >= RETRY {
                 (schedule, scheduled_at) = (shared.schedule(), shared.clock.elapsed());
             }
@@ -162,7 +162,7 @@ impl Task {
                 saved_at = shared.clock.elapsed();
                 self.save().await;
             }
-            // A simulated clock does not wait: other tasks run here.
+            // A simulated clock's sleep never yields, so yield here to let other tasks run.
             tokio::task::yield_now().await;
             tokio::select! {
                 biased;

@@ -44,7 +44,7 @@ async fn the_loops_free_what_they_should_and_stop() {
         let counts = || background.stats().counts();
         until("both are counted", || (counts().orphans, counts().dead_extents) == (1, 1)).await;
 
-        // A failure is not the end.
+        // The tasks continue after a failure.
         cluster.service.lose_reads(20);
         until("a failure is counted", || counts().failures > 0).await;
         let rounds = counts().sweeps;

@@ -187,7 +187,7 @@ async fn a_deleted_volume_gives_all_of_its_space_back() {
         let extent = mount.seal().await;
         mount.file(&n.to_string(), &extent).await;
     }
-    // It will never be named.
+    // No file will ever reference this extent.
     mount.seal().await;
     let delete = Command::DeleteVolume { volume: cluster.volume };
     assert_eq!(cluster.service.run(delete.clone()), Reply::Failed(types::Errno::EBUSY));

@@ -27,7 +27,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Disks with the numbers of their nodes times ten, and one more for each that the node has.
+/// A test cluster. A disk's number is ten times its node's number, plus its index on that node.
 struct Nodes {
     cluster: Cluster,
     clock: SimClock,
@@ -53,7 +53,7 @@ impl Nodes {
         nodes
     }
 
-    /// The driver alone is started anew.
+    /// Restarts only the driver.
     async fn restart(&mut self, copies: usize) {
         (self.driver, self.bad) = driver(&self.cluster, &self.clock, copies).await;
     }
@@ -69,7 +69,7 @@ impl Nodes {
         }
     }
 
-    /// Time passes, with a look each second as the loops take it.
+    /// Advances the time, and reconciles once a second as the background tasks do.
     async fn pass(&self, time: Duration) {
         for _ in 0..time.as_secs() {
             self.clock.advance(SECOND);
@@ -142,7 +142,7 @@ async fn a_disk_that_is_silent_for_5_s_is_absent_and_gets_its_own_slots_back() {
     mount.file("early", &early).await;
     assert_eq!((nodes.groups(), nodes.epochs()), (vec![vec![(10, In), (20, In)]], vec![1]));
 
-    // An agent that is started anew is back sooner, and has everything.
+    // A restarted agent returns before the timeout, with all its data.
     nodes.driver.left(id(20));
     assert!(!nodes.driver.snapshot()[0].is_reachable(), "its answer is not waited for");
     nodes.pass(4 * SECOND).await;
@@ -193,14 +193,14 @@ async fn a_client_alone_makes_no_disk_absent_that_answers_the_driver() {
     nodes.disks[&20].set_broken(false);
     nodes.pass(SECOND).await;
     assert_eq!(nodes.state(20), [Filling], "it answers again");
-    // Gone for the driver too.
+    // Now the driver loses the disk too.
     nodes.fill().await;
     nodes.driver.left(id(20));
     nodes.driver.lost(vec![id(20)]).await;
     assert_eq!(nodes.state(20), [Absent]);
 }
 
-/// What a client sees that is cut off from the node of a disk: all others answer it.
+/// The placement as seen by a client that cannot reach one disk's node, but reaches all others.
 struct CutOff(Arc<Driver>, DiskId, Arc<MemoryStore>);
 
 impl Placement for CutOff {
@@ -291,7 +291,7 @@ async fn after_a_power_cut_of_all_nodes_nothing_is_absent_for_a_minute() {
     nodes.pass(29 * SECOND).await;
     assert_eq!((nodes.epochs(), nodes.is_whole()), (before.clone(), true));
     nodes.arrive(20).await;
-    // The third does not come. It goes on without it, and nothing else has changed.
+    // The third disk never arrives. The groups continue without it, and nothing else changes.
     nodes.pass(2 * SECOND).await;
     assert_eq!(nodes.state(30), [Absent, Absent]);
     assert_eq!((nodes.state(10), nodes.state(20)), (vec![In, In], vec![In, In]));
@@ -388,7 +388,7 @@ async fn the_last_whole_copy_is_never_given_up() {
     nodes.pass(20 * MINUTE).await;
     assert_eq!(nodes.groups(), [[(10, In), (20, Absent)]]);
     assert_eq!(nodes.driver.retire(id(10)).await, Err(DriverError::LastCopy(id(10))));
-    // Another disk cannot be filled, so the old one keeps its slot: it has more than nothing.
+    // There is no source to fill another disk from, so the old disk keeps its slot.
     let (spare, store) = (id(30), Arc::new(MemoryStore::new(64 << 20)));
     nodes.driver.arrived(spare, "node3", store).await.expect("it is used");
     nodes.pass(20 * MINUTE).await;

@@ -190,7 +190,7 @@ async fn a_disk_that_fails_is_given_up_and_filled_when_it_is_back() {
     let first = mount.extents.read(&row(&early), 0..LEN as u32).await;
     assert_eq!(first.expect("the other copy serves"), [7; LEN]);
 
-    // While it was away a file went, whose copy it still has.
+    // A file was deleted while the disk was away, so the disk still has its copy.
     mount.remove(&bench.cluster, "early").await;
     bench.reclaim().await;
     bench.restart(&[1, 2]).await.expect("started");
@@ -336,7 +336,7 @@ async fn a_bad_copy_is_written_anew_from_the_good_one() {
     let extents = [mount.seal().await, mount.seal().await];
     mount.file("a", &extents[0]).await;
     mount.file("b", &extents[1]).await;
-    // Reads begin with another slot for each extent: one of the two meets the rot.
+    // Reads start at a different slot for each extent, so one of the two hits the corrupt copy.
     let group = &bench.driver.snapshot()[0];
     let rotten = |extent: &ExtentRow| group.fragment(extent.id, extent.layout, 0);
     for extent in &extents {
@@ -359,7 +359,7 @@ async fn a_bad_copy_is_written_anew_from_the_good_one() {
     assert_eq!(read.expect("the repaired one serves"), [7; LEN]);
     mount.extents.read(&row(other), 0..LEN as u32).await.expect_err("never bad bytes");
 
-    // A copy of what is dead would never be found again, so none is made.
+    // A copy of a dead extent would never be reclaimed, so none is made.
     bench.disks[&id(2)].set_broken(false);
     mount.remove(&bench.cluster, "b").await;
     let gone = BadCopy { row: row(&extents[1]), ..bad };
@@ -377,7 +377,7 @@ async fn what_died_while_it_was_copied_is_not_brought_back() {
     mount.file("a", &extent).await;
     mount.advance_mark().await;
     bench.restart(&[1, 2]).await.expect("started");
-    // The row goes, the fragment on the source stays: as a fill sees it that read just before.
+    // Delete the row but keep the source's fragment, as a backfill sees it if it listed the fragment just before.
     mount.remove(&bench.cluster, "a").await;
     let drop_row = namespace::Command::DropExtents { ids: vec![extent.id] };
     bench.cluster.service.run(drop_row);
@@ -398,8 +398,8 @@ enum Do {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 2, ..ProptestConfig::default() })]
-    /// Whatever fails, comes back and is replaced in any order while files are written and removed: what was
-    /// acknowledged is read, and when all disks are back and filled each file has two good copies.
+    /// Disks fail, return and are replaced in random order while files are written and removed. Acknowledged data must
+    /// stay readable, and each file must have two good copies once all disks are back and backfilled.
     #[test]
     fn nothing_acknowledged_is_lost_while_disks_flap(
         steps in proptest::collection::vec((0..10_u8, any::<u8>()), 1..40)

@@ -1,4 +1,4 @@
-//! What a scrub finds, and where it goes on.
+//! What a scrub detects, and where it resumes.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -56,7 +56,7 @@ async fn the_last_good_copy_serves_wherever_it_is_and_stays_until_others_have_it
             made.push(mount.seal().await);
             mount.file(&format!("f{n}"), &made[n]).await;
         }
-        // Of all that is on one disk the other copy is rotten when that disk leaves.
+        // When one disk leaves, the other copy of each of its extents is corrupt.
         for extent in &made {
             let copies = nodes.copies(extent).await;
             if let Some((other, name, _)) = copies.iter().find(|(disk, ..)| *disk != 30)
@@ -89,8 +89,9 @@ async fn the_last_good_copy_serves_wherever_it_is_and_stays_until_others_have_it
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 4, ..ProptestConfig::default() })]
-    /// Whatever comes, goes, rots, is reported and passes in any order, also with a driver that starts anew: each group has a disk
-    /// with everything, and when all disks are back all that was acknowledged is read and has its copies, if any good one was left.
+    /// Applies random disk arrivals, departures, corruption, failure reports, delays and driver restarts. Each group
+    /// must keep a complete disk. Once all disks are back, every acknowledged extent with a surviving good copy must be
+    /// readable and fully replicated.
     #[test]
     fn nothing_acknowledged_is_lost_while_nodes_come_and_go(
         steps in proptest::collection::vec((0..14_u8, any::<u8>()), 1..60)

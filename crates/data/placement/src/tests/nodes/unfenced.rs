@@ -1,4 +1,4 @@
-//! A member that cannot be reached cannot be fenced, and may still take the writes of an old epoch.
+//! An unreachable disk cannot be fenced, and may still accept writes with an old epoch.
 
 use namespace::SlotState;
 
