@@ -182,6 +182,7 @@ fn transfers_above<'a>(
             let changed =
                 from.disks().chain(to.disks()).filter(|disk| from.has_disk(*disk) != to.has_disk(*disk));
             let per_byte: f64 = changed.map(|disk| 1.0 / view.disks[disk].space.total.max(1) as f64).sum();
+            debug_assert!(high > low, "a transfer goes to a group with a lower load");
             transfers.push(Transfer { from, to, bytes: (((high - low) / per_byte) as u64).min(room) });
             busy.extend(from.disks().chain(to.disks()));
         }

@@ -129,6 +129,7 @@ impl<'a> Draw<'a> {
             let mut attempts = (0..ATTEMPTS).filter_map(|attempt| self.partners(first, attempt));
             match attempts.find(|members| known.insert(sorted(members))) {
                 Some(members) => {
+                    debug_assert_eq!(members.len(), self.width, "a drawn group has one disk for each slot");
                     members.iter().for_each(|disk| self.load[*disk] += 1);
                     drawn.push(members);
                 }
