@@ -1,17 +1,15 @@
 // The web console in Chromium, through `holdfast console`. e2e/src/system/console.rs starts the server in $SCRATCH.
 
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
-import { createServer, request } from "node:http";
-import { after, test } from "node:test";
+import { createServer } from "node:http";
+import { test } from "node:test";
+import { DATA, MARKUP, SCRATCH, act, ask, button, closed } from "./dialogs.mjs";
 import {
   alterAnswers,
-  browser,
   chooseByKeyboard,
-  faults,
   holdfast,
   inspect,
   newPage,
@@ -21,29 +19,11 @@ import {
   visit,
 } from "./harness.mjs";
 
-const { SCRATCH } = process.env;
-const DATA = `${SCRATCH}/data`;
 const PAGES = ["overview", "claims", "claims?name=default", "nodes", "jobs", "snapshots", "sessions"];
-const MARKUP = `"><img src=x onerror=alert(1)>&amp;`;
-
-const ask = (line) => holdfast(...line.split(" "), "--data", DATA);
-const button = (page, name) => page.getByRole("button", { name }).first();
-const closed = (page) => page.locator("dialog").waitFor({ state: "hidden" });
 
 /** Holds a lock on a file whose name is markup. */
 const holdLock = (t) =>
   start(t, /locked/, ["--no-fork", `${SCRATCH}/mnt/${MARKUP}`, "sh", "-c", "echo locked; read _"], "flock");
-
-/** Carries out an action, and checks that its command line is no usage error. */
-async function act(page, name) {
-  await button(page, name).click();
-  const line = (await page.innerText("dialog .command")).replace(DATA, `${SCRATCH}/absent`);
-  assert.equal(spawnSync("sh", ["-c", line.replace(/^holdfast/, '"$HOLDFAST_BINARY"')]).status, 1, line);
-  for (const name of await page.locator("dialog label code").allInnerTexts()) await page.fill("dialog input", name);
-  await page.click("dialog .primary");
-  await page.locator("dialog:not([open]), dialog:has([role=alert])").waitFor({ state: "attached" });
-  assert.deepEqual(await page.locator("dialog [role=alert]").allInnerTexts(), []);
-}
 
 writeFileSync(`${SCRATCH}/mnt/file`, randomBytes(32 << 20), { flush: true });
 ask("snapshot create first default");
@@ -51,7 +31,6 @@ ask("volume clone default@first copy");
 ask("volume create old --size 1GiB");
 ask("volume delete old --yes");
 ask("policy set default --compression lz4");
-after(() => browser.close());
 
 test("every page is accessible and shows the server's data", async (t) => {
   await holdLock(t);
@@ -61,6 +40,14 @@ test("every page is accessible and shows the server's data", async (t) => {
     await visit(page, path);
     await sees(page, expected[index]);
     await inspect(page, path.replace("s?name=default", ""));
+    assert.equal(await page.innerText(".problems"), "");
+  }
+  ask(`metadata backup ${SCRATCH}/saved.meta`);
+  const others = { gateways: "No gateway is running", backups: "saved.meta", cluster: "needs no certificates" };
+  for (const [path, text] of Object.entries(others)) {
+    await visit(page, path);
+    await sees(page, text);
+    await inspect(page, path);
     assert.equal(await page.innerText(".problems"), "");
   }
 });
@@ -190,7 +177,7 @@ test("the keyboard alone takes and deletes a snapshot", async (t) => {
   await sees(page, "1 shown");
   await chooseByKeyboard(page, page.getByRole("link", { name: "copy" }));
   await chooseByKeyboard(page, button(page, "Take a snapshot"));
-  await keyboard.press("Control+A");
+  await page.locator("dialog input:focus").waitFor();
   await keyboard.type("typed");
   await sees(page, "holdfast snapshot create typed copy --data");
   await keyboard.press("Enter");
@@ -262,6 +249,12 @@ test("an empty cluster explains itself, and a dead API never looks healthy", asy
     if (index < 2) await inspect(page, `empty-${path}`);
   }
 
+  await visit(page, "cluster");
+  await sees(page.getByRole("table", { name: "certificates" }), "Valid");
+  await inspect(page, "certificates");
+  await visit(page, "backups");
+  assert.equal(await page.innerText(".problems"), "");
+
   await visit(page, "overview");
   server.child.kill("SIGKILL");
   await sees(page, "Holdfast does not answer");
@@ -294,42 +287,6 @@ test("the actions take effect", async (t) => {
   assert.equal(JSON.parse(ask(`job show ${id} --json`)).state, "canceled");
 });
 
-test("1,000 claims are listed, searched and sorted", async (t) => {
-  for (let n = 1; n <= 998; n++) {
-    const change = { type: "create", bytes: n * 2 ** 30 };
-    const body = { type: "volume", action: "change", name: `claim-${n}`, change, bypass_kubernetes: false };
-    const call = request({ socketPath: `${DATA}/admin.sock`, path: "/api/v1/admin", method: "POST" });
-    const [response] = await once(call.end(JSON.stringify(body)), "response");
-    assert.equal(response.resume().statusCode, 200);
-  }
-  const { page } = await openConsole(t, DATA);
-  await visit(page, "claims");
-  await sees(page, "1–50 of 1,000");
-  await button(page, "Requested").click();
-  await sees(page.locator("tbody tr").first(), "claim-998");
-  await button(page, "Next").click();
-  await sees(page.locator("tbody tr").first(), "claim-948");
-  await page.fill("input", "CLAIM-77");
-  await sees(page, "11 shown");
-
-  // From the start of a reload until the rows are painted. It depends on the machine, so it is only reported.
-  await page.addInitScript(() => {
-    localStorage.isMeasuring = true;
-    window.listed = new Promise(function look(done) {
-      if (document.querySelector("tbody tr")) setTimeout(() => done(Math.round(performance.now())));
-      else requestAnimationFrame(() => look(done));
-    });
-  });
-  const times = [];
-  while (times.length < 5) {
-    // Lets the server's cached overview expire.
-    await page.waitForTimeout(2500);
-    await page.reload();
-    times.push(await page.evaluate(() => window.listed));
-  }
-  t.diagnostic(`1,000 claims listed in ${times.join(", ")} ms`);
-});
-
 // Late, because it ends the mount.
 test("a session is evicted", async (t) => {
   const { page } = await openConsole(t, DATA);
@@ -338,5 +295,3 @@ test("a session is evicted", async (t) => {
   await act(page, "Evict");
   assert.ok(JSON.parse(ask("session list --json")).every((session) => session.id !== id));
 });
-
-test("no page has thrown, violated its policy or read a missing field", () => assert.deepEqual([...faults], []));

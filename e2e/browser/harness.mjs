@@ -1,9 +1,10 @@
-// The processes, the browser and the checks that the tests in console.mjs share.
+// The processes, the browser and the checks that the browser tests share.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
+import { after } from "node:test";
 
 // Unlike `import`, `require` searches NODE_PATH.
 const require = createRequire(import.meta.url);
@@ -15,14 +16,13 @@ const WIDE = { width: 1360, height: 860 };
 const NARROW = { width: 375, height: 760 };
 
 /** The fields that the API may leave out, and the names that JavaScript itself looks up. */
-const OPTIONAL = "bucket contended device metadata node_name placement replication scrub silent_seconds then".split(
-  " ",
-);
+const OPTIONAL = `backup_error backup_interval_seconds backup_protection bucket contended device level_blockers metadata
+  node_name placement replicas replication scrub silent_seconds then`.split(/\s+/);
 
 /** The exceptions in all pages, including those of `reportFaults`. */
-export const faults = new Set();
+const faults = new Set();
 
-export const browser = await chromium.launch({
+const browser = await chromium.launch({
   executablePath: "/usr/bin/chromium",
   args: [
     "--disable-background-networking",
@@ -30,6 +30,11 @@ export const browser = await chromium.launch({
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
   ],
+});
+
+after(async () => {
+  await browser.close();
+  assert.deepEqual([...faults], [], "a page has thrown, violated its policy or read a missing field");
 });
 
 export const holdfast = (...words) => execFileSync(HOLDFAST_BINARY, words, { encoding: "utf8" });

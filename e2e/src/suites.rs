@@ -195,6 +195,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::platforms", Full, |_, tally| kubernetes::platforms(tally)),
         exclusive("cluster::snapshots", Full, |_, tally| kubernetes::full(tally, 3, &["snapshots"])),
         exclusive("cluster::plugin", Full, |_, tally| kubernetes::full(tally, 3, &["plugin"])),
+        exclusive("cluster::console", Full, |_, tally| kubernetes::full(tally, 1, &["console"])),
         exclusive("cluster::policies", Full, |_, tally| kubernetes::full(tally, 3, &["policies"])),
         exclusive("cluster::partitions", Full, |_, tally| kubernetes::full(tally, 3, &["partitions"])),
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),

@@ -9,6 +9,7 @@ mod ca_rotation;
 mod ca_secret;
 mod churn;
 mod claim;
+mod console;
 mod deleted_node;
 mod doctor;
 mod drain;
@@ -89,6 +90,7 @@ const LONG: &[(&str, Check)] = &[
     ("gateways", gateways::run),
     ("replication", replication::run),
     ("plugin", plugin::run),
+    ("console", console::run),
     ("rebuild", rebuild::run),
     ("monitoring", monitoring::run),
     ("doctor", doctor::run),

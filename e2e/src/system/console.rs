@@ -1,7 +1,9 @@
 //! `holdfast console`: the requests that it refuses, and its pages in Chromium.
 
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, ensure};
@@ -69,7 +71,7 @@ pub fn guards(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs `e2e/browser/console.mjs`, which leaves screenshots in `target/console`.
+/// Runs the scripts in `e2e/browser`, which leave screenshots in `target/console`.
 pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let packages = tree::target().join("tools/browser");
     let mut npm = shell::program("npm");
@@ -84,20 +86,76 @@ pub fn browser(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     shell::read(npm.arg(&packages).args(NPM_PACKAGES))
         .context("the browser tests need npm and Node.js 20 or newer")?;
 
-    let scratch = run.scratch("console")?;
-    let mut up = Up::in_folder(&scratch, "256MiB");
-    // A second mount makes both shared, so that their locks reach the metadata service.
-    up.also_mount("default")?;
-    up.args.push("--redundancy=replica:2".into());
-    up.args.extend((1..=4).map(|n| format!("--disk={}/<b>disk-{n}", scratch.display())));
-    let _served = up.start()?;
+    // Each script has a server of its own.
+    let server = |name: &str, disks: u8| {
+        let scratch = run.scratch(&format!("console-{name}"))?;
+        let mut up = Up::in_folder(&scratch, "256MiB");
+        up.args.push("--redundancy=replica:2".into());
+        up.args.extend((1..=disks).map(|n| format!("--disk={}/<b>disk-{n}", scratch.display())));
+        anyhow::Ok(up)
+    };
     tally.test("console", "the pages work in Chromium", || {
-        let mut node = shell::program("node");
-        node.args(["--test-reporter=spec", "e2e/browser/console.mjs"]);
-        node.env("NODE_PATH", packages.join("node_modules")).env(tree::BINARY_VARIABLE, &up.program);
-        shell::run(node.env("SCRATCH", &scratch).env("SCREENSHOTS", tree::target().join("console")))
+        let mut up = server("pages", 4)?;
+        // A second mount makes both shared, so that their locks reach the metadata service.
+        up.also_mount("default")?;
+        let _served = up.start()?;
+        run_script("console", &up, &packages)
     });
+    tally.test("console", "the daily work changes the cluster", || {
+        daily_work(&server("changes", 2)?, &packages)
+    });
+    for (script, title) in
+        [("kubernetes", "claims change through Kubernetes"), ("many", "a thousand claims load")]
+    {
+        tally.test("console", title, || {
+            let up = server(script, 2)?;
+            let _served = up.start()?;
+            run_script(script, &up, &packages)
+        });
+    }
     Ok(())
+}
+
+fn run_script(name: &str, up: &Up, packages: &Path) -> anyhow::Result<()> {
+    let mut node = shell::program("node");
+    node.args(["--test-reporter=spec", &format!("e2e/browser/{name}.mjs")]);
+    node.env("NODE_PATH", packages.join("node_modules")).env(tree::BINARY_VARIABLE, &up.program);
+    node.env("SCRATCH", up.data.parent().context("the data directory has no parent")?);
+    shell::run(node.env("SCREENSHOTS", tree::target().join("console")))
+}
+
+/// Prepares the volumes of `changes.mjs`, and afterwards reads those that the console has cloned, rolled back and recovered.
+fn daily_work(up: &Up, packages: &Path) -> anyhow::Result<()> {
+    let mounting = |volumes: &[&str]| {
+        let mut up = up.clone();
+        volumes.iter().try_for_each(|volume| up.also_mount(volume).map(drop))?;
+        up.start()
+    };
+    let file = |volume: &str| up.mount.with_file_name(volume).join("file");
+    let served = up.start()?;
+    up.ask("volume create notes --size 1GiB")?;
+    up.ask("volume create old --size 1GiB")?;
+    served.stop()?;
+    let served = mounting(&["notes", "old"])?;
+    fs::write(file("old"), "kept")?;
+    fs::write(file("notes"), "first")?;
+    up.ask("snapshot create first notes")?;
+    fs::write(file("notes"), "second")?;
+    served.stop()?;
+
+    let served = up.start()?;
+    up.ask("volume delete old --yes")?;
+    run_script("changes", up, packages)?;
+    served.stop()?;
+
+    let expected =
+        [("notes", "first"), ("of-first", "first"), ("of-present", "second"), ("recovered", "kept")];
+    let served = mounting(&expected.map(|(volume, _)| volume))?;
+    for (volume, content) in expected {
+        let found = fs::read_to_string(file(volume)).with_context(|| format!("read the file in {volume}"))?;
+        ensure!(found == content, "the file in {volume} contains {found:?}, not {content:?}");
+    }
+    served.stop().map(drop)
 }
 
 /// A running `holdfast console`, which is killed when dropped.
