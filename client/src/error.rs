@@ -7,18 +7,18 @@ use types::Errno;
 
 use crate::keys::UnlockError;
 
-/// Why a volume is not served. What was accepted of it before stays in its arena.
+/// Why a volume cannot be served. Writes that were accepted earlier remain in its arena.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// There is no such volume.
     #[error("volume '{0}' does not exist")]
     NoVolume(String),
-    /// The metadata service did not answer as it should.
+    /// The metadata service refused the request.
     #[error("cannot look up volume '{volume}' in the metadata service: {errno}")]
     Refused {
         /// Which volume.
         volume: String,
-        /// What it answered.
+        /// The error that the service returned.
         errno: Errno,
     },
     /// The type of the metadata service's answer is not that of the query.
@@ -45,10 +45,10 @@ pub enum StartError {
         #[source]
         source: SessionError,
     },
-    /// There is no memory for accepted writes.
+    /// The arena, the memory that buffers accepted writes, could not be created.
     #[error("cannot create the write buffer (arena)")]
     Arena(#[from] arena::CreateError),
-    /// No holder keeps that memory.
+    /// The arena could not be handed to the holder process.
     #[error("cannot hand the write buffer (arena) to the holder process")]
     Keep(#[source] io::Error),
     /// The arena of an earlier engine cannot be read.
@@ -57,7 +57,7 @@ pub enum StartError {
     /// The arena of a fenced session cannot be read.
     #[error("cannot determine which writes the fenced session has lost")]
     Loss(#[from] vfs::LossError),
-    /// Everything was stored and the volume closed before the engine that did it died.
+    /// The previous engine flushed all data and closed the volume before it died.
     #[error("volume '{0}' is already closed")]
     Closed(String),
     /// The table of a mount's open or cached files cannot be read.

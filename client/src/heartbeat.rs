@@ -1,4 +1,5 @@
-//! A mount's periodic tasks: its background work, the settled mark of its extent IDs, and its volume's number of copies.
+//! A mount's periodic tasks: running its background work, reporting which extent IDs are settled, and following its
+//! volume's options.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use tokio::task::JoinHandle;
 /// The interval of each task.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// Runs the tasks until the session is over. They run side by side, because `work` may wait for a placement group that only a
-/// new number of copies or freed garbage makes available.
+/// Runs the tasks until the session ends. They run concurrently, because `work` may wait for a placement group that
+/// becomes available only after a change of redundancy or after garbage is freed.
 ///
-/// Aborting the task is safe if that is so of `work`: the mark only grows, and the next heartbeat has it too.
+/// Aborting the task is safe if aborting `work` is: the settled mark only grows, and the next heartbeat sends it again.
 pub(crate) fn spawn<W: Future<Output = ()> + Send + 'static>(
     client: Arc<WriteBackClient>,
     extents: Arc<Extents>,

@@ -1,4 +1,5 @@
-//! The engine's connection to its holder, and to the next one if that dies.
+//! The engine's connection to the holder, the process that keeps its descriptors open. It reconnects if the holder is
+//! replaced.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -20,10 +21,10 @@ const LOOK: Duration = Duration::from_millis(20);
 /// How long an engine that has failed waits for a holder.
 const HOLDER_WITHIN: Duration = Duration::from_secs(1);
 
-/// Stands for what belongs to no mount.
+/// The mount number used for descriptors that belong to no mount.
 pub const NO_MOUNT: u32 = 0;
 
-/// What is kept beside the device, by name.
+/// The names under which the holder stores descriptors other than the FUSE device.
 pub struct Name;
 
 impl Name {
@@ -37,17 +38,17 @@ impl Name {
         name("metrics")
     }
 
-    /// What the mount has accepted and run.
+    /// A mount's arena, with its accepted writes and its journal of commands.
     pub fn of_arena() -> holder::Name {
         name("arena")
     }
 
-    /// A mount has taken the place of a dead one.
+    /// A marker that a new mount has replaced a dead one.
     pub fn of_replaced() -> holder::Name {
         name("replaced")
     }
 
-    /// The parent of `up` was told that the mounts can be used.
+    /// A marker that the parent of `up` was told that the mounts are ready.
     fn of_greeting() -> holder::Name {
         name("greeted")
     }
@@ -57,11 +58,11 @@ fn name(text: &str) -> holder::Name {
     holder::Name::new(text).expect("letters only")
 }
 
-/// A connection to the holder that lives now.
+/// A connection to the current holder process.
 pub struct Link {
     state: Mutex<State>,
     socket: PathBuf,
-    /// A driver makes the mounts, and takes them away.
+    /// Whether a CSI driver creates and removes the mounts.
     is_driven: bool,
 }
 
@@ -71,7 +72,7 @@ struct State {
     kept: holder::FdStore,
     /// Whether `up` should exit when this engine fails, instead of starting another.
     is_final: bool,
-    /// The mount was used.
+    /// Whether applications have been able to use a mount.
     was_used: bool,
     /// All buffered writes are flushed, so another engine would have nothing to do.
     has_stored: bool,
@@ -89,12 +90,12 @@ impl Link {
         Ok(Arc::new(Link { state, socket: socket.to_path_buf(), is_driven }))
     }
 
-    /// Whether a driver makes the mounts, and takes them away.
+    /// Whether a CSI driver creates and removes the mounts.
     pub fn is_driven(&self) -> bool {
         self.is_driven
     }
 
-    /// A copy of what is kept under a name for a mount, or for [`NO_MOUNT`].
+    /// Duplicates the descriptor that is stored under `name` for a mount, or for [`NO_MOUNT`].
     pub fn item(&self, mount: u32, name: holder::Name) -> Option<OwnedFd> {
         self.state.lock().kept.find(mount, name)?.try_clone().ok()
     }
@@ -104,7 +105,8 @@ impl Link {
         self.state.lock().kept.mounts().map(|mount| (mount.number, mount.volume.clone())).collect()
     }
 
-    /// A mount. Its requests are kept where the kernel does not give them again, or if they `must_be`.
+    /// Returns a held mount. Its requests in flight are saved if the kernel cannot resend them after a failover, or if
+    /// `must_be` is set.
     pub fn mount(&self, number: u32, was_served: bool, must_be: bool) -> anyhow::Result<HeldMount> {
         let device = self.item(number, holder::Name::device());
         let mount = self.state.lock().kept.mounts().find(|mount| mount.number == number).cloned();
@@ -112,7 +114,8 @@ impl Link {
             bail!("the holder has no mount {number}")
         };
         let requests = match self.item(number, holder::Name::requests()) {
-            // Of one that was served without that, what its engine had read comes again only by the kernel.
+            // If the mount was already served without saved requests, only the kernel can resend what the previous
+            // engine had read.
             None if must_be || !agreed.resends() || !was_served && !agreed.resends_soundly() => {
                 Some(self.keep_requests(number).context("cannot set up the memory for in-flight requests")?)
             }
@@ -145,7 +148,7 @@ impl Link {
         let descriptor = Arc::new(device.try_clone_to_owned()?);
         let device = Item { mount: number, name: holder::Name::device(), descriptor };
         state.kept.put(device).map_err(io::Error::other)?;
-        // Whatever happens now, the next engine has something to go on with.
+        // From here on, a successor engine has a mount to resume.
         (state.was_used, state.has_stored) = (true, false);
         Ok(number)
     }
@@ -161,12 +164,13 @@ impl Link {
         self.memory(mount, name("opens"), "holdfast-open-files")
     }
 
-    /// The same for the table of a mount's files in the file cache.
+    /// Like [`Self::open_files`], for the table of a mount's files in the file cache.
     pub fn cached_files(&self, mount: u32) -> io::Result<OwnedFd> {
         self.memory(mount, name("cached"), "holdfast-cached-files")
     }
 
-    /// The same for the key of an encrypted volume. Unless it `is_needed`, only memory that an earlier engine has made is returned.
+    /// Like [`Self::open_files`], for the key of an encrypted volume. Unless `is_needed`, it returns only memory that
+    /// an earlier engine created.
     pub fn volume_key(&self, mount: u32, is_needed: bool) -> io::Result<Option<OwnedFd>> {
         match is_needed {
             true => self.memory(mount, name("key"), "holdfast-volume-key").map(Some),
@@ -197,12 +201,12 @@ impl Link {
         state.kept.put(Item { mount, name, descriptor: copy }).map_err(io::Error::other)
     }
 
-    /// Whether a mount that is kept is still in the mount table.
+    /// Whether a held mount is still in the mount table.
     pub fn is_mounted(&self, number: u32) -> bool {
         self.state.lock().kept.mounts().any(|mount| mount.number == number && is_there(mount))
     }
 
-    /// Whether any of them is.
+    /// Whether any held mount is still in the mount table.
     pub fn has_mounts(&self) -> bool {
         self.state.lock().kept.mounts().any(is_there)
     }
@@ -219,7 +223,7 @@ impl Link {
         let _ = state.kept.drop_mount(number); // it is known: the holder was asked for it
     }
 
-    /// Tells that the mount is served.
+    /// Tells the holder that the mounts are being served.
     pub fn ready(self: &Arc<Link>) -> anyhow::Result<()> {
         let mut state = self.state.lock();
         (state.is_final, state.was_used) = (true, true);
@@ -253,7 +257,7 @@ impl Link {
     /// sees an error, and the next engine takes over.
     pub fn cannot_write(&self, why: &dyn std::fmt::Display) {
         let began = Instant::now();
-        // Another holder may be about to come.
+        // A new holder may be about to start.
         while self.has_work() && began.elapsed() < HOLDER_WITHIN {
             if self.is_held() {
                 tracing::error!(%why, "cannot write the metadata log; exiting, and applications will wait for the next engine");
@@ -268,18 +272,18 @@ impl Link {
         self.state.lock().was_used
     }
 
-    /// Whether another engine would have something to go on with.
+    /// Whether a successor engine would have anything to resume.
     fn has_work(&self) -> bool {
         let state = self.state.lock();
         state.was_used && !state.has_stored
     }
 
-    /// All that was accepted is stored.
+    /// Records that all accepted writes are durable.
     pub fn has_stored(&self) {
         self.state.lock().has_stored = true;
     }
 
-    /// From now on another engine has nothing to go on with, whatever becomes of this one.
+    /// Records that a successor engine has nothing to resume, however this engine ends.
     pub fn closes(&self) {
         self.state.lock().is_final = true;
     }
@@ -329,11 +333,12 @@ impl Link {
         if is_driven || failed.is_some() && !state.is_final {
             return;
         }
-        // Applications may have gone on since an earlier `up`, and would write to the directory below.
+        // Applications may still be running since an earlier `up`. After an unmount they would write to the underlying
+        // directory.
         let has_replaced = state.kept.find(NO_MOUNT, Name::of_replaced()).is_some();
         if !state.was_used && !self.is_driven && !has_replaced {
             for mount in state.kept.mounts() {
-                // Left behind, it would answer errors. An error means that it is gone already.
+                // A mount left behind would only return errors. A failure here means that it is already gone.
                 let _ = mount.place.detach();
             }
         }
@@ -345,7 +350,7 @@ impl Link {
     }
 }
 
-/// If the mount table cannot be read, it may be.
+/// Whether a mount is in the mount table. If the table cannot be read, it is assumed to be.
 fn is_there(mount: &StoredMount) -> bool {
     !matches!(mount.place.look(), Ok(MountState::Gone))
 }

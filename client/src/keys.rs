@@ -26,7 +26,7 @@ pub enum UnlockError {
     /// The user has given no master keys.
     #[error("no key was given; name a Secret in the StorageClass, or pass --key-file")]
     NoMasterKey,
-    /// They are not the right ones.
+    /// The master keys cannot unwrap the volume's key.
     #[error("the Secret or key file does not fit: {0}")]
     Master(#[from] KeyError),
     /// The key file or the holder's memory cannot be used.
@@ -35,7 +35,7 @@ pub enum UnlockError {
     /// The session is over.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// The metadata service did not answer as it should.
+    /// The metadata service returned an unexpected response.
     #[error("the metadata service cannot read or store the volume's key")]
     Service,
 }
@@ -81,7 +81,7 @@ fn read_key_directory(path: &Path) -> anyhow::Result<MasterKeys> {
     let mut keys = Vec::new();
     for entry in std::fs::read_dir(path)? {
         let version = entry?.file_name().to_string_lossy().into_owned();
-        // kubelet keeps its own entries there.
+        // Names that start with a dot are kubelet's own entries.
         if !version.starts_with('.') {
             keys.push((std::fs::read_to_string(path.join(&version))?, version));
         }
@@ -89,10 +89,10 @@ fn read_key_directory(path: &Path) -> anyhow::Result<MasterKeys> {
     Ok(MasterKeys::new(keys.iter().map(|(key, version)| (version.as_str(), key.as_str())))?)
 }
 
-/// Unwraps the volume's key, or creates it. Afterwards it is wrapped with the current master key.
+/// Unwraps the volume's key, or creates it, and leaves it wrapped with the current master key.
 ///
-/// `previous` are the master keys with which this mount has last done that. They count if they have an older version in common with
-/// `master`, so that a new key that was incomplete or mistyped can be corrected.
+/// `previous` are the master keys that this mount last used. They are accepted too if they share an older version with
+/// `master`, so that an incomplete or mistyped new key can be corrected.
 pub(crate) async fn unwrap(
     session: &Session,
     master: &MasterKeys,

@@ -19,16 +19,16 @@ use crate::stats::ClientStats;
 pub struct Mount {
     kernel: Arc<fuse::Session>,
     volume: Arc<Current>,
-    /// What resumes a shared mount after a fence, and its task.
+    /// The state and task that resume a shared mount after it is fenced.
     recovery: Option<(Arc<Recovery>, JoinHandle<()>)>,
-    /// What a read-only volume may have around that.
+    /// The file cache layer, if the volume is read-only and uses one.
     cached: Weak<CachedMount>,
 }
 
 /// Why accepted data or commands are not durable yet.
 #[derive(Debug, thiserror::Error)]
 pub enum FlushError {
-    /// Accepted data could not be written; it waits for the next try.
+    /// Accepted data could not be written. It stays buffered for the next attempt.
     #[error("cannot flush written data")]
     Flush(#[from] vfs::FlushAllError),
     /// Changes of names and attributes could not be sent.
@@ -54,20 +54,19 @@ impl Mount {
         self.kernel.dir()
     }
 
-    /// Resolves when no more requests come, however the mount was taken away. Dropping it has no effect.
+    /// Resolves when the kernel sends no more requests, however the mount was removed. Cancel safe.
     pub async fn ended(&self) -> Ended {
         self.kernel.ended().await
     }
 
-    /// Unmounts, unless it is in use: then the error names the processes. A mount that is gone already is not an
-    /// error.
-    /// Dropping the future leaves it to be done.
+    /// Unmounts the volume. If it is in use, the error names the processes. An already removed mount is not an error.
+    /// The unmount continues if the future is dropped.
     pub async fn unmount(&self) -> Result<(), UnmountError> {
         let kernel = Arc::clone(&self.kernel);
         beside(move || kernel.unmount()).await
     }
 
-    /// Takes the mount out of the tree although it is in use; what is open stays usable until [`Mount::stop`].
+    /// Lazily unmounts the volume, even if it is in use. Open files stay usable until [`Mount::stop`].
     pub async fn detach(&self) -> Result<(), UnmountError> {
         let kernel = Arc::clone(&self.kernel);
         beside(move || kernel.detach()).await
@@ -89,7 +88,7 @@ impl Mount {
         self.volume.get().rewrap(master).await
     }
 
-    /// What the mount has done and holds.
+    /// The mount's counters and gauges.
     pub fn stats(&self) -> ClientStats {
         let (kernel, volume) = (self.kernel.stats(), self.volume.get());
         let (operations, running) = (kernel.snapshot(), kernel.running());
@@ -114,12 +113,12 @@ impl Mount {
         }
     }
 
-    /// Writes what has been accepted until now; what comes meanwhile may wait for its turn. The metadata service has all
-    /// of it when this returns `Ok`.
+    /// Flushes all writes accepted so far; later writes may stay buffered. On `Ok`, the metadata service has committed
+    /// all of them.
     pub async fn flush(&self) -> Result<(), FlushError> {
         let volume = self.volume.get();
         let flushed = volume.vfs.flush_accepted().await;
-        // Names and attributes are written back too, and failed data must not keep them from being sent.
+        // Sync names and attributes even if the data flush failed.
         volume.session.sync().await?;
         Ok(flushed?)
     }
@@ -129,7 +128,8 @@ impl Mount {
         self.volume.get().has_buffered_writes()
     }
 
-    /// Whether the volume is out of reach for good, as after another node has opened it: what is not stored never will be.
+    /// Whether the session has ended for good, for example because another node opened the volume. Buffered writes are
+    /// then lost.
     pub fn is_over(&self) -> bool {
         match &self.recovery {
             Some((recovery, _)) => recovery.filesystem.has_failed(),
@@ -137,7 +137,7 @@ impl Mount {
         }
     }
 
-    /// Its present session.
+    /// The mount's current session.
     pub(crate) fn session(&self) -> namespace::SessionInfo {
         self.volume.get().session.info()
     }
@@ -152,12 +152,12 @@ impl Mount {
     }
 }
 
-/// Runs what blocks beside the runtime's own threads: unmounting may need them to write mapped pages.
+/// Runs blocking work off the runtime's workers, which an unmount may need to write back mapped pages.
 async fn beside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // Only at the runtime's own end, when no task can wait for this any more.
+        // This happens only while the runtime shuts down, when no task waits for the result.
         Err(_) => std::future::pending().await,
     }
 }

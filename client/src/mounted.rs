@@ -32,7 +32,7 @@ impl Mounted {
         }
     }
 
-    /// The volume's figures now.
+    /// The volume's current metadata and usage.
     pub async fn volume(&self, service: &dyn MetaService) -> anyhow::Result<VolumeInfo> {
         match service
             .read(Query::Volume { volume: self.volume })
@@ -55,7 +55,7 @@ impl Mounted {
         }
     }
 
-    /// Stored bytes of extents that nothing names any more and that are not freed yet, of the first 10,000.
+    /// The stored bytes of unreferenced extents that are not reclaimed yet. It counts at most 10,000 extents.
     pub async fn dead_bytes(&self, service: &dyn MetaService) -> anyhow::Result<u64> {
         let query = Query::DeadExtents { volume: self.volume, max: 10_000 };
         match service.read(query).await.context("cannot list unreferenced extents")? {

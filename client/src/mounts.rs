@@ -39,7 +39,7 @@ pub fn arena_bytes(plan: MemoryPlan) -> u64 {
     plan.scale(64, 512) << 20
 }
 
-/// Threads that always read requests from the kernel, unless a test wants others.
+/// The default number of threads that always read requests from the kernel. Tests can override it.
 const READERS: usize = 2;
 
 /// How long to wait for a volume that another node has mounted. This is longer than it takes to fence a failed node.
@@ -87,7 +87,7 @@ pub struct Common {
     pub key_file: Option<std::path::PathBuf>,
     /// The copies of files of read-only volumes.
     pub file_cache: Arc<FileCache>,
-    /// Metadata and disks are this process's own.
+    /// Whether the metadata service and the disks are in this process.
     pub is_alone: bool,
     /// The connection to a cluster's metadata service, which knows the names of nodes.
     pub metadata: Option<Arc<rpc::Link>>,
@@ -101,26 +101,26 @@ pub struct Common {
     pub clock: Arc<dyn Clock>,
 }
 
-/// All that are served.
+/// All mounts that this engine serves.
 pub struct Mounts {
     common: Common,
     served: Mutex<BTreeMap<u32, Arc<Mounted>>>,
-    /// The sessions of those, and of others that are about to be served.
+    /// The sessions of the served mounts, and of mounts that are about to be served.
     sessions: Mutex<BTreeMap<u32, (VolumeId, SessionId)>>,
     /// The master keys that a CSI driver has last sent for each volume, until it is detached.
     offered: Mutex<BTreeMap<VolumeId, MasterKeys>>,
-    /// They cannot be used any more.
+    /// The numbers of the mounts that can no longer be used.
     ended: Mutex<BTreeSet<u32>>,
     tell_ended: mpsc::UnboundedSender<u32>,
     hear_ended: tokio::sync::Mutex<mpsc::UnboundedReceiver<u32>>,
-    /// Says that one has gone.
+    /// Signals that a mount was removed.
     gone: watch::Sender<()>,
 }
 
-/// What an earlier engine has accepted and run, once it is found, by the number of its mount.
+/// The tasks that recover the previous engine's arenas, by mount number.
 pub type PendingRecoveries = BTreeMap<u32, JoinHandle<Result<crate::RecoveredArena, StartError>>>;
 
-/// Begins to look into the arenas of a dead engine. Empty if none has served.
+/// Starts recovering the arenas of a dead engine. The result is empty if no engine has served before.
 pub fn find_left(link: &Link) -> PendingRecoveries {
     let arena = |(number, _)| Some((number, link.item(number, Name::of_arena())?));
     let find = |(number, arena)| (number, tokio::task::spawn_blocking(move || crate::recover(arena)));
@@ -128,12 +128,12 @@ pub fn find_left(link: &Link) -> PendingRecoveries {
 }
 
 impl Mounts {
-    /// Serves every volume that the holder keeps a mount for; what is named on the command line and not there yet is made.
-    /// Where a volume was closed and unmounted before the last engine died its mount is let go.
+    /// Serves every volume for which the holder has a mount, and creates missing volumes that the command line names. A
+    /// mount is released if its volume was closed and unmounted before the previous engine died.
     ///
     /// # Errors
-    /// [`StartError::Closed`] if that is so of all. One that cannot go on is given up only where there are others, or
-    /// a driver that can make it anew.
+    /// [`StartError::Closed`] if all volumes were closed. A mount that cannot be resumed is abandoned only if there are
+    /// other mounts, or a CSI driver can recreate it.
     pub async fn start(common: Common, mut found: PendingRecoveries) -> anyhow::Result<Arc<Mounts>> {
         let (tell_ended, hear_ended) = mpsc::unbounded_channel();
         let mounts = Mounts {
@@ -148,12 +148,12 @@ impl Mounts {
         };
         let mounts = Arc::new(mounts);
         let mut kept = mounts.common.link.mounts();
-        // Sessions that go on are known before any is taken for left over.
+        // Resume existing sessions first, so that none is mistaken for a leftover.
         kept.sort_by_key(|(number, _)| (!found.contains_key(number), *number));
         let (mut opened, mut closed, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for (number, name) in kept {
             if mounts.common.link.is_driven() && !found.contains_key(&number) {
-                // The driver was not told that it is served, and has taken it away.
+                // The CSI driver never got a confirmation, and has removed the mount.
                 mounts.common.link.let_go(number);
                 continue;
             }
@@ -165,16 +165,17 @@ impl Mounts {
                     return Err(error);
                 }
                 Ok((volume, one)) => opened.push((number, name, volume, one)),
-                // It was unmounted before.
+                // The volume was already unmounted.
                 Err(error) if is_closed(&error) && !mounts.common.link.is_mounted(number) => {
                     closed.push((number, name, error));
                 }
                 Err(error) => failed.push((number, name, error)),
             }
         }
-        // If that was the end of `up` the mounts stay known: the next engine finds the same, should this one die too.
+        // If `up` is about to end, keep the mounts registered, so that a successor sees the same state if this engine
+        // dies too.
         if opened.is_empty() && !mounts.common.link.is_driven() {
-            // One that the next engine may open comes before one that is over.
+            // Prefer an error that the next engine can retry to one whose session has ended.
             failed.sort_by_key(|(_, _, error)| !is_over(error));
             let (first, other) = (failed.pop(), closed.pop());
             if let Some((_, name, error)) = first {
@@ -199,7 +200,8 @@ impl Mounts {
             );
             mounts.common.link.let_go(number);
         }
-        // Only now: until all that are new have an arena a death leaves nothing to go on with, and nothing may be accepted.
+        // Serve only once every new mount has an arena. A crash before that leaves nothing to resume, so no write may
+        // be accepted.
         for (number, name, volume, one) in opened {
             mounts
                 .serve(number, &name, volume, one)
@@ -230,7 +232,7 @@ impl Mounts {
         };
         if left.is_none() {
             let mut ours: Vec<_> = self.sessions.lock().values().copied().collect();
-            // A mount that has resumed has another session than at its start.
+            // A mount that resumed after a fence has a different session than at its start.
             ours.extend(self.all().iter().map(|one| (one.volume, one.mount.session().session)));
             close_left(service.as_ref(), volume, *node, &ours).await?;
         }
@@ -302,7 +304,7 @@ impl Mounts {
         self.offered.lock().remove(&volume);
     }
 
-    /// Another node has the volume, and one of the two does not share it.
+    /// Builds the error for a volume that another node has mounted, when at least one of the two mounts is exclusive.
     async fn busy(&self, volume: &str, node: u64, is_shared: bool) -> MountedElsewhere {
         let name = match &self.common.metadata {
             Some(metadata) => remote::node_name(metadata, node).await,
@@ -424,7 +426,7 @@ impl Mounts {
         action(Volumes { service, node: *node, cluster, dir_of: &dir_of, driver }).await
     }
 
-    /// How their memory is divided.
+    /// How the mounts' memory is divided.
     pub fn memory(&self) -> MemoryPlan {
         self.common.memory.plan
     }
@@ -439,7 +441,7 @@ impl Mounts {
         self.served.lock().values().find(|one| one.volume == volume).cloned()
     }
 
-    /// Resolves with the number of a mount that was unmounted, and whether it was the last one. Each is told once.
+    /// Waits for an unmount, and returns the mount's number and whether it was the last. Each unmount is reported once.
     /// Cancel safe.
     pub async fn ended(&self) -> (u32, bool) {
         let number = self.hear_ended.lock().await.recv().await;
@@ -450,7 +452,7 @@ impl Mounts {
         (number, is_last)
     }
 
-    /// Resolves when a mount has gone, with all that it had accepted stored.
+    /// Waits until a mount is removed and all its accepted writes are stored.
     pub async fn gone(&self, number: u32) {
         let mut gone = self.gone.subscribe();
         while self.served.lock().contains_key(&number) {
@@ -476,7 +478,8 @@ impl Mounts {
                 tracing::info!(volume = one.name, "volume unmounted; other mounts are not affected");
                 self.common.link.let_go(number);
             }
-            // Its applications have been told. Kept, it would be in the way of the volume's next mount here.
+            // Applications have already seen the error. Keeping the mount would block the volume's next mount on this
+            // node.
             Err(_) if one.mount.is_over() => {
                 tracing::error!(
                     volume = one.name,
@@ -532,7 +535,7 @@ pub fn is_closed(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(StartError::Closed(_)))
 }
 
-/// Whether the session is over, whatever is stored: no engine can go on with it.
+/// Whether the session has ended, so that no engine can resume it, regardless of unflushed data.
 pub fn is_over(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(StartError::Resume { source: ResumeError::Session(SessionError::Fenced), .. }) => true,

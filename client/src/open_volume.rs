@@ -16,7 +16,7 @@ use crate::error::StartError;
 use crate::keys::Keys;
 use crate::options::SessionOptions;
 
-/// Extents that one engine may number.
+/// The number of extent IDs reserved for each engine of a session.
 const COUNTERS: u64 = 1 << 32;
 
 /// The interval of retries while another node has the volume.
@@ -32,7 +32,7 @@ pub(crate) struct OpenVolume {
 }
 
 impl OpenVolume {
-    /// Over a session that was just opened. Replays the volume's intents.
+    /// Starts a volume on a newly opened session, and replays its intents.
     pub(crate) async fn start(
         options: &SessionOptions,
         volume_options: &VolumeOptions,
@@ -136,7 +136,8 @@ pub(crate) fn parts(
     volume_options: &VolumeOptions,
 ) -> (Parts, Arc<Extents>) {
     let info = session.info();
-    // What an earlier engine has sealed and nothing names is garbage, under numbers that are never used again.
+    // Each engine uses its own range of extent IDs, so an earlier engine's uncommitted extents are garbage whose IDs
+    // are never reused.
     let first = arena.engines_before() * COUNTERS + 1;
     let placement = Arc::clone(&options.placement);
     let extents =
@@ -171,7 +172,7 @@ pub(crate) async fn find_volume(service: &dyn MetaService, name: &str) -> Result
     }
 }
 
-/// Runs what blocks beside the runtime's own threads.
+/// Runs blocking work off the runtime's worker threads.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StartError> {

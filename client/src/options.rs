@@ -26,7 +26,7 @@ pub struct MountOptions {
     pub file_cache: Option<(Arc<FileCache>, OwnedFd)>,
     /// Threads that always read requests from the kernel; 2 is a good number. More are added under load.
     pub threads: usize,
-    /// The rest, which does not concern the kernel.
+    /// The options that do not concern the kernel.
     pub session: SessionOptions,
 }
 
@@ -36,8 +36,8 @@ pub struct SessionOptions {
     pub keys: Option<Keys>,
     /// The volume's name.
     pub volume: String,
-    /// The most bytes of memory that accepted writes of this mount may take, at least 2 MiB and whole pages. How much they can
-    /// take depends on the other mounts.
+    /// The most memory for this mount's accepted writes: whole pages, and at least 2 MiB. Other mounts can reduce the
+    /// amount that is actually available.
     pub arena_bytes: u64,
     /// The memory of all mounts of this process.
     pub memory: Arc<Memory>,
@@ -49,7 +49,7 @@ pub struct SessionOptions {
     pub reservations: Arc<DiskReservations>,
     /// This node.
     pub node: u64,
-    /// The incarnation of this node's data directory: larger than at every start before.
+    /// The incarnation number of this node's data directory, which increases with every start.
     pub incarnation: u64,
     /// The timeout while another node has the volume: until it closes the session, or is fenced.
     pub patience: Duration,
@@ -60,7 +60,8 @@ pub struct SessionOptions {
 }
 
 impl SessionOptions {
-    /// Gets the key of an encrypted volume. This must precede the arena, with which the next engine would resume the mount.
+    /// Gets the key of an encrypted volume. This must happen before the arena is created, because a successor engine
+    /// resumes from the arena and needs the key.
     pub(crate) async fn unlock(&self, volume: &VolumeInfo, session: &Session) -> Result<(), StartError> {
         let unlocked = match &self.keys {
             _ if !volume.options.is_encrypted() => Ok(()),

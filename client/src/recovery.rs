@@ -30,10 +30,11 @@ const BUSY_MAX: Duration = Duration::from_secs(120);
 /// How long an engine that is starting retries one mount. Its other mounts wait meanwhile.
 const START_MAX: Duration = Duration::from_secs(15);
 
-/// While pages are dropped, the kernel may have this many more background requests than calls are paused. Some may not be read yet.
+/// While pages are dropped, the kernel's limit of background requests is the number of paused calls plus this margin,
+/// for requests not yet read.
 const SPARE_REQUESTS: usize = 64;
 
-/// How often that number is adjusted.
+/// How often the limit of background requests is adjusted.
 const RECOUNT: Duration = Duration::from_millis(100);
 
 /// Gives the holder the arena of a new session, in the place of the last one.
@@ -67,7 +68,7 @@ impl Current {
     }
 }
 
-/// What it takes to resume one mount.
+/// The state needed to resume one mount after a fence.
 pub(crate) struct Recovery {
     pub(crate) filesystem: Arc<Resumable>,
     options: SessionOptions,
@@ -146,9 +147,11 @@ impl Recovery {
         Ok(())
     }
 
-    /// Drops the kernel's pages. The holder must get no new arena before: the next engine would take them for current.
+    /// Drops the kernel's cached pages. This must precede handing the holder a new arena, or a successor engine would
+    /// consider the pages current.
     ///
-    /// The kernel writes dirty pages first, and that needs a background request. Paused asynchronous I/O may have them all.
+    /// The kernel first writes back dirty pages, which needs a free background request slot. Paused asynchronous I/O
+    /// may occupy all slots.
     pub(crate) async fn drop_pages(&self, room: &BackgroundRoom) -> Result<(), StartError> {
         let Some(mut table) = self.kernel.open_files()? else { return Ok(()) };
         let notify = self.kernel.notify();
@@ -216,7 +219,8 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T, StartError>>>(
     }
 }
 
-/// As [`may_pass`], for an engine that is starting. Without the metadata service it could serve no other mount either.
+/// Like [`may_pass`], for a starting engine. Without the metadata service, that engine could not serve its other mounts
+/// either.
 pub(crate) fn may_pass_at_start(error: &StartError, waited: Duration) -> bool {
     may_pass(error, waited) && (waited < START_MAX || matches!(error, StartError::Call(CallError::Lost(_))))
 }

@@ -24,14 +24,14 @@ const DEDUPE_AT_STOP: Duration = Duration::from_secs(5);
 
 /// An open volume. Its tasks run until [`RunningVolume::stop`], even if this is dropped.
 pub struct RunningVolume {
-    /// What a shared mount has around `vfs`.
+    /// The lease layer that wraps `vfs` on a shared mount.
     pub(crate) shared: Option<Arc<SharedMount>>,
     pub(crate) vfs: Arc<Vfs>,
     pub(crate) arena: Arc<Arena>,
     pub(crate) session: Arc<WriteBackClient>,
     /// The master keys that were last found to protect the volume.
     master: Mutex<Option<codec::MasterKeys>>,
-    /// Until it is stopped.
+    /// The background tasks; `None` after the stop.
     loops: Mutex<Option<Loops>>,
     is_abandoned: AtomicBool,
 }
@@ -140,7 +140,7 @@ impl RunningVolume {
         self.vfs.has_unlogged_writes() || self.session.has_pending_changes()
     }
 
-    /// Ends the tasks of a volume whose session is over, wherever they are.
+    /// Aborts the tasks of a volume whose session has ended.
     pub(crate) async fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
         let Some(Loops { heartbeat, flusher, counting, compactor, poll, .. }) =
@@ -154,12 +154,11 @@ impl RunningVolume {
         }
     }
 
-    /// Writes all that was accepted, and closes the session. What is still open fails from then on.
+    /// Flushes all accepted writes and closes the session. Operations on open files fail afterward.
     ///
-    /// Everything done and written to the mount is durable when it returns `Ok`. If writes are left that only
-    /// this node has, the session stays open:
-    /// another engine may go on with what is in the arena, and the next start of the node closes it. A second call
-    /// waits for the first one, which gets the result. Not cancel safe.
+    /// On `Ok`, every change to the mount is durable. If unflushed writes remain, the session stays open so that
+    /// another engine can resume from the arena; the node's next start closes it. A second call waits for the first,
+    /// which gets the result. Not cancel safe.
     pub async fn stop(&self) -> Result<(), StopError> {
         let mut loops = self.loops.lock().await;
         let Some(Loops { heartbeat, flusher, counting, stop_flusher, compactor, stop_compactor, poll }) =
@@ -174,9 +173,9 @@ impl RunningVolume {
         // Without this a write that comes between the flush and the end of the process would be acknowledged and lost.
         self.vfs.end_writes();
         self.session.only_finishes();
-        // Safe between two steps and within one: the rows have its result, and the next start goes on from there.
+        // Aborting is safe at any point: the progress is in the metadata, and the next start resumes from it.
         counting.abort();
-        // It is gone already if it panicked, which the flush below makes good for what it left.
+        // The send fails if the flusher has panicked. The flush below writes what it left behind.
         let _ = stop_flusher.send(());
         if let Err(error) = flusher.await {
             tracing::error!(%error, "the flusher panicked");
@@ -197,19 +196,19 @@ impl RunningVolume {
                 tracing::warn!(%error, "cannot send pending metadata changes");
             }
             if self.has_buffered_writes() {
-                // Not closed: an engine that goes on with the arena can still store what waits there.
+                // Leave the session open, so that an engine that resumes from the arena can still flush it.
                 return Err(error.into());
             }
             tracing::warn!(%error, "synced writes stay in the intent log until the volume is mounted again");
         }
         let closed = self.session.close().await;
-        // Only now: other mounts may be waiting for a lease until the session is closed.
+        // Stop polling only now: other mounts may wait for a lease until the session is closed.
         poll.abort();
         Ok(closed?)
     }
 }
 
-/// Deduplicates new data until it is told to stop. What fails stays duplicated.
+/// Deduplicates new data until `stop` resolves. Data for which that fails stays duplicated.
 async fn deduplicate(vfs: &Vfs, stop: impl Future<Output = ()> + Clone) {
     loop {
         let pause = if vfs.deduplicate().await == Ok(true) { Duration::ZERO } else { DEDUPE_PAUSE };

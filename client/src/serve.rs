@@ -18,9 +18,9 @@ use crate::snapshots;
 use crate::start::Opened;
 
 impl Opened {
-    /// Serves it. When this returns the mount can be used.
+    /// Starts serving the volume. The mount is usable when this returns.
     ///
-    /// After an error the session is closed, unless another engine can go on with what is in the arena.
+    /// After an error the session is closed, unless another engine can resume from the arena.
     pub async fn serve(self) -> Result<Mount, StartError> {
         let is_new = !self.options.kept.was_served || self.loss.is_some();
         let client = Arc::clone(&self.volume.session);
@@ -61,7 +61,7 @@ impl Opened {
         );
         let cached = cached.transpose().map_err(StartError::OpenFiles)?;
         let filesystem = cached.clone().map_or(filesystem, |cached| cached);
-        // It ends with the threads that serve the mount.
+        // The file cache layer is dropped with the threads that serve the mount.
         let cached = cached.as_ref().map_or_else(Weak::new, Arc::downgrade);
         let runtime = Runtime::current();
         let kernel =

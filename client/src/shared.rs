@@ -1,4 +1,4 @@
-//! Start of a shared mount, which is one of several of its volume, and its way to the kernel's caches.
+//! Starts a mount of a shared volume, and connects it to the invalidation of the kernel's caches.
 
 use std::fs::File;
 use std::io;
@@ -55,7 +55,7 @@ pub(crate) async fn reopen(
     };
     let session = open_shared_session(options, &volume).await?;
     session.inherit_replies(loss.replies());
-    // A rollback may have come in between. None can from now on.
+    // A rollback may have happened between the two sessions. The new session prevents any further one.
     let arena = match find_fence_record(options.service.as_ref(), fenced).await {
         Some(_) => loss.next_arena(session.session().info()).map(Arc::new).map_err(StartError::Arena),
         None => {
@@ -72,7 +72,7 @@ async fn open_shared_session(
     match open_session(options, volume.id, options.patience, SharedSession::open).await {
         Err(StartError::Session { source: OpenSessionError::HasIntents, .. }) => {
             match Box::pin(commit_intents(options, volume)).await {
-                // Another node was first, and has the volume open by now. The second try waits for it.
+                // Another node opened the volume first. The second attempt waits for it.
                 Ok(()) | Err(StartError::Session { source: OpenSessionError::Busy { .. }, .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -228,8 +228,8 @@ fn ask_kernel(device: Arc<OwnedFd>) -> AskKernel {
     })
 }
 
-/// Drops unused dentries by their inodes or, where the kernel cannot do that, by their names: then beside the caller, for which the
-/// kernel may have the directory locked.
+/// Drops unused dentries by inode or, if the kernel cannot do that, by name. Pruning by name runs asynchronously,
+/// because the kernel may hold the directory's lock for the caller.
 fn prune_kernel(device: Arc<OwnedFd>, by_inode: bool) -> PruneKernel {
     Arc::new(move |unused: Vec<(Ino, Option<EntryName>)>| -> DoneLater {
         let device = Arc::clone(&device);

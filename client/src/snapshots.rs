@@ -11,7 +11,7 @@ use vfs::Vfs;
 /// The pause between signs of life during a flush, and between tries of a flush that has failed.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// The shortest time between two polls that bring nothing. The service answers at once if many polls of this node are waiting.
+/// The shortest interval between two empty polls. The service responds at once if many polls of this node are waiting.
 const POLL_MIN: Duration = Duration::from_millis(700);
 
 /// How often the feature level is checked until it allows snapshots.
@@ -43,7 +43,8 @@ pub(crate) async fn flush_on_request(kernel: Arc<fuse::Session>, vfs: Arc<Vfs>) 
     }
 }
 
-/// Shows that the mount is at work, so that no snapshot is taken without its writes. Returns when the session is over.
+/// Signals that the mount is still flushing, so that no snapshot is taken without its writes. Returns when the session
+/// ends.
 async fn stay_alive(session: &Session, flushed: u64) {
     loop {
         sleep(BEAT).await;

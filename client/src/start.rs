@@ -41,12 +41,11 @@ impl Opened {
     }
 }
 
-/// Opens a volume for a mount that was never served.
+/// Opens a volume for a mount that has never been served.
 ///
-/// `keep` is given the arena: a process with a copy of it has all that an engine needs to [`resume`] after this one's
-/// death.
-/// Must be called in a tokio runtime; not cancel safe: a dropped future, or volume, leaves a session behind that only the
-/// next start of the node closes.
+/// `keep` receives the arena's descriptor, which is all that another engine needs to [`resume`] after this one dies.
+/// Needs a tokio runtime. Not cancel safe: dropping the future or the volume leaves a session open until the node's
+/// next start.
 pub async fn open(
     options: MountOptions,
     keep: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>,
@@ -131,7 +130,7 @@ async fn resume_session(
         }
     };
     let session = resumed.map_err(|source| match source {
-        // Before a session is closed everything is stored.
+        // A session is closed only after all its data is stored.
         ResumeError::Session(SessionError::Fenced) if is_acked && arena.record_count() == 0 => {
             StartError::Closed(options.volume.clone())
         }

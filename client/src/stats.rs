@@ -15,7 +15,7 @@ pub struct ClientStats {
     pub oldest_request: Duration,
     /// Nodes, open handles, dirty bytes, flushes.
     pub files: vfs::VfsStats,
-    /// Write-back: commands that were answered, and that the metadata service does not have yet.
+    /// Metadata commands that were acknowledged to applications, but not yet sent to the metadata service.
     pub pending: u64,
     /// Owners of locks, counted once for each file. On an exclusive mount the kernel has the locks, and this is 0.
     pub locks: u64,

@@ -44,7 +44,7 @@ pub async fn unmount(mount: &Mount, signals: &mut Signals, deadline: Instant) ->
     mount.detach().await.context("cannot detach the mount")
 }
 
-/// The last requests may still be on their way when a mount is gone from the table, and one that was detached may
+/// Waits for a mount's last requests. They may still be in flight after the unmount, and a lazily unmounted volume may
 /// still be in use.
 async fn ended(mount: &Mount, deadline: Instant) -> anyhow::Result<()> {
     match tokio::time::timeout_at(deadline, mount.ended()).await {

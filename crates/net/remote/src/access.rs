@@ -24,7 +24,7 @@ use crate::wire::node_number;
 /// The most claims in one call.
 const CLAIMS_MAX: usize = 1024;
 
-/// What a call to an agent presumes: that the caller is not removed, and that its node has a session on `volume`.
+/// What must be true for an agent to serve a call: the caller's node is not removed, and has a session on `volume`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Claim {
     pub(crate) peer: Arc<Name>,
@@ -37,9 +37,9 @@ pub(crate) struct Claim {
 /// What a node does with the fragments of a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Use {
-    /// It needs a session on the volume.
+    /// Writing, which needs a session on the volume.
     Write,
-    /// A session on a clone of the volume is enough.
+    /// Reading, for which a session on a clone of the volume is enough.
     Read,
     /// A replicator reads. That needs no session if the volume is replicated.
     Replicate,
@@ -59,9 +59,9 @@ impl Claim {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
     Allowed = 1,
-    /// Final, because a closed session never opens again.
+    /// The node has no session. This is final, because a closed session never reopens.
     NoSession = 2,
-    /// The node may be admitted again.
+    /// The node was removed from the cluster, but may be admitted again.
     Removed = 3,
     /// The volume's partition has no leader. The agent asks again.
     Unknown = 4,

@@ -26,7 +26,7 @@ pub(crate) struct DiskShare {
     pub retry: Semaphore,
 }
 
-/// The way to one agent.
+/// An on-demand link to one agent.
 pub(crate) struct AgentLink {
     me: Weak<AgentLink>,
     to: watch::Sender<Option<SocketAddr>>,

@@ -98,7 +98,8 @@ impl AgentServer {
         disks.collect()
     }
 
-    /// Stops asking the leader about callers. Whoever has a certificate of a standalone process can read its data directory.
+    /// Stops checking callers with the leader. Anyone with a standalone process's certificate can read its data
+    /// directory anyway.
     pub(crate) fn trust_callers(&self) {
         self.trusts_callers.store(true, Ordering::Relaxed);
     }

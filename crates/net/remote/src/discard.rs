@@ -38,7 +38,7 @@ pub(crate) async fn delete(metadata: &dyn Metadata, groups: &[Group], reported: 
         let Some(group) = find_group(groups, one.group) else { continue };
         for (index, slot) in group.present() {
             let Some(store) = &slot.store else { continue };
-            // Only committed extents are relocated, so it has the layout that all writers use.
+            // Only committed extents are relocated, so an uncommitted extent still has layout 0.
             let fragment = group.fragment(one.extent, LayoutId(0), index);
             by_disk.entry(slot.disk).or_insert((store, Vec::new())).1.push(fragment);
         }

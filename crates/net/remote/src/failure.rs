@@ -33,7 +33,7 @@ pub(crate) struct Failure {
     op: u32,
     #[prost(int32, tag = "5")]
     errno: i32,
-    /// The caller has no session on the volume. The code is then one that release 0.1 does not retry.
+    /// Whether the caller has no session on the volume. The error code is then one that release 0.1 does not retry.
     #[prost(bool, tag = "6")]
     is_denied: bool,
 }

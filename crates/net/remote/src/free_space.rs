@@ -22,7 +22,7 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    /// By how many bytes the free space is smaller at `now` than `mapped` says.
+    /// How many fewer bytes are free at `now` than the cluster map reports in `mapped`.
     pub(crate) fn shortfall(&self, mapped: Space, now: Instant) -> u64 {
         let recent = self.free.filter(|(_, at)| now.saturating_duration_since(*at) < MAP_LAG);
         recent.map_or(0, |(free, _)| mapped.free.saturating_sub(free))
@@ -37,7 +37,7 @@ pub(crate) struct Activity {
     idle_clients: u32,
     /// Whether this client has written since its last report.
     has_written: bool,
-    /// The first report after its last write; `None` if it has reported that it is idle.
+    /// The time of the first report after this client's last write; `None` once it has reported being idle.
     wrote: Option<Instant>,
 }
 

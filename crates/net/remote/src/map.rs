@@ -91,7 +91,7 @@ impl Map {
                     head: bad_copy(copy).encode_to_vec(),
                     bulk: IoVec::new(),
                 };
-                // Not retried: the next read finds it again.
+                // The report is not retried: the next read finds the bad copy again.
                 let _ = metadata.call(call, RetryPolicy::Once).await;
             }
         });
@@ -159,7 +159,7 @@ impl Map {
         }
         let began = Instant::now();
         loop {
-            // No leader has life 0, so its map counts as new and is sent at once.
+            // No leader has the run ID 0, so the leader treats its map as newer and responds at once.
             let head = self.call(MapVersion::default()).encode_to_vec();
             let call = Message { kind: kind::MAP, head, bulk: IoVec::new() };
             match self.metadata.call(call, RetryPolicy::UntilAnswered).await {

@@ -1,7 +1,7 @@
-//! The leader's versions of the cluster map: the current one, and the deltas that led to it. Pure.
+//! The leader's versions of the cluster map: the current one, and the deltas that led to it. It does no I/O.
 //!
-//! Every client gets every delta, so a delta must not grow with the cluster while all disks are being written. Small changes of
-//! free space therefore take turns.
+//! Every client receives every delta, so a delta must not grow with the cluster while all disks are being written.
+//! Small changes of free space are therefore published for only a few nodes per version, in rotation.
 
 #[cfg(test)]
 mod tests;
@@ -32,12 +32,12 @@ pub(crate) struct MapLog {
     history_bytes: usize,
     /// The whole current version, encoded, once a client has asked for it.
     whole: Option<Vec<u8>>,
-    /// The node that had the last turn.
+    /// The last node published by the rotation.
     last_turn: String,
 }
 
 impl MapLog {
-    /// An empty log of the leader that has drawn `life`.
+    /// Creates an empty log for the leader whose random run ID is `life`.
     pub(crate) fn new(life: u64) -> MapLog {
         MapLog {
             head: MapDone { life, ..MapDone::default() },
@@ -112,7 +112,7 @@ impl MapLog {
     }
 }
 
-/// Whether a change of a node cannot wait for its turn.
+/// Whether a node's change must be published at once, outside the rotation.
 fn is_urgent(old: &NodeDisks, new: &NodeDisks) -> bool {
     let matters = |(old, new): (&DiskHead, &DiskHead)| {
         let slack = old.grown_space().free.min(new.grown_space().free) / URGENT_DIVISOR;

@@ -17,7 +17,8 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 /// The largest report, in bytes. It holds more than 2,000 mounts.
 const FIGURES_MAX: usize = 1 << 20;
 
-/// The reports from which a clock's offset is estimated. A delay makes the clock seem behind, so the largest offset is the best.
+/// The number of reports from which a clock's offset is estimated. Delay makes a clock seem behind, so the largest
+/// offset is the best estimate.
 const OFFSETS: usize = 3;
 
 struct Known {

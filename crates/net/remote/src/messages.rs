@@ -44,7 +44,7 @@ pub(crate) fn fragment_ids(ids: &[Vec<u8>]) -> Result<Vec<FragmentId>, Malformed
     ids.iter().map(|id| fragment_id(id)).collect()
 }
 
-/// Of NODE_NAME.
+/// The request of NODE_NAME.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct NodeNameCall {
     #[prost(fixed64, tag = "1")]
@@ -59,7 +59,7 @@ pub(crate) struct NodeNameDone {
     pub name: String,
 }
 
-/// Of PUT and REPLACE; the data is the bulk.
+/// The request of PUT and REPLACE. The data is in the message's bulk.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PutCall {
     #[prost(bytes = "vec", tag = "1")]
@@ -116,7 +116,7 @@ pub(crate) struct PutDone {
     pub is_busy: bool,
 }
 
-/// Of FETCH.
+/// The request of FETCH.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct FetchCall {
     /// The disk that gets the copy.
@@ -202,14 +202,14 @@ pub(crate) struct CheckDone {
     pub content_crc: u32,
 }
 
-/// Of HAVE and DELETE.
+/// The request of HAVE and DELETE.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct IdsCall {
     #[prost(bytes = "vec", tag = "1")]
     pub disk: Vec<u8>,
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub ids: Vec<Vec<u8>>,
-    /// Of DELETE: the group that has no slot on the disk.
+    /// For DELETE: the group whose stray fragments are deleted, because it has no slot on the disk.
     #[prost(message, optional, tag = "3")]
     pub strays_of: Option<KnownGroup>,
 }
@@ -257,7 +257,7 @@ pub(crate) struct ListDone {
     pub fragments: Vec<Fragment>,
 }
 
-/// Of USAGE.
+/// The request of USAGE.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct UsageCall {
     #[prost(bytes = "vec", tag = "1")]
@@ -322,7 +322,7 @@ impl DiskHead {
     }
 }
 
-/// Of GROW.
+/// The request of GROW.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct GrowCall {
     #[prost(bytes = "vec", tag = "1")]
@@ -348,7 +348,7 @@ pub(crate) struct HereCall {
     pub at: String,
     #[prost(message, repeated, tag = "2")]
     pub disks: Vec<DiskHead>,
-    /// Calls of clients since its start.
+    /// The number of client calls since the agent started.
     #[prost(uint64, tag = "3")]
     pub served: u64,
     /// The counters of its disks. Release 0.1 sends none.
@@ -448,7 +448,7 @@ pub(crate) struct MapDone {
     /// A random number, drawn at each start of the service.
     #[prost(fixed64, tag = "1")]
     pub life: u64,
-    /// Grows within a life.
+    /// The map's version, which increases while `life` stays the same.
     #[prost(uint64, tag = "2")]
     pub number: u64,
     #[prost(message, repeated, tag = "3")]
@@ -460,7 +460,7 @@ pub(crate) struct MapDone {
     /// Clients that share the free space of the disks.
     #[prost(uint32, tag = "6")]
     pub clients: u32,
-    /// Those of them that have not written recently.
+    /// The number of those clients that have not written recently.
     #[prost(uint32, tag = "7")]
     pub idle_clients: u32,
     /// The committed feature level.
@@ -469,7 +469,7 @@ pub(crate) struct MapDone {
     /// Whether mounts should use the intent log.
     #[prost(bool, tag = "9")]
     pub intents: bool,
-    /// The groups with an erasure code. They are apart because release 0.1 would write whole copies to them.
+    /// The erasure-coded groups. They have a separate field because release 0.1 would write whole copies to them.
     #[prost(message, repeated, tag = "10")]
     pub coded_groups: Vec<GroupHead>,
     /// Whether uploads to the bucket will make room on the disks.

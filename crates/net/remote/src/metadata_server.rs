@@ -51,7 +51,8 @@ pub trait Metadata: Send + Sync + 'static {
     /// Removes replicas from the metadata's group, by their numbers there. An error says why not, in a sentence.
     fn leave(&self, replicas: Vec<String>) -> BoxFuture<Result<(), String>>;
 
-    /// Those of these extents that no row names and no session can commit any more; none if that cannot be checked now.
+    /// Returns the extents that no row references and no session can still commit. Returns none if that cannot be
+    /// checked now.
     fn garbage(&self, extents: Vec<ExtentId>) -> BoxFuture<Vec<ExtentId>>;
 
     /// Whether each node, by its number, may use the volume in this way.
@@ -225,8 +226,8 @@ fn may(role: Role, kind: u16) -> bool {
     }
 }
 
-/// A mount would fail on a refusal of its command, and lose the writes that it has cached. It waits for a leader instead, and logs
-/// the reason with its request for the map.
+/// Refuses a call of a removed node. A refused command would make a mount fail and lose its cached writes, so the mount
+/// is told to wait for a leader instead. It logs the reason when it requests the map.
 async fn refuse_removed(kind: u16, why: String) -> Result<Message, Refused> {
     if kind != kind::METADATA {
         return Err(Refused { code: RefusedCode::Failed, why });
@@ -243,7 +244,7 @@ pub async fn send_away() -> Refused {
 impl Serve for MetadataServer {
     fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let Message { kind, head, .. } = call;
-        // Before the node counts as heard, so that others can take its volumes.
+        // Check this before recording the heartbeat, so that other nodes can take over a removed node's volumes.
         if let Some(why) = self.nodes.removed().refusal(peer) {
             self.metadata.rejected(Rejection::RemovedNode);
             return Box::pin(refuse_removed(kind, why));

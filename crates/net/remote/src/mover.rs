@@ -1,4 +1,4 @@
-//! An agent as a way to the bucket: the messages, their client and their server.
+//! Access to the bucket through an agent: the messages, their client and their server.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ struct ExtentHead {
     sources: Vec<SourceHead>,
 }
 
-/// Of BUCKET_READ. The bytes come back as the bulk.
+/// The request of BUCKET_READ. The data is returned in the response's bulk.
 #[derive(Clone, PartialEq, Message)]
 struct ReadCall {
     #[prost(message, required, tag = "1")]
@@ -69,7 +69,7 @@ struct RunHead {
     reads: u32,
 }
 
-/// Of UPLOAD.
+/// The request of UPLOAD.
 #[derive(Clone, PartialEq, Message)]
 struct UploadCall {
     #[prost(uint64, tag = "1")]

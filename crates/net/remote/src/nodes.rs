@@ -39,7 +39,8 @@ use crate::wire::node_number;
 /// A node without a heartbeat for this long is reported to the placement driver as absent; that has timeouts of its own.
 const SILENT: Duration = Duration::from_secs(3);
 
-/// The same once a client has reported one of its disks. The client's own timeout ends no earlier than this after a heartbeat.
+/// The heartbeat timeout once a client has reported one of the node's disks. The client's own timeout expires no
+/// earlier than this after a heartbeat.
 const SILENT_IF_REPORTED: Duration = Duration::from_secs(2);
 
 /// A client that was heard within this time is live, and may write.
@@ -48,8 +49,8 @@ const WRITES: Duration = Duration::from_secs(15);
 /// How often silent nodes are looked for, and the map is published.
 const BEAT: Duration = Duration::from_millis(500);
 
-/// After a start no map is published for this long, unless all disks have reported before: clients keep their last map, and would take
-/// disks for lost that have not sent a heartbeat yet.
+/// After a start, the first map waits this long unless all disks report sooner. Clients keep their last map meanwhile;
+/// an early map would make disks without a heartbeat look lost.
 const FIRST_MAP_WITHIN: Duration = Duration::from_millis(800);
 
 /// The most refused disks that are kept for each node.
@@ -65,7 +66,7 @@ const FORGET_BEAT: Duration = Duration::from_secs(60);
 struct Client {
     name: String,
     heard: Instant,
-    /// When the first client returned from an outage that this one shares. Its silence counts from then.
+    /// When the first client returned from an outage that this client shared. This client's silence counts from then.
     excused: Option<Instant>,
     /// The highest feature level that it supports; `None` until it has asked for the map, which the operator never does.
     level: Option<u32>,
@@ -99,7 +100,7 @@ struct Changes {
     arrived: Vec<(DiskId, Arc<RemoteStore>)>,
     /// Disks that the node no longer has.
     gone: Vec<DiskId>,
-    /// Disks that another process serves than before.
+    /// Disks whose agent process has changed.
     restarted: BTreeSet<DiskId>,
     /// Its disks have served clients since the last heartbeat.
     has_served: bool,
@@ -263,8 +264,8 @@ impl Nodes {
             };
             agents.insert(node.to_string(), agent);
         }
-        // A disk that was moved to another node is accepted there once its old node has no heartbeat or no longer has it:
-        // a disk is never taken from a node that serves it.
+        // A disk that moved to another node is accepted there only once its old node is silent or no longer reports it.
+        // A disk is never taken from a node that still serves it.
         let (mut taken, mut restarted) = (BTreeMap::new(), BTreeSet::new());
         // Only one node has a disk, so a usual heartbeat need not look at the others.
         let new: Vec<_> = said.iter().filter(|(disk, _)| !agents[node].disks.contains_key(disk)).collect();
@@ -376,8 +377,8 @@ impl Nodes {
         self.driver.set_has_clients_below_level_2(!clients_below(&clients, 2).is_empty());
     }
 
-    /// Notes that a node was heard. If none was for a while, this process was stopped or cut off, and not all of them: then no client
-    /// was silent, and none is fenced for it.
+    /// Records contact with a node. If no node was heard for a while, this process was probably suspended or cut off,
+    /// so that time does not count as any client's silence, and no client is fenced for it.
     fn note_contact(&self) {
         let now = Instant::now();
         let last = std::mem::replace(&mut *self.contact.lock(), now);
@@ -386,8 +387,8 @@ impl Nodes {
         }
     }
 
-    /// The time since a client's node was last heard. At the start of this service every node counts as heard, and so it
-    /// does at the end of an outage that it shared with others.
+    /// The time since a client's node was last heard. The count restarts when this service starts, and at the end of an
+    /// outage that the node shared with others.
     pub fn silent(&self, node: u64) -> Duration {
         let last = self.clients.lock().get(&node).map(Client::silent_since);
         last.unwrap_or(self.began).elapsed()
@@ -543,7 +544,7 @@ async fn watch_over(nodes: Weak<Nodes>) {
     }
 }
 
-/// Apart from [`watch_over`], because it waits for the metadata service.
+/// Periodically forgets replaced agents. It is separate from [`watch_over`] because it waits for the metadata service.
 async fn forget_replaced_agents(nodes: Weak<Nodes>) {
     loop {
         tokio::time::sleep(FORGET_BEAT).await;

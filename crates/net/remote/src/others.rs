@@ -31,8 +31,8 @@ impl PeerAgents {
         PeerAgents { who, limits, links: Mutex::default() }
     }
 
-    /// The disk at an address that a peer has sent: the connection is made only to an agent with a certificate of this cluster. In a
-    /// tokio runtime.
+    /// Returns the store of a disk at an address that a peer has sent. It connects only to an agent with a certificate
+    /// of this cluster. Needs a tokio runtime.
     pub(crate) fn store(&self, StoreAddress { at, disk }: StoreAddress) -> Arc<dyn FragmentStore> {
         RemoteStore::new(disk, self.link(at), Said::default())
     }

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 /// How often a name is resolved while it is in use.
 const LOOKUP: Duration = Duration::from_secs(2);
 
-/// The addresses behind names of the form `HOST:PORT`, in their order, without duplicates. In a tokio runtime, in which they are
-/// resolved from now on.
+/// Resolves `HOST:PORT` names to addresses, in order and without duplicates, and keeps them current. Needs a tokio
+/// runtime.
 pub fn places(names: Vec<String>) -> watch::Receiver<Vec<SocketAddr>> {
     let known: Option<Vec<SocketAddr>> = names.iter().map(|name| name.parse().ok()).collect();
     let has_names = known.is_none();

@@ -9,7 +9,7 @@ use crate::messages::{Malformed, address, disk_id, fragment_id};
 /// The most sources of one call. Further ones are left out.
 const SOURCES_MAX: usize = 64;
 
-/// Of RECODE. The answer is that of FETCH.
+/// The request of RECODE. Its response is the same as for FETCH.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RecodeCall {
     /// The disk that gets the fragment.
@@ -19,7 +19,7 @@ pub(crate) struct RecodeCall {
     pub id: Vec<u8>,
     #[prost(uint32, tag = "3")]
     pub epoch: u32,
-    /// Of the whole extent.
+    /// The stored length of the whole extent.
     #[prost(uint32, tag = "4")]
     pub stored_len: u32,
     #[prost(fixed32, optional, tag = "5")]

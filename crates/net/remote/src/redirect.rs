@@ -90,8 +90,8 @@ impl Serve for Redirect {
     }
 }
 
-/// A connection, bound to the leadership in which it began. A late request over an old connection may have been run by another
-/// leader since, and must not be run again by this one.
+/// A connection, bound to the leadership term in which it began. A delayed request on an old connection may already
+/// have been executed by another leader, and must not be executed again.
 struct Connection {
     redirect: Arc<Redirect>,
     server: Option<Arc<MetadataServer>>,

@@ -42,7 +42,7 @@ const WITH_USAGE: u32 = 1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Said {
     pub(crate) space: Space,
-    /// The same once it has grown.
+    /// The disk's space after it has grown to its limit.
     pub(crate) grown: Space,
     pub(crate) failed: bool,
     /// The highest feature level that its agent supports. Only the metadata service knows it; elsewhere it is 0.
@@ -56,8 +56,8 @@ pub(crate) struct RemoteStore {
     said: Arc<Mutex<Said>>,
     /// Only a client uses it.
     observed: Arc<Mutex<Observed>>,
-    /// In a client the disk counts as failed while its node is silent, and nothing is deleted. The placement driver, which decides
-    /// for all, has timeouts of its own.
+    /// Whether a client uses this store. For a client, the disk counts as failed while its node is silent, and deletes
+    /// are refused. The placement driver uses its own timeouts.
     is_for_client: bool,
 }
 
@@ -95,7 +95,7 @@ impl RemoteStore {
         }
     }
 
-    /// One of the figures of the last report, less what the disk has taken since.
+    /// A space figure from the last report, minus what was written to the disk since.
     fn corrected(&self, figure: fn(&Said) -> Space) -> Space {
         let (said, observed) = (self.said(), *self.observed.lock());
         let Space { total, free } = figure(&said);
@@ -315,7 +315,7 @@ impl FragmentStore for RemoteStore {
             let Ok((done, _)) = asked.await else { return false };
             observe(Some(done.free));
             if done.has_grown {
-                // Until the next map.
+                // This value applies until the next map arrives.
                 said.lock().space.free = done.free;
             }
             done.has_grown

@@ -30,12 +30,13 @@ pub struct Replicas {
 impl Replicas {
     /// With the certificate of this process. In a tokio runtime, which runs the calls.
     pub fn new(who: Arc<Credentials>, limits: Limits) -> Replicas {
-        // A leader whose followers hear it must also be able to send them large entries.
+        // Keep the lane for large calls open: a leader that followers can hear must also be able to send them large
+        // entries.
         let limits = Limits { idle: None, ..limits };
         Replicas { who, limits, runtime: Handle::current(), partition: 0, links: Mutex::default() }
     }
 
-    /// The same for the Raft messages of another partition.
+    /// Returns the transport for the Raft messages of another partition.
     pub fn of_partition(self, partition: u8) -> Replicas {
         Replicas { partition, ..self }
     }

@@ -110,7 +110,7 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Extents with an even counter.
+    /// Reports the extents with an even counter as garbage.
     fn garbage(&self, mut extents: Vec<ExtentId>) -> BoxFuture<Vec<ExtentId>> {
         extents.retain(|extent| extent.counter.is_multiple_of(2));
         Box::pin(std::future::ready(extents))
@@ -309,7 +309,7 @@ async fn a_disk_is_not_taken_from_a_node_that_serves_it() {
     };
     let owner = agent(&cluster, "a", metadata).await;
     until("a disk", || disks("a") == Some(1)).await;
-    // Its disk has the same id.
+    // The second agent's disk has the same ID.
     let _other = agent(&cluster, "a2", metadata).await;
     until("the other one heard", || disks("a2").is_some()).await;
     assert_eq!((disks("a"), disks("a2")), (Some(1), Some(0)));

@@ -1,6 +1,8 @@
-//! What a process sends to the leader with its periodic calls: its figures, and a client's replies to the leader's requests.
+//! The data that a process sends to the leader with its periodic calls: its statistics, and a client's replies to the
+//! leader's requests.
 //!
-//! Clients take no calls, so a request comes with the answer to the long poll for the map, and its reply goes with a later poll.
+//! Clients accept no calls, so a request arrives in the response to the long poll for the map, and the reply travels
+//! with a later poll.
 
 use std::time::SystemTime;
 

@@ -15,7 +15,7 @@ use crate::kind;
 use crate::messages::{NodeNameCall, NodeNameDone, decode};
 use crate::partition_calls::{Channel, PartitionCall, PartitionLinks};
 
-/// The timeout of a question for a node's name, which only makes a message better.
+/// The timeout for looking up a node's name, which is needed only for an error message.
 const NAMED_WITHIN: Duration = Duration::from_secs(2);
 
 const _: () = assert!(namespace::MESSAGE_MAX <= rpc::HEAD_MAX, "a query or an answer fits one message");
@@ -54,7 +54,7 @@ pub async fn node_name(metadata: &Link, node: u64) -> Option<String> {
     Some(name).filter(|name| !name.is_empty())
 }
 
-/// The node number in metadata rows: a keyed hash of the node's name, the same at each start, and another one in another cluster.
+/// A node's number in metadata rows: a keyed hash of its name, stable across restarts and different in each cluster.
 pub fn node_number(name: &Name) -> u64 {
     let mut hasher = SipHasher24::new_with_key(name.cluster.as_bytes());
     hasher.write(name.node.as_bytes());

@@ -22,7 +22,7 @@ struct Log {
 }
 
 impl AccessChanges {
-    /// An empty log of the leader that has drawn `life`.
+    /// Creates an empty log for the leader whose random run ID is `life`.
     pub(crate) fn new(life: u64) -> AccessChanges {
         AccessChanges(Mutex::new(Log { end: Position { life, number: 0 }, events: VecDeque::new() }))
     }

@@ -31,9 +31,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 enum Leader {
     #[default]
     Unknown,
-    /// It is of release 0.1. Every claim is allowed, as in that release.
+    /// The leader runs release 0.1, which allows every claim.
     Old,
-    /// Its changes are known up to this position.
+    /// The agent knows the leader's access changes up to this position.
     At(Position),
 }
 
@@ -155,7 +155,8 @@ impl State {
         }
     }
 
-    /// Doubtful claims get half of the question at least, so that a flood of new ones cannot keep a grant alive.
+    /// Builds the next batch of claims to check. At least half is reserved for rechecks, so that a flood of new claims
+    /// cannot keep a revoked grant alive.
     fn next_question(&mut self) -> Question {
         let new = self.waiting.keys().take(CLAIMS_MAX / 2);
         let claims: HashSet<Claim> = new.chain(&self.doubtful).take(CLAIMS_MAX).cloned().collect();
@@ -254,7 +255,7 @@ mod tests {
         let mut state = State::default();
         let _first = state.wait_for(claim(1));
         let question = state.next_question();
-        // Its node has opened the volume in between.
+        // The claim's node has opened the volume meanwhile.
         let mut second = state.wait_for(claim(1));
         state.answered(question, &[Verdict::NoSession]);
         assert!(second.try_recv().is_err());

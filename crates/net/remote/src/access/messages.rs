@@ -62,7 +62,8 @@ impl AccessDone {
         AccessDone { verdicts: verdicts.map(|verdict| verdict as u32).collect() }
     }
 
-    /// The verdicts, if there are `count`. One of a later release reads as the refusal that makes callers wait.
+    /// Decodes the verdicts, if there are exactly `count`. An unknown verdict from a newer release makes the caller
+    /// wait.
     pub(crate) fn read(&self, count: usize) -> Option<Vec<Verdict>> {
         let read = |number: &u32| {
             let known = [Verdict::Allowed, Verdict::NoSession, Verdict::Unknown]
@@ -77,7 +78,7 @@ impl AccessDone {
 /// A position in the log of one leader.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Position {
-    /// Drawn by each leader, and never 0.
+    /// The leader's random run ID; never 0.
     #[prost(fixed64, tag = "1")]
     pub life: u64,
     #[prost(uint64, tag = "2")]

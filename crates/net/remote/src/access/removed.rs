@@ -28,11 +28,11 @@ const ROUTINE_WRITES_MAX: usize = 256;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 enum Member {
-    /// It has a Node object.
+    /// The node has a Kubernetes Node object.
     Listed,
-    /// It had one.
+    /// The node's Kubernetes Node object was deleted.
     Deleted { since: u64, by: String },
-    /// An administrator has revoked it.
+    /// An administrator has revoked the node.
     Revoked { since: u64, by: String },
 }
 
@@ -131,7 +131,8 @@ impl RemovedNodes {
     async fn write(&self, edits: Vec<(String, Option<Member>)>) -> Result<(), DriverError> {
         for (node, member) in edits {
             let key = format!("{MEMBER}{node}");
-            // First, because the deletion is not repeated once it is recorded. The operator sets the zone again if the node returns.
+            // Delete the zone first, because this step is not repeated once the node's deletion is recorded. The
+            // operator sets the zone again if the node returns.
             if let Some(Member::Deleted { .. }) = member {
                 self.driver.forget_client_zone(&node).await?;
             }

@@ -22,8 +22,8 @@ pub(super) struct Backlog {
 
 #[derive(Default)]
 struct State {
-    /// The bytes of the puts that could have been turned away. If others counted, callers that never retry, as those of release
-    /// 0.2, could keep the disk's part full for themselves.
+    /// The bytes of the waiting puts that could have been rejected as busy. Other puts do not count, or callers that
+    /// never retry, such as release 0.2, could monopolize the disk's share.
     bytes: usize,
     next: u64,
     /// When each put arrived, oldest first.
@@ -46,7 +46,7 @@ impl Backlog {
         self.state.lock()
     }
 
-    /// Adds a put. `None` if the disk is slow and has its part, and the caller `retries`.
+    /// Adds a put. Returns `None` if the disk is slow, its share is full, and the caller `retries`.
     pub(super) fn admit(self: &Arc<Self>, bytes: usize, retries: bool) -> Option<Waiting> {
         let (now, mut state) = (Instant::now(), self.state());
         let is_slow = state.arrivals.values().next().is_some_and(|oldest| now - *oldest >= SLOW);

@@ -22,8 +22,8 @@ use crate::messages::{decode, disk_id};
 /// Reads of at most this many bytes do not wait behind larger ones.
 const SMALL: usize = 64 << 10;
 
-/// The memory of the reads that one disk has been given, in bytes. A read has its buffer while it waits for the disk, so
-/// without this limit a slow disk would hold a [`Share`] for each client. Each part is enough to keep the disk busy.
+/// The memory budget of one disk's reads. A read holds its buffer while it waits for the disk, so without this limit a
+/// slow disk would hold a full [`Share`] for each client. Each part of the budget is enough to keep the disk busy.
 pub(super) struct ReadRoom {
     small: Semaphore,
     large: Semaphore,
@@ -87,7 +87,7 @@ impl AgentServer {
         if peer.role == Role::Client {
             disk.note_read(id);
         }
-        // Agents read only to rebuild, and those of release 0.2 do not say so.
+        // Agents read only for rebuilds, but those of release 0.2 do not mark their reads as background I/O.
         let is_background = is_background || peer.role == Role::Agent;
         let bytes = answer_bytes(&range);
         let read = async {

@@ -22,7 +22,7 @@ pub(crate) struct Known {
     who: Arc<Credentials>,
     limits: Limits,
     pub(crate) version: MapVersion,
-    /// `None` before the first map and after a malformed one. The next one must then be whole.
+    /// `None` before the first map and after a malformed one. The next map must then be complete, not a delta.
     contents: Option<Contents>,
     links: BTreeMap<String, Arc<AgentLink>>,
     pub(crate) stores: Stores,
@@ -38,13 +38,13 @@ pub(crate) struct Known {
 
 /// What an answer of the leader has changed.
 pub(crate) enum Applied {
-    /// Nothing: its version is known already.
+    /// Nothing changed, because this version is already known.
     Nothing,
-    /// Nothing: it has deltas to a map that was replaced meanwhile.
+    /// Nothing changed, because the deltas apply to a map that was replaced meanwhile.
     Unusable,
-    /// Counts, flags, addresses or the state of disks.
+    /// Only counts, flags, addresses or disk states changed.
     Figures,
-    /// Anything, and these are the groups now, sorted by ID.
+    /// The layout may have changed. These are the current groups, sorted by ID.
     Layout(Vec<Group>),
 }
 
@@ -135,7 +135,7 @@ impl Known {
         node.disks.iter().map(store).collect()
     }
 
-    /// Makes the links and stores those of `contents`, and returns its groups.
+    /// Updates the links and stores to match `contents`, and returns its groups.
     fn join(&mut self, contents: &Contents, is_other_leader: bool) -> Result<Vec<Group>, Malformed> {
         let mut here = Stores::new();
         for node in contents.nodes.values() {
@@ -144,8 +144,8 @@ impl Known {
                 here.insert(disk, store);
             }
         }
-        // A new leader has not heard of all disks yet. Those that a slot needs stay: they are written as before, and one that is gone
-        // fails a put, which tells the leader sooner than its silence would.
+        // A new leader has not heard from all disks yet, so keep the disks that slots still need. Writes to them
+        // continue, and a failed put tells the leader about a dead disk sooner than a heartbeat timeout.
         if is_other_leader || !self.kept.is_empty() {
             let slots = contents.groups.values().flat_map(|group| &group.slots);
             let needed = slots.filter(|slot| slot.state == SlotState::In as u32);

@@ -1,7 +1,7 @@
-//! The heads of READ and CHECK.
+//! The messages of READ and CHECK.
 //!
-//! A READ of many ranges has the first where a READ of one has its only range. An agent of release 0.2 ignores the others and
-//! answers without `results`, so the caller needs no negotiation and is never refused.
+//! A multi-range READ carries its first range in the fields of a single-range READ. An agent of release 0.2 ignores the
+//! other ranges and responds without `results`, so no negotiation is needed and the call is never refused.
 
 use std::ops::Range;
 
@@ -24,7 +24,7 @@ pub(crate) fn answer_bytes(range: &Range<u32>) -> usize {
     end.saturating_sub(start) as usize
 }
 
-/// Of READ, with ranges, and of CHECK.
+/// The request of READ, with ranges, and of CHECK.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ReadCall {
     #[prost(bytes = "vec", tag = "1")]
@@ -38,7 +38,7 @@ pub(crate) struct ReadCall {
     /// The ranges after the first.
     #[prost(message, repeated, tag = "5")]
     pub more: Vec<RangeHead>,
-    /// No application waits for it. It applies to a call with one range.
+    /// Whether no application waits for the read. Applies only to a single-range call.
     #[prost(bool, tag = "6")]
     pub is_background: bool,
 }

@@ -1,7 +1,8 @@
-//! An outage of several clients at once, as when a switch restarts.
+//! Handles an outage of several clients at once, as when a switch restarts.
 //!
-//! The first client to return must not take the locks and volumes of the others, which were away no longer than it was. So their
-//! silence begins anew at its return. That happens once for each outage, so a node that has really failed is fenced soon after.
+//! The first client to return must not take the locks and volumes of the others, which were away no longer than it was.
+//! So their timeouts restart when it returns. This happens once per outage, so a node that has really failed is fenced
+//! soon afterward.
 
 use std::time::Duration;
 

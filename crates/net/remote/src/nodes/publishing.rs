@@ -19,7 +19,7 @@ const GATHER_PER_CLIENT: Duration = Duration::from_micros(200);
 
 /// The published map.
 pub(super) struct Published {
-    /// The log, and the driver's groups that it has. Locked before the agents and the clients.
+    /// The map log, and the driver's groups that it last published. Lock it before the agents and the clients.
     log: Mutex<(MapLog, Weak<Vec<Group>>)>,
     version: watch::Sender<MapVersion>,
 }

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Process {
     pub(super) at: SocketAddr,
-    /// Its random number; 0 in release 0.1.
+    /// The process's random run ID; 0 in release 0.1.
     pub(super) life: u64,
     /// The highest feature level that it supports.
     pub(super) level: u32,
-    /// Calls of clients since its start.
+    /// The number of client calls since the process started.
     pub(super) served: u64,
 }
 

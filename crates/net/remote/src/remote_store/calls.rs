@@ -102,7 +102,7 @@ impl DiskLink {
                     _ if !call.retries_if_busy => return Err(Wrong::Silent.put(id)),
                     _ => {}
                 }
-                // One put at a time finds out when there is room, because each attempt sends the data.
+                // Only one put at a time probes for room, because each attempt resends the data.
                 if turn.is_none() {
                     turn = to.share.retry.acquire().await.ok();
                 } else {

@@ -119,7 +119,7 @@ async fn a_removed_node_is_refused_until_it_returns() {
     assert_eq!(request(&nodes, AccessRequest::Sync { nodes: names(&["a", "other"]) }).await, names(&[]));
     assert_eq!(request(&nodes, AccessRequest::Sync { nodes: names(&["a"]) }).await, ["other"]);
 
-    // As a disk that is away, so that a mount waits.
+    // The refusal looks like an unavailable disk, so that a mount waits.
     for store in [&client, &peer] {
         assert_eq!(refused_read(store, 1).await, ReadError::Io(IoError::Gone));
     }

@@ -137,7 +137,7 @@ async fn each_of_many_ranges_is_authorized_and_verified_alone_also_by_an_older_a
     let disk = RemoteStore::new(DISKS[0], cluster.agent_link(at, Role::Client), Default::default());
     for (is_old, calls) in [(false, 1), (true, cases.len())] {
         agent.is_old.store(is_old, Ordering::Relaxed);
-        // Each is first once.
+        // Rotate the cases so that each comes first once.
         for _ in 0..cases.len() {
             cases.rotate_left(1);
             let outcomes = disk.read_many(cases.iter().map(|(read, _)| read.clone()).collect()).await;
