@@ -21,7 +21,7 @@ pub enum Problem {
     /// None of the disks of its group is present.
     #[error("extent {extent} is in placement group {group}, whose disks are all missing")]
     NoGroup {
-        /// Which extent.
+        /// The affected extent.
         extent: ExtentId,
         /// The extent's group.
         group: GroupId,
@@ -29,23 +29,23 @@ pub enum Problem {
     /// A disk whose slot is Filling or Absent has no copy yet; others have.
     #[error("disk {disk} lacks a copy of extent {extent}")]
     Lacks {
-        /// Which extent.
+        /// The affected extent.
         extent: ExtentId,
-        /// Which disk.
+        /// The affected disk.
         disk: DiskId,
     },
     /// A disk that should have a copy is missing.
     #[error("disk {disk}, which holds a copy of extent {extent}, is missing")]
     Away {
-        /// Which extent.
+        /// The affected extent.
         extent: ExtentId,
-        /// Which disk.
+        /// The affected disk.
         disk: DiskId,
     },
     /// The fragment is missing, or its checksums are wrong.
     #[error("cannot read fragment {fragment} of a live extent")]
     Unreadable {
-        /// Which.
+        /// The affected fragment.
         fragment: FragmentId,
         /// The read error.
         source: ReadError,
@@ -53,7 +53,7 @@ pub enum Problem {
     /// The fragment is intact, but its checksum is not that of its extent's row.
     #[error("the content of fragment {fragment} does not match the extent's metadata")]
     OtherContent {
-        /// Which.
+        /// The affected fragment.
         fragment: FragmentId,
     },
 }
