@@ -16,7 +16,7 @@ pub enum StartError {
     /// The metadata service refused the request.
     #[error("cannot look up volume '{volume}' in the metadata service: {errno}")]
     Refused {
-        /// Which volume.
+        /// The name of the volume.
         volume: String,
         /// The error that the service returned.
         errno: Errno,
@@ -30,18 +30,18 @@ pub enum StartError {
     /// The session was not opened.
     #[error("cannot open volume '{volume}'")]
     Session {
-        /// Which volume.
+        /// The name of the volume.
         volume: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: OpenSessionError,
     },
     /// The session ended right after it was opened.
     #[error("cannot start metadata write-back for volume '{volume}'")]
     WriteBackClient {
-        /// Which volume.
+        /// The name of the volume.
         volume: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: SessionError,
     },
@@ -66,9 +66,9 @@ pub enum StartError {
     /// The session of an earlier engine cannot be resumed.
     #[error("cannot resume the session of volume '{volume}'")]
     Resume {
-        /// Which volume.
+        /// The name of the volume.
         volume: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: ResumeError,
     },
@@ -78,9 +78,9 @@ pub enum StartError {
     /// The intent log cannot be read into the arena.
     #[error("cannot replay the synced writes of volume '{volume}': {errno}")]
     Replay {
-        /// Which volume.
+        /// The name of the volume.
         volume: String,
-        /// Why.
+        /// The underlying error.
         errno: Errno,
     },
     /// The intent log cannot be written to the disks, which a shared mount needs.
@@ -89,18 +89,18 @@ pub enum StartError {
          volume exclusively, which works without them"
     )]
     CommitIntents {
-        /// Which volume.
+        /// The name of the volume.
         volume: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: vfs::FlushAllError,
     },
     /// The volume is encrypted, and its key is not available.
     #[error("cannot unlock the encrypted volume '{volume}'")]
     Locked {
-        /// Which volume.
+        /// The name of the volume.
         volume: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: UnlockError,
     },
