@@ -85,9 +85,11 @@ function draw(changes) {
     const isValid = Object.keys(problems).length === 0;
     if (isValid && isReady) return send(state, spec);
     draw({ showsProblems: true });
-    dialog.querySelector("[aria-invalid=true]")?.focus();
+    dialog.querySelector("[aria-invalid=true], footer input")?.focus();
   };
   const onedit = (name, text) => draw({ edits: { ...state.edits, [name]: text } });
+  // A form does not complain before the user has submitted it.
+  const obstacle = (fields.length === 0 || state.showsProblems) && spec.obstacle;
   const risk = spec.warning ?? (spec.confirm && spec.about);
   render(
     dialog,
@@ -98,17 +100,17 @@ function draw(changes) {
       !state.isLoaded && !state.error && h("p.muted", { "aria-busy": true }, "Loading…"),
       spec.about && spec.about !== risk && h("p", prose(spec.about)),
       fieldList(fields, state.edits, state.showsProblems ? problems : {}, onedit),
-      h(
-        ".notices",
-        { "aria-live": "polite" },
-        risk && notice(spec.confirm ? "bad" : "warn", prose(risk)),
-        spec.obstacle && notice("plain", prose(spec.obstacle)),
-      ),
-      canSend && spec.confirm && confirmation(spec.confirm, state.typed),
       state.isLoaded && commands(spec),
       spec.request && !isAdmin && notice("plain", "You are signed in as a viewer. This change needs an admin."),
       h(
         "footer",
+        h(
+          ".notices",
+          { "aria-live": "polite" },
+          risk && notice(spec.confirm ? "bad" : "warn", prose(risk)),
+          obstacle && notice("plain", prose(obstacle)),
+        ),
+        canSend && spec.confirm && confirmation(spec.confirm, state.typed),
         state.error && failure(state),
         h(
           ".actions",

@@ -15,7 +15,8 @@ export function optionField(option, value, blank) {
   return {
     name: `option-${option.name}`,
     label: capital(option.label),
-    help: option.help,
+    // The first sentence. The manual has the rest.
+    help: option.help.split(/(?<=\.) /)[0],
     value: value ?? "",
     placeholder: blank,
     choices: choices && [...(blank ? [["", blank]] : []), ...choices],

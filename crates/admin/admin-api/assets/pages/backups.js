@@ -35,10 +35,20 @@ export function backupsPage({ report }) {
     ),
     scheduled !== null && card("Scheduled backups", null, scheduledTable(scheduled)),
     protection &&
-      card("Protected backups", null, protectedTable(watch("admin", { type: "backups", action: "list" })?.backups)),
+      card(
+        scheduled === null ? "Protected backups" : "Other protected backups",
+        null,
+        protectedTable(others(scheduled)),
+      ),
     bucket && bucketCard(bucket),
   ];
 }
+
+/** The protected backups that are not among the leader's scheduled ones. */
+const others = (scheduled) =>
+  watch("admin", { type: "backups", action: "list" })?.backups.filter(
+    ({ id }) => !scheduled?.some((backup) => backup.protection_id === id),
+  );
 
 const backUp = () =>
   action({
@@ -78,7 +88,7 @@ const protectedTable = (rows) =>
       numberColumn("Taken", "created", moment),
       numberColumn("Protection ends", "until", moment),
     ],
-    blank: h("p.empty", "No backup is protected from compaction"),
+    blank: h("p.empty", "None"),
   });
 
 const bucketCard = (bucket) =>

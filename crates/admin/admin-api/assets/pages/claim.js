@@ -63,14 +63,14 @@ export function claimPage(name) {
       ".grid.thirds",
       [THROUGHPUT, OPERATIONS, LATENCY].map((kind) => chart(kind, history)),
     ),
-    claim.details && h(".grid.halves", details(claim.details, spec), settings(claim, options)),
+    card("Mounts", null, mounts(claim)),
+    claim.details && h(".grid.halves", details(claim.details, spec, options), settings(claim, options)),
     card(
       "Snapshots",
       isWritable && [options && changeOptions(claim, "Set the schedule", "schedule"), takeSnapshot(claim)],
       snapshotTable(watch(`snapshots${query}`), claim),
     ),
     isWritable && [quotas(claim), options && pathPolicies(claim)],
-    card("Mounts", null, mounts(claim)),
     command(commandLine("volume", "describe", title)),
   ];
 }
@@ -94,15 +94,24 @@ function mounts(claim) {
   });
 }
 
-const details = (volume, spec) =>
+/** The labels and values of the options that can change, or of the others. */
+function optionFacts(options, isChangeable) {
+  const text = ({ kind, value }) => (kind !== "boolean" ? value : value === "true" ? "on" : "off");
+  const shown = options?.filter((option) => option.changeable === isChangeable) ?? [];
+  return Object.fromEntries(shown.map((option) => [capital(option.label), text(option)]));
+}
+
+const details = (volume, spec, options) =>
   card(
     "Volume",
     null,
     facts({
       Name: volume.name,
+      ID: volume.id_exact,
       StorageClass: spec?.storage_class,
       VolumeAttributesClass: spec?.attributes_class,
       "Access modes": spec?.access_modes.join(", "),
+      ...optionFacts(options, false),
       "Files and directories": count(volume.inodes),
       Quota: volume.limit_bytes < volume.size_bytes && bytes(volume.limit_bytes),
       "Clone of": volume.source,
@@ -112,13 +121,9 @@ const details = (volume, spec) =>
   );
 
 function settings(claim, options) {
+  if (options) return card("Settings", changeOptions(claim, "Change the settings"), facts(optionFacts(options, true)));
   if (options === undefined) return card("Settings", null, pending());
   // A server of release 0.2 does not describe its options, but has some of them in the policy.
-  const pairs = options?.map(({ label, value }) => [label, value]) ?? Object.entries(claim.policy);
-  const texts = pairs.filter(([, value]) => typeof value === "string");
-  return card(
-    "Settings",
-    options && changeOptions(claim, "Change the settings"),
-    facts(Object.fromEntries(texts.map(([label, value]) => [capital(label), value]))),
-  );
+  const texts = Object.entries(claim.policy).filter(([, value]) => typeof value === "string");
+  return card("Settings", null, facts(Object.fromEntries(texts)));
 }
