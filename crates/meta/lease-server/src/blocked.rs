@@ -1,11 +1,13 @@
-//! Blocked files: their last synced writes are in the intent log, and the mount that logged them is gone.
+//! Blocked files: files whose last synced writes are only in the intent log, because the mount that logged them is
+//! gone.
 //!
-//! The set is derived from the rows alone, so a new leader finds it again. It is read when a volume is loaded, after a session has
-//! opened, before the leases of a closed one are dropped, after each replay, and once a second while it is not empty. So a file
-//! passes from its logger's write lease into the set without a gap, and leaves it only when its intents are gone.
+//! The set is derived from the metadata rows alone, so a new leader reconstructs it. It is read when a volume is
+//! loaded, after a session opens, before a closed session's leases are dropped, after each replay, and once a second
+//! while it is not empty. A file therefore passes from its writer's lease into the set without a gap, and leaves only
+//! when its intents are gone.
 //!
-//! Only the use of a blocked file's content waits, and only until its replay is overdue. Then it fails with `EIO`. Its names can be
-//! changed, and its attributes are shown as the replay will leave them.
+//! Only access to a blocked file's content waits, and it fails with `EIO` once the replay is overdue. The file's names
+//! can still be changed, and its attributes are shown as they will be after the replay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +20,8 @@ use types::{Dseq, Ino, SessionId, VolumeId};
 use crate::server::Common;
 use crate::volume::Volume;
 
-/// How long the use of a blocked file waits, counted while some mount polls or waits for it. That takes milliseconds if the disks work.
+/// How long access to a blocked file waits for the replay, counted while some mount polls or waits. A replay takes
+/// milliseconds if the disks work.
 const OVERDUE: Duration = Duration::from_secs(15);
 
 /// The blocked files, each with the session that logged its intents.
@@ -27,13 +30,15 @@ pub(crate) type Blocked = BTreeMap<Ino, Option<SessionId>>;
 /// While files are blocked, another mount is asked to replay them after this time.
 const ASK_NEXT: Duration = Duration::from_millis(500);
 
-/// The mounts are asked again if none was left to ask for this long. Each of them polls more often.
+/// Once every mount has been asked, the rotation restarts after this long. Each mount polls more often than this.
 const ASK_AGAIN: Duration = Duration::from_millis(1500);
 
-/// If no mount has polled or waited for this long, all were away, and those that return get the whole time.
+/// After this long without a poll or a waiting request, all mounts are assumed to have been away, and the replay
+/// timeout restarts.
 const ALL_AWAY: Duration = Duration::from_secs(5);
 
-/// Asks the mounts in turn, because one may be dying, cut off from the disks, or too old to understand the request.
+/// Asks the mounts in turn to replay intents, because any one of them may be dying, cut off from the disks, or too old
+/// to understand the request.
 #[derive(Default)]
 pub(crate) struct Rota {
     asked: BTreeSet<SessionId>,
@@ -44,7 +49,7 @@ pub(crate) struct Rota {
 }
 
 impl Rota {
-    /// Whether a mount that is polling is asked now.
+    /// Whether this polling mount should be asked to replay now.
     pub(crate) fn asks(&mut self, session: SessionId, now: Duration) -> bool {
         let waited = self.last.map_or(Duration::MAX, |last| now.saturating_sub(last));
         if waited >= ASK_AGAIN {
@@ -58,14 +63,14 @@ impl Rota {
         asks
     }
 
-    /// Notes that a mount is there. One without leases never polls, so only its requests show that.
+    /// Records that a mount is alive. A mount without leases never polls, so only its requests show this.
     pub(crate) fn hear(&mut self, now: Duration) {
         if self.heard.replace(now).is_none_or(|heard| now >= heard + ALL_AWAY) {
             self.since = now;
         }
     }
 
-    /// Whether the mounts have had their time for a replay.
+    /// Whether the time allowed for a replay has passed.
     pub(crate) fn is_exhausted(&self, now: Duration) -> bool {
         self.heard.is_some_and(|heard| now < heard + ALL_AWAY) && now >= self.since + OVERDUE
     }
@@ -92,10 +97,10 @@ impl Common {
 }
 
 impl Volume {
-    /// Reads the blocked files again.
+    /// Reloads the set of blocked files.
     ///
-    /// A session that opens between the two reads cannot be mistaken for one that has left: it logs nothing before its own open has
-    /// passed through here.
+    /// A session that opens between reading the sessions and reading the intents cannot be mistaken for a closed one:
+    /// it logs nothing until its own open has called this function.
     pub(crate) async fn find_blocked(self: &Arc<Self>) -> Result<(), CallError> {
         let mut reported = self.finding.lock().await;
         let open = self.common.sessions(self.id).await?;
@@ -115,7 +120,8 @@ impl Volume {
         Ok(())
     }
 
-    /// Notes a request for a file. Returns whether that has been blocked for so long that its use fails instead of waiting.
+    /// Records a request for a file. Returns whether the file's replay is overdue, so that the request fails instead of
+    /// waiting.
     pub(crate) fn is_overdue(self: &Arc<Self>, ino: Ino) -> bool {
         self.note_use_if_blocked(ino) && self.has_waited_enough(ino)
     }
@@ -144,11 +150,12 @@ impl Volume {
         Ok(intents)
     }
 
-    /// Has blocked files checked in the background, because reclaim deletes intents without passing through this server.
+    /// Rechecks the blocked files in the background, because reclaim deletes intents without passing through this
+    /// server.
     pub(crate) fn recheck_blocked(self: &Arc<Self>) {
         if self.with(|table, _| table.blocked() > 0) && self.finding.try_lock().is_ok() {
             let volume = Arc::clone(self);
-            // After an error they stay blocked until the next check.
+            // After an error the files stay blocked until the next check.
             tokio::spawn(async move { volume.find_blocked().await.is_ok() });
         }
     }

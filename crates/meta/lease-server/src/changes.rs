@@ -102,7 +102,8 @@ impl Server {
     async fn change(&self, volume: VolumeId, envelope: Envelope, send: SendBy) -> Result<Reply, CallError> {
         let (volume, session) = (self.volume(volume).await?, envelope.slot.map(|slot| slot.session));
         let targets = envelope.command.targets();
-        // A replay undoes no change of a name. Other commands fail in the state machine when it is overdue.
+        // A replay never undoes a name change, so those need not wait for it. Other commands fail in the state machine
+        // once the replay is overdue.
         let passes_blocked = !matches!(envelope.command, Command::TwoWay(..))
             && (!targets.names.is_empty()
                 || targets.changed.iter().chain(&targets.read).any(|ino| volume.is_overdue(*ino)));
@@ -178,13 +179,13 @@ fn stores_extents(item: &Journaled) -> bool {
 
 /// What a command means for the lease table.
 enum Effect {
-    /// It reserves numbers for the files that a session will create.
+    /// The command reserves inode numbers for files that a session will create.
     Reserves(VolumeId, SessionId),
     ClosesSession(VolumeId, SessionId),
-    /// The sessions of a node's earlier start.
+    /// The command may close sessions from a node's earlier start, in any volume.
     ClosesAnySession,
     ClosesVolume(VolumeId),
-    /// It opens a session or replays intents, so other files may be blocked afterwards.
+    /// The command opens a session or replays intents, which may change the set of blocked files.
     ChangesBlocked(VolumeId),
 }
 
@@ -226,7 +227,7 @@ async fn unlinked_by(volume: &Volume, name: &TargetName<'_>) -> Result<Option<(I
     })
 }
 
-/// Two names with the same hash only wait for each other.
+/// Hashes a name. A collision is harmless: the two commands merely wait for each other.
 fn hash(name: &TargetName<'_>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (name.parent, name.name).hash(&mut hasher);

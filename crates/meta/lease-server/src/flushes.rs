@@ -19,7 +19,7 @@ const FLUSH_WAIT: Duration = Duration::from_secs(11);
 /// A mount that is flushing polls every second, so one that has not for this long is gone.
 const SILENT: Duration = Duration::from_secs(4);
 
-/// The longest pause between two looks at the mounts.
+/// The longest interval between two checks of the mounts' progress.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The flush requests to the exclusive mount of a volume.
@@ -27,15 +27,15 @@ pub(crate) struct Flushes(watch::Sender<Numbers>);
 
 #[derive(Clone, Copy)]
 struct Numbers {
-    /// The last request.
+    /// The number of the latest flush request.
     requested: u64,
-    /// The last one that a mount has carried out.
+    /// The number of the latest request that a mount has completed.
     flushed: u64,
     polled: Option<Instant>,
 }
 
 impl Flushes {
-    /// `leader` is random, so a number that another leader gave out does not count here.
+    /// Numbers requests from the random value `leader`, so that another leader's request numbers do not match.
     pub(crate) fn new(leader: u64) -> Flushes {
         Flushes(watch::Sender::new(Numbers { requested: leader >> 1, flushed: leader >> 1, polled: None }))
     }
@@ -72,7 +72,8 @@ impl Volume {
         Ok(flushed)
     }
 
-    /// Readers are not disturbed, and nobody is fenced: a scheduled snapshot must not cost a node its writes during an outage.
+    /// Flushes the shared mounts. It recalls no read leases and fences no mount: a scheduled snapshot during an outage
+    /// must not cost a node its writes.
     async fn flush_shared(self: &Arc<Self>, deadline: Instant) -> Flushed {
         let (fenced, mut pause) = (self.fenced(), Duration::from_millis(1));
         let mut writers = self.with(|table, now| table.recall_writes(now));
@@ -110,7 +111,7 @@ impl Volume {
         let mut numbers = self.flushes.0.subscribe();
         while timeout(LOOK, numbers.wait_for(|numbers| numbers.flushed >= request)).await.is_err() {
             let is_live = numbers.borrow().polled.is_some_and(|polled| polled.elapsed() < SILENT);
-            // A mount flushes before it closes its session, unless that is done for it.
+            // A mount flushes before closing its own session, but not if the session is closed on its behalf.
             let is_closed = self.common.sessions(self.id).await?.iter().all(|open| open.is_shared);
             match (is_closed, Instant::now() >= deadline, is_live) {
                 (true, _, true) => break,

@@ -20,13 +20,13 @@ const ENDED_MAX: usize = 16;
 /// How a wait for a session ended. If several apply, the last one counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Outcome {
-    /// It returned the lease.
+    /// The session returned the lease.
     Returned,
-    /// Its read leases ran out.
+    /// The session's read leases expired.
     Expired,
-    /// It was unmounted or evicted.
+    /// The session was unmounted or evicted.
     Closed,
-    /// It was fenced.
+    /// The session was fenced.
     Fenced,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct LateHolders {
     /// The node of each session in the table. Its row is gone once it is fenced.
     nodes: BTreeMap<SessionId, u64>,
     current: BTreeMap<SessionId, Wait>,
-    /// Each with the time of its end, the oldest first. One for each session.
+    /// Finished waits with their end times, oldest first, and at most one for each session.
     ended: VecDeque<(Wait, Duration)>,
 }
 

@@ -10,7 +10,8 @@ use types::{Ino, SessionId};
 use crate::volume::Volume;
 
 impl Volume {
-    /// Recalls the leases that conflict with each use in turn. It promises nothing: the operation itself is admitted as usual.
+    /// Recalls the leases that conflict with each use, in turn. This is only a hint: the operation itself still goes
+    /// through admission.
     pub(crate) async fn make_way(
         self: &Arc<Self>,
         session: SessionId,

@@ -22,7 +22,8 @@ impl Server {
         Box::pin(async move { server.read_after_recalls(session, target, query).await })
     }
 
-    /// A lookup or a listing reveals further inodes. It is repeated until all that it shows were cleared before it ran.
+    /// Runs a query after the recalls that it needs. A lookup or listing can reveal further inodes, so it is repeated
+    /// until every inode in the result had its write lease recalled before the query ran.
     async fn read_after_recalls(
         &self,
         session: Option<SessionId>,
@@ -38,7 +39,7 @@ impl Server {
         loop {
             let inodes = next.iter().map(|ino| (*ino, Access::Read)).collect();
             volume.admit(Request { session, inodes, passes_blocked, ..Request::default() }).await?;
-            // Before the query, because a replay moves them into the inode.
+            // Read the intents before the query, because a replay moves them into the inode.
             abandoned.extend(volume.abandoned_intents(&next).await?);
             cleared.extend(next);
             let has_writers = volume.with(|table, _| table.has_writers());

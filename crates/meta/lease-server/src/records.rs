@@ -1,4 +1,5 @@
-//! Writes what the next leader must know about a session's leases: the highest one, and from feature level 2 on their scope.
+//! Persists what the next leader must know about a session's leases: the strongest lease it may hold and, from feature
+//! level 2 on, which inodes they may cover.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ impl Common {
 }
 
 impl Volume {
-    /// Makes sure that the session's rows allow for a lease on these inodes. Returns `false` if the session is closed.
+    /// Ensures that the session's stored record permits a lease on these inodes. Returns `false` if the session is
+    /// closed.
     pub(crate) async fn record(
         self: &Arc<Self>,
         session: SessionId,
@@ -74,7 +76,7 @@ impl Volume {
             return;
         }
         let stale = self.with(|table, now| table.stale_scopes(now));
-        // A countdown could perhaps not be cleared again.
+        // Write no countdown while the service is read-only: it might be impossible to clear it again.
         if stale.is_empty() || self.common.service.read_only().is_some() {
             return;
         }
@@ -123,7 +125,7 @@ impl Volume {
             self.common.counters.scope_writes.add(1);
             return Ok(());
         }
-        // It was closed without passing through this server, and would be refreshed forever.
+        // The session may have been closed without passing through this server, and would then be refreshed forever.
         self.check_open(session).await.map(drop)
     }
 

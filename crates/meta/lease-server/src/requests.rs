@@ -49,7 +49,7 @@ impl Server {
             LeaseAction::MakeWay { uses, waits } => volume.make_way(session, uses, waits).await,
             LeaseAction::FlushMounts => volume.flush_mounts().await.map(LeaseResponse::Flushed),
             LeaseAction::Read { query, is_leased } => {
-                // After a leader change it is not known who holds what, and the holders need such reads to flush.
+                // After a leader change the lease holders are unknown, and they need these reads in order to flush.
                 let answer =
                     if is_leased { self.common.service.read(query) } else { self.read(Some(session), query) };
                 let answer = answer.await?;
@@ -89,7 +89,7 @@ impl Volume {
     ) -> Result<LeaseResponse, CallError> {
         let (Sender { session, generation }, received) = (sender, self.common.now());
         if self.common.service.read_only().is_some() {
-            // It is not the mount's fault if its flush is refused.
+            // A refused flush is not the mount's fault, so it counts as progress.
             self.with(|table, now| table.note_progress(session, now));
         }
         self.demote_idle_writer(session);

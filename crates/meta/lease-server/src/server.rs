@@ -50,13 +50,13 @@ pub(crate) struct Common {
     /// The feature level is known to allow scopes.
     pub(crate) has_scopes: AtomicBool,
     node_names: OnceLock<NodeNames>,
-    /// The last reading of the clock, and the time that it stood for.
+    /// The last reading of the real clock, and the lease time that it corresponded to.
     clock: Mutex<(Instant, Duration)>,
 }
 
 impl Common {
-    /// The time since this leadership began, without the time for which the process was stopped. No poll could arrive
-    /// meanwhile, so that time must not count as the silence of a session.
+    /// The time since this leadership began, excluding periods in which the process was suspended. No poll could arrive
+    /// during those, so they must not count as a session's silence.
     pub(crate) fn now(&self) -> Duration {
         let mut clock = self.clock.lock();
         let now = Instant::now();

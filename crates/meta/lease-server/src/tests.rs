@@ -1,4 +1,5 @@
-//! The server over the real state machine, in paused time. The mounts speak the protocol of release 0.2, and can be made sick.
+//! Tests of the server with the real state machine, in paused time. The mounts use the protocol of release 0.2, and can
+//! be made to misbehave.
 
 mod deadlines;
 mod leaders;
@@ -109,9 +110,9 @@ struct World {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Health {
     Well,
-    /// It polls, but neither returns leases nor joins, like a mount that cannot reach the agents.
+    /// The mount polls, but neither returns leases nor joins, as if it could not reach the agents.
     Stuck,
-    /// It sends nothing.
+    /// The mount sends nothing.
     Away,
 }
 

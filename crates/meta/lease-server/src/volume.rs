@@ -38,8 +38,8 @@ pub(crate) struct Volume {
     pub(crate) records: Records,
     /// Locked after `state`, if both are.
     pub(crate) late: Mutex<LateHolders>,
-    /// Held while the blocked files are read, so that an older result cannot replace a newer one. It has those that were
-    /// reported as overdue.
+    /// Held while the blocked files are read, so that an older result cannot replace a newer one. It guards the set of
+    /// files already reported as overdue.
     pub(crate) finding: tokio::sync::Mutex<BTreeSet<Ino>>,
     pub(crate) flushes: Flushes,
 }
@@ -120,8 +120,8 @@ impl Volume {
         (verdict, Admission { volume: Arc::clone(self), ticket })
     }
 
-    /// Waits for `work` of the service without which a session cannot flush. While it stalls, the session counts as making
-    /// progress, so that a slow metadata disk does not cost a healthy mount its writes.
+    /// Awaits service `work` that a session needs in order to flush. While the work stalls, the session counts as
+    /// making progress, so that a slow metadata disk does not cost a healthy mount its writes.
     pub(crate) async fn excuse_stall<T>(
         self: &Arc<Self>,
         session: SessionId,
@@ -146,7 +146,7 @@ impl Volume {
         Arc::clone(self.state().polls.entry(session).or_default())
     }
 
-    /// Drops the leases of a session that is closed, and lets its mount know. The files that it has logged are blocked first.
+    /// Drops a closed session's leases and notifies its mount. Files with intents from that session are blocked first.
     pub(crate) async fn remove(self: &Arc<Self>, session: SessionId) -> Result<(), CallError> {
         self.find_blocked().await?;
         self.late().note_closed(session);

@@ -75,7 +75,7 @@ impl Drop for Entry {
     }
 }
 
-/// Waits for `verdict` as one of the calling node's waiters. `None` if it had to give way to a newer one.
+/// Waits for `verdict`, counted against the calling node's limit. Returns `None` if a newer request displaced this one.
 pub(crate) async fn wait<T>(verdict: impl Future<Output = T>) -> Option<T> {
     let Ok((waiters, node)) = CALLER.try_with(Clone::clone) else { return Some(verdict.await) };
     let (sender, displaced) = oneshot::channel();

@@ -1,7 +1,9 @@
-//! Contention: an inode whose leases are recalled repeatedly gets none for a while, except those that pages need.
+//! Contention: an inode whose leases are recalled repeatedly gets no leases for a while, except those that the page
+//! cache needs.
 //!
-//! A reader that polls a busy file is not contention. Each poll costs the writer one flush, whereas a writer without a lease commits
-//! every write. So recalls by readers count only in rapid succession, and the writer's taking its lease back never does.
+//! A reader that polls a busy file is not contention: each poll costs the writer one flush, whereas a writer without a
+//! lease would commit every write. So recalls by readers count only in rapid succession, and the writer's reacquiring
+//! its lease never counts.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -46,7 +48,7 @@ struct Streak {
     limit: Duration,
     /// Its last recall, or its last change during the pause.
     changed: Duration,
-    /// A write lease was recalled, so the pause applies to those too.
+    /// Whether a write lease was recalled, in which case the pause applies to write leases too.
     pauses_writers: bool,
 }
 

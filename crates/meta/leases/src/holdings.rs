@@ -12,14 +12,14 @@ use types::Ino;
 
 use crate::MOUNT_TERM;
 
-/// A request for leases that is on its way.
+/// Identifies a lease request in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Acquisition(u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Holding {
     lease: Lease,
-    /// The stamps since which it has been at least a read lease, and a write lease.
+    /// The stamps since which the lease has been held at least for reading, and for writing.
     read_since: u64,
     write_since: u64,
     /// When it was granted, lowered or last used for a change.
@@ -41,12 +41,13 @@ pub struct Holdings {
     held: BTreeMap<Ino, Holding>,
     /// How many returns of each lease are under way.
     returning: BTreeMap<Ino, u32>,
-    /// For each request on its way, the leases that were returned since it was sent. Its response may be older than that.
+    /// For each request in flight, the leases returned since it was sent. Its response may predate those returns.
     acquiring: BTreeMap<Acquisition, BTreeSet<Ino>>,
 }
 
 impl Holdings {
-    /// No leases. The generations of this engine are above `generation`, which must be at least that of every earlier engine.
+    /// Creates empty holdings. This engine's generations are above `generation`, which must be at least that of every
+    /// earlier engine.
     pub fn new(generation: u64) -> Holdings {
         Holdings { generation, ..Holdings::default() }
     }
@@ -141,7 +142,7 @@ impl Holdings {
         acquisition
     }
 
-    /// Takes the leases that a request was granted, except those that a return has overtaken.
+    /// Installs the leases that a request was granted, except those that were returned while it was in flight.
     pub fn end_acquire(
         &mut self,
         acquisition: Acquisition,
@@ -166,12 +167,13 @@ impl Holdings {
     /// Takes the write lease on an inode that the journal has just created.
     pub fn created(&mut self, ino: Ino, now: Duration) {
         if self.lease(ino) < Lease::Write {
-            // Nothing that was ever read of it can be older than the lease.
+            // The inode is new, so no cached data can predate the lease.
             self.raise(ino, Lease::Write, now).read_since = 0;
         }
     }
 
-    /// Takes a lease that an earlier engine held. It is not valid, and only serves to return it.
+    /// Records a lease that an earlier engine held. It permits no caching, and is recorded only so that it can be
+    /// returned.
     pub fn inherit(&mut self, ino: Ino, lease: Lease) {
         self.raise(ino, lease, Duration::ZERO);
     }
@@ -204,7 +206,7 @@ impl Holdings {
         }
     }
 
-    /// The lease may be acquired again.
+    /// Ends the return of a lease, after which it may be acquired again.
     pub fn end_return(&mut self, ino: Ino) {
         match self.returning.get_mut(&ino) {
             Some(count) if *count > 1 => *count -= 1,

@@ -1,13 +1,8 @@
 //! The lease protocol of shared mounts, as two state machines without clocks or I/O.
 //!
-//! A mount may cache what it has a lease on. The service recalls the lease before another mount gets in its way. [`Table`] is the
-//! service's side for one volume, and [`Holdings`] is a mount's side. docs/design/leases.md gives the reasons.
-//!
-//! | module | has |
-//! |---|---|
-//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases; the order of waiting requests; deadlines; durable scopes |
-//! | `contention` | inodes whose leases are recalled so often that caching them costs more than it saves |
-//! | `holdings` | the leases that one mount holds |
+//! A mount may cache an inode while it holds a lease on it. The service recalls the lease before another mount makes a
+//! conflicting access. [`Table`] is the service's side for one volume, and [`Holdings`] is a mount's side.
+//! docs/design/leases.md explains the design.
 
 #![no_std]
 

@@ -35,7 +35,8 @@ pub enum Event {
     Recalled(SessionId),
     /// The read leases of a silent or late session were dropped.
     Expired(SessionId),
-    /// A silent or late session has a write lease that is in the way. Close the session, then call [`Table::remove`].
+    /// A silent or late session holds a write lease that blocks a request. Close the session, then call
+    /// [`Table::remove`].
     Fence(SessionId),
 }
 
@@ -59,17 +60,17 @@ struct Holder {
     /// When it last polled this leader, and when it last made progress with a flush.
     heard: Option<Duration>,
     progressed: Option<Duration>,
-    /// The last leader was already waiting for it.
+    /// Whether the previous leader was already waiting for this session.
     has_inherited_countdown: bool,
     scoping: Scoping,
     /// The last serial number of a grant or a recall.
     serial: u64,
-    /// The highest lease that its row allows for.
+    /// The strongest lease that the session's stored record permits.
     recorded: Lease,
     /// When it last had, or asked for, a write lease.
     wrote: Duration,
     held: BTreeSet<Ino>,
-    /// Those of them that it has write leases on.
+    /// The inodes on which the session holds write leases.
     written: BTreeSet<Ino>,
     /// Recalls that it has not acknowledged.
     recalls: BTreeMap<Ino, Recall>,
@@ -83,7 +84,7 @@ struct Holder {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Table {
     holders: BTreeMap<SessionId, Holder>,
-    /// No list is empty.
+    /// The leases on each inode. No list is empty.
     holdings: BTreeMap<Ino, Vec<Holding>>,
     /// The number of write leases of all sessions.
     writes: usize,
@@ -102,8 +103,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// The table of a leader that took over at `since`. Each of the `recorded` sessions counts as the holder of its highest lease on
-    /// all inodes in its scope, until it joins or its time is up.
+    /// Creates the table of a leader that took over at `since`. Each `recorded` session is assumed to hold its
+    /// strongest recorded lease on every inode in its scope, until it rejoins or times out.
     pub fn new(
         recorded: impl IntoIterator<Item = (SessionId, Lease, Option<LeaseScope>)>,
         since: Duration,

@@ -1,10 +1,12 @@
-//! rename(2) of one file to one name, on two mounts at once: one caller has moved it, the other one is told `ENOENT`.
+//! Makes sure that when two mounts rename one file to the same name at once, one succeeds and the other gets `ENOENT`.
 //!
-//! The kernel looks up the old name, then the new one, and reports success without a request if both have one node ID, as those of
-//! two hard links do. If another mount moves the file in between, both callers would take it for theirs. So the second lookup is
-//! answered with an alias then: the kernel sends the rename, and the service decides.
+//! The kernel looks up the old name and then the new one. If both have the same node ID, as two hard links do, it
+//! reports success without sending a request. If another mount moves the file between the two lookups, both callers
+//! would believe that they had moved it. In that case the second lookup is answered with an alias, so the kernel sends
+//! the rename and the metadata service decides.
 //!
-//! The first lookup may be answered from the kernel's cache. The engine then goes by the names that it has let the kernel cache.
+//! The kernel may answer the first lookup from its cache. The engine then relies on its record of the names that it has
+//! let the kernel cache.
 
 use std::time::Duration;
 
@@ -18,23 +20,24 @@ use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 use crate::references::Place;
 
-/// Threads that are remembered. Of two in one slot the later one counts.
+/// The number of slots for remembering threads. If two threads share a slot, the later one wins.
 const CALLERS: usize = 1_024;
 
 /// For how long after a name was given a lifetime a rename(2) may be between its two lookups.
 const BETWEEN_LOOKUPS: Duration = Duration::from_secs(60);
 
-/// How often a caller that has not gone to sleep yet is looked at, and the interval.
+/// How many times, and at what interval, a caller that is still running is inspected.
 const LOOKS: u32 = 1_000;
 const LOOK: Duration = Duration::from_millis(1);
 
 /// What a thread has looked up last.
 #[derive(Default)]
 enum Last {
-    /// Not known: its walk of a path may have begun with an earlier process, since each begins with another request than a lookup.
+    /// Unknown. The thread's path walk may have begun under an earlier engine, since every walk begins with a request
+    /// other than a lookup.
     #[default]
     Unknown,
-    /// Nothing that a rename could go on with.
+    /// Nothing that could be the first lookup of a rename.
     Nothing,
     Found(Place, NodeId),
 }
@@ -57,7 +60,8 @@ impl LastLookups {
         *self.slot(pid) = (pid, Last::Found(place, id));
     }
 
-    /// Forgets a thread's lookup when it goes on to anything but the next one, or the check of a directory for it.
+    /// Forgets a thread's last lookup when it sends anything but another lookup, or the directory permission check that
+    /// precedes one.
     pub(crate) fn note_request(&self, pid: u32, op: &Op) {
         let mut slot = self.slot(pid);
         match (op, &*slot) {
@@ -76,13 +80,15 @@ impl LastLookups {
 }
 
 impl SharedMount {
-    /// Retires the node ID by which the caller has just found this inode under another name, if it has lost that name since.
+    /// Retires the node ID under which the caller just found this inode by another name, if the inode has lost that
+    /// name since.
     pub(crate) async fn retire_if_moved(&self, ctx: Ctx, place: &Place, attr: &Attr) -> Result<(), Errno> {
         match self.last_lookups.take(ctx.pid) {
             Last::Found(before, id) if id.ino() == attr.ino && before != *place => {
                 self.retire_if_gone(id, &before, attr).await?;
             }
-            // A failover may lie between both lookups. A directory may as well be one on the way, whose dentry has to stay.
+            // A failover may have happened between the two lookups. But a directory may just be part of the path, and
+            // its dentry must then stay.
             Last::Unknown
                 if self.before.is_some()
                     && attr.kind == FileKind::File
@@ -104,7 +110,8 @@ impl SharedMount {
         match self.find(before).await {
             Ok(there) if there.ino == attr.ino => {}
             Err(Errno::EIO) => return Err(Errno::EIO),
-            // Their ends meet in the kernel's inode, and an alias is another one. The kernel walks both paths once more.
+            // The ends of a FIFO or socket meet in the kernel's inode, and an alias would be a different inode. Make
+            // the kernel walk both paths again instead.
             _ if matches!(attr.kind, FileKind::Fifo | FileKind::Socket) => {
                 self.dentries.relocate(id, before, None);
                 return Err(Errno::ESTALE);
@@ -129,7 +136,7 @@ impl SharedMount {
             match threads.call(ctx.pid) {
                 Some(Call::Running) => sleep(LOOK).await,
                 Some(Call::Rename) => break,
-                // An expiry that waits for a lock is the only sign of a rename by a caller that is not visible.
+                // If the caller's thread is not visible, an expiry waiting for a lock is the only sign of a rename.
                 None if self.lifetimes.has_names(attr.ino) => break,
                 _ => return Vec::new(),
             }

@@ -8,7 +8,7 @@ use crate::lifetimes::Shown;
 use crate::mount::{NO_TIME, SharedMount};
 use crate::references::Place;
 
-/// How often other mounts may make and remove a name within one open(2).
+/// How many times other mounts may create and remove a name during one open(2).
 const RACES_MAX: u32 = 1_000;
 
 /// The permission bits of one class of users.
@@ -78,8 +78,8 @@ impl SharedMount {
         Ok(Outcome::Created { nodeid: id.0, attr, ttl, handle, keep_cache: false, direct: true })
     }
 
-    /// Opens the file of another mount as if it was created, so the kernel checks no permissions. What is in doubt is `ESTALE`: the
-    /// kernel walks the path again then, but only once.
+    /// Opens a file that another mount created, and reports it as newly created, so the kernel checks no permissions.
+    /// In any doubtful case it returns `ESTALE`, and the kernel walks the path again, but only once.
     async fn open_existing(&self, ctx: Ctx, place: &Place, flags: OpenFlags) -> Result<Outcome, Errno> {
         let entering = self.entering.begin();
         let Shown { attr, stamp, .. } = self.find_shown(ctx, place).await?;
@@ -125,7 +125,7 @@ impl SharedMount {
         if flags.keeps_atime {
             return Ok(false);
         }
-        // In a sticky directory, `fs.protected_regular` refuses a stranger's file.
+        // In a sticky directory, `fs.protected_regular` refuses to open another user's file.
         let dir = self.shown(ctx, || Op::GetAttr { ino: place.parent.ino() }).await?.attr;
         if dir.mode & STICKY != 0 && dir.uid != attr.uid {
             return Ok(false);

@@ -23,7 +23,7 @@ struct Dentry {
     given: Option<Instant>,
     /// The lease stamp from before the name was last seen to refer to the inode.
     stamp: Option<u64>,
-    /// Its last lifetime was ended under the lease, so nobody has followed it while it was stale.
+    /// Whether the name's last lifetime ended while the lease was held, so no caller followed it while it was stale.
     is_settled: bool,
 }
 
@@ -35,7 +35,7 @@ struct Node {
     is_incomplete: bool,
 }
 
-/// See the module.
+/// The recorded dentries of each node ID.
 #[derive(Default)]
 pub(crate) struct Dentries(Mutex<HashMap<NodeId, Node>>);
 
@@ -96,7 +96,8 @@ impl Dentries {
         }
     }
 
-    /// Records that the kernel no longer uses the names of an inode, or of all, if it `is_leased` still.
+    /// Records that the kernel no longer uses the names of one inode, or of all, provided that the inode still
+    /// `is_leased`.
     pub(crate) fn settle(&self, key: Ino, is_leased: impl Fn(Ino) -> bool) {
         let settle = |id: NodeId, node: &mut Node| {
             if is_leased(id.ino()) {
@@ -153,8 +154,8 @@ impl Dentries {
         all
     }
 
-    /// The names of a node ID that were given a lifetime `within` this time, and that another mount may have removed. No mount has
-    /// if the name `is_protected` by a lease since its stamp.
+    /// The names of a node ID that were given a lifetime `within` this time, and that another mount may have removed. A
+    /// name that `is_protected` by a lease since its stamp cannot have been removed.
     pub(crate) fn unconfirmed(
         &self,
         id: NodeId,

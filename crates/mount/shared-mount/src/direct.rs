@@ -57,7 +57,8 @@ impl SharedMount {
         Ok(outcome)
     }
 
-    /// The same for an [`Op::Write`], which the caller keeps because it may be short.
+    /// Like [`SharedMount::serve_direct`], for an [`Op::Write`]. The caller keeps the operation, because the write may
+    /// be short.
     pub async fn write_direct(&self, op: &Op, ctx: Ctx) -> Result<Outcome, Errno> {
         let mut tries = 0;
         loop {
@@ -68,7 +69,7 @@ impl SharedMount {
         }
     }
 
-    /// The same for an [`Op::GetAttr`] or [`Op::CreateNameless`], whose inode is held.
+    /// Like [`SharedMount::serve_direct`], for an [`Op::GetAttr`] or [`Op::CreateNameless`]. It also holds the inode.
     pub async fn hold(self: Arc<Self>, op: Op, ctx: Ctx) -> Result<(Hold, Attr), Errno> {
         let (outcome, _entering) = self.enter_with_room(op, ctx).await?;
         self.vfs.drop_references(&outcome);

@@ -45,7 +45,7 @@ impl SharedMount {
         {
             return Err(Errno::EAGAIN);
         }
-        // Earlier stores to a mapping would move the time when they are written. A truncation blocks write-back.
+        // Write back mapped pages first, or they would change the mtime later. A truncation blocks write-back.
         if let Op::SetAttr { set, .. } = &op
             && set.mtime.is_some()
             && set.size.is_none()

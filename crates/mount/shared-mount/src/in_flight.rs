@@ -1,4 +1,4 @@
-//! Operations in flight, and the wait for those that have begun by now.
+//! Tracks operations in flight, so that a task can wait for those that have already begun.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ pub(crate) struct InFlight {
     ended: Notify,
 }
 
-/// Such an operation, until it is dropped.
+/// A guard that counts one operation as in flight.
 pub(crate) struct Flight<'a> {
     of: &'a InFlight,
     number: u64,

@@ -1,14 +1,10 @@
 //! How long the kernel caches attributes and names.
 //!
-//! Both live for at most a second, and never beyond the lease. A name is cached under the lease of the inode that it refers to,
-//! because every command that removes a name also changes that inode. Creating a file therefore invalidates no name.
+//! Both are cached for at most a second, and never beyond the lease. A name is cached under the lease of the inode that
+//! it refers to, because every command that removes a name also changes that inode. Creating a file therefore
+//! invalidates no name.
 //!
-//! | module | has |
-//! |---|---|
-//! | `wakeups` | when a lifetime has begun |
-//! | `ending` | the invalidations before a lease is returned |
-//! | `lockers` | the slow requests behind which no expiry may queue |
-//! | `gates` | what keeps callers from names that cannot be expired at once |
+//! TABLE
 
 mod ending;
 mod gates;
@@ -37,7 +33,7 @@ use crate::references::Place;
 /// The longest lifetime.
 const LIFETIME: Duration = Duration::from_secs(1);
 
-/// A lifetime that was given within this time outlasts the work on a listing.
+/// A lifetime given within this time will still be valid when a listing has been processed.
 const FRESH: Duration = Duration::from_millis(600);
 
 /// The kernel starts a lifetime when the caller wakes up. Where the engine cannot observe that, it assumes that this happens within
@@ -57,7 +53,7 @@ const RECALLED_PAUSE: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy)]
 pub(crate) struct Shown {
     pub(crate) attr: Attr,
-    /// They do not change by themselves, as those of a file with buffered writes do.
+    /// Whether the attributes stay constant. Those of a file with buffered writes do not.
     pub(crate) is_stable: bool,
     /// The lease stamp from before they were read.
     pub(crate) stamp: u64,
@@ -72,7 +68,7 @@ pub(crate) struct Lifetimes {
     expires_names: bool,
     /// After a failover: when everything that the previous engine gave out has expired.
     inherited_until: Option<Instant>,
-    /// The same, if that engine may have left a gate closed.
+    /// Like `inherited_until`, but set only if the previous engine may have left a gate closed.
     inherited_gate: Option<Instant>,
     /// When this engine began.
     began: Instant,
@@ -89,7 +85,7 @@ struct Given {
     recalled: Option<Instant>,
 }
 
-/// The lifetime of a name from one reply.
+/// The cache lifetime that one reply gave a name.
 struct GivenName {
     place: Place,
     wakeup: Arc<Wakeup>,
@@ -307,7 +303,7 @@ impl SharedMount {
     }
 
     fn give(&self, ino: Ino, stamp: u64, note: impl FnOnce(&mut Given, Instant)) -> Duration {
-        // Locked before the lease is checked: a return that begins afterwards finds the note.
+        // Lock before checking the lease, so that a lease return that begins afterward sees this lifetime.
         let mut given = self.lifetimes.given();
         let lifetime = self.leases().lifetime(ino, stamp).saturating_sub(WAKE_MAX).min(LIFETIME);
         let now = Instant::now();

@@ -1,10 +1,10 @@
-//! Locks of fcntl(2) and flock(2), which exclude processes on all mounts of the volume.
+//! The locks of fcntl(2) and flock(2), which exclude processes on all mounts of the volume.
 //!
-//! The metadata service has them, and queues requests that have to wait. Of those that wait on this mount one polls for all: so
-//! they cost the service no more than one query now and then for each mount.
+//! The metadata service stores the locks and queues the requests that must wait. One waiting request on this mount
+//! polls on behalf of all, so waiting costs the service only an occasional query per mount.
 //!
-//! To lock a range again is to have it locked as before. So a request that comes again after the death of a process is simply
-//! run, and takes no command slot for as long as it waits.
+//! Locking a range is idempotent. A request that the kernel resends after an engine failure is therefore simply run
+//! again, and needs no command slot while it waits.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -22,28 +22,29 @@ use vfs::{Ctx, Handle, Outcome, errno};
 
 use crate::mount::SharedMount;
 
-/// From one poll for requests that have got their locks to the next: at first, and at most. It doubles each time.
+/// The first and the longest interval between polls for granted locks. The interval doubles after each poll.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(50);
 
-/// The kernel tells of the last close of an open file after close(2) has returned. An flock(2) that does not wait is tried once more
-/// after this time, as such a close on another mount may be under way.
+/// The kernel reports the last close of an open file only after close(2) has returned. A non-blocking flock(2) is
+/// therefore retried once after this time, in case such a close is in progress on another mount.
 const CLOSE_MAX: Duration = Duration::from_millis(10);
 
-/// How often the service is asked for the owners of the locks that are waited for: so it notices nodes that are gone.
+/// How often the service is asked who owns the awaited locks, which makes it notice dead nodes.
 const TEST_EVERY: Duration = Duration::from_secs(2);
 
-/// Owners are divided among so many orders.
+/// The number of mutexes over which lock owners are spread to order their commands.
 const ORDERS: usize = 32;
 
 /// An owner that may have locks on a file.
 #[derive(Clone, Copy)]
 struct Owned {
-    /// The open file by which it has asked last.
+    /// The file handle of the owner's latest request.
     handle: u64,
-    /// Raised each time it asks: what was locked before an unlock is told from what is locked after it.
+    /// Incremented for each request, to distinguish locks taken before an unlock from those taken after it.
     asked: u64,
-    /// It may believe that it has a lock. Until then the service may have granted a request whose caller still waits.
+    /// Whether the owner may believe that it holds a lock. Before that, the service may have granted a request whose
+    /// caller still waits.
     is_told: bool,
 }
 
@@ -51,17 +52,17 @@ struct Owned {
 #[derive(Default)]
 pub(crate) struct Locks {
     owned: Mutex<BTreeMap<(Ino, LockOwner), Owned>>,
-    /// Those of an earlier process are among them.
+    /// Set once the locks taken under an earlier engine have been loaded.
     are_found: OnceCell<()>,
     waiting: Mutex<HashMap<u64, Arc<Waiting>>>,
     /// Held by the request that polls.
     turn: tokio::sync::Mutex<()>,
-    /// Commands of one owner follow one another: the kernel gives the number of a closed file to the next one that is opened, and a
-    /// late unlock would take that one's lock.
+    /// Serializes each owner's commands. The kernel reuses a closed file's owner ID for the next file opened, so a late
+    /// unlock could otherwise release the new file's lock.
     order: [tokio::sync::Mutex<()>; ORDERS],
-    /// Read by each close of an open file that gives up locks.
+    /// Read-locked by each final close that releases locks.
     releasing: RwLock<()>,
-    /// Something was unlocked here: another one on this mount may have it now.
+    /// Signals a local unlock, after which a waiter on this mount may have been granted the lock.
     unlocked: Notify,
 }
 
@@ -70,11 +71,11 @@ struct Waiting {
     ino: Ino,
     lock: Lock,
     is_interrupted: AtomicBool,
-    /// There is a reason to ask for the lock again.
+    /// Signals that the request should ask for the lock again.
     called: Notify,
 }
 
-/// The same, until it is dropped.
+/// A guard that keeps a request registered as waiting.
 struct Entry<'a> {
     of: &'a Locks,
     request: u64,
@@ -100,14 +101,14 @@ impl Locks {
         (self.owned().len(), self.waiting().len())
     }
 
-    /// An owner may have locks on a file from now on.
+    /// Records that an owner may hold locks on a file from now on.
     fn note(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
         let known = owned.entry((ino, owner)).or_insert(Owned { handle, asked: 0, is_told: false });
         *known = Owned { handle, asked: known.asked + 1, is_told: known.is_told };
     }
 
-    /// The same for one that is told of a lock.
+    /// Like `note`, for an owner that is being told that it holds a lock.
     fn note_told(&self, ino: Ino, owner: LockOwner, handle: u64) {
         let mut owned = self.owned();
         let asked = owned.get(&(ino, owner)).map_or(0, |known| known.asked);
@@ -122,7 +123,7 @@ impl Locks {
         self.owned().get(&(ino, owner)).copied()
     }
 
-    /// The owners that have asked through an open file last.
+    /// The owners whose latest request used this file handle.
     fn of_handle(&self, ino: Ino, handle: Handle) -> Vec<LockOwner> {
         let first = (ino, LockOwner { kind: LockKind::Record, id: 0 });
         let last = (ino, LockOwner { kind: LockKind::Flock, id: u64::MAX });
@@ -180,7 +181,8 @@ impl SharedMount {
         self.locks.find(ino, owner).is_some()
     }
 
-    /// A signal reached the caller of a request. If that waits for a lock it ends soon: with the lock, or with `EINTR`.
+    /// Handles a signal to a request's caller. If the request waits for a lock, it soon ends with the lock or with
+    /// `EINTR`.
     pub(crate) fn interrupt_lock(&self, request: u64) {
         if let Some(waiting) = self.locks.waiting().get(&request) {
             waiting.is_interrupted.store(true, Ordering::Relaxed);
@@ -210,11 +212,11 @@ impl SharedMount {
                     self.locks.note_told(ino, lock.owner, lock.handle);
                     return Ok(Outcome::Done);
                 }
-                // The service takes no changes now.
+                // The service is not accepting changes.
                 Err(Errno::ENOSPC) => return Err(Errno::ENOLCK),
                 Err(error) => return Err(error),
                 Ok(Reply::Done) => {
-                    // Again: a close may have looked in between, and found what was locked before.
+                    // Record the owner again: a concurrent close may have removed the earlier record.
                     self.locks.note_told(ino, lock.owner, lock.handle);
                     return Ok(Outcome::Done);
                 }
@@ -235,7 +237,8 @@ impl SharedMount {
         }
     }
 
-    /// Takes a request that failed out of the queue, where it would get a lock that no caller gives up. Returns whether it has the lock.
+    /// Removes a failed request from the service's queue, where it would be granted a lock that no caller releases.
+    /// Returns whether it was already granted.
     async fn leave_queue(&self, ino: Ino, lock: Lock, request: u64) -> bool {
         loop {
             match self.call_lock(Command::Lock { ino, lock, request, waits: false }).await {
@@ -245,7 +248,7 @@ impl SharedMount {
         }
     }
 
-    /// Whether an open file may have given up a lock since the last look, which that may not have shown yet. Waits for its end.
+    /// Whether a close may have released a lock without the last attempt seeing it. Waits for such closes to finish.
     async fn may_be_closed(&self, kind: LockKind) -> bool {
         if kind == LockKind::Flock {
             self.clock.sleep(CLOSE_MAX).await;
@@ -257,7 +260,7 @@ impl SharedMount {
         is_closing || kind == LockKind::Flock
     }
 
-    /// Has a command run that can be run again, and belongs to no request. `Reply::Failed` is an error here.
+    /// Runs an idempotent command that belongs to no kernel request. `Reply::Failed` becomes an error.
     async fn call_lock(&self, command: Command) -> Result<Reply, Errno> {
         match self.session().call(command).await {
             Ok(Reply::Failed(errno)) => Err(errno),
@@ -272,21 +275,21 @@ impl SharedMount {
             let _turn = self.locks.turn.lock().await;
             self.poll().await;
         };
-        // Dropped, the turn is another one's.
+        // If this future is dropped, another waiter takes over the polling.
         tokio::select! {
             () = waiting.called.notified() => {}
             () = poll => {}
         }
     }
 
-    /// Calls requests that have got their locks, until the session is over.
+    /// Wakes the requests whose locks were granted, until the session ends.
     async fn poll(&self) {
         let began = self.clock.elapsed();
         let (mut backoff, mut asked, mut tested) = (Backoff::new(POLL_MIN, POLL_MAX), began, began);
         loop {
-            // A service of another process answers when there is something to tell: then the pause is over.
+            // A remote service holds the poll until it has news, and that time counts toward the pause.
             let rest = (asked + backoff.next_pause()).saturating_sub(self.clock.elapsed());
-            // Dropping either loses nothing: it is asked now.
+            // Both branches are cancel safe: the service is polled next in either case.
             tokio::select! {
                 () = self.locks.unlocked.notified() => {}
                 () = self.clock.sleep(rest) => {}
@@ -297,7 +300,7 @@ impl SharedMount {
                 Ok(Answer::Rows(rows)) => {
                     granted_requests(&rows).into_iter().for_each(|request| self.locks.call(request));
                 }
-                // Each finds out by itself.
+                // Wake all waiters; each discovers the error with its own request.
                 _ => return self.locks.call_all(),
             }
             if self.clock.elapsed() >= tested + TEST_EVERY {
@@ -307,7 +310,7 @@ impl SharedMount {
         }
     }
 
-    /// Asks for the owner of each lock that is waited for. Requests for what is free are called.
+    /// Asks who owns each awaited lock, and wakes the requests whose lock is free.
     async fn test_all(&self) {
         let all: Vec<(u64, Arc<Waiting>)> =
             self.locks.waiting().iter().map(|(request, waiting)| (*request, Arc::clone(waiting))).collect();
@@ -332,7 +335,7 @@ impl SharedMount {
         let (volume, session) = (info.volume, info.session);
         match self.ask(Query::TestLock { volume, ino, session, owner, range }).await? {
             Answer::Locks(found) => Ok(Outcome::Lock(found.first().map(|lock| {
-                // The kernel looks for the process here: that of another node would be a stranger.
+                // The kernel resolves the PID locally, so another node's PID would name an unrelated process.
                 (lock.range, if lock.node == info.node { lock.pid } else { 0 })
             }))),
             other => Err(errno::of_wrong_answer(&other)),
@@ -361,13 +364,13 @@ impl SharedMount {
         Ok(Outcome::Done)
     }
 
-    /// All of an owner's locks on a file go.
+    /// Releases all of an owner's locks on a file.
     async fn unlock_all(&self, ino: Ino, owner: LockOwner) {
         loop {
             match self.unlock(ino, owner, 0, u64::MAX).await {
-                // The service takes no changes now, and others wait for the locks.
+                // The service is not accepting changes. Retry, because others wait for these locks.
                 Err(Errno::ENOSPC) if !self.is_over() => self.clock.sleep(POLL_MAX).await,
-                // They have gone with the session.
+                // The locks ended with the session.
                 Err(error) => {
                     return tracing::debug!(%ino, %error, "cannot release the locks of a closed file");
                 }
@@ -376,14 +379,16 @@ impl SharedMount {
         }
     }
 
-    /// close(2) of one descriptor: the record locks of its process go, whichever descriptor they were taken by.
+    /// Handles close(2) of one descriptor, which releases all record locks of its process on the file, whichever
+    /// descriptor took them.
     pub(crate) async fn close(&self, ino: Ino, owner: u64) {
         self.unlock_all(ino, LockOwner { kind: LockKind::Record, id: owner }).await;
     }
 
-    /// The last descriptor of an open file is closed: its own locks go, of which the kernel tells nothing.
+    /// Handles the last close of an open file by releasing that open file's locks, for which the kernel sends no
+    /// unlock.
     pub(crate) async fn release(&self, ino: Ino, handle: Handle) {
-        // An earlier process may have taken them.
+        // The locks may have been taken under an earlier engine.
         _ = self.find_locks().await;
         let owners = self.locks.of_handle(ino, handle);
         if !owners.is_empty() {
@@ -397,7 +402,7 @@ impl SharedMount {
         }
     }
 
-    /// Learns what an earlier process has locked.
+    /// Loads the locks that were taken under an earlier engine.
     async fn find_locks(&self) -> Result<(), Errno> {
         if self.before.is_none() {
             return Ok(());

@@ -67,7 +67,7 @@ pub struct SharedMount {
     pub(crate) retries: Retries,
     pub(crate) pages: Option<Pages>,
     pub(crate) turns: Turns,
-    /// Another mount is reading many files that this one has written.
+    /// Signals that another mount is reading many files that this one has written.
     pub(crate) is_scanned: tokio::sync::Notify,
     /// Operations in flight that may give the kernel a reference.
     pub(crate) entering: InFlight,
@@ -80,7 +80,8 @@ pub struct SharedMount {
 }
 
 impl SharedMount {
-    /// A mount over `parts`. [`SharedMount::run_leases`] has to run beside it, and [`SharedMount::tidy`] be called once a second.
+    /// Creates a mount from `parts`. The caller must run [`SharedMount::run_leases`], and call [`SharedMount::tidy`]
+    /// once a second.
     pub fn new(parts: Parts) -> SharedMount {
         let Parts { vfs, clock, before, prune_kernel, notify, expires_names, mut open_files } = parts;
         let leases = vfs.leases().expect("a shared mount has a shared session");
@@ -117,7 +118,8 @@ impl SharedMount {
         self.serve_in_place(&mut op, ctx).await
     }
 
-    /// The same. An [`Op::Write`] stays with the caller, with its inode's number; any other operation is taken.
+    /// Like [`SharedMount::serve`]. An [`Op::Write`] stays with the caller, with its node ID replaced by the inode
+    /// number; any other operation is consumed.
     pub(crate) async fn serve_in_place(&self, op: &mut Op, ctx: Ctx) -> Result<Outcome, Errno> {
         if let Some((id, count)) = op.drops_references() {
             return self.forget(ctx, NodeId(id), count).await;
@@ -176,7 +178,7 @@ impl SharedMount {
         outcome
     }
 
-    /// The rarer operations, apart because a future is as large as its largest branch.
+    /// Handles the rarer operations. They are separate because a future is as large as its largest branch.
     async fn handle_others(&self, op: Op, id: NodeId, ctx: Ctx, is_checked: bool) -> Result<Outcome, Errno> {
         if is_checked {
             self.check_paths(ctx, id, &op).await?;
@@ -209,7 +211,7 @@ impl SharedMount {
             Op::Unlock { ino, owner, start, last } => self.unlock(ino, owner, start, last).await,
             Op::StatFs { ino } => self.statfs(ino).await,
             Op::CopyRange { .. } | Op::Fallocate { .. } => self.run_with_room(op, ctx).await,
-            // What is a hole here may have data in dirty pages, and a sync of the mount includes those.
+            // A hole may have data in dirty mapped pages, and syncing the mount must include those pages too.
             Op::Seek { .. } | Op::SyncFs => {
                 self.write_mapped_pages(matches!(op, Op::Seek { .. }).then_some(id)).await;
                 self.run(op, ctx).await
@@ -304,8 +306,8 @@ impl SharedMount {
         }
     }
 
-    /// Notices that the session was fenced. Without leases, reads alone would not: the service answers them as long as this node
-    /// has any session of the volume.
+    /// Detects that the session was fenced. Without leases, reads alone would not: the service answers them while this
+    /// node has any session on the volume.
     async fn check_session(&self) {
         if self.leases().is_supported() {
             return;

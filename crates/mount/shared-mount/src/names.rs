@@ -52,9 +52,9 @@ impl SharedMount {
         }
         let mut may_move = false;
         if self.references.has_elsewhere(&shown.attr, place) {
-            // It may be a rename of this mount, whose reply and this answer have passed each other. That may wait for `entering`.
+            // This may be a local rename whose reply raced with this lookup. That rename may be waiting for `entering`.
             drop(entering);
-            // The kernel does not look up again the name that mkdir(2) and its kind are to make.
+            // The kernel does not repeat the lookup of a name that mkdir(2) or a similar call is about to create.
             may_move = Box::pin(ctx.is_in_creation(&*self.clock)).await != Some(true);
             self.renaming.pass().await;
             entering = self.entering.begin();
@@ -74,8 +74,8 @@ impl SharedMount {
         Ok((id, shown, !is_slow))
     }
 
-    /// Whether these attributes may make the caller drop a file's pages, and compute or sleep for that. It does so before it starts
-    /// the name's lifetime, and would look as if it had finished with the reply.
+    /// Whether these attributes may make the caller spend time dropping a file's pages. It does that before starting
+    /// the name's lifetime, and would wrongly appear to have finished with the reply.
     fn may_drop_pages_slowly(&self, attr: &Attr) -> bool {
         attr.kind == FileKind::File
             && self.references.last_change(attr.ino).is_some_and(|told| told != attr.change)
@@ -83,8 +83,8 @@ impl SharedMount {
                 || self.pages.as_ref().is_some_and(|pages| pages.is_open(NodeId(attr.ino))))
     }
 
-    /// The node ID that the kernel has of a directory from an earlier process. With another one it would drop the dentry, and working
-    /// directories would lose their paths.
+    /// The node ID that an earlier engine gave the kernel for a directory. With a different ID the kernel would drop
+    /// the dentry, and working directories would lose their paths.
     async fn given_before(&self, attr: &Attr) -> Option<NodeId> {
         if attr.kind != FileKind::Directory || self.before.is_none() {
             return None;
@@ -95,7 +95,7 @@ impl SharedMount {
         }
     }
 
-    /// What has this name now.
+    /// The attributes of the inode that currently has this name.
     pub(crate) async fn find(&self, place: &Place) -> Result<Attr, Errno> {
         let (parent, name) = (place.parent.ino(), place.name.clone());
         match self.ask(Query::Lookup { volume: self.volume(), parent, name }).await? {
@@ -104,7 +104,7 @@ impl SharedMount {
         }
     }
 
-    /// The same, with the attributes as applications see them.
+    /// Like `find`, with the attributes as applications see them.
     pub(crate) async fn find_shown(&self, ctx: Ctx, place: &Place) -> Result<Shown, Errno> {
         self.shown(ctx, || Op::Lookup { parent: place.parent.ino(), name: place.name.clone() }).await
     }

@@ -1,5 +1,6 @@
-//! Node IDs: what the kernel calls inodes. As a rule that is the inode's number. An alias has more bits set, and is another inode to
-//! the kernel, though stat(2) shows the same number. `references` says when one is given.
+//! Node IDs, by which the kernel refers to inodes. A node ID is normally the inode number. An *alias* sets additional
+//! high bits, so the kernel treats it as a different inode, although stat(2) shows the same number. `references`
+//! explains when an alias is used.
 
 use types::Ino;
 use vfs::Op;
@@ -15,17 +16,17 @@ const FIRST: u8 = 4;
 pub(crate) struct NodeId(pub(crate) Ino);
 
 impl NodeId {
-    /// All that a directory may have, beginning with its number.
+    /// All node IDs that a directory may have, starting with its inode number.
     pub(crate) fn all_of(ino: Ino) -> impl Iterator<Item = NodeId> {
         (0..=u8::MAX).map(move |alias| NodeId(Ino(ino.0 | u64::from(alias) << ALIAS_SHIFT)))
     }
 
-    /// The first of those: all that a file may have.
+    /// All node IDs that a file may have, which are the first few of a directory's.
     pub(crate) fn first_of(ino: Ino) -> impl Iterator<Item = NodeId> {
         NodeId::all_of(ino).take(FIRST.into())
     }
 
-    /// Whether it is the inode's own number. The kernel caches nothing of an alias but the pages of mappings.
+    /// Whether this is the inode's own number. For an alias, the kernel caches only mapped pages.
     pub(crate) fn is_primary(self) -> bool {
         self.0 == self.ino()
     }
@@ -35,8 +36,8 @@ impl NodeId {
     }
 }
 
-/// Puts inode numbers in the place of an operation's node IDs, but where it matters which of them the kernel has used: for parents
-/// and references. Returns the node ID that the operation is about; of a copy, that of its destination.
+/// Replaces an operation's node IDs with inode numbers, except for parents and reference counts, where the exact ID
+/// matters. Returns the node ID that the operation targets; for a copy, that of the destination.
 pub(crate) fn resolve(op: &mut Op) -> NodeId {
     let resolve = |ino: &mut Ino| NodeId(std::mem::replace(ino, NodeId(*ino).ino()));
     match op {

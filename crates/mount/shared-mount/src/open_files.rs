@@ -37,9 +37,9 @@ pub(crate) enum Fact {
 /// A request that was refused with `ESTALE`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Refusal {
-    /// Its thread, which is not 0.
+    /// The ID of the refused thread; never 0.
     pub(crate) pid: u32,
-    /// The low half of its number.
+    /// The low 32 bits of the request's number.
     unique: u32,
 }
 
@@ -48,7 +48,8 @@ impl Refusal {
         Refusal { pid: ctx.pid, unique: ctx.unique as u32 }
     }
 
-    /// The same once the second attempt has looked up a name, so the refused request cannot come again. Requests have even numbers.
+    /// A refusal whose second attempt has already looked up a name, so the refused request cannot be resent. Real
+    /// requests have even numbers.
     pub(crate) fn after_lookup(pid: u32, has_missed: bool) -> Refusal {
         Refusal { pid, unique: has_missed.into() }
     }
@@ -63,7 +64,7 @@ impl Refusal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Slot(u64);
 
-/// See the module.
+/// The table of open files, stored in memory that the holder keeps.
 pub struct OpenFiles {
     memory: File,
     free: Vec<Slot>,
@@ -193,7 +194,7 @@ impl OpenFiles {
         self.add_record(id.0.0, fact.word())
     }
 
-    /// The same for a refusal. It has no node ID, so an engine of release 0.2 takes the record for free.
+    /// Adds a record of a refusal. It has no node ID, so an engine of release 0.2 treats the record as free.
     pub(crate) fn add_refusal(&mut self, refusal: Refusal) -> Result<Slot, Errno> {
         self.add_record(0, u64::from(refusal.pid) | u64::from(refusal.unique) << u32::BITS)
     }

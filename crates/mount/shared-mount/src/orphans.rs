@@ -35,9 +35,9 @@ pub type EntryName = (Ino, Vec<u8>);
 /// A future without a result.
 pub type DoneLater = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Drops the kernel's unused dentries of inodes that were removed by other mounts; it would keep them, and the inodes with them, until
-/// it needs memory. With each node ID comes the name by which the kernel has it, if no other inode has that name now. Must not wait
-/// for a request.
+/// Drops the kernel's unused dentries of inodes that other mounts removed. The kernel would otherwise keep them, and
+/// their inodes, until it needs memory. Each node ID comes with its cached name, unless another inode now has that
+/// name. Must not wait for a request.
 pub type PruneKernel = Arc<dyn Fn(Vec<(Ino, Option<EntryName>)>) -> DoneLater + Send + Sync>;
 
 impl SharedMount {
@@ -55,7 +55,7 @@ impl SharedMount {
             let mut place = self.references.place_of(id);
             if let Some(place_now) = &place {
                 match self.find(place_now).await {
-                    // The dentry goes when the kernel looks the new inode up.
+                    // The kernel drops this dentry when it looks up the new inode.
                     Ok(_) => place = None,
                     Err(Errno::EIO) => return Err(Errno::EIO),
                     Err(_) => self.references.drop_place(id),
@@ -108,7 +108,7 @@ impl SharedMount {
             if !inos.is_empty() {
                 given_up += inos.len();
                 self.released.note(&inos, self.clock.elapsed());
-                // They may be open on another mount, which needs what was written here.
+                // The files may be open on another mount, which needs the data written here.
                 self.vfs.flush_files(&inos).await?;
                 self.vfs.call(Command::UnpinAll { inos }).await?;
             }

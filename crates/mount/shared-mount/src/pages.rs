@@ -62,11 +62,12 @@ struct File {
     has_old_pages: bool,
     /// The file's change counter when it was opened. No page is older.
     version: Option<u64>,
-    /// The size that the kernel has for certain.
+    /// The file size that the kernel is certain to know.
     size: u64,
     /// Fills that wait for a lease.
     acquiring: u32,
-    /// While its pages are being dropped: the fills that are held back. Each is told if it may use the old lease.
+    /// While the file's pages are being dropped: the page reads that are held back, each with a channel that allows it
+    /// to use the old lease.
     held_back: Option<Vec<(Range<u64>, oneshot::Sender<()>)>>,
     /// The ranges of slow fills whose data will not be used; see `fill`.
     detached: Vec<Range<u64>>,
@@ -230,7 +231,7 @@ impl Drop for Acquiring<'_> {
 
 /// What a fill waits for.
 enum Wait {
-    /// The end of the invalidation that is under way, or leave to use the old lease.
+    /// The end of the running invalidation, or permission to use the old lease.
     Invalidation(oneshot::Receiver<()>),
     /// A lease, or the beginning of an invalidation.
     Lease(Lease, OwnedNotified),
@@ -369,7 +370,7 @@ impl SharedMount {
     /// Drops the pages that were filled while a direct write was under way. The kernel now takes the file to reach to `end`.
     pub(crate) async fn drop_written_pages(&self, id: NodeId, range: Range<u64>, end: u64) {
         let Some(pages) = &self.pages else { return };
-        // A mapping may have stored behind the old end, in bytes that now must read as zeros.
+        // A mapping may have stored bytes past the old end of the file, which must now read as zeros.
         let old_end = pages.with_file(id, |file| {
             let old_end = file.size;
             file.size = old_end.max(end);

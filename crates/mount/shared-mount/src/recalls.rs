@@ -64,7 +64,7 @@ impl SharedMount {
         if error != SessionError::Closed {
             self.vfs.session_failed(&error);
         }
-        // From now on the kernel must ask, and is told that the session is over.
+        // From now on the kernel caches nothing, so each call learns that the session has ended.
         let _ = self.return_all(false).await;
     }
 
@@ -114,7 +114,7 @@ impl SharedMount {
                         read_by_others.1 += 1;
                         self.is_scanned.notify_one();
                     }
-                    // Names take longest, so they do not hold up the others.
+                    // Recalls of names take longest, so they run separately from the others.
                     let has_names = |recall: &Downgrade| {
                         recall.keeps == Lease::None && self.lifetimes.has_names(recall.ino)
                     };
@@ -190,7 +190,7 @@ impl SharedMount {
         stall: &Stall,
     ) -> Result<(), SessionError> {
         let _handovers = join_all(recalls.iter().map(|recall| self.let_turn_end(*recall))).await;
-        // Their return begins before they are sorted, so that a clean file stays clean.
+        // Begin returning the leases before sorting the files, so that a clean file stays clean.
         let mut clean = Vec::new();
         let mut dirty = Vec::new();
         for recall in recalls {
@@ -259,7 +259,7 @@ impl SharedMount {
                 () = &mut flush => return false,
                 () = discard => {}
             }
-            // It gives up the extents that it has begun to store.
+            // Let the flush finish in the background, so that it discards the extents that it has begun to store.
             tokio::spawn(flush);
             true
         };
@@ -323,7 +323,7 @@ impl SharedMount {
                 Some((ino, Lease::None))
             }
             Lease::Write if idle >= write_idle && !may_be_stored_to(ino) => Some((ino, Lease::Read)),
-            // It was taken to check the path of a change. A mount that only reads must not delay anyone.
+            // This lease was taken to check the path of a change. A mount that only reads must not delay other mounts.
             Lease::Read if idle >= WRITE_IDLE && self.leases().consistency() == Consistency::CloseToOpen => {
                 Some((ino, Lease::None))
             }

@@ -1,9 +1,12 @@
-//! What the kernel has of each inode: its node IDs, their lookup counts, and their dentries.
+//! Tracks what the kernel holds of each inode: its node IDs, their lookup counts, and their dentries.
 //!
-//! A directory has one dentry for each node ID. When a lookup finds it below another parent, the kernel moves that dentry, and working
-//! directories with it. But it only tries the locks for that (`__d_unalias` in fs/dcache.c): while a rename(2) has them, the caller's
-//! own too, it walks the path once more, and then answers `ESTALE`. So a mount risks one such move at a time, and none for a while
-//! after one that was not seen to succeed. Otherwise the directory gets an alias for its new parent, which needs no move.
+//! A directory has one dentry per node ID. When a lookup finds it under another parent, the kernel moves that dentry,
+//! and working directories move with it. But the kernel only try-locks for the move (`__d_unalias` in fs/dcache.c). If
+//! a rename(2) holds the locks, even the caller's own, the kernel walks the path once more and then fails with
+//! `ESTALE`.
+//!
+//! So a mount attempts one such move at a time, and none for a while after a move that was not seen to succeed. In the
+//! other cases the directory gets an alias under its new parent, which needs no move.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,7 +21,7 @@ use crate::nodeid::NodeId;
 /// How long no dentry is moved after a move that may have failed: longer than the caller's second walk takes.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// More parents than a path has.
+/// An upper bound on the number of ancestors in a path.
 const DEPTH_MAX: usize = 4_096;
 
 /// A dentry: a name in a directory.
@@ -29,7 +32,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// As an operation has it.
+    /// Creates a place from an operation's parent node ID and name.
     pub(crate) fn new(parent: Ino, name: Vec<u8>) -> Place {
         Place { parent: NodeId(parent), name }
     }
@@ -41,7 +44,7 @@ pub(crate) struct Lookup {
     /// The caller's thread.
     pub(crate) pid: u32,
     pub(crate) time: Duration,
-    /// The kernel would walk the path once more after a move that fails.
+    /// Whether the kernel would walk the path again after a failed dentry move.
     pub(crate) may_move: bool,
     /// The node ID that the kernel has from an earlier process.
     pub(crate) given_before: Option<NodeId>,
@@ -53,27 +56,27 @@ struct Reference {
     /// The size and the change counter in the last reply.
     size: u64,
     change: u64,
-    /// A reply has told of growth since the file was last opened. The kernel may have discarded that reply.
+    /// Whether a reply has reported growth since the file was last opened. The kernel may have discarded that reply.
     has_grown: bool,
-    /// There has been a reply.
+    /// Whether any reply has given the kernel this inode's attributes.
     is_told: bool,
     is_nameless: bool,
-    /// Not empty.
+    /// The inode's node IDs; never empty.
     ids: Vec<Known>,
 }
 
-/// One of its node IDs.
+/// One node ID of an inode.
 struct Known {
     id: NodeId,
     lookups: u64,
     /// Its last dentry.
     place: Option<Place>,
-    /// Lookups are answered with another one.
+    /// Whether lookups must return a different node ID.
     is_retired: bool,
 }
 
-/// A move of a dentry that the kernel was given to do. It has succeeded if the caller's next request is for the directory's attributes;
-/// a later one may come by a descriptor.
+/// A dentry move that a reply has asked of the kernel. It succeeded if the caller's next request is for the directory's
+/// attributes; a later such request proves nothing, because it may come through a descriptor.
 struct Move {
     id: NodeId,
     /// The caller, until its next request.
@@ -84,7 +87,8 @@ struct Move {
 #[derive(Default)]
 struct Table {
     inodes: HashMap<Ino, Reference>,
-    /// The reverse of [`Known::place`]; of several with one place the last, whose dentry the kernel finds.
+    /// The reverse of [`Known::place`]. If several node IDs share a place, it has the latest, whose dentry the kernel
+    /// finds.
     places: HashMap<Place, NodeId>,
     moving: Option<Move>,
     /// The kernel was given a file with several names.
@@ -165,7 +169,7 @@ impl Table {
         self.usable(attr.ino).filter(is_beside).map(|known| known.id).max_by_key(|id| Some(id) == there)
     }
 
-    /// A node ID that the kernel does not have or, if it has all, the one that it has had for longest, which becomes the newest.
+    /// Returns a node ID that the kernel does not hold. If it holds all, returns the oldest and makes it the newest.
     fn unused(&mut self, attr: &Attr) -> NodeId {
         let is_free = |id: &NodeId| self.ids(attr.ino).iter().all(|known| known.id != *id);
         let free = match attr.kind {
@@ -197,7 +201,7 @@ impl Table {
             return None;
         }
         let id = self.usable(ino).map(|known| known.id).find(|id| !self.is_above(*id, parent))?;
-        // Until then it is not known where the kernel has it.
+        // Until the move is confirmed, the dentry's position in the kernel is unknown.
         self.set_retired(id, true);
         self.moving = Some(Move { id, pid: Some(pid), since: time });
         Some(id)
@@ -220,7 +224,7 @@ impl References {
         table.add(id, attr, place)
     }
 
-    /// The same for a lookup, for which the kernel may move a dentry.
+    /// Like [`References::add`], for a lookup, which may make the kernel move a dentry.
     pub(crate) fn add_found(&self, attr: &Attr, place: Place, lookup: Lookup) -> NodeId {
         let mut table = self.table();
         let id = (lookup.given_before.filter(|_| table.ids(attr.ino).is_empty()))
@@ -230,8 +234,8 @@ impl References {
         table.add(id, attr, Some(place))
     }
 
-    /// The same for an entry of a listing, which can only carry the inode's own number. Returns `false`, and counts nothing, if the
-    /// kernel needs an alias for it.
+    /// Like [`References::add`], for a listing entry, which can only carry the inode's own number. Returns `false`, and
+    /// counts nothing, if the inode needs an alias.
     pub(crate) fn add_listed(&self, attr: &Attr, place: Place) -> bool {
         let (mut table, id) = (self.table(), NodeId(attr.ino));
         let fits = table.ids(attr.ino).is_empty() || table.fitting(attr, Some(&place)) == Some(id);
@@ -288,12 +292,12 @@ impl References {
         }
     }
 
-    /// Lookups get another node ID than this one from now on.
+    /// Makes later lookups return a different node ID.
     pub(crate) fn retire(&self, id: NodeId) {
         self.table().set_retired(id, true);
     }
 
-    /// The same for one that the kernel has from an earlier process.
+    /// Like [`References::retire`], for a node ID that an earlier engine gave the kernel.
     pub(crate) fn retire_given_before(&self, id: NodeId) {
         self.table().enter(id).is_retired = true;
     }
@@ -323,7 +327,8 @@ impl References {
         self.table().ids(ino).iter().filter(|known| known.lookups > 0).map(|known| known.id).collect()
     }
 
-    /// FUSE_FORGET: subtracts from the lookup count. It may be over the known count, which lacks the replies of an earlier process.
+    /// Handles FUSE_FORGET by subtracting from the lookup count. `count` may exceed the known count, which omits the
+    /// replies of an earlier engine.
     pub(crate) fn drop_some(&self, id: NodeId, count: u64) {
         let mut table = self.table();
         let Some(known) = table.known(id) else { return };

@@ -37,13 +37,13 @@ use crate::nodeid::NodeId;
 /// How long an `EIO` is held back in order to learn whether a fence has caused it.
 const CONFIRM_MAX: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// A filesystem that forwards calls to the current [`SharedMount`], and pauses them between sessions.
 #[derive(Default)]
 pub struct Resumable {
     current: RwLock<Current>,
-    /// Read by each call while it runs on a mount.
+    /// Read-locked by each call while it runs on a mount.
     calls: tokio::sync::RwLock<()>,
-    /// Tells those calls to stop.
+    /// Tells the running calls to stop.
     draining: Notify,
     /// `current` has changed.
     changed: Notify,
@@ -75,13 +75,13 @@ struct Paused {
 
 struct Waiting {
     ctx: Ctx,
-    /// The pages that the kernel has locked for it.
+    /// The pages that the kernel has locked for this call.
     fill: Option<(NodeId, Range<u64>)>,
     /// The file that it truncates. The kernel writes none of that file's pages meanwhile.
     truncates: Option<NodeId>,
-    /// It fails now, because the next mount would otherwise wait for it.
+    /// Whether the call must fail now, because the next mount would otherwise wait for it.
     is_refused: bool,
-    /// Its caller was killed, and told that nothing was done.
+    /// Whether the caller was killed, and was told that the call had no effect.
     is_cancelled: bool,
 }
 
@@ -192,7 +192,7 @@ impl Resumable {
                         _ if is_interrupted => return Err(Errno::EINTR),
                         _ => ctx.resent = true,
                     }
-                    // While `running` holds up the next mount, whose start must find this call.
+                    // Pause while `running` still blocks the next mount, whose start must see this call.
                     pause = Some(self.pause(&op, ctx)?);
                     drop(running);
                 }
@@ -321,7 +321,7 @@ impl Filesystem for Resumable {
     fn interrupt(&self, unique: u64, is_killed: bool) -> Option<Result<Outcome, Errno>> {
         let mut paused = self.paused.lock();
         if let Some(call) = paused.calls.values_mut().find(|call| call.ctx.unique == unique) {
-            // One that was attempted may have had its effect.
+            // A call that was already attempted may have taken effect.
             call.is_cancelled |= is_killed && !call.ctx.resent;
             return call.is_cancelled.then_some(Err(Errno::EINTR));
         }

@@ -29,27 +29,28 @@ const MISSES_MAX: u8 = 2;
 
 /// How far a second attempt has come.
 enum Walk {
-    /// It has looked up nothing. A path through /proc/self/fd, or to a file that is a mount point, needs no lookup.
+    /// The walk has looked up nothing yet. A path through /proc/self/fd, or to a file that is a mount point, needs no
+    /// lookup.
     Begun,
-    /// It has found a directory or a symbolic link.
+    /// The walk has found a directory or a symbolic link.
     Passed(Place, NodeId),
-    /// It has found anything else, where a path ends.
+    /// The walk has found another kind of inode, at which a path ends.
     Found(Place, NodeId),
-    /// It has not found this name, so many times.
+    /// The walk has failed to find this name the given number of times.
     Missed(Place, u8),
-    /// It has missed a name under an earlier engine.
+    /// The walk failed to find a name under an earlier engine.
     MissedBefore,
-    /// It has found a file under the name that it had missed, unless a later call has.
+    /// The walk has found a file under the name that it had missed, unless that lookup belongs to a later call.
     Refound(Place, NodeId),
-    /// It belongs to rename(2) or link(2), whose two walks are not followed.
+    /// The call is rename(2) or link(2), whose two walks are not tracked.
     TwoPaths,
     /// A lookup may have failed with `ESTALE`. It is not known in which call, so the next request is checked like any other.
     Possible,
     /// An earlier engine refused the call. If it died before its reply, the refused request comes again.
     Inherited(Refusal),
-    /// It has opened the file. `O_TRUNC` follows as a request that looks like truncate(2).
+    /// The call has opened the file. `O_TRUNC` follows as a request that looks like truncate(2).
     Opened(NodeId),
-    /// It has sent its last request, which a failover may still repeat.
+    /// The call has sent its last request, which a failover may still resend.
     Ended,
 }
 

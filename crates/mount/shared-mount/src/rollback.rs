@@ -1,8 +1,10 @@
-//! The kernel's rollback of a failed write: it sets the file to the size that it knows, which other mounts may have changed.
+//! Refuses the kernel's rollback of a failed write, which would truncate the file to a size that other mounts may have
+//! changed.
 //!
-//! Linux does so when an asynchronous write behind that size fails (`fuse_do_truncate` in fs/fuse/file.c), also if no request of it
-//! came, as for a buffer that cannot be read. The SETATTR is that of ftruncate(2), but its caller waits for another system call. It is
-//! refused: what others have appended would go, while a failed write leaves no more behind than a part of its own bytes.
+//! Linux rolls back when an asynchronous write past its cached size fails (`fuse_do_truncate` in fs/fuse/file.c), even
+//! if no write request was sent, as with an unreadable buffer. The SETATTR looks like that of ftruncate(2), but its
+//! caller is in a different system call. Obeying it would destroy what others have appended, whereas refusing it leaves
+//! at most a part of the failed write.
 
 use std::collections::VecDeque;
 
@@ -16,8 +18,8 @@ use crate::mount::SharedMount;
 /// Failed writes that are remembered: more than the requests that a kernel has in flight.
 const FAILED_MAX: usize = 1_024;
 
-/// Failed writes after which the kernel may roll back, by file and caller. They count where callers cannot be seen, as those of another
-/// process namespace.
+/// Failed writes that the kernel may roll back, by file and caller. They are the evidence when the caller cannot be
+/// inspected, as in another PID namespace.
 #[derive(Default)]
 pub(crate) struct Rollbacks(Mutex<VecDeque<(Ino, u32)>>);
 

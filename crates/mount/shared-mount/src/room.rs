@@ -14,8 +14,8 @@ use crate::mount::SharedMount;
 const WAITS: u32 = 25;
 const WAIT: Duration = Duration::from_millis(100);
 
-/// How many more checks for free space are worth while because this mount has removed something. An inode without data counts too,
-/// and is in no counter of the volume until it is reclaimed.
+/// How many more checks for free space are worthwhile because this mount has removed something. Inodes without data
+/// count too, although no counter of the volume shows them until they are reclaimed.
 #[derive(Default)]
 pub(crate) struct Removed(AtomicU32);
 
@@ -30,7 +30,7 @@ impl Removed {
 }
 
 impl SharedMount {
-    /// Whether space of removed files is still to be reclaimed. If so, this has waited for a moment.
+    /// Whether the space of removed files is still being reclaimed. If so, it waits briefly before returning.
     async fn room_comes(&self, tries: u32) -> Result<bool, Errno> {
         let given_up = self.give_up_forgotten().await?;
         let volume = self.vfs.volume_info().await?;
@@ -46,7 +46,7 @@ impl SharedMount {
         Ok(comes)
     }
 
-    /// Whether an operation that failed for the `tries`-th time should be run again. If so, this has waited for a moment.
+    /// Whether to retry an operation that has failed `tries` times. If so, it waits briefly before returning.
     pub(crate) async fn should_retry(&self, ctx: Ctx, error: Errno, tries: u32) -> Result<bool, Errno> {
         if !matches!(error, Errno::ENOSPC | Errno::EDQUOT) || tries >= WAITS || self.is_over() {
             return Ok(false);
@@ -61,8 +61,9 @@ impl SharedMount {
         self.enter_with_room(op, ctx).await.map(|(outcome, _)| outcome)
     }
 
-    /// The same for an operation whose reply gives the kernel a reference, with the entry of the try that succeeded. None is held
-    /// during the wait, which is for the end of all that are.
+    /// Like [`SharedMount::run_with_room`], for an operation whose reply gives the kernel a reference. Returns the
+    /// in-flight guard of the successful attempt. No guard is held while waiting, because reclaim waits for all such
+    /// guards.
     pub(crate) async fn enter_with_room(&self, op: Op, ctx: Ctx) -> Result<(Outcome, Flight<'_>), Errno> {
         let mut tries = 0;
         loop {

@@ -26,8 +26,9 @@ use crate::references::Place;
 /// of a caller can lose a write.
 const FOR_WRITING: Duration = Duration::MAX;
 
-/// The same for a directory. Without a limit, every call below a directory that another mount has renamed would be made twice for as
-/// long as the kernel keeps it. A caller that is later than this acts on the directory under its new name, or gets `ENOENT`.
+/// The same limit for a directory's names. Without it, every call below a directory that another mount renamed would
+/// run twice for as long as the kernel caches it. A caller delayed beyond it acts on the directory under its new name,
+/// or gets `ENOENT`.
 const FOR_DIRECTORIES: Duration = Duration::from_secs(60);
 
 /// The same for a file that is opened for reading in the mode `close-to-open`.
@@ -81,7 +82,7 @@ impl SharedMount {
 
     /// Checks the first attempt of any other call that [`is_retried`]. `id` is the node ID that the request is about.
     pub(crate) async fn check_paths(&self, ctx: Ctx, id: NodeId, op: &Op) -> Result<(), Errno> {
-        // An earlier engine has run it, so it must not be run again.
+        // An earlier engine has already run this request, so it must not run again.
         if ctx.resent && self.vfs.client().reply_to(ctx.unique) != Ok(None) {
             return Ok(());
         }

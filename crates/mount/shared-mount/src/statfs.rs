@@ -35,7 +35,7 @@ impl Released {
         let mut released = self.0.lock();
         released.retain(|(_, at)| now.saturating_sub(*at) < RELEASE_TIME);
         let mut inos: Vec<Ino> = released.iter().map(|(ino, _)| *ino).collect();
-        // Two callers may have released the same file.
+        // Two callers may have released the same file, so remove duplicates.
         inos.sort_unstable();
         inos.dedup();
         inos
@@ -55,7 +55,7 @@ impl SharedMount {
             Err(error) => return Err(error),
         };
         let mut volume = self.vfs.volume_info().await?;
-        // In this order: a file that is still kept now was not counted as leaving before.
+        // Read in this order, so that a file that is still kept now was not already counted as leaving.
         volume.leaving = (volume.leaving + self.bytes_being_released().await?).min(volume.used);
         Ok(Outcome::StatFs(self.vfs.free_space(&volume, &quotas)))
     }

@@ -1,8 +1,9 @@
-//! Turns on a file that one mount writes while others read it.
+//! Time slices for a file that one mount writes while others read it.
 //!
-//! A reader's poll is several requests, and each would cost the writer a flush if it took its lease back in between. A reader in a
-//! loop would leave the writer no time at all. So a recall waits while a new lease is in use, for one turn at most. Turns are
-//! longer where returning a lease is slow. Only files that were recalled lately are followed.
+//! A reader's poll consists of several requests, and each would cost the writer a flush if the writer took its lease
+//! back in between. A reader in a loop would leave the writer no time at all. So a recall waits while a new lease is in
+//! use, for at most one *turn*. Turns are longer where returning a lease is slow. Only recently recalled files are
+//! tracked.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,15 +27,15 @@ const TURN_MAX: Duration = Duration::from_millis(200);
 /// A turn ends early when the file has had no request for this fraction of it.
 const IDLE_DIVISOR: u32 = 12;
 
-/// How long a file is followed after a recall, and how many are.
+/// How long a file is tracked after a recall, and the most files that are tracked.
 const FOLLOWED: Duration = Duration::from_secs(10);
 const FILES_MAX: usize = 4_096;
 
-/// See the module.
+/// The turns of the recently recalled files.
 #[derive(Default)]
 pub(crate) struct Turns {
     files: Mutex<HashMap<Ino, Turn>>,
-    /// Spares requests the lock on a mount without recalls.
+    /// Lets requests skip the mutex on a mount without recalls.
     has_files: AtomicBool,
 }
 
@@ -48,7 +49,7 @@ struct Turn {
     used: Instant,
 }
 
-/// A request on a followed file, until this is dropped.
+/// A guard that counts a request on a tracked file as in flight.
 pub(crate) struct Using<'a>(&'a SharedMount, Ino, Lease);
 
 impl Drop for Using<'_> {
@@ -62,7 +63,7 @@ impl Drop for Using<'_> {
     }
 }
 
-/// The return of a lease after its turn, until this is dropped.
+/// A guard that marks a lease as being returned after its turn.
 pub(crate) struct Handover<'a>(&'a Turns, Ino);
 
 impl Drop for Handover<'_> {

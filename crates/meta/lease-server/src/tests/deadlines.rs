@@ -1,4 +1,4 @@
-//! How long others wait for a sick holder, and who is spared.
+//! How long others wait for an unhealthy lease holder, and which holders are not fenced.
 
 use namespace::Lease;
 use tokio::time::{Instant, sleep};

@@ -21,15 +21,16 @@ pub struct Ticket(u64);
 /// What a request does to an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Access {
-    /// Reads it.
+    /// The request reads the inode.
     Read,
-    /// Changes it, but none of its names.
+    /// The request changes the inode, but none of its names.
     Change,
     /// Removes or moves a name of a file.
     Unlink,
-    /// The same for a directory. This recalls the requester's own write lease too, under which it could be creating files there.
+    /// The request removes or moves a directory's name. This also recalls the requester's own write lease, under which
+    /// it could be creating files there.
     UnlinkDirectory,
-    /// Asks for a lease on it. A request with this access has no other.
+    /// The request asks for a lease on the inode. Such a request has no other access.
     Lease {
         /// `Read` or `Write`.
         lease: Lease,
@@ -47,9 +48,9 @@ pub struct Request {
     pub inodes: Vec<(Ino, Access)>,
     /// Hashes of the names that it changes. While it runs, no other command changes what they refer to.
     pub names: Vec<u64>,
-    /// It continues a change that is running, for which earlier requests may be waiting.
+    /// Whether the request continues a running change, for which earlier requests may be waiting.
     pub is_continuation: bool,
-    /// It does not wait for blocked files. Not for requests for leases.
+    /// Whether the request proceeds even on blocked files. Must not be set for lease requests.
     pub passes_blocked: bool,
 }
 

@@ -51,9 +51,9 @@ pub(super) struct Recall {
     issued: Duration,
     /// When it was sent to the session.
     sent: Option<Duration>,
-    /// It was acknowledged, or sent twice.
+    /// Whether the recall was acknowledged, or has been sent twice.
     is_delivered: bool,
-    /// The session has returned from an outage since it was issued.
+    /// Whether the session has returned from an outage since the recall was issued.
     is_excused: bool,
 }
 
@@ -61,18 +61,18 @@ pub(super) struct Recall {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Demand {
     since: Duration,
-    /// When one last waited.
+    /// When a request last waited.
     last: Duration,
 }
 
 /// What a poll does for a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Renewal {
-    /// Its leases are renewed. Answer with [`Table::recalls`].
+    /// The session's leases are renewed. Respond with [`Table::recalls`].
     Renewed,
-    /// It is late with a recall. Do not answer: the mount would take any answer for a renewal.
+    /// The session is late with a recall. Do not respond: the mount would treat any response as a renewal.
     Withheld,
-    /// Its generation is not the current one, so it must drop all leases and join.
+    /// The session's generation is not current, so it must drop all leases and rejoin.
     Unknown,
     /// Its scope has a countdown. Record [`ScopeChange::Renew`](super::ScopeChange::Renew), and try again.
     NeedsRecord,
@@ -94,11 +94,11 @@ pub struct Late {
 /// Why a session has not returned a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lateness {
-    /// It does not poll.
+    /// The session does not poll.
     Silent,
-    /// It polls, but commits no data.
+    /// The session polls, but commits no data.
     Stuck,
-    /// It is committing data.
+    /// The session is committing data.
     Flushing,
 }
 

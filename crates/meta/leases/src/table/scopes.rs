@@ -21,7 +21,7 @@ use types::{Ino, SessionId};
 use super::{Holder, Table};
 use crate::SERVICE_TERM;
 
-/// The time in which a session earns one exact widening, and how many it can save up.
+/// Rate limit of exact scope widenings: a session earns one per `WIDENING_COST`, and can save up `BURST`.
 const WIDENING_COST: Duration = Duration::from_millis(250);
 const BURST: u32 = 16;
 
@@ -50,11 +50,11 @@ pub enum ScopeChange<'a> {
 pub(super) struct Scoping {
     /// What the row is known to allow; `None` while there is no row. It has a countdown if the row may have one.
     scope: Option<LeaseScope>,
-    /// It is known to contain no more than it must.
+    /// Whether the scope is known to cover no more than necessary.
     pub(super) is_tight: bool,
     /// The numbers that the session has reserved for new inodes and has not used yet.
     reserved: Option<RangeInclusive<Ino>>,
-    /// When the widenings so far are paid for.
+    /// The time at which the rate limit has absorbed all widenings so far.
     paid_at: Duration,
     /// How many numbers are added on either side of a new inode.
     padding: u64,

@@ -1,8 +1,9 @@
-//! Ends lifetimes before their leases are returned.
+//! Invalidates cached names and attributes before their leases are returned.
 //!
-//! A name is expired after its caller has woken up (`wakeups`), and that takes the directory's lock. Either can take long: the caller
-//! may be starved, and a local unlink(2) may have the lock while it waits for the very mount that waits for this one. The lease is then
-//! returned anyway, behind a closed gate (`gates`).
+//! A name can be expired only after its caller has woken up (`wakeups`), and expiring it takes the directory's lock.
+//! Either can take long: the caller may be starved of CPU, and a local unlink(2) may hold the lock while it waits for
+//! the very mount that waits for this one. In that case the lease is returned anyway, and lookups in the directory are
+//! held back until the name is expired (`gates`).
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -22,10 +23,11 @@ use crate::mount::{Notify, SharedMount};
 use crate::nodeid::NodeId;
 use crate::references::Place;
 
-/// The pause before an inode that the kernel has not entered yet is invalidated again, and before the second look at a caller.
+/// The pause before retrying the invalidation of an inode that the kernel has not instantiated yet, and before the
+/// second inspection of a caller.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// The longest pause between two looks at a caller that has not woken up.
+/// The longest interval between two inspections of a caller that has not woken up.
 const LOOK_MAX: Duration = Duration::from_millis(20);
 
 type Names = Vec<Arc<GivenName>>;
@@ -176,7 +178,8 @@ impl SharedMount {
         (self.notify)(inos.into_iter().map(Notice::Attributes).collect()).await
     }
 
-    /// This mount has changed an inode through an alias, which the kernel takes for another inode.
+    /// Invalidates an inode's primary node ID after a change through an alias, which the kernel treats as a different
+    /// inode.
     pub(crate) async fn invalidate_primary(&self, ino: Ino) {
         self.invalidate_attributes(vec![ino]).await;
         self.drop_primary_pages(ino).await;

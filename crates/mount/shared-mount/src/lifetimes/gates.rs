@@ -22,10 +22,10 @@ use super::PATIENCE;
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
-/// The longest pause between two looks at a caller that waits.
+/// The longest interval between two inspections of a waiting caller.
 const LOOK_MAX: Duration = Duration::from_millis(200);
 
-/// The directories whose gates are closed, each with the number of reasons.
+/// The directories whose gates are closed, each with a count of the reasons.
 #[derive(Default)]
 pub(super) struct Gates {
     closed: Mutex<HashMap<NodeId, u32>>,
@@ -66,7 +66,7 @@ impl Gates {
 
     async fn wait(&self, dir: NodeId) {
         loop {
-            // Created before the check, or an opening in between would be missed.
+            // Create the listener before the check, or a gate opening in between would be missed.
             let opened = self.opened.notified();
             if !self.is_closed(dir) {
                 return;

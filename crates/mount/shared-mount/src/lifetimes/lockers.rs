@@ -24,7 +24,7 @@ const SLOW: Duration = Duration::from_millis(50);
 /// The most expiries of a mount that are in the kernel at once. Gates need the same pool of threads.
 const EXPIRIES_MAX: usize = 32;
 
-/// The requests in flight that may have a directory's lock.
+/// The requests in flight that may hold a directory's kernel lock.
 pub(crate) struct Lockers {
     state: Mutex<State>,
     expiries: Arc<Semaphore>,
@@ -37,7 +37,7 @@ struct State {
     last: u64,
 }
 
-/// One of them, until it is dropped.
+/// A guard that registers one such request in `Lockers`.
 pub(crate) struct Locker<'a> {
     of: &'a Lockers,
     dirs: [Ino; 2],

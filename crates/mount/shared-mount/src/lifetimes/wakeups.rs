@@ -19,13 +19,13 @@ use super::{LIFETIME, WAKE_MAX};
 /// A thread that has used this much processor time since its reply has started its lifetimes.
 const PROGRESS: Duration = Duration::from_millis(2);
 
-/// The waking of one caller after one reply.
+/// Tracks when one caller wakes up after one reply.
 pub(super) struct Wakeup {
     pub(super) tid: u32,
     unique: u64,
     /// When the reply was prepared.
     pub(super) began: Instant,
-    /// If not, the thread is assumed to wake within [`WAKE_MAX`].
+    /// Whether the thread can be observed. If not, it is assumed to wake within [`WAKE_MAX`].
     pub(super) is_observed: bool,
     stage: Mutex<Stage>,
 }
@@ -33,9 +33,9 @@ pub(super) struct Wakeup {
 #[derive(Clone, Copy)]
 enum Stage {
     Unanswered,
-    /// With the thread's processor time at the first look since the reply; zero before that.
+    /// The reply was sent. Holds the thread's CPU time at the first inspection since then, or zero before that.
     Answered(Duration),
-    /// By this time.
+    /// The thread had woken by this time.
     Woken(Instant),
 }
 
@@ -60,7 +60,7 @@ impl Wakeup {
         self.woken().is_some_and(|woken| now >= self.end(woken))
     }
 
-    /// When they do. The kernel rounds a lifetime up to its ticks, which [`WAKE_MAX`] leaves room for.
+    /// When the reply's lifetimes end. The kernel rounds a lifetime up to its ticks, which [`WAKE_MAX`] allows for.
     pub(super) fn end(&self, woken: Instant) -> Instant {
         woken + LIFETIME + if self.is_observed { WAKE_MAX } else { Duration::ZERO }
     }
@@ -120,7 +120,7 @@ impl Wakeups {
         }
     }
 
-    /// As [`Wakeup::woken`], after a look at the thread.
+    /// Inspects the thread, then returns [`Wakeup::woken`].
     pub(super) fn look(&self, wakeup: &Wakeup) -> Option<Instant> {
         let first = match *wakeup.stage.lock() {
             Stage::Woken(at) => return Some(at),

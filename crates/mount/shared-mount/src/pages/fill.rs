@@ -1,10 +1,10 @@
-//! Fills of the page cache that are slow, because the agents do not answer for example.
+//! Handles slow page cache fills, for example when the agents do not respond.
 //!
-//! The kernel's invalidation waits for a page that is being filled, so such a fill would keep its lease for as long as it takes. But
-//! its pages are locked and empty, and only its reply can change that. A slow fill that is in the way is therefore *detached* from
-//! its lease: invalidations leave its range out, and what it reads is dropped. It asks for a lease again only after that read has
-//! ended, so a node without agents does not take the lease back. The second read is never detached, or a slow disk and a busy writer
-//! could starve it.
+//! The kernel's invalidation waits for a page that is being filled, so a slow fill would delay the return of its lease
+//! indefinitely. But its pages are locked and empty, and only its reply can change that. A slow fill that blocks a
+//! recall is therefore *detached* from its lease: invalidations skip its range, and the data that it reads is
+//! discarded. It requests a lease again only after that read has ended, so a node that cannot reach the agents does not
+//! take the lease back. The second read is never detached, or a slow disk and a busy writer could starve it.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! How long a mount keeps the pages of a writable mapping when they are recalled.
+//! How long a mount keeps the pages of a writable mapping after they are recalled.
 //!
-//! Many programs map a dataset for writing and only read it. The kernel does not report stores, so its pages still have to move
-//! from mount to mount, and each turn begins with an empty cache. The turns therefore grow while the file stays unchanged and its
-//! readers are still filling pages when they end. Shared memory changes or needs few pages, and keeps short ones.
+//! Many programs map a dataset for writing but only read it. The kernel does not report stores, so the write lease must
+//! still move from mount to mount, and each mount's turn begins with an empty cache. Turns therefore grow longer while
+//! the file stays unchanged and readers are still filling pages when a turn ends. Files used as shared memory either
+//! change or need few pages, and keep short turns.
 
 use std::time::Duration;
 
@@ -25,9 +26,9 @@ const SIZE_MIN: u64 = 1 << 20;
 /// The turns of a file.
 #[derive(Default)]
 pub(super) struct Hold {
-    /// How long the next one is, if that is more than [`WRITE_HOLD`].
+    /// The length of the next turn, if that exceeds [`WRITE_HOLD`].
     length: Duration,
-    /// The file's change counter in the last one.
+    /// The file's change counter during the last turn.
     version: Option<u64>,
     /// Fills in flight, and when the last one ended.
     filling: u32,

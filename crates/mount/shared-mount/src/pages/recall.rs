@@ -19,7 +19,7 @@ use super::{File, Pages};
 use crate::mount::SharedMount;
 use crate::nodeid::NodeId;
 
-/// How long fills are held back before they are assumed to be in the way.
+/// How long page reads are held back before the invalidation is assumed to be waiting for them.
 const PATIENCE: Duration = Duration::from_millis(2);
 
 /// How long pages are kept at least, under a read lease and under a write lease, so that their users make progress.

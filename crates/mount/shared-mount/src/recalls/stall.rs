@@ -28,7 +28,7 @@ const CUT_OFF_TICKS: u32 = 60;
 /// How long the flush of a recalled file is tried in any case.
 const LAST_TRY: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// Tracks how long write-back has made no progress.
 #[derive(Default)]
 pub(crate) struct Stall(Mutex<State>);
 

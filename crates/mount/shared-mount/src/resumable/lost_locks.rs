@@ -36,17 +36,17 @@ impl Resumable {
     }
 }
 
-/// See the module.
+/// The files whose locks were lost with a fenced session, and the owners of those locks.
 #[derive(Default)]
 pub(super) struct LostLocks {
     files: Mutex<BTreeMap<Ino, LockedFile>>,
-    /// Spares calls the lock while there are none.
+    /// Lets calls skip the mutex while no lock is lost.
     has_any: AtomicBool,
 }
 
 struct LockedFile {
     loss: LockLoss,
-    /// Empty if an earlier engine knew them. The old descriptors then fail until they are closed.
+    /// The lost locks; empty if only an earlier engine knew them. The old descriptors then fail until they are closed.
     owners: Vec<LostLock>,
 }
 

@@ -1,5 +1,5 @@
-//! What a call has finished on one mount, the next call on another one sees: random calls, each followed by a look from
-//! elsewhere, against a tree in memory.
+//! Coherence: a call that has finished on one mount is visible to the next call on any other. Random calls are each
+//! checked from another mount against an in-memory tree.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,16 @@ const STEPS: u64 = 2_500;
 
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// What an inode has to be.
+/// The expected state of an inode.
 #[derive(Clone, Default)]
 struct Node {
-    /// Of a directory.
+    /// The entries, if the inode is a directory.
     names: Option<BTreeMap<&'static str, Ino>>,
     data: Vec<u8>,
     mode: u32,
     nlink: u32,
     xattrs: BTreeMap<&'static str, Vec<u8>>,
-    /// The mount that has it open, without which it may go when it has no name.
+    /// The mount that has the inode open. Without one, the inode may vanish once it has no name.
     open: Option<usize>,
 }
 
@@ -80,7 +80,7 @@ impl Tree {
     }
 }
 
-/// A mount shows an inode as the tree has it.
+/// Asserts that a mount shows an inode as the model expects.
 async fn look(mount: &Mount, tree: &Tree, ino: Ino, what: &str) {
     let node = &tree.0[&ino];
     let attr = mount.attr(ino).await.unwrap_or_else(|error| panic!("{what}: {ino} is {error}"));
@@ -119,7 +119,7 @@ async fn run(count: usize, seed: u64) {
             let some: Vec<Ino> = tree.0.keys().copied().filter(|ino| tree.is_dir(*ino) == dirs).collect();
             (!some.is_empty()).then(|| some[draw(some.len() as u64) as usize])
         };
-        // Only those with a name take new ones; one that is open without a name is read and written.
+        // Only linked inodes get new names. An unlinked open file is still read and written.
         let (dir, to, file) = (pick(true).expect("the root"), pick(true).expect("the root"), pick(false));
         let (name, new) = (NAMES[draw(6) as usize], NAMES[draw(6) as usize]);
         let bytes = |name: &str| name.as_bytes().to_vec();
@@ -287,7 +287,7 @@ async fn run(count: usize, seed: u64) {
             }
         }
         touched.extend(file);
-        // What is open without a name shows where it is open.
+        // An unlinked open file is checked on the mount that has it open.
         for ino in touched {
             let Some(node) = tree.0.get(&ino) else { continue };
             let from = if node.nlink == 0 { &mounts[node.open.expect("else it is gone")] } else { other };

@@ -155,7 +155,7 @@ async fn locks_outlive_the_process_that_serves_and_what_waited_waits_again() {
         () = until_queued => {}
     }
     let other = world.taken_over(other).await;
-    // The next one knows what to give up with the file.
+    // The next engine knows which locks to release when the file is closed.
     one.run(Op::Flush { ino, handle, owner: 1 }).await.expect("close");
     one.run(Op::Release { ino, handle }).await.expect("release");
     assert!(!other.is_locked(ino, LockKind::Record).await);
@@ -174,7 +174,7 @@ async fn locks_outlive_the_process_that_serves_and_what_waited_waits_again() {
     world.check();
 }
 
-/// More than a session has command slots.
+/// Uses more waiting requests than a session has command slots.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_requests_that_wait_have_their_turns_one_after_the_other() {
     let world = World::new();

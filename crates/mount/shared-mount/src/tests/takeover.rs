@@ -86,7 +86,7 @@ async fn what_was_run_is_not_run_again_and_what_was_not_is() {
 #[tokio::test]
 async fn a_mount_that_was_fenced_answers_nothing_more() {
     let world = World::new();
-    // Both are of one node, whose other session goes on.
+    // Both mounts are on one node, and the other mount's session continues.
     let (mount, other) = (world.mount().await, world.mount().await);
     let (ino, _) = mount.create("f").await;
     mount.write(ino, 0, b"data").await.expect("write");
