@@ -3,6 +3,12 @@
 //! A mount may cache an inode while it holds a lease on it. The service recalls the lease before another mount makes a
 //! conflicting access. [`Table`] is the service's side for one volume, and [`Holdings`] is a mount's side.
 //! docs/design/leases.md explains the design.
+//!
+//! | module | has |
+//! |---|---|
+//! | `table` | the sessions of a volume and their leases: joining, renewal, grants and releases; the order of waiting requests; deadlines; durable scopes |
+//! | `contention` | inodes whose leases are recalled so often that caching them costs more than it saves |
+//! | `holdings` | the leases that one mount holds |
 
 #![no_std]
 

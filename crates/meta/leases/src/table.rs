@@ -1,4 +1,21 @@
-//! The leases of one volume, as the leader keeps them.
+//! The leases of one volume, as the metadata leader keeps them in memory.
+//!
+//! A read lease lets a mount cache an inode, and a write lease lets it buffer changes. A lease on `WHOLE_VOLUME` covers
+//! many inodes at once. A request that conflicts with another session's lease recalls that lease and waits
+//! (`admission`) until the lease is returned, or until its holder has timed out (`deadlines`).
+//!
+//! Messages can be delayed or repeated, so two counters order them:
+//!
+//! - Grants and recalls carry a *serial number* that increases within a session. A return applies only to leases granted
+//!   at or before its serial number, so a late return cannot drop a newer grant.
+//! - A session joins with a *generation*, and holds no leases at that moment. Returns from any other generation are
+//!   ignored.
+//!
+//! The table is lost when the leader changes. Only a bound on each session's leases is durable (`scopes`). A new leader
+//! assumes that each session holds everything within its bound, until the session rejoins or times out.
+//!
+//! Leases are indexed by inode in `Table::holdings`, and by session in `Holder::held` and `Holder::written`.
+//! `Table::set` keeps these indexes and the count of write leases in agreement.
 
 mod admission;
 mod deadlines;
@@ -330,6 +347,10 @@ impl Table {
                 self.holdings.remove(&ino);
             }
         }
+        debug_assert!(
+            holder.written.len() <= holder.held.len(),
+            "every write lease is among the held leases"
+        );
     }
 
     fn lower(&mut self, session: SessionId, ino: Ino, keeps: Lease, applies: impl Fn(&Holding) -> bool) {

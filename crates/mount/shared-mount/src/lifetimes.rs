@@ -4,7 +4,12 @@
 //! it refers to, because every command that removes a name also changes that inode. Creating a file therefore
 //! invalidates no name.
 //!
-//! TABLE
+//! | module | has |
+//! |---|---|
+//! | `wakeups` | when a lifetime has begun |
+//! | `ending` | the invalidations before a lease is returned |
+//! | `lockers` | the slow requests behind which no expiry may queue |
+//! | `gates` | what keeps callers from names that cannot be expired at once |
 
 mod ending;
 mod gates;
