@@ -7,7 +7,7 @@ use crate::spelling::is_one_of;
 /// Which data of a volume goes to the bucket. The text forms are stored in volume rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Tier {
-    /// None.
+    /// No data goes to the bucket.
     #[default]
     Local,
     /// Cold data, which then leaves the disks.
@@ -56,12 +56,13 @@ impl fmt::Display for Tier {
     }
 }
 
-/// An object in the bucket: the cluster's generation in the upper half, and a number that it never uses again.
+/// Identifies an object in the bucket: the cluster's generation in the upper 32 bits, and a never-reused number in the
+/// lower.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ObjectId(pub u64);
 
 impl ObjectId {
-    /// From its two parts.
+    /// Creates an ID from a generation and a number.
     pub fn new(generation: u32, number: u32) -> ObjectId {
         ObjectId(u64::from(generation) << 32 | u64::from(number))
     }

@@ -6,10 +6,10 @@ use crate::redundancy::Redundancy;
 /// The most compressed frames of an extent.
 pub const FRAMES_MAX: usize = 32;
 
-/// What an extent's row has to say for its stored bytes to be decoded.
+/// The parameters, stored in an extent's row, that are needed to decode its stored bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Codec {
-    /// The number of the method, which also says which of the other fields it has. Those that it lacks are zeros.
+    /// The method's number, which also says which of the other fields are used. Unused fields are zero.
     pub id: u32,
     /// With [`Codec::FRAMED`]: the stored size of each frame in units, or 0 if it is not compressed.
     pub frames: [u8; FRAMES_MAX],
@@ -44,7 +44,7 @@ impl Codec {
         Codec::numbered(Codec::PLACEHOLDER).labeled(self.label())
     }
 
-    /// A method with nothing but a number.
+    /// A codec with this method number and no other parameters.
     pub const fn numbered(id: u32) -> Codec {
         Codec { id, frames: [0; FRAMES_MAX], salt: [0; 16] }
     }

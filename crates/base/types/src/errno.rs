@@ -1,4 +1,4 @@
-//! What a system call answers when it fails.
+//! The error numbers of system calls.
 
 use core::fmt;
 

@@ -1,4 +1,4 @@
-//! Identities. Each is a newtype, so that an inode number cannot be passed where a grant is meant.
+//! Identifiers. Each is a newtype, so that one kind cannot be passed where another is expected.
 
 use core::fmt;
 
@@ -42,9 +42,9 @@ impl Ino {
     pub const ROOT: Ino = Ino(1);
 }
 
-/// Names an immutable run of plaintext. Sealed once, never reused.
+/// Identifies an extent, an immutable run of file data. An ID is never reused.
 ///
-/// 16 bytes, big-endian so that byte order is order: `volume u32 | session u48 | counter u48`.
+/// 16 bytes, big-endian so that IDs sort like their bytes: `volume u32 | session u48 | counter u48`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ExtentId {
     /// The volume whose plaintext it is.
@@ -93,7 +93,7 @@ pub enum FragmentKind {
 }
 
 impl FragmentKind {
-    /// The kind of the fragments of a placement group, of which `needed` give the data.
+    /// The fragment kind of a placement group in which `needed` fragments suffice to read an extent.
     pub fn needing(needed: u8) -> FragmentKind {
         if needed > 1 { FragmentKind::Shard(needed) } else { FragmentKind::Data }
     }
@@ -112,7 +112,8 @@ impl FragmentKind {
     }
 }
 
-/// Names one stored piece of an extent. It says neither node nor disk nor offset, so moving a fragment renames nothing.
+/// Identifies one stored copy or shard of an extent. It contains no node, disk or offset, so a fragment keeps its ID
+/// when it moves.
 ///
 /// 32 bytes, big-endian: `group u32 | extent id 16 | layout u32 | index u8 | kind u8 | zero 6`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

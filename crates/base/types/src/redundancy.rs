@@ -14,7 +14,8 @@ pub const SHARDS_MAX: u8 = 16;
 /// The most parity shards. An erasure-coded volume also needs one more copy than that.
 const PARITY_MAX: u8 = COPIES_MAX - 1;
 
-/// An extent is erasure-coded only if each shard gets so many bytes. Smaller shards would waste much on headers and padding.
+/// An extent is erasure-coded only if each shard gets at least this many bytes. Smaller shards would waste too much on
+/// headers and padding.
 const SHARD_MIN: u32 = 16 << 10;
 
 /// Whole copies, or an erasure code. Copies are the code with one data shard.
@@ -27,7 +28,7 @@ pub struct Redundancy {
 }
 
 impl Redundancy {
-    /// So many whole copies. The number is not checked.
+    /// Replication with `copies` copies. The number is not checked.
     pub const fn copies(copies: u8) -> Redundancy {
         Redundancy { width: copies, needed: 1 }
     }
@@ -38,7 +39,8 @@ impl Redundancy {
         is_valid.then(|| Redundancy { width: data + parity, needed: data })
     }
 
-    /// That of a placement group with `width` slots, of which `needed` give the data. The numbers are not checked.
+    /// The redundancy of a placement group with `width` slots, of which `needed` suffice to read the data. The numbers
+    /// are not checked.
     pub fn of_group(width: usize, needed: u8) -> Redundancy {
         Redundancy { width: u8::try_from(width).unwrap_or(u8::MAX), needed }
     }
@@ -82,7 +84,7 @@ impl Redundancy {
         Redundancy::copies(self.width + 1 - self.needed)
     }
 
-    /// How a volume with this redundancy stores an extent of so many bytes.
+    /// The redundancy with which a volume of this redundancy stores an extent of `stored_len` bytes.
     pub fn for_extent(self, stored_len: u32) -> Redundancy {
         if stored_len >= u32::from(self.needed) * SHARD_MIN { self } else { self.as_copies() }
     }
@@ -92,7 +94,7 @@ impl Redundancy {
         fragment_len(self.needed, stored_len)
     }
 
-    /// The disk space that so many bytes of large files take.
+    /// The disk space that `bytes` of large files take.
     pub fn raw_bytes(self, bytes: u64) -> u64 {
         bytes.div_ceil(self.needed.into()).saturating_mul(self.width.into())
     }

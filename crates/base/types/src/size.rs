@@ -1,4 +1,4 @@
-//! Amounts and places of bytes, and how people write them.
+//! Byte counts and offsets, and their text form.
 
 use alloc::string::{String, ToString};
 use core::fmt;
