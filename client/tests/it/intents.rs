@@ -29,7 +29,7 @@ fn every_kind_of_sync_is_logged_and_a_shared_mount_finds_what_was_left_in_the_lo
     options.session.placement = placement;
     let served = async { client::open(options, |_| Ok(())).await?.serve().await };
     let mount = world.runtime.block_on(served).expect("a mount");
-    // The disk takes no extent, so only the log can have the data.
+    // The disk accepts no extent, so only the intent log can hold the data.
     world.store.set_longest(0);
     python(SYNCS, &world.dir);
     world.runtime.block_on(async {

@@ -26,7 +26,7 @@ use namespace::{Answer, Query};
 use service::MemoryMeta;
 use tokio::runtime::Runtime;
 
-/// What outlives a mount.
+/// The metadata and the disks of a test, which outlive its mounts.
 struct World {
     meta: Arc<MemoryMeta>,
     store: Arc<MemoryStore>,
@@ -110,7 +110,7 @@ impl World {
 }
 
 impl Drop for World {
-    /// A test that failed leaves no dead mount behind; otherwise there is nothing to take away.
+    /// Removes the mount if a failed test has left it behind.
     fn drop(&mut self) {
         let flags = rustix::mount::UnmountFlags::DETACH;
         let _ = rustix::mount::unmount(&self.dir, flags);

@@ -1,4 +1,4 @@
-//! Directories in use on one mount that the other one moves.
+//! Directories that are in use on one mount while the other mount moves them.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -58,7 +58,7 @@ fn mkdir_finds_a_moved_directory_beside_renames() {
     fs::rename(a.join("p/d"), a.join("q/d")).expect("rename");
     let (moves, has_ended) = (AtomicU32::new(0), AtomicBool::new(false));
     let made = std::thread::scope(|scope| {
-        // These have the lock that the kernel needs to move a dentry, most of the time.
+        // These renames hold, most of the time, the lock that the kernel needs to move a dentry.
         let renaming = scope.spawn(|| {
             while !has_ended.load(Ordering::Relaxed) {
                 fs::rename(b.join("p/busy"), b.join("busy")).expect("rename");

@@ -1,4 +1,4 @@
-//! Asynchronous writes that fail on one of two mounts: the kernel then sets the size that it knows.
+//! Asynchronous writes that fail on one of two mounts, after which the kernel truncates the file to its cached size.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -79,7 +79,7 @@ fn a_failed_asynchronous_write_takes_nothing_from_others() {
             assert_eq!(fs::read(b.join("log")).expect("read").len(), 8196, "{way} {direct}");
         }
     }
-    // What applications ask for is done.
+    // A truncation that an application requests still takes effect.
     let cut = format!(
         "{ASYNCHRONOUS}\n\
          fd = os.open(sys.argv[1], os.O_RDWR)\n\

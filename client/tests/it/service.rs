@@ -40,7 +40,7 @@ impl MemoryMeta {
         assert_eq!(self.apply(Envelope { slot: None, command }), Reply::Done);
     }
 
-    /// A start of the node.
+    /// Registers a start of the node.
     pub fn register(&self, node: u64, incarnation: u64) {
         let command = Command::RegisterNode { node, incarnation };
         assert_eq!(self.apply(Envelope { slot: None, command }), Reply::Done);

@@ -17,7 +17,7 @@ use types::{Consistency, Ino};
 
 use super::{World, pattern};
 
-/// Two mounts of the volume, below the folder of a world that has no mount itself.
+/// Two mounts of one volume, in the directory of a `World` that has no mount of its own.
 pub(crate) struct Two {
     world: World,
     pub(crate) dirs: [PathBuf; 2],
@@ -39,7 +39,7 @@ impl Two {
         Some(Two { world, dirs, mounts })
     }
 
-    /// Whether an inode has not been reclaimed, or is kept.
+    /// Whether an inode still exists, because it is not reclaimed yet or is kept for a session.
     fn is_there(&self, ino: Ino) -> bool {
         let ask = |query| self.world.runtime.block_on(self.world.meta.read(query)).expect("an answer");
         let Answer::Volume(volume) = ask(Query::VolumeByName { name: b"main".to_vec() }) else {
@@ -57,7 +57,7 @@ impl Two {
 }
 
 impl Drop for Two {
-    /// As that of a world.
+    /// Removes the mounts if a failed test has left them behind.
     fn drop(&mut self) {
         for dir in &self.dirs {
             let _ = rustix::mount::unmount(dir, rustix::mount::UnmountFlags::DETACH);
@@ -171,14 +171,14 @@ fn a_file_that_the_other_mount_removes_stays_readable_where_it_is_open() {
     let open = File::open(b.join("file")).expect("open");
     fs::write(a.join("closed"), "of no use").expect("write");
     let closed = Ino(fs::metadata(a.join("closed")).expect("stat").ino());
-    // The other kernel keeps what it has looked up, though it is not open there.
+    // The other kernel keeps a reference to a file that it has looked up, even if the file is not open there.
     fs::write(a.join("seen"), pattern(100_000, 2)).expect("write");
     let seen = Ino(fs::metadata(b.join("seen")).expect("stat").ino());
     for name in ["file", "closed", "seen"] {
         fs::remove_file(a.join(name)).expect("unlink");
     }
     fs::write(a.join("file"), "another one").expect("write");
-    // Then both mounts have given up what their kernels have forgotten.
+    // By then both mounts have released the inodes that their kernels have forgotten.
     let began = Instant::now();
     while two.is_there(closed) || two.is_there(seen) {
         assert!(began.elapsed() < Duration::from_secs(20), "it is never given up");
@@ -209,7 +209,7 @@ fn files_can_be_mapped_and_executed() {
     two.end();
 }
 
-/// What each program about locks begins with: a file's descriptors on both mounts, and the ways to lock it.
+/// The prelude of each lock test program: a file's descriptors on both mounts, and helpers to lock it.
 const LOCKS: &str = r#"
 import errno, fcntl, os, signal, struct, sys
 a, b = (os.open(os.path.join(sys.argv[1], mount, "file"), os.O_RDWR | os.O_CREAT) for mount in "ab")
@@ -406,7 +406,7 @@ fn some_calls_go_by_the_size_that_the_kernel_knows() {
     assert_eq!(rustix::io::pwritev2(&file, &bytes, 0, flags).expect("write"), 5);
     let found = fs::read(a.join("file")).expect("read");
     assert_eq!((found.len(), &found[9_999..10_006]), (20_000, &[1, 3, 3, 3, 3, 3, 2][..]));
-    // After a look both are right.
+    // After a stat, both mounts show the right size.
     assert_eq!(file.metadata().expect("fstat").len(), 20_000);
     assert_eq!(rustix::io::pwritev2(&file, &bytes, 0, flags).expect("write"), 5);
     assert_eq!(fs::read(a.join("file")).expect("read").len(), 20_005);
