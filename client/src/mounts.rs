@@ -189,7 +189,7 @@ impl Mounts {
             mounts.common.link.let_go(number);
         }
         for (number, name, error) in failed {
-            if !is_its_own(&error) {
+            if !is_mount_specific(&error) {
                 return Err(error.context(format!("cannot open volume {name}")));
             }
             let error = format!("{error:#}");
@@ -544,7 +544,7 @@ pub fn is_over(error: &anyhow::Error) -> bool {
 }
 
 /// Whether the error is specific to this mount and would recur on a retry.
-fn is_its_own(error: &anyhow::Error) -> bool {
+fn is_mount_specific(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
         Some(

@@ -106,9 +106,9 @@ where
 }
 
 /// Wakes the owner of a future that panics in a helping thread: the owner has to see the panic.
-struct TellOfPanic<'a, F: Future>(&'a Shared<F>);
+struct WakeOwnerOnPanic<'a, F: Future>(&'a Shared<F>);
 
-impl<F: Future> Drop for TellOfPanic<'_, F> {
+impl<F: Future> Drop for WakeOwnerOnPanic<'_, F> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.wake_owner();
@@ -122,7 +122,7 @@ where
     F::Output: Send,
 {
     fn help(self: Arc<Self>) {
-        let _tell = TellOfPanic(&self);
+        let _tell = WakeOwnerOnPanic(&self);
         if self.run(|turn| matches!(turn, Turn::Done(_))) == Some(true) {
             self.wake_owner();
         }

@@ -322,7 +322,7 @@ impl Driver {
             self.learn_schemes().await?;
         }
         let planned = self.take(plan::ALL).await;
-        planned.and(self.keep_books().await)
+        planned.and(self.update_records().await)
     }
 
     /// Asks the working disks whose fragments may have changed how much space each group takes on them.

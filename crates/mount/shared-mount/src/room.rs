@@ -31,7 +31,7 @@ impl Removed {
 
 impl SharedMount {
     /// Whether the space of removed files is still being reclaimed. If so, it waits briefly before returning.
-    async fn room_comes(&self, tries: u32) -> Result<bool, Errno> {
+    async fn wait_for_reclaim(&self, tries: u32) -> Result<bool, Errno> {
         let given_up = self.give_up_forgotten().await?;
         let volume = self.vfs.volume_info().await?;
         // Dead data may have counted toward a limit a moment ago. From then on it only takes space on the disks.
@@ -53,7 +53,7 @@ impl SharedMount {
         }
         // Drops the record of the refusal.
         self.vfs.answered(ctx.unique);
-        Box::pin(self.room_comes(tries)).await
+        Box::pin(self.wait_for_reclaim(tries)).await
     }
 
     /// As [`SharedMount::run`], for an operation that may need space or quota.

@@ -175,7 +175,7 @@ impl Nodes {
             map: Published::new(life),
         });
         nodes.publish();
-        tokio::spawn(watch_over(Arc::downgrade(&nodes)));
+        tokio::spawn(monitor_nodes(Arc::downgrade(&nodes)));
         tokio::spawn(forget_replaced_agents(Arc::downgrade(&nodes)));
         tokio::spawn(devices::keep_records(Arc::downgrade(&nodes)));
         Ok(nodes)
@@ -525,7 +525,7 @@ fn clients_below(clients: &BTreeMap<u64, Client>, wanted: u32) -> Vec<String> {
     names.into_iter().cloned().collect()
 }
 
-async fn watch_over(nodes: Weak<Nodes>) {
+async fn monitor_nodes(nodes: Weak<Nodes>) {
     loop {
         let Some(nodes) = nodes.upgrade() else { return };
         nodes.expire(|agent| agent.heard.elapsed() > SILENT);
@@ -544,7 +544,7 @@ async fn watch_over(nodes: Weak<Nodes>) {
     }
 }
 
-/// Periodically forgets replaced agents. It is separate from [`watch_over`] because it waits for the metadata service.
+/// Periodically forgets replaced agents. It is separate from [`monitor_nodes`] because it waits for the metadata service.
 async fn forget_replaced_agents(nodes: Weak<Nodes>) {
     loop {
         tokio::time::sleep(FORGET_BEAT).await;

@@ -35,13 +35,13 @@ impl Flow {
     /// The flow while clients are active, which leaves network bandwidth and agent memory for them.
     pub(super) const BESIDE_CLIENTS: Flow = Flow { bytes: 8 << 20, ..Flow::FULL };
 
-    /// Copies the first of `fragments`, and further ones while `goes_on` agrees, given the bytes started so far. A copy starts
+    /// Copies the first of `fragments`, and further ones while `may_continue` agrees, given the bytes started so far. A copy starts
     /// whenever another ends. Returns how many were copied, all of which are finished. After an error no copy starts, and those
     /// in flight are awaited.
     pub(super) async fn copy<'a, E, F: Future<Output = Result<(), E>>>(
         self,
         fragments: &'a [FragmentInfo],
-        goes_on: impl Fn(u64) -> bool,
+        may_continue: impl Fn(u64) -> bool,
         copy: impl Fn(&'a FragmentInfo) -> F,
     ) -> Result<usize, E> {
         let (mut running, mut result) = (FuturesUnordered::new(), Ok(()));
@@ -51,7 +51,7 @@ impl Flow {
                 && result.is_ok()
                 && running.len() < self.fragments
                 && in_flight < self.bytes
-                && (started == 0 || goes_on(started_bytes))
+                && (started == 0 || may_continue(started_bytes))
             {
                 let (bytes, copying) = (u64::from(fragment.stored_len), copy(fragment));
                 running.push(async move { (bytes, copying.await) });

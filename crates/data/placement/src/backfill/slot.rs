@@ -72,7 +72,7 @@ impl SlotFill {
             None => self.begin(to.as_ref()).await?,
         };
         while let Some(next) = self.copy_listing(to, cursor).await? {
-            if matches!(self.flow.length, Length::Bytes(_)) || !self.goes_on(0) {
+            if matches!(self.flow.length, Length::Bytes(_)) || !self.may_continue(0) {
                 return Ok(Some(next));
             }
             cursor = next;
@@ -81,7 +81,7 @@ impl SlotFill {
     }
 
     /// Whether another copy may start after so many bytes.
-    fn goes_on(&self, started: u64) -> bool {
+    fn may_continue(&self, started: u64) -> bool {
         let has_more = match self.flow.length {
             Length::Bytes(most) => started < most,
             Length::Time(most) => self.driver.elapsed() < self.began + most,
@@ -172,7 +172,8 @@ impl SlotFill {
                 }
             }
         };
-        let copied = &fragments[..self.flow.copy(fragments, |started| self.goes_on(started), copy).await?];
+        let copied =
+            &fragments[..self.flow.copy(fragments, |started| self.may_continue(started), copy).await?];
         // Checked after the copies were written: those of extents that have died meanwhile are deleted again.
         let orphans = cleanup::sort(&*self.service, &known(copied)).await?.orphans;
         if !orphans.is_empty() {

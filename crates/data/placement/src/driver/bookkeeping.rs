@@ -13,7 +13,7 @@ use crate::view::{DiskView, View};
 
 impl Driver {
     /// The caller holds `changing`.
-    pub(super) async fn keep_books(&self) -> Result<(), DriverError> {
+    pub(super) async fn update_records(&self) -> Result<(), DriverError> {
         let view = self.view();
         if view.level == 0 || !view.is_cluster {
             return Ok(());

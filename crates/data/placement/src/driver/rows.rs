@@ -18,9 +18,9 @@ use super::{Driver, DriverError};
 use crate::records::Records;
 
 /// Marks the records in memory as stale when it is dropped: a write that fails or is canceled may still take effect.
-struct Unsure<'a>(&'a Driver);
+struct StaleRecordsGuard<'a>(&'a Driver);
 
-impl Drop for Unsure<'_> {
+impl Drop for StaleRecordsGuard<'_> {
     fn drop(&mut self) {
         self.0.hints().are_records_stale = true;
     }
@@ -88,7 +88,7 @@ impl Driver {
         if self.level() == 0 {
             return Err(DriverError::LevelTooLow);
         }
-        let unsure = Unsure(self);
+        let unsure = StaleRecordsGuard(self);
         self.change(PlacementChange::PutRecord { key: key.into(), value: value.clone() }).await?;
         self.records().set(key, value.as_deref());
         std::mem::forget(unsure);
@@ -98,7 +98,7 @@ impl Driver {
     /// Reads the records again if the outcome of a write is unknown. The caller holds `changing`.
     pub(super) async fn reload_records(&self) -> Result<(), DriverError> {
         if std::mem::take(&mut self.hints().are_records_stale) {
-            let unsure = Unsure(self);
+            let unsure = StaleRecordsGuard(self);
             self.load_records().await?;
             std::mem::forget(unsure);
         }
