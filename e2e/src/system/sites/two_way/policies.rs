@@ -1,10 +1,10 @@
 //! Each site's policies apply to what arrives there.
 
 use anyhow::{Context, ensure};
+use status::replication::ReplicationState;
 
 use super::{MIB, converge, shell};
 use crate::harness::sites::{Site, Sites, poll};
-use crate::system::volumes::refused;
 
 /// The bytes on a site's disks.
 fn stored(site: Site<'_>) -> anyhow::Result<u64> {
@@ -27,7 +27,7 @@ pub(super) fn arrivals(sites: &Sites) -> anyhow::Result<()> {
     converge(sites)?;
     shell(
         east,
-        "for n in 6 7 8 9; do cp image image-$n; done; mkdir logs/new; yes | head -c 40M > logs/new/log",
+        "for n in 6 7 8 9; do cp image image-$n; done; mkdir logs/new; head -c 40M <(yes) > logs/new/log",
     )?;
     converge(sites)?;
     let grown = poll("counted", || Ok(stored(west)?.checked_sub(before).filter(|grown| *grown >= 4 * MIB)))?;
@@ -51,9 +51,11 @@ pub(super) fn encryption(sites: &Sites) -> anyhow::Result<()> {
         east.holdfast(&format!("replication create {name} {name} --site west --role arbiter --rpo 1h"))?;
         west.holdfast(&format!("replication create {name} {name} --site east --role member --rpo 1h"))?;
         sites.on_both(|site| {
-            let sync =
-                || refused(site.holdfast(&format!("replication sync {name}")), "encrypted at only one site");
-            poll("refused", || Ok(sync().ok()))
+            site.until(name, "refused", |now| {
+                let why = now.message.as_deref().unwrap_or_default();
+                now.state == ReplicationState::Stalled && why.contains("encrypted at only one site")
+            })
+            .map(drop)
         })?;
         sites.on_both(|site| {
             let names = site.machine.run(&format!("ls /mnt/{name}"))?;
