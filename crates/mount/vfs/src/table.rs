@@ -209,7 +209,7 @@ impl Table {
 
     /// The cached inodes whose state satisfies a predicate.
     pub(crate) fn inodes_that(&self, are: impl Fn(&NodeState) -> bool) -> Vec<Ino> {
-        let of = |shard| -> Vec<Ino> {
+        let of = |shard: &Mutex<Shard>| -> Vec<Ino> {
             let shard = shard.lock();
             let found = shard.nodes.iter().filter(|(_, found)| are(&found.node.state()));
             found.map(|(ino, _)| *ino).collect()

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use identity::{Credentials, Name, Role, bundle, client_without_certificate, name_of};
-use rpc::{ENROLLMENT_PREFACE, Later};
+use rpc::{BoxFuture, ENROLLMENT_PREFACE};
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use status::CertificateReport;
@@ -103,7 +103,7 @@ pub enum Refusal {
     /// The leader is at this address.
     Elsewhere(String),
     /// The same request may succeed later.
-    Later(String),
+    BoxFuture(String),
     /// It will not.
     Never(String),
 }
@@ -111,7 +111,7 @@ pub enum Refusal {
 /// Decides on calls.
 pub trait Registrar: Send + Sync + 'static {
     /// Answers a call. `peer` is the name in the caller's verified certificate, if it presented one.
-    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> Later<Result<Grant, Refusal>>;
+    fn answer(self: Arc<Self>, peer: Option<Name>, call: Call) -> BoxFuture<Result<Grant, Refusal>>;
 }
 
 /// Answers the connections that [`rpc::serve_with_enrollment`] passes on. `certs` is the directory of `who`.
@@ -182,7 +182,7 @@ pub(super) async fn call(
         match answer {
             Ok(Some(Ok(grant))) => return Ok((at, grant)),
             Ok(Some(Err(Refusal::Never(why)))) => return Err(JoinError::Refused(why)),
-            Ok(Some(Err(Refusal::Later(why)))) => failures.push(format!("{at}: {why}")),
+            Ok(Some(Err(Refusal::BoxFuture(why)))) => failures.push(format!("{at}: {why}")),
             Ok(Some(Err(Refusal::Elsewhere(leader)))) => {
                 failures.push(format!("{at}: not leading"));
                 untried.push_front(leader);
