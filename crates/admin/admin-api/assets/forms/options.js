@@ -34,8 +34,11 @@ export const edited = (options, values, before) =>
 
 export const asChanges = (pairs) => Object.fromEntries(pairs.map(([option, value]) => [option.name, value]));
 
-export const asFlags = (pairs) =>
-  pairs.flatMap(([{ kind, flag }, value]) => (kind === "boolean" ? [`${flag}=${value}`] : [flag, value]));
+/** For a new volume, a switch that is off by default takes no value. */
+export const asFlags = (pairs, isNew) =>
+  pairs.flatMap(([option, value]) =>
+    isNew && option.kind === "boolean" && option.default === "false" ? [option.flag] : [option.flag, value],
+  );
 
 export const modifyVolume = (volume, changes, path) => ({ type: "modify-volume", volume, path, changes });
 

@@ -36,7 +36,7 @@ const createVolume = () => ({
     const pairs = edited(options, values, (option) => option.default);
     const change = { type: "create", options: asChanges(pairs), bytes_exact: parseSize(size)?.toString() };
     return {
-      words: ["volume", "create", name || "NAME", ...(size ? ["--size", size] : []), ...asFlags(pairs)],
+      words: ["volume", "create", name || "NAME", ...(size ? ["--size", size] : []), ...asFlags(pairs, true)],
       request: changeVolume(name, change),
       done: `Created ${name}`,
       open: name,
