@@ -101,7 +101,13 @@ pub(crate) async fn options_blocker(driver: &Driver, level: u32) -> Option<Strin
         return Some(error.to_string());
     }
     let old_clients = driver.old_clients().await.join(", ");
-    (!old_clients.is_empty()).then(|| format!("the clients on {old_clients} run an older release"))
+    if !old_clients.is_empty() {
+        return Some(format!("the clients on {old_clients} run an older release"));
+    }
+    // Clients do not hold back the cluster's level, but they reject a volume with an option that they do not know.
+    debug_assert!(level <= 2, "the driver does not track which clients support level {level}");
+    (level >= 2 && driver.hints().has_clients_below_level_2)
+        .then(|| "some clients run an older release".to_owned())
 }
 
 impl MetaService for GroupProvisioner {

@@ -57,8 +57,8 @@ pub(crate) struct Hints {
     last_new_client: Duration,
     /// Live clients below feature level 1.
     old_clients: Vec<String>,
-    /// Whether some live client is too old to replay the intents of encrypted volumes and shared mounts.
-    pub(super) has_clients_below_level_2: bool,
+    /// Whether some live client is too old to replay the intents of encrypted volumes and shared mounts, or to read newer options.
+    pub(crate) has_clients_below_level_2: bool,
     /// The metadata service has room for intents.
     admits_intents: bool,
     /// What each draining node is waiting for.

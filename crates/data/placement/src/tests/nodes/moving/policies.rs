@@ -342,6 +342,15 @@ async fn the_policy_of_a_deleted_path_stays_while_a_snapshot_or_a_clone_has_its_
     assert_eq!(nodes.copies_of(&rows[..1]).await, [3]);
 }
 
+#[tokio::test]
+async fn an_option_of_level_2_waits_for_the_clients_of_release_0_2() {
+    let (nodes, _mount, _) = Nodes::with_volume(1).await;
+    let is_blocked = async |level| crate::provisioner::options_blocker(&nodes.driver, level).await.is_some();
+    assert!(!is_blocked(2).await);
+    nodes.driver.set_has_clients_below_level_2(true);
+    assert!(is_blocked(2).await && !is_blocked(1).await);
+}
+
 fn modify(changes: &[(&str, &str)]) -> AdminRequest {
     let changes = changes.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     AdminRequest::ModifyVolume(status::modify::ModifyVolume::new("v", changes))
