@@ -103,7 +103,7 @@ pub enum Refusal {
     /// The leader is at this address.
     Elsewhere(String),
     /// The same request may succeed later.
-    BoxFuture(String),
+    Later(String),
     /// It will not.
     Never(String),
 }
@@ -182,7 +182,7 @@ pub(super) async fn call(
         match answer {
             Ok(Some(Ok(grant))) => return Ok((at, grant)),
             Ok(Some(Err(Refusal::Never(why)))) => return Err(JoinError::Refused(why)),
-            Ok(Some(Err(Refusal::BoxFuture(why)))) => failures.push(format!("{at}: {why}")),
+            Ok(Some(Err(Refusal::Later(why)))) => failures.push(format!("{at}: {why}")),
             Ok(Some(Err(Refusal::Elsewhere(leader)))) => {
                 failures.push(format!("{at}: not leading"));
                 untried.push_front(leader);
