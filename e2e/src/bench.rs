@@ -18,7 +18,6 @@ mod nfs;
 mod policies;
 mod shared;
 mod snapshots;
-mod sockets;
 
 /// Where the last recorded table stands.
 const PAGE: &str = "docs/reference/benchmarks.md";
@@ -87,7 +86,7 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "bucket", "only"])]
     pub nfs: bool,
 
-    /// Compare io_uring with epoll on loopback sockets instead, beside a whole RPC call.
+    /// Removed: the comparison of io_uring with epoll on sockets. Prints where to find its conclusion.
     #[arg(long, conflicts_with_all = ["commits", "network", "default_shape", "shared", "snapshots", "policies", "bucket", "nfs", "only", "record"])]
     pub sockets: bool,
 
@@ -158,7 +157,10 @@ fn find(path: &Path) -> anyhow::Result<PathBuf> {
 /// Builds, measures, prints, records.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     if args.sockets {
-        println!("{}", sockets::run(args.rounds.into())?);
+        println!(
+            "The comparison of io_uring with epoll has been removed. Its conclusion is in docs/design/scale.md, \
+             under \"Network I/O through io_uring\"."
+        );
         return Ok(());
     }
     tooling::build::release()?;

@@ -26,7 +26,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("lsm-tree", &["meta-raft"]),
     ("fuser", &["bench", "e2e"]),
     ("parquet", &["export"]),
-    ("io-uring", &["device", "e2e"]),
+    ("io-uring", &["device"]),
     ("rustls", &["enroll", "identity", "object-s3", "rpc", "s3-gateway"]),
     ("aws-sdk-s3", &["object-s3"]),
     // It would ask instance metadata addresses for credentials.
