@@ -102,8 +102,8 @@ mod tests {
 
     #[test]
     fn all_that_is_there_becomes_the_groups_once() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("skipped: needs root");
+        if test_support::skip::unless_root() {
+            return;
         }
         let dir = tempfile::tempdir().expect("a folder");
         let [volume, other] = ["volume", "other"].map(|name| dir.path().join(name));

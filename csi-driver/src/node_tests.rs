@@ -187,17 +187,9 @@ async fn whatever_field_leaves_kubelets_directory_is_refused_and_nothing_happens
     assert!(kubelet.fake.state().requests.is_empty());
 }
 
-fn can_mount() -> bool {
-    let can = rustix::process::geteuid().is_root() && Path::new("/dev/fuse").exists();
-    if !can {
-        eprintln!("skipped: needs root and /dev/fuse");
-    }
-    can
-}
-
 #[tokio::test]
 async fn a_volume_is_mounted_once_and_shown_in_each_pod_with_its_options() {
-    if !can_mount() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let kubelet = Kubelet::start();
@@ -241,7 +233,7 @@ async fn a_volume_is_mounted_once_and_shown_in_each_pod_with_its_options() {
 
 #[tokio::test]
 async fn the_engine_hears_whether_other_nodes_may_have_the_volume() {
-    if !can_mount() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let kubelet = Kubelet::start();
@@ -258,7 +250,7 @@ async fn the_engine_hears_whether_other_nodes_may_have_the_volume() {
 
 #[tokio::test]
 async fn a_pod_hears_soon_that_another_node_has_its_volume_and_then_waits_for_longer() {
-    if !can_mount() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let kubelet = Kubelet::start();
@@ -277,7 +269,7 @@ async fn a_pod_hears_soon_that_another_node_has_its_volume_and_then_waits_for_lo
 
 #[tokio::test]
 async fn a_lost_mount_is_told_with_what_to_do_and_new_pods_get_a_live_one() {
-    if !can_mount() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let kubelet = Kubelet::start();
@@ -299,7 +291,7 @@ async fn a_lost_mount_is_told_with_what_to_do_and_new_pods_get_a_live_one() {
 
 #[tokio::test]
 async fn a_fenced_mount_is_told_and_ended_when_a_new_pod_comes() {
-    if !can_mount() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let kubelet = Kubelet::start();
@@ -322,7 +314,7 @@ async fn a_fenced_mount_is_told_and_ended_when_a_new_pod_comes() {
 
 #[tokio::test]
 async fn what_a_driver_left_that_ended_while_it_mounted_is_cleared_away() {
-    if !can_mount() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let kubelet = Kubelet::start();
@@ -347,7 +339,7 @@ async fn what_a_driver_left_that_ended_while_it_mounted_is_cleared_away() {
 
 #[tokio::test]
 async fn what_others_have_mounted_is_left_alone() {
-    if !can_mount() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let kubelet = Kubelet::start();

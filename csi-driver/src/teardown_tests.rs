@@ -9,7 +9,7 @@ use rustix::fs::{Mode, OFlags};
 use tonic::Code;
 use volume_api::{ErrorCode, Refusal};
 
-use super::{Kubelet, can_mount, writer};
+use super::{Kubelet, writer};
 use crate::fake::dir_of;
 use crate::table;
 
@@ -30,7 +30,10 @@ impl Drop for Used {
 
 impl Used {
     async fn start() -> Option<Used> {
-        let kubelet = can_mount().then(Kubelet::start)?;
+        if test_support::skip::unless_able_to_mount() {
+            return None;
+        }
+        let kubelet = Kubelet::start();
         let volume = kubelet.fake.volume("a", 1 << 20);
         let (staged, target) = (kubelet.path("staged"), kubelet.path("pods/a"));
         kubelet.stage(&volume, &staged).await.expect("staged");

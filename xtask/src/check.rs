@@ -1,8 +1,9 @@
 //! `cargo xtask check`: the format, lints and tests of single crates, for use while editing.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use tooling::shell;
 use tooling::suite::Tier;
+use tooling::tally::{Tally, counts};
 
 use crate::dev_build;
 use crate::test::{Timings, unit};
@@ -54,10 +55,18 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     timings.step("lints", || shell::run(&mut dev_build::clippy(&packages)))?;
     let programs = timings.step("build", || dev_build::tests(&packages))?;
     println!("property tests use seed {}", args.seed);
+    let mut tallies = Vec::new();
     for program in programs {
-        let name = format!("tests of {}", program.name());
-        timings.step(&name, || shell::run(unit::seeded(&program, args.seed, Tier::Gate).arg("--quiet")))?;
+        tallies.push(timings.step(&format!("tests of {}", program.name()), || {
+            let (mut tally, mut output) = (Tally::default(), String::new());
+            let mut command = unit::seeded(&program, args.seed, Tier::Gate);
+            unit::run_program(&mut command, Some(&program.prefix), &mut tally, &mut output)?;
+            print!("{output}{}", tally.summary(&program.of_crate, &format!("--seed {}", args.seed)));
+            ensure!(tally.failed() == 0, "tests of {}: {}", program.name(), counts([&tally]));
+            Ok(tally)
+        })?);
     }
     timings.print();
+    println!("{}", counts(&tallies));
     Ok(())
 }

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
 use tooling::suite::Tier;
-use tooling::tally::Tally;
+use tooling::tally::{Tally, counts};
 use tooling::{build, setup, shell, tree};
 
 use self::catalog::Kind;
@@ -125,7 +125,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         }
         let (timings, results) = &mut *shared.lock();
         print!("{output}");
-        timings.record(name, began, &format!("{} passed, {} failed", tally.passed, tally.failed()));
+        timings.record(name, began, &counts([&tally]));
         results.push((one.entry.clone(), tally));
     };
     // The suites that compile fill the processor time that the others leave while they wait.
@@ -233,9 +233,8 @@ fn conclude(
     results: &[(catalog::Entry, Tally)],
     is_whole_tier: bool,
 ) -> anyhow::Result<()> {
-    let passed: u64 = results.iter().map(|(_, tally)| tally.passed).sum();
     let failed: usize = results.iter().map(|(_, tally)| tally.failed()).sum();
-    println!("{passed} passed, {failed} failed");
+    println!("{}", counts(results.iter().map(|(_, tally)| tally)));
     for (entry, tally) in results {
         print!("{}", tally.summary(&entry.suite.name, &args.flags()));
     }
@@ -244,7 +243,8 @@ fn conclude(
         // The guards that the documentation names must have run, unless they belong to a later tier.
         let mut ran = BTreeSet::new();
         for (entry, tally) in results {
-            ran.extend(entry.guards(&tally.names));
+            // A whole tier runs as root, so a skipped guard needs another machine, such as an x86-64 one.
+            ran.extend(entry.guards(tally.names.iter().chain(tally.skipped.keys())));
         }
         for later in catalog.iter().filter(|entry| entry.suite.tier > args.tier()) {
             ran.extend(later.guards(&later.suite.guards));

@@ -24,6 +24,7 @@ use extents::{FixedPlacement, Group};
 use meta_client::MetaService;
 use namespace::{Answer, Query};
 use service::MemoryMeta;
+use test_support::pattern;
 use tokio::runtime::Runtime;
 
 /// The metadata and the disks of a test, which outlive its mounts.
@@ -39,8 +40,7 @@ struct World {
 
 impl World {
     fn new() -> Option<World> {
-        if !Path::new("/dev/fuse").exists() || !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: needs root and /dev/fuse");
+        if test_support::skip::unless_able_to_mount() {
             return None;
         }
         let (meta, id) = MemoryMeta::new();
@@ -117,17 +117,13 @@ impl Drop for World {
     }
 }
 
-fn pattern(len: usize, seed: usize) -> Vec<u8> {
-    (0..len).map(|at| (at * 31 + at / 4096 + seed) as u8).collect()
-}
-
 #[test]
 fn what_was_written_is_there_after_the_next_mount() {
     let Some(mut world) = World::new() else { return };
     let mount = world.mount();
     fs::create_dir_all(world.dir.join("a/b")).expect("mkdir");
     for (name, len) in [("a/empty", 0), ("a/small", 100), ("a/b/large", 5 << 20), ("odd", 70_001)] {
-        fs::write(world.dir.join(name), pattern(len, len)).expect(name);
+        fs::write(world.dir.join(name), pattern(len, len as u64)).expect(name);
     }
     let mut file = File::options().append(true).open(world.dir.join("a/small")).expect("open");
     file.write_all(b"more").expect("append");

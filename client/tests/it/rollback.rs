@@ -56,7 +56,7 @@ ring = Ring()
 fn a_failed_asynchronous_write_takes_nothing_from_others() {
     let Some(mut two) = Two::new() else { return };
     if !cfg!(target_arch = "x86_64") {
-        return eprintln!("skipped: the program has the system calls of x86-64");
+        return test_support::skip::because("the program has the system calls of x86-64");
     }
     let [a, b] = two.dirs.clone();
     for (way, direct) in [("io_submit", 0), ("io_submit", 1), ("ring.write", 0), ("ring.write", 1)] {
@@ -95,7 +95,7 @@ fn a_failed_asynchronous_write_takes_nothing_from_others() {
 fn an_asynchronous_read_ends_where_the_kernel_knows_the_end() {
     let Some(mut two) = Two::new() else { return };
     if !cfg!(target_arch = "x86_64") {
-        return eprintln!("skipped: the program has the system calls of x86-64");
+        return test_support::skip::because("the program has the system calls of x86-64");
     }
     let program = format!(
         "{ASYNCHRONOUS}\n\

@@ -114,8 +114,8 @@ fn what_a_call_did_on_one_mount_the_next_call_on_the_other_sees() {
     for round in 0..20_usize {
         let (here, there) = if round % 2 == 0 { (&a, &b) } else { (&b, &a) };
         let len = [10, 5_000, 3 << 20][round % 3];
-        fs::write(here.join("file"), pattern(len, round)).expect("write");
-        assert!(fs::read(there.join("file")).expect("read") == pattern(len, round), "round {round}");
+        fs::write(here.join("file"), pattern(len, round as u64)).expect("write");
+        assert!(fs::read(there.join("file")).expect("read") == pattern(len, round as u64), "round {round}");
         let file = File::options().write(true).open(there.join("file")).expect("open");
         file.write_all_at(b"over", 3).expect("write");
         let mut seen = [0; 4];
@@ -375,11 +375,14 @@ fn sendfile_sends_what_another_mount_has_written_after_fstat() {
     let writer = File::create(a.join("file")).expect("create");
     let reader = File::open(b.join("file")).expect("open");
     for (round, len) in [3_000, 3_000, 90_000, 90_000].into_iter().enumerate() {
-        writer.write_all_at(&pattern(len, round), 0).expect("write");
+        writer.write_all_at(&pattern(len, round as u64), 0).expect("write");
         assert_eq!(reader.metadata().expect("fstat").len(), len as u64);
         let (sent, mut at) = (File::create(two.world.dir.join("sent")).expect("create"), 0);
         while rustix::fs::sendfile(&sent, &reader, Some(&mut at), 1 << 20).expect("sendfile") > 0 {}
-        assert!(fs::read(two.world.dir.join("sent")).expect("read") == pattern(len, round), "round {round}");
+        assert!(
+            fs::read(two.world.dir.join("sent")).expect("read") == pattern(len, round as u64),
+            "round {round}"
+        );
     }
     drop((writer, reader));
     two.end();

@@ -1,8 +1,10 @@
 //! Runs the unit, property, integration and documentation tests of the crates.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use anyhow::ensure;
+use test_support::{settings, skip};
 use tooling::shell;
 use tooling::suite::Tier;
 use tooling::tally::Tally;
@@ -10,7 +12,7 @@ use tooling::tally::Tally;
 use super::{Run, Selected, isolated};
 use crate::dev_build::TestProgram;
 
-/// A command that runs a test program with seeded property tests.
+/// A command that runs a test program with this seed and the counts of this tier.
 ///
 /// With a fixed seed, a new failure is due to a change. Other seeds look for older faults.
 pub fn seeded(program: &TestProgram, seed: u64, tier: Tier) -> Command {
@@ -20,7 +22,12 @@ pub fn seeded(program: &TestProgram, seed: u64, tier: Tier) -> Command {
         Tier::Full => "300",
         Tier::Long => "5000",
     };
-    command.env("PROPTEST_RNG_SEED", seed.to_string()).env("PROPTEST_CASES", cases);
+    command.env(settings::SEED_VARIABLE, seed.to_string()).env(settings::CASES_VARIABLE, cases);
+    if tier >= Tier::Full {
+        command.env(settings::FULL_VARIABLE, "1");
+    }
+    // A skipped test passes, and only its output tells it apart.
+    command.arg("--show-output");
     isolated(command)
 }
 
@@ -53,16 +60,20 @@ pub(super) fn run(
 }
 
 /// Runs one test program. The names of its tests start with `prefix`, which is `None` if they cannot be run alone.
-pub(super) fn run_program(
+pub fn run_program(
     command: &mut Command,
     prefix: Option<&str>,
     tally: &mut Tally,
     output: &mut String,
 ) -> anyhow::Result<()> {
     let result = shell::output(command)?;
-    let text = shell::printed(&result);
+    let printed = shell::printed(&result);
+    let (text, skipped) = split_off_successes(&printed);
     let (passed, failed) = read(&text);
-    passed.iter().for_each(|name| tally.pass(format!("{}{name}", prefix.unwrap_or_default())));
+    let is_root = rustix::process::geteuid().is_root();
+    for name in passed {
+        record(tally, format!("{}{name}", prefix.unwrap_or_default()), skipped.get(name).copied(), is_root);
+    }
     if result.status.success() && failed.is_empty() {
         return Ok(());
     }
@@ -78,6 +89,42 @@ pub(super) fn run_program(
         tally.fail("a test program", format!("{}: {text}", result.status));
     }
     Ok(())
+}
+
+/// Records a test that did not fail, with the reason if it was skipped.
+fn record(tally: &mut Tally, name: String, skipped: Option<&str>, is_root: bool) {
+    match skipped {
+        None => tally.pass(name),
+        Some(skip::NEEDS_ROOT) if is_root => {
+            tally.fail_named(name, "it was skipped for lack of root, but ran as root")
+        }
+        Some(reason) => tally.skip(name, reason),
+    }
+}
+
+/// Removes the section that `--show-output` adds for the tests that did not fail. Returns the remaining text,
+/// and the skipped tests with their reasons.
+fn split_off_successes(text: &str) -> (String, BTreeMap<&str, &str>) {
+    // The section has this heading twice: above the output of the tests, and above their indented names.
+    const HEADING: &str = "\nsuccesses:\n";
+    let parts =
+        text.split_once(HEADING).and_then(|(before, rest)| Some((before, rest.rsplit_once(HEADING)?)));
+    let Some((before, (outputs, after))) = parts else { return (text.to_owned(), BTreeMap::new()) };
+    let (mut test, mut skipped) = ("", BTreeMap::new());
+    for line in outputs.lines() {
+        if let Some(name) = test_in_heading(line) {
+            test = name;
+        } else if let Some(reason) = line.strip_prefix(skip::PREFIX) {
+            skipped.insert(test, reason);
+        }
+    }
+    let after = after.split_inclusive('\n').skip_while(|line| line.starts_with("    "));
+    (std::iter::once(before).chain(after).collect(), skipped)
+}
+
+/// The name of a test, if this line is the heading of its output.
+fn test_in_heading(line: &str) -> Option<&str> {
+    line.strip_prefix("---- ")?.strip_suffix(" stdout ----")
 }
 
 /// The names of the tests that passed and of those that failed, from what a test program of Rust prints.
@@ -97,8 +144,7 @@ fn read(text: &str) -> (Vec<&str>, Vec<&str>) {
 /// Place and message of the panic that ended a test, without the backtrace; else all that the test printed.
 fn panic_of(text: &str, test: &str) -> String {
     let head = format!("---- {test} stdout ----");
-    let is_next =
-        |line: &str| line == "failures:" || (line.starts_with("---- ") && line.ends_with(" stdout ----"));
+    let is_next = |line: &str| line == "failures:" || test_in_heading(line).is_some();
     let printed: Vec<&str> =
         text.lines().skip_while(|line| *line != head).skip(1).take_while(|line| !is_next(line)).collect();
     let from = printed.iter().position(|line| line.contains(" panicked at ")).unwrap_or(0);
@@ -110,7 +156,32 @@ fn panic_of(text: &str, test: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{panic_of, read};
+    use super::{Tally, panic_of, read, record, skip, split_off_successes};
+
+    #[test]
+    fn skips_are_read_from_the_output_of_tests_that_did_not_fail() {
+        let results = "test a ... ok\ntest b ... ok\ntest c ... FAILED\n";
+        let successes = "\nsuccesses:\n\n---- a stdout ----\ntest x ... y\n\n---- b stdout ----\nseed 1\nskipped: needs root\n\n\nsuccesses:\n    a\n    b\n";
+        let failures = "\nfailures:\n\n---- c stdout ----\nskipped: no\n\nfailures:\n    c\n";
+        let printed = [results, successes, failures].concat();
+        let (text, skipped) = split_off_successes(&printed);
+        assert_eq!(text, [results, failures].concat());
+        assert_eq!(Vec::from_iter(skipped), [("b", "needs root")]);
+        assert_eq!(split_off_successes(results).0, results, "a program that crashed has no such section");
+    }
+
+    #[test]
+    fn root_may_not_skip_a_test_for_lack_of_root() {
+        let outcome = |skipped, is_root| {
+            let mut tally = Tally::default();
+            record(&mut tally, "a".to_owned(), skipped, is_root);
+            (tally.passed, tally.skipped.len(), tally.failed())
+        };
+        assert_eq!(outcome(None, false), (1, 0, 0));
+        assert_eq!(outcome(Some(skip::NEEDS_ROOT), false), (0, 1, 0));
+        assert_eq!(outcome(Some(skip::NEEDS_ROOT), true), (0, 0, 1));
+        assert_eq!(outcome(Some("needs /dev/fuse"), true), (0, 1, 0));
+    }
 
     #[test]
     fn results_are_read_by_name() {

@@ -319,7 +319,9 @@ mod tests {
         let mut file = tempfile::tempfile().expect("a file");
         file.set_len(8192).expect("room");
         let shared = Arc::new(Shared::of(file.try_clone().expect("a descriptor"), 8192).expect("a disk"));
-        let Ok(mut ring) = Ring::start(Arc::clone(&shared)) else { return eprintln!("skipped: no io_uring") };
+        let Ok(mut ring) = Ring::start(Arc::clone(&shared)) else {
+            return test_support::skip::because("no io_uring");
+        };
         let (promise, mut answer) = oneshot::promise();
         let mut buf = IoBuf::zeroed(4096);
         buf.fill(7);

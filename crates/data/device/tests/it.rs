@@ -393,7 +393,12 @@ impl Drop for Btrfs {
 #[test]
 fn a_disk_file_can_be_overwritten_when_its_filesystem_is_full() {
     use std::os::unix::fs::FileExt;
-    let Some(btrfs) = Btrfs::new(160 * MIB) else { return eprintln!("skipped: needs root and mkfs.btrfs") };
+    if test_support::skip::unless_root() {
+        return;
+    }
+    let Some(btrfs) = Btrfs::new(160 * MIB) else {
+        return test_support::skip::because("needs mkfs.btrfs and a loop device");
+    };
     let path = btrfs.0.path().join("mount/disk");
     create_disk_file(&path, 32 * MIB).expect("a disk file");
     let disk = std::fs::File::options().write(true).open(&path).expect("open");

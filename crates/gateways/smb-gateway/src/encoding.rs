@@ -155,7 +155,7 @@ mod tests {
         let share = tempfile::tempdir().expect("a directory");
         let root = share.path();
         if rustix::fs::setxattr(root, "user.probe", b"", rustix::fs::XattrFlags::empty()).is_err() {
-            eprintln!("skipped: the temporary directory has no extended attributes");
+            test_support::skip::because("the temporary directory has no extended attributes");
             return;
         }
         assert_eq!(choose(root, None, true, later()), Native);

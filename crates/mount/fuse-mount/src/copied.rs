@@ -65,8 +65,8 @@ mod tests {
 
     #[test]
     fn a_copy_has_its_own_options() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("skipped: needs root");
+        if test_support::skip::unless_root() {
+            return;
         }
         let dir = tempfile::tempdir().expect("a folder");
         let [from, on] = ["from", "on"].map(|name| dir.path().join(name));

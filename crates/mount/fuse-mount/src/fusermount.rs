@@ -83,8 +83,7 @@ mod tests {
 
     #[test]
     fn a_mount_through_fusermount_shows_type_and_source_and_goes_when_dead() {
-        if !std::path::Path::new("/dev/fuse").exists() {
-            eprintln!("skipped: this machine has no /dev/fuse");
+        if test_support::skip::unless_fuse() {
             return;
         }
         let dir = tempfile::tempdir().expect("a folder");

@@ -177,8 +177,8 @@ mod tests {
 
     #[test]
     fn a_silent_mount_is_left_alone_and_a_dead_one_replaced() {
-        if !rustix::process::geteuid().is_root() || !std::path::Path::new("/dev/fuse").exists() {
-            return eprintln!("skipped: needs root and /dev/fuse");
+        if test_support::skip::unless_able_to_mount() {
+            return;
         }
         let dir = tempfile::tempdir().expect("a folder");
         let mounted = crate::mount(dir.path(), "holdfast:silent").expect("mounted");

@@ -301,8 +301,8 @@ mod tests {
 
     #[test]
     fn root_leaves_as_much_as_is_kept_at_most() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("skipped: needs root");
+        if test_support::skip::unless_root() {
+            return;
         }
         let mut kept = FdStore::default();
         let one = item(1, "device");

@@ -31,6 +31,7 @@ use lease_server::LeaseServer;
 use meta_client::{CallError, MetaFuture, MetaService, SharedSession, WriteBackClient, WriteBackOptions};
 use namespace::{Answer, Attr, Command, Cred, Entry, Envelope, MemoryRows, NewKind, Query, Reply};
 use parking_lot::Mutex;
+use test_support::pattern;
 use types::{Consistency, Errno, GroupId, Ino, Nanos, VolumeId};
 use vfs::{Ctx, Filesystem, Handle, Op, OpenFlags, Outcome, ReadFlags, Vfs, WriteFlags};
 
@@ -385,10 +386,6 @@ fn kernel(knows: fn(Vec<Ino>) -> Vec<Ino>) -> AskKernel {
 fn create(name: &str) -> Op {
     let (parent, name, open) = (Ino::ROOT, name.into(), Some(READ_WRITE));
     Op::Create { parent, name, kind: NewKind::File, mode: 0o644, umask: 0, open }
-}
-
-fn pattern(len: usize, seed: u64) -> Vec<u8> {
-    (0..len as u64).map(|at| (at * 31 + at / 4096 + seed * 7) as u8 | 1).collect()
 }
 
 /// Draws numbers below a bound, the same ones for a seed.

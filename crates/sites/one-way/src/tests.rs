@@ -14,9 +14,5 @@ mod world;
 
 /// The first `count` seeds, or those of `HOLDFAST_SEEDS=FROM..TO`.
 fn seeds(count: u64) -> impl Iterator<Item = u64> {
-    let chosen = std::env::var("HOLDFAST_SEEDS").ok().map(|text| {
-        let (from, to) = text.split_once("..").expect("HOLDFAST_SEEDS is FROM..TO");
-        from.parse().unwrap()..to.parse().unwrap()
-    });
-    chosen.unwrap_or(0..count).inspect(|seed| println!("HOLDFAST_SEEDS={seed}..{}", seed + 1))
+    test_support::settings::seeds(0..count).inspect(|seed| println!("HOLDFAST_SEEDS={seed}..{}", seed + 1))
 }

@@ -1,7 +1,5 @@
 //! A planted bug applies to the whole process, so these tests take turns.
 
-use std::ops::Range;
-
 use parking_lot::{Mutex, MutexGuard};
 use planted_bugs::{Bug, plant};
 
@@ -37,22 +35,19 @@ pub(crate) fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
     turn
 }
 
-/// `HOLDFAST_SEEDS=FIRST..END` chooses others.
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("HOLDFAST_SEEDS") else { return 0..16 };
-    let parsed = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-    parsed.expect("HOLDFAST_SEEDS is FIRST..END")
-}
-
 #[test]
 fn every_root_rebuilds_and_nothing_leaks() {
     let (_turn, mut counts) = (with_bug(None), Counts::new());
-    let failures: Vec<String> =
-        seeds().filter_map(|seed| run(seed, &mut counts).err()).map(|error| format!("{error:#}")).collect();
-    println!("seeds {:?}: {counts:?}", seeds());
+    let seeds = test_support::settings::seeds(0..16);
+    let failures: Vec<String> = seeds
+        .clone()
+        .filter_map(|seed| run(seed, &mut counts).err())
+        .map(|error| format!("{error:#}"))
+        .collect();
+    println!("seeds {seeds:?}: {counts:?}");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let missing: Vec<_> = EVENTS.iter().filter(|event| counts.get(*event) <= Some(&0)).collect();
-    assert!(missing.is_empty() || seeds().count() < 16, "these events never happened: {missing:?}");
+    assert!(missing.is_empty() || seeds.count() < 16, "these events never happened: {missing:?}");
 }
 
 #[test]

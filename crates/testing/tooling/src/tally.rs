@@ -1,6 +1,6 @@
 //! The results of one suite, and the selection of single tests in it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,8 @@ pub struct Tally {
     pub passed: u64,
     /// The names of the tests that passed, where they have names.
     pub names: BTreeSet<String>,
+    /// The tests that could not run on this machine, each with the reason.
+    pub skipped: BTreeMap<String, String>,
     failures: Vec<Failure>,
     /// The tests to run; empty means all.
     selected: Vec<String>,
@@ -86,6 +88,11 @@ impl Tally {
         self.names.insert(name.into());
     }
 
+    /// Records a test that could not run on this machine. Prints nothing.
+    pub fn skip(&mut self, name: impl Into<String>, reason: impl Into<String>) {
+        self.skipped.insert(name.into(), reason.into());
+    }
+
     /// Records a failure that only the whole suite can reproduce. Prints nothing.
     pub fn fail(&mut self, what: impl Into<String>, error: impl Into<String>) {
         self.failures.push(Failure { test: what.into(), error: error.into(), is_selectable: false });
@@ -130,6 +137,24 @@ impl Tally {
     }
 }
 
+/// The counts of these results, such as `7 passed, 0 failed, 3 skipped (needs root: 3)`.
+pub fn counts<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> String {
+    let (mut passed, mut failed, mut reasons) = (0, 0, BTreeMap::<&str, usize>::new());
+    for tally in tallies {
+        passed += tally.passed;
+        failed += tally.failed();
+        for reason in tally.skipped.values() {
+            *reasons.entry(reason).or_default() += 1;
+        }
+    }
+    if reasons.is_empty() {
+        return format!("{passed} passed, {failed} failed");
+    }
+    let skipped: usize = reasons.values().sum();
+    let reasons: Vec<String> = reasons.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
+    format!("{passed} passed, {failed} failed, {skipped} skipped ({})", reasons.join("; "))
+}
+
 /// A name for a test that needs no quoting in a shell.
 fn name_of(title: &str) -> String {
     let words = title.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty());
@@ -150,7 +175,7 @@ fn one_line(error: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{ERROR_CHARS_MAX, LISTED_MAX, Tally};
+    use super::{ERROR_CHARS_MAX, LISTED_MAX, Tally, counts};
     use anyhow::anyhow;
 
     #[test]
@@ -169,6 +194,19 @@ mod tests {
         assert!(lines[2].starts_with("FAILED fsx: seed 3: exit status 1: é é"));
         assert!(lines[2].ends_with("é the cause") && lines[2].chars().count() < ERROR_CHARS_MAX + 30);
         assert_eq!(lines[3], "  to repeat it: cargo xtask test fsx --seed 7");
+    }
+
+    #[test]
+    fn skipped_tests_are_counted_by_reason() {
+        let mut tally = Tally::default();
+        tally.pass("a");
+        assert_eq!(counts([&tally]), "1 passed, 0 failed");
+        tally.skip("b", "needs root");
+        tally.skip("c", "needs /dev/fuse");
+        assert_eq!(
+            counts([&tally, &tally]),
+            "2 passed, 0 failed, 4 skipped (needs /dev/fuse: 2; needs root: 2)"
+        );
     }
 
     #[test]

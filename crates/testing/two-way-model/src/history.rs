@@ -71,11 +71,7 @@ pub fn run(seed: u64, counts: &mut Counts) -> anyhow::Result<()> {
     let outcome = if seed.is_multiple_of(5) { history.one_writer() } else { history.two_writers() };
     let outcome = outcome.and_then(|()| history.end());
     outcome.with_context(|| {
-        format!(
-            "{}\nHOLDFAST_MODEL_SEEDS={seed}..{} repeats this",
-            history.world.state().log.join("\n"),
-            seed + 1
-        )
+        format!("{}\nHOLDFAST_SEEDS={seed}..{} repeats this", history.world.state().log.join("\n"), seed + 1)
     })
 }
 

@@ -1,4 +1,4 @@
-//! `HOLDFAST_MODEL_SEEDS=FROM..TO`, `HOLDFAST_MODEL_STORIES=FROM..TO` and `HOLDFAST_MODEL_DEPTH=N` select longer runs.
+//! `HOLDFAST_SEEDS=FROM..TO` and `HOLDFAST_MODEL_DEPTH=N` select longer runs.
 
 mod guards;
 mod obstacles;
@@ -7,11 +7,9 @@ mod resolutions;
 mod rules;
 mod verify;
 
-use std::ops::Range;
-
-use anyhow::Context;
 use parking_lot::{Mutex, MutexGuard};
 use planted_bugs::{Bug, plant};
+use test_support::settings::seeds;
 
 use crate::{Counts, enumerate, run};
 
@@ -21,12 +19,6 @@ fn with_bug(bug: Option<Bug>) -> MutexGuard<'static, ()> {
     let turn = TURN.lock();
     plant(bug);
     turn
-}
-
-fn seeds(variable: &str, default: Range<u64>) -> anyhow::Result<Range<u64>> {
-    let Ok(text) = std::env::var(variable) else { return Ok(default) };
-    let (from, to) = text.split_once("..").with_context(|| format!("{variable} must be FROM..TO"))?;
-    Ok(from.parse()?..to.parse()?)
 }
 
 #[test]
@@ -40,7 +32,7 @@ fn all_short_histories_converge_and_lose_nothing() -> anyhow::Result<()> {
 #[test]
 fn long_histories_converge_and_lose_nothing() -> anyhow::Result<()> {
     let (_turn, mut counts) = (with_bug(None), Counts::new());
-    let seeds = seeds("HOLDFAST_MODEL_SEEDS", 0..100)?;
+    let seeds = seeds(0..100);
     seeds.clone().try_for_each(|seed| run(seed, &mut counts))?;
     println!("seeds {seeds:?}: {counts:?}");
     let events = [

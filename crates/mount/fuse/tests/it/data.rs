@@ -8,15 +8,12 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use rustix::fs::{AtFlags, CWD, FlockOperation, SeekFrom, flock, linkat};
 use rustix::io::{ReadWriteFlags, pwritev2};
 use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
+use test_support::pattern;
 use vfs::Op;
 
 use crate::later::Write;
 use crate::memory::NO_ROOM;
 use crate::{fixture, wait_until};
-
-fn pattern(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at * 31 + at / 4096) as u8).collect()
-}
 
 /// Returns a page-aligned slice of `len` bytes within `space`.
 fn aligned(space: &mut [u8], len: usize) -> &mut [u8] {
@@ -27,7 +24,7 @@ fn aligned(space: &mut [u8], len: usize) -> &mut [u8] {
 #[test]
 fn large_writes_and_reads_move_a_mebibyte_at_a_time() {
     let Some(mount) = fixture() else { return };
-    let bytes = pattern(5 << 20);
+    let bytes = pattern(5 << 20, 0);
     let mut file = File::create(mount.path("f")).expect("create");
     file.write_all(&bytes).expect("write");
     file.sync_data().expect("fdatasync");
@@ -62,7 +59,7 @@ fn direct_writes_and_reads_pass_the_page_cache() {
     let file = options.open(mount.path("f")).expect("open with O_DIRECT");
     let (mut out, mut back) = (vec![0; 3 << 20], vec![0; 3 << 20]);
     let out = aligned(&mut out, 2 << 20);
-    out.copy_from_slice(&pattern(2 << 20));
+    out.copy_from_slice(&pattern(2 << 20, 0));
     file.write_all_at(out, 4096).expect("write");
     let back = aligned(&mut back, 2 << 20);
     for _ in 0..2 {
@@ -196,7 +193,7 @@ fn a_shared_mapping_is_written_back_by_msync() {
     let Some(mount) = fixture() else { return };
     let mut options = File::options();
     let file = options.read(true).write(true).create(true).open(mount.path("f")).expect("open");
-    file.write_all_at(&pattern(8192), 0).expect("write");
+    file.write_all_at(&pattern(8192, 0), 0).expect("write");
     // SAFETY: a new mapping of a file that this test alone has; it is used within its 8,192 bytes and unmapped below.
     unsafe {
         let prot = ProtFlags::READ | ProtFlags::WRITE;
@@ -206,7 +203,7 @@ fn a_shared_mapping_is_written_back_by_msync() {
         munmap(map, 8192).expect("munmap");
     }
     let ino = mount.memory.tree().find("f").expect("the file");
-    let mut expected = pattern(8192);
+    let mut expected = pattern(8192, 0);
     expected[5000] = 0xa5;
     assert!(mount.memory.tree().node(ino).data == expected);
 }
@@ -265,7 +262,7 @@ fn a_mapping_is_written_up_to_the_end_and_after_a_time_that_was_set() {
 #[test]
 fn copies_and_holes_are_asked_for() {
     let Some(mount) = fixture() else { return };
-    let bytes = pattern(100_000);
+    let bytes = pattern(100_000, 0);
     mount.memory.tree().put(b"f", &bytes);
     // std::fs::copy tries copy_file_range first
     fs::copy(mount.path("f"), mount.path("g")).expect("copy");
@@ -338,7 +335,7 @@ fn what_a_write_did_not_store_is_not_read_from_the_page_cache() {
         [(0, 0, 256 << 10), (100, 0, 200_000), (8_192, 0, 200_001), (5_000, 0, 10), (0, 5_000, 150_000)];
     for is_cached in [false, true] {
         for (at, fit, more) in writes {
-            let (name, mut stored) = (format!("{is_cached}-{at}-{fit}"), pattern(300_000));
+            let (name, mut stored) = (format!("{is_cached}-{at}-{fit}"), pattern(300_000, 0));
             mount.memory.tree().put(name.as_bytes(), &stored);
             let file = File::options().read(true).write(true).open(mount.path(&name)).expect("open");
             let read = || {

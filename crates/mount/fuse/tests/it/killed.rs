@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use vfs::{Op, Outcome};
 
 use crate::memory::Memory;
-use crate::{ALONE, Fixture, able, fixture, folder, wait_until};
+use crate::{ALONE, Fixture, fixture, folder, wait_until};
 
 /// A child process whose request is stalled. It is killed if the test fails.
 struct Waiter(Child);
@@ -180,7 +180,7 @@ fn a_signal_that_does_not_kill_is_not_seen_by_a_program() {
 
 /// Mounts from a separate PID namespace, so that requests do not identify their caller.
 fn from_elsewhere() -> Option<Fixture> {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return None;
     }
     let alone = ALONE.lock();

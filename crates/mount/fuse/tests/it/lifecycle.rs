@@ -11,7 +11,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use vfs::Op;
 
 use crate::memory::{Memory, SLOW};
-use crate::{Fixture, able, fixture, folder, wait_until};
+use crate::{Fixture, fixture, folder, wait_until};
 
 fn row(dir: &Path) -> Option<String> {
     let table = fs::read_to_string("/proc/self/mountinfo").expect("the mount table");
@@ -209,7 +209,7 @@ fn an_operation_that_waits_holds_up_no_other() {
 
 #[test]
 fn a_mount_point_that_is_none_is_refused() {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let (_folder, dir) = folder();

@@ -14,7 +14,7 @@ mod requests;
 mod scaling;
 mod takeover;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,15 +46,6 @@ fn folder() -> (tempfile::TempDir, PathBuf) {
     (folder, path)
 }
 
-/// Whether this machine can run the tests.
-fn able() -> bool {
-    let able = Path::new("/dev/fuse").exists() && rustix::process::geteuid().is_root();
-    if !able {
-        eprintln!("skipped: needs root and /dev/fuse");
-    }
-    able
-}
-
 /// A runtime with one thread.
 fn runtime() -> Runtime {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -64,7 +55,7 @@ fn runtime() -> Runtime {
 /// Mounts with a single thread, so that any blocking of that thread shows. Returns `None` if this machine cannot
 /// mount.
 fn fixture() -> Option<Fixture> {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return None;
     }
     let alone = ALONE.lock();

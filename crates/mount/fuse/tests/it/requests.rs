@@ -148,7 +148,7 @@ fn a_request_is_kept_until_it_has_its_reply() {
 /// Saved requests whose IDs the kernel no longer knows must not be run.
 #[test]
 fn what_was_answered_is_not_run() {
-    if !crate::able() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let _alone = crate::ALONE.lock();

@@ -14,7 +14,7 @@ use types::Errno;
 use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome};
 
 use crate::memory::Memory;
-use crate::{ALONE, Fixture, able, folder, runtime, wait_until};
+use crate::{ALONE, Fixture, folder, runtime, wait_until};
 
 /// Mounts a tree behind `wrap`. `prepare` may change the mount before it is served.
 fn mount(
@@ -22,7 +22,7 @@ fn mount(
     wrap: impl FnOnce(Arc<Memory>) -> Arc<dyn Filesystem>,
     prepare: impl FnOnce(&mut HeldMount),
 ) -> Option<(Fixture, HeldMount)> {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return None;
     }
     let alone = ALONE.lock();

@@ -19,7 +19,7 @@ use types::{Errno, Ino};
 use vfs::{Ctx, Filesystem, Op, OpFuture, Outcome};
 
 use crate::memory::{Memory, NO_ROOM};
-use crate::{ALONE, able, folder, wait_until};
+use crate::{ALONE, folder, wait_until};
 
 const KILLS: usize = 40;
 
@@ -258,7 +258,7 @@ fn no_application_sees_it_where_requests_do_not_come_again() {
 
 /// With `keep`, requests are saved in slots instead of being resent by the kernel.
 fn kill_servers(keep: bool) {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let _alone = ALONE.lock();
@@ -312,7 +312,7 @@ fn wait_for_end(child: &mut Child) {
 
 #[test]
 fn a_server_that_refuses_writes_can_be_killed_though_no_other_follows() {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let _alone = ALONE.lock();
@@ -325,7 +325,7 @@ fn a_server_that_refuses_writes_can_be_killed_though_no_other_follows() {
 
 #[test]
 fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let _alone = ALONE.lock();
@@ -344,7 +344,7 @@ fn a_server_that_is_killed_in_a_notification_ends_and_its_callers_get_errors() {
 
 #[test]
 fn a_mount_is_not_resumed_as_something_else() {
-    if !able() {
+    if test_support::skip::unless_able_to_mount() {
         return;
     }
     let _alone = ALONE.lock();

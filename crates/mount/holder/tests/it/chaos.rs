@@ -7,9 +7,6 @@ use rustix::process::Signal;
 
 use crate::{Scene, scene, signal};
 
-/// The environment variable that sets the random seed.
-const SEED: &str = "HOLDER_TEST_SEED";
-
 const STEPS: usize = 30;
 
 /// Tracks which processes are the holder and the standby, and how many engines have run.
@@ -58,9 +55,8 @@ impl Cast {
 #[test]
 fn whatever_is_killed_or_exchanged_the_mount_answers_and_nothing_kept_is_lost() {
     let Some(mut scene) = scene() else { return };
-    let given = std::env::var(SEED).ok().and_then(|seed| seed.parse().ok());
-    let mut seed: u64 = given.unwrap_or_else(|| std::process::id().into());
-    eprintln!("to repeat it: {SEED}={seed} cargo test -p holder chaos");
+    let mut seed = test_support::settings::seed();
+    println!("seed {seed}");
     scene.holder("holder");
     scene.wait_for_engines(1);
     let mut cast = Cast { holder: 0, second: 0, engines: 1 };

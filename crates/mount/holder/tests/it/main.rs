@@ -33,8 +33,7 @@ struct Scene {
 
 /// Sets up a test, or returns `None` if this machine cannot mount.
 fn scene() -> Option<Scene> {
-    if !Path::new("/dev/fuse").exists() || !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: needs root and /dev/fuse");
+    if test_support::skip::unless_able_to_mount() {
         return None;
     }
     let folder = tempfile::tempdir().expect("a folder");

@@ -1,6 +1,7 @@
 //! Tests of copy_file_range(2) and lseek(2).
 
 use namespace::NewKind;
+use test_support::pattern;
 use types::{Errno, Ino};
 
 use super::bench::{Bench, READ_WRITE};
@@ -29,16 +30,12 @@ async fn seek(bench: &Bench, (ino, handle): (Ino, Handle), offset: u64, to: Seek
     }
 }
 
-fn pattern(len: u64) -> Vec<u8> {
-    (0..len).map(|at| (at * 31 + at / 4096) as u8 | 1).collect()
-}
-
 #[tokio::test]
 async fn a_copy_stores_nothing_anew_and_is_the_callers_own() {
     let bench = Bench::new().await;
     let (from, handle) = bench.create("from").await;
     let (to, to_handle) = bench.create("to").await;
-    let bytes = pattern(3 * MIB);
+    let bytes = pattern(3 * MIB as usize, 0);
     bench.write(from, handle, 0, &bytes).await.expect("write");
     bench.fsync(from, handle).await.expect("fsync");
     let stored = bench.store.fragments();
@@ -57,7 +54,7 @@ async fn a_copy_lies_over_what_was_written_before_and_under_what_is_written_afte
     let mut bench = Bench::new().await;
     let (from, handle) = bench.create("from").await;
     let (to, to_handle) = bench.create("to").await;
-    let bytes = pattern(MIB);
+    let bytes = pattern(MIB as usize, 0);
     bench.write(from, handle, 0, &bytes).await.expect("write");
     bench.write(to, to_handle, 0, &[7; 1 << 20]).await.expect("write");
     let copied = copy(&bench, (from, handle, 0), (to, to_handle, 4096), MIB - 8192).await;
@@ -78,7 +75,7 @@ async fn a_copy_to_a_synchronous_file_is_durable_when_it_returns() {
     let (from, handle) = bench.create("from").await;
     let to = bench.make(Ino::ROOT, "to", NewKind::File).await;
     let to_handle = bench.open_as(to, OpenFlags { sync: true, ..READ_WRITE }).await;
-    let bytes = pattern(MIB);
+    let bytes = pattern(MIB as usize, 0);
     bench.write(from, handle, 0, &bytes).await.expect("write");
     // The first bytes are copied, and the others are shared.
     for (at, len) in [(0, 100), (4096, MIB - 4096)] {
@@ -117,7 +114,7 @@ async fn small_files_and_first_blocks_are_copied_too() {
 async fn what_copy_file_range_refuses() {
     let bench = Bench::new().await;
     let (file, handle) = bench.create("file").await;
-    bench.write(file, handle, 0, &pattern(MIB)).await.expect("write");
+    bench.write(file, handle, 0, &pattern(MIB as usize, 0)).await.expect("write");
     let onto_itself = copy(&bench, (file, handle, 0), (file, handle, 4096), 8192).await;
     assert_eq!(onto_itself, Err(Errno::EINVAL));
     assert_eq!(copy(&bench, (file, handle, 0), (file, handle, MIB), MIB).await, Ok(MIB));

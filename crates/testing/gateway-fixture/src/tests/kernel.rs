@@ -178,6 +178,9 @@ async fn ownership(volume: &Volume, names: &Names) -> Option<(u32, u32, u32)> {
 
 #[tokio::test(start_paused = true)]
 async fn permissions_are_those_of_the_kernel() {
+    if test_support::skip::unless_root() {
+        return;
+    }
     rustix::process::umask(Mode::empty());
     let (mut allowed, mut refused) = (HashSet::new(), HashSet::new());
     for seed in 0..SEEDS {

@@ -34,7 +34,7 @@ pub(super) const OLD_RULES: [(Bug, Property, &str); 8] = [
 #[test]
 fn stories_have_all_properties() -> anyhow::Result<()> {
     let (_turn, mut counts) = (with_bug(None), Counts::new());
-    let seeds = seeds("HOLDFAST_MODEL_STORIES", 0..300)?;
+    let seeds = seeds(0..300);
     check_stories(seeds.clone(), &mut counts)?;
     println!("stories {seeds:?}: {counts:?}");
     let properties = OLD_RULES.map(|(_, property, _)| property.name());

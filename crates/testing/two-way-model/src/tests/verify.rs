@@ -174,8 +174,8 @@ fn a_verification_names_each_kind_of_difference() -> anyhow::Result<()> {
 #[test]
 fn a_verification_finds_nothing_while_both_sites_write_and_take_turns() -> anyhow::Result<()> {
     let _turn = with_bug(None);
-    for seed in super::seeds("HOLDFAST_MODEL_SEEDS", 0..4)? {
-        println!("HOLDFAST_MODEL_SEEDS={seed}..{}", seed + 1);
+    for seed in super::seeds(0..4) {
+        println!("HOLDFAST_SEEDS={seed}..{}", seed + 1);
         let world = small_tree()?;
         world.state().random = random::Random::new(seed);
         let sites = Observer::both(&world);

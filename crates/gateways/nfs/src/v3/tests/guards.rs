@@ -99,8 +99,7 @@ fn sample(procedure: Procedure, root: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn fuzzed_calls_get_replies_within_the_reserved_memory() {
-    // `cargo xtask test --seed` sets it.
-    let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = test_support::settings::seed();
     println!("seed {seed}");
     let (_fixture, mut client, root) = start().await;
     let handles =

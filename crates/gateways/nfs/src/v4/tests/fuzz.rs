@@ -18,10 +18,6 @@ use crate::v4::wire::{Put, TO_END};
 
 const CURRENT: &StateId = &StateId::CURRENT;
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
-
 fn changes(out: &mut Encoder) -> &mut Encoder {
     let values = Encoder::new().u64(9).u32(0o600).opaque(b"1000").bool(true).i64(5).u32(6).to_vec();
     out.put(&Bitmap::of(&[A::Size, A::Mode, A::Owner, A::TimeModifySet])).opaque(&values)
@@ -68,7 +64,7 @@ fn corpus(device: DeviceId, record: &[u8]) -> Vec<Ops> {
 
 #[tokio::test]
 async fn corrupt_requests_cause_no_panic_and_leave_no_state() {
-    let (seed, cases) = (setting("PROPTEST_RNG_SEED", 1), setting("PROPTEST_CASES", 256) as usize);
+    let (seed, cases) = (test_support::settings::seed(), test_support::settings::cases() as usize);
     println!("seed {seed}");
     let fixture = Fixture::new(&["data"]).await;
     let (server, data) = (start(fixture.gateway()).await, DataServer::new(fixture.gateway()));
