@@ -53,7 +53,7 @@ impl State {
         }
         let last_skipped = |share: usize| {
             let skipped = head_start(all.len() as u64, share as u64, round_number) as usize;
-            all.iter().take(skipped).last().map(|id| id.0)
+            all.iter().take(skipped).next_back().map(|id| id.0)
         };
         self.walk.next = last_skipped(HEADERS).map_or(0, |id| id + 1);
         // The first round is certain to read only one object whole.
