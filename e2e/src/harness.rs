@@ -13,9 +13,11 @@
 //! | `doctor` | an administrator's shell that runs `holdfast doctor` and its suggestions |
 //! | `s3` | an S3 endpoint with fault injection |
 //! | `page` | the commands in a page of the manual |
+//! | `child` | a child process that ends with its owner |
 //! | `scratch` | directories for the files of tests |
 //! | `wait`, `watchdog` | conditions with a deadline; the deadline of a whole suite |
 
+pub mod child;
 pub mod cluster;
 pub mod doctor;
 pub mod gateway;

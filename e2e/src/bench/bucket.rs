@@ -14,7 +14,7 @@ use super::shared::juicefs::JuiceFs;
 use super::snapshots::in_turns;
 use crate::harness::s3::{self, ACCESS_KEY, BUCKET, S3, SECRET_KEY, Versitygw};
 use crate::harness::served::{Served, Up, number};
-use crate::harness::wait::until;
+use crate::harness::wait;
 
 pub(super) const MIB: usize = 1 << 20;
 
@@ -119,10 +119,7 @@ pub(super) fn rate(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<
 }
 
 fn slowly_until(served: &Served, what: &str, is: impl Fn(&serde_json::Value) -> bool) -> anyhow::Result<()> {
-    until(WITHIN, what, || {
-        std::thread::sleep(Duration::from_millis(50));
-        Ok(is(&served.status()?))
-    })
+    wait::pausing(Duration::from_millis(50)).until(WITHIN, what, || Ok(is(&served.status()?)))
 }
 
 fn uploaded(served: &Served, before: u64, bytes: usize) -> anyhow::Result<()> {

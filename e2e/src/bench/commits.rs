@@ -1,9 +1,9 @@
 //! Commits of three replicas of the metadata beside those of three members of etcd: both on this machine and one disk, in turn.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -11,6 +11,7 @@ use serde::Deserialize;
 use tooling::go_tools::Module;
 use tooling::{shell, tree};
 
+use crate::harness::child::OwnedChild;
 use crate::harness::wait;
 
 /// The name of the table.
@@ -37,25 +38,6 @@ pub struct Figures {
     pub p50_us: f64,
     /// The 99th percentile of the latency.
     pub p99_us: f64,
-}
-
-/// A process that ends with this.
-struct Running(Child);
-
-impl Running {
-    fn start(command: &mut Command, log: &Path) -> anyhow::Result<Running> {
-        let log = File::create(log).with_context(|| format!("make {}", log.display()))?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        command.spawn().with_context(|| format!("start `{}`", shell::shown(command))).map(Running)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// Measures in a folder, and makes the table.
@@ -135,7 +117,7 @@ fn places<const N: usize>() -> anyhow::Result<[String; N]> {
 }
 
 /// Starts three replicas; answers where they are, and the certificate of an operator.
-fn start_replicas(dir: &Path) -> anyhow::Result<(String, PathBuf, Vec<Running>)> {
+fn start_replicas(dir: &Path) -> anyhow::Result<(String, PathBuf, Vec<OwnedChild>)> {
     let holdfast = || Command::new(tree::holdfast());
     let (ca, places) = (dir.join("ca"), places::<3>()?);
     shell::read(holdfast().args(["cert", "create-ca"]).arg(&ca))?;
@@ -152,13 +134,13 @@ fn start_replicas(dir: &Path) -> anyhow::Result<(String, PathBuf, Vec<Running>)>
         let mut serve = holdfast();
         serve.args(["metadata", "serve", "--listen", place, "--replicas", &all]);
         serve.arg("--data").arg(dir.join(&name)).arg("--certs").arg(certificate(&name, "metadata")?);
-        running.push(Running::start(&mut serve, &dir.join(format!("{name}.log")))?);
+        running.push(OwnedChild::spawn_logged(&mut serve, &dir.join(format!("{name}.log")))?);
     }
     Ok((all, certificate("client", "operator")?, running))
 }
 
 /// Starts three members with default settings; answers where clients reach them.
-fn start_etcd(dir: &Path, program: &Path) -> anyhow::Result<(String, Vec<Running>)> {
+fn start_etcd(dir: &Path, program: &Path) -> anyhow::Result<(String, Vec<OwnedChild>)> {
     let places = places::<6>()?.map(|place| format!("http://{place}"));
     let (clients, peers) = places.split_at(3);
     let cluster: Vec<String> =
@@ -171,13 +153,13 @@ fn start_etcd(dir: &Path, program: &Path) -> anyhow::Result<(String, Vec<Running
         serve.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
         serve.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         serve.args(["--initial-cluster", &cluster.join(",")]);
-        running.push(Running::start(&mut serve, &dir.join(format!("{name}.log")))?);
+        running.push(OwnedChild::spawn_logged(&mut serve, &dir.join(format!("{name}.log")))?);
     }
     wait::until(STARTS_WITHIN, "etcd", || {
         let is_there = |name: &str| fs::exists(dir.join(name).join("member/snap/db"));
         Ok(is_there("etcd-0")? && is_there("etcd-1")? && is_there("etcd-2")?)
     })?;
-    let ended = running.iter_mut().any(|one| one.0.try_wait().is_ok_and(|status| status.is_some()));
+    let ended = running.iter_mut().any(|one| one.try_wait().is_ok_and(|status| status.is_some()));
     ensure!(!ended, "a member of etcd has ended; see {}", dir.display());
     Ok((clients.join(","), running))
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 use tooling::{shell, tree};
 
-use crate::harness::wait::until_some;
+use crate::harness::wait;
 
 /// A fault shows, or clears, within this.
 const SHOWN_MAX: Duration = Duration::from_secs(150);
@@ -117,13 +117,9 @@ impl Doctor {
 
     fn until<T>(&self, what: &str, flags: &str, look: impl Fn(&[Finding]) -> Option<T>) -> anyhow::Result<T> {
         let mut last = Vec::new();
-        let waited = until_some(SHOWN_MAX, what, || {
+        let waited = wait::every(Duration::from_millis(500)).until_some(SHOWN_MAX, what, || {
             last = self.findings(flags)?;
-            let found = look(&last);
-            if found.is_none() {
-                std::thread::sleep(Duration::from_millis(500));
-            }
-            Ok(found)
+            Ok(look(&last))
         });
         waited.with_context(|| format!("{last:#?}"))
     }

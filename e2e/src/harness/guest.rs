@@ -15,11 +15,12 @@ mod network;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use super::child::OwnedChild;
 use super::wait;
 use image::Image;
 pub use job::Job;
@@ -40,7 +41,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A running guest. Dropping it turns it off.
 pub struct Guest {
-    qemu: Child,
+    qemu: OwnedChild,
     /// Jobs connect from here, because the guest's address could belong to another machine in any other namespace.
     namespace: File,
     packages: PathBuf,
@@ -102,7 +103,7 @@ impl Guest {
         let mut guest = Guest {
             packages: image.packages(),
             namespace: network.namespace.try_clone()?,
-            qemu: qemu.spawn().context("start QEMU")?,
+            qemu: OwnedChild::spawn(&mut qemu)?,
         };
         guest.wait_for(log, "guest: started", accelerator.start_timeout)?;
         Ok(guest)
@@ -115,12 +116,5 @@ impl Guest {
             ensure!(!console.contains("KVM internal error"), "KVM failed");
             Ok(console.contains(line))
         })
-    }
-}
-
-impl Drop for Guest {
-    fn drop(&mut self) {
-        let _ = self.qemu.kill();
-        let _ = self.qemu.wait();
     }
 }

@@ -2,13 +2,14 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use tooling::shell;
 
+use super::child::OwnedChild;
 use super::wait;
 
 /// A fixed port is safe, because the server runs in a network namespace of the test.
@@ -20,7 +21,7 @@ const START_MAX: Duration = Duration::from_secs(60);
 pub struct Prometheus {
     dir: PathBuf,
     network: PathBuf,
-    process: Child,
+    process: OwnedChild,
 }
 
 impl Prometheus {
@@ -42,7 +43,7 @@ impl Prometheus {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(dir.join("log"))?);
-        let process = command.spawn().context("start Prometheus")?;
+        let process = OwnedChild::spawn(&mut command)?;
         let mut server = Prometheus { dir: dir.to_owned(), network: network.to_owned(), process };
         wait::until(START_MAX, "was Prometheus ready", || {
             let log = server.log()?;
@@ -70,14 +71,6 @@ impl Prometheus {
     /// Everything that the server has logged.
     pub fn log(&self) -> anyhow::Result<String> {
         fs::read_to_string(self.dir.join("log")).context("read the log of Prometheus")
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        // It may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

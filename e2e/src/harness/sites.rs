@@ -310,12 +310,6 @@ impl<'a> Site<'a> {
 }
 
 /// Waits for a value that takes a command to read.
-pub fn poll<T>(what: &str, mut look: impl FnMut() -> anyhow::Result<Option<T>>) -> anyhow::Result<T> {
-    wait::until_some(DEADLINE, what, || {
-        let found = look()?;
-        if found.is_none() {
-            std::thread::sleep(POLL);
-        }
-        Ok(found)
-    })
+pub fn poll<T>(what: &str, look: impl FnMut() -> anyhow::Result<Option<T>>) -> anyhow::Result<T> {
+    wait::every(POLL).until_some(DEADLINE, what, look)
 }

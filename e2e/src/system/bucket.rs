@@ -32,7 +32,7 @@ use super::snapshots::has;
 use super::{Run, Tally};
 use crate::harness::s3::S3;
 use crate::harness::served::{Served, Up, number};
-use crate::harness::wait::until;
+use crate::harness::wait::{self, until};
 
 const MIB: usize = 1 << 20;
 
@@ -118,11 +118,11 @@ fn await_heat(
     bytes: usize,
 ) -> anyhow::Result<()> {
     let mut heat = Value::Null;
-    let waited = until(BACKGROUND_MAX, &format!("{bytes} {figure}"), || {
-        std::thread::sleep(Duration::from_millis(100));
-        heat = serde_json::from_str(&ask("heat data --json")?)?;
-        Ok(heat[0][figure] == bytes)
-    });
+    let waited =
+        wait::pausing(Duration::from_millis(100)).until(BACKGROUND_MAX, &format!("{bytes} {figure}"), || {
+            heat = serde_json::from_str(&ask("heat data --json")?)?;
+            Ok(heat[0][figure] == bytes)
+        });
     waited.with_context(|| heat.to_string())
 }
 

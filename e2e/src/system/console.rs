@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -12,6 +12,7 @@ use tooling::{shell, tree};
 
 use super::volumes::refused;
 use super::{Run, Tally};
+use crate::harness::child::OwnedChild;
 use crate::harness::served::Up;
 
 const READ: &str = "GET /api/v1/claims";
@@ -160,7 +161,7 @@ fn daily_work(up: &Up, packages: &Path) -> anyhow::Result<()> {
 
 /// A running `holdfast console`, which is killed when dropped.
 struct Console {
-    child: Child,
+    child: OwnedChild,
     links: BufReader<ChildStdout>,
     address: String,
 }
@@ -169,7 +170,8 @@ impl Console {
     /// Also returns the code of the first link.
     fn start(up: &Up) -> anyhow::Result<(Console, String)> {
         let mut command = Command::new(&up.program);
-        let mut child = command.args(["console", "--data"]).arg(&up.data).stdout(Stdio::piped()).spawn()?;
+        let mut child =
+            OwnedChild::spawn(command.args(["console", "--data"]).arg(&up.data).stdout(Stdio::piped()))?;
         let links = BufReader::new(child.stdout.take().context("the console has no output")?);
         let mut console = Console { child, links, address: String::new() };
         let code = console.read_link()?;
@@ -210,13 +212,5 @@ impl Console {
             "expected {status} for {head:?}, got: {response}"
         );
         Ok(response)
-    }
-}
-
-impl Drop for Console {
-    fn drop(&mut self) {
-        // An error means that it has ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

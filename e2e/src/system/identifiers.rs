@@ -1,11 +1,11 @@
 //! How things are named in a cluster that has recovered from a lost quorum, where snapshot numbers exceed 2^53.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tooling::{shell, tree};
 
 use super::{Run, Tally};
+use crate::harness::child::OwnedChild;
 use crate::harness::wait;
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -161,22 +162,16 @@ impl Site {
 
     /// Repeats a command until the leader has its disk and its feature level.
     fn eventually(&self, line: &str) -> anyhow::Result<()> {
-        let mut last = None;
-        let waited = wait::until(PATIENCE, line, || {
-            last = self.ask(line).err();
-            Ok(last.is_none())
-        });
-        last.map_or(waited, Err)
+        wait::OFTEN.until_ok(PATIENCE, || self.ask(line)).map(drop)
     }
 
-    fn lead(&self) -> anyhow::Result<Process> {
+    fn lead(&self) -> anyhow::Result<OwnedChild> {
         self.start("m", &format!("metadata serve --listen {}", self.leader))
     }
 
-    fn start(&self, name: &str, line: &str) -> anyhow::Result<Process> {
-        let log = File::options().create(true).append(true).open(self.dir.join(format!("{name}.log")))?;
+    fn start(&self, name: &str, line: &str) -> anyhow::Result<OwnedChild> {
         let mut command = self.command(&format!("{line} --data {name} --certs {name}.certs"));
-        Ok(Process(command.stdout(log.try_clone()?).stderr(log).spawn()?))
+        OwnedChild::spawn_logged(&mut command, &self.dir.join(format!("{name}.log")))
     }
 
     fn has_logged(&self, name: &str, text: &str) -> anyhow::Result<bool> {
@@ -193,16 +188,5 @@ impl Site {
         socket.read_to_string(&mut response)?;
         let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
         Ok((head.split(' ').nth(1).context("no status")?.parse()?, serde_json::from_str(body)?))
-    }
-}
-
-/// A server, which is killed when dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // An error means that it has ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }

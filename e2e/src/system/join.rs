@@ -97,8 +97,7 @@ impl Site {
         is: impl Fn(&Value) -> bool,
     ) -> anyhow::Result<Value> {
         let mut last = String::new();
-        let found = wait::until_some(DEADLINE, what, || {
-            std::thread::sleep(Duration::from_millis(200));
+        let found = wait::pausing(Duration::from_millis(200)).until_some(DEADLINE, what, || {
             last =
                 self.admin_on(node, &format!("{words} --json")).unwrap_or_else(|error| format!("{error:#}"));
             Ok(serde_json::from_str(&last).ok().filter(&is))

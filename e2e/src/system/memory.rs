@@ -13,7 +13,7 @@ use random::content;
 
 use super::{Run, Tally, make_tree};
 use crate::harness::served::{Served, Up, detach, number};
-use crate::harness::wait::until;
+use crate::harness::wait;
 
 /// The most MiB of each phase.
 const IDLE_MIB: u64 = 128;
@@ -83,10 +83,11 @@ fn with_larger_budget(run: &Run, tally: &mut Tally, up: &Up) {
                     paths.iter().map(|path| scope.spawn(|| stream_through(path, 64 << 20))).collect();
                 writers.into_iter().try_for_each(|one| one.join().expect("a writer returns its errors"))
             })?;
-            until(Duration::from_secs(120), "the idle engine to return its buffers", || {
-                std::thread::sleep(LOOK);
-                Ok(of_tree(served.pid())? <= IDLE_MIB << 20)
-            })?;
+            wait::pausing(LOOK).until(
+                Duration::from_secs(120),
+                "the idle engine to return its buffers",
+                || Ok(of_tree(served.pid())? <= IDLE_MIB << 20),
+            )?;
         }
         served.stop().map(drop)
     });

@@ -197,9 +197,6 @@ impl Cluster {
 
     /// Repeats a command until its JSON output meets a condition.
     pub fn wait_for(&self, what: &str, args: &[&str], is_met: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
-        wait::until(PATIENCE, what, || {
-            std::thread::sleep(POLL);
-            Ok(is_met(&self.ask_json(args)?))
-        })
+        wait::pausing(POLL).until(PATIENCE, what, || Ok(is_met(&self.ask_json(args)?)))
     }
 }

@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
+use crate::harness::child::OwnedChild;
 use crate::harness::guest::Network;
 use crate::harness::wait;
 
@@ -18,7 +19,7 @@ ganesha.nfsd -F -f ganesha.conf -L STDERR";
 
 /// A running server. Dropping it kills it.
 pub struct Ganesha {
-    namespaces: Child,
+    namespaces: OwnedChild,
     export: PathBuf,
 }
 
@@ -33,8 +34,7 @@ impl Ganesha {
         fs::write(dir.join("ganesha.conf"), config)?;
         let (log, mut unshare) = (dir.join("ganesha.log"), Command::new("unshare"));
         unshare.args(["--mount-proc", "--pid", "--kill-child", "sh", "-ec", SCRIPT]).current_dir(dir);
-        let namespaces =
-            unshare.stdin(Stdio::null()).stderr(File::create(&log)?).spawn().context("start Ganesha")?;
+        let namespaces = OwnedChild::spawn(unshare.stdin(Stdio::null()).stderr(File::create(&log)?))?;
         let mut ganesha = Ganesha { namespaces, export: export.to_owned() };
         wait::until(Duration::from_secs(60), "saw Ganesha start", || {
             let log = fs::read_to_string(&log)?;
@@ -47,12 +47,5 @@ impl Ganesha {
     /// How libnfs names a file in the export.
     pub fn url(&self, name: &str) -> String {
         format!("nfs://127.0.0.1{}/{name}", self.export.display())
-    }
-}
-
-impl Drop for Ganesha {
-    fn drop(&mut self) {
-        let _ = self.namespaces.kill();
-        let _ = self.namespaces.wait();
     }
 }

@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use tooling::go_tools::Module;
 
 use super::{ACCESS_KEY, SECRET_KEY};
+use crate::harness::child::OwnedChild;
 use crate::harness::wait::until;
 
 /// A running server on loopback. It is killed when this is dropped.
@@ -18,7 +19,7 @@ pub struct Versitygw {
     pub address: SocketAddr,
     /// A line for each request.
     requests: PathBuf,
-    child: Child,
+    child: OwnedChild,
 }
 
 impl Versitygw {
@@ -39,12 +40,7 @@ impl Versitygw {
         ]);
         let requests = objects.with_file_name("requests.log");
         command.arg("--access-log").arg(&requests).arg("posix").arg(objects);
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .context("start versitygw")?;
+        let child = OwnedChild::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;
         let mut server = Versitygw { address, requests, child };
         until(Duration::from_secs(30), "versitygw ready", || {
             ensure!(server.child.try_wait()?.is_none(), "versitygw ended");
@@ -56,12 +52,5 @@ impl Versitygw {
     /// The number of requests so far.
     pub fn requests(&self) -> anyhow::Result<usize> {
         Ok(std::fs::read_to_string(&self.requests)?.lines().count())
-    }
-}
-
-impl Drop for Versitygw {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

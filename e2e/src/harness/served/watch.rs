@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde_json::Value;
 
 use super::Served;
+use crate::harness::wait;
 
 /// Between two looks at the status.
 const LOOK: Duration = Duration::from_millis(50);
@@ -26,15 +27,12 @@ impl Served {
         what: &str,
         is: impl Fn(&Value) -> anyhow::Result<bool>,
     ) -> anyhow::Result<Value> {
-        let began = Instant::now();
-        loop {
-            let status = self.status()?;
-            if is(&status)? {
-                return Ok(status);
-            }
-            ensure!(began.elapsed() < within, "never {what} within {within:?}: {status}");
-            std::thread::sleep(LOOK);
-        }
+        let mut last = None;
+        let waited = wait::every(LOOK).until_some(within, what, || {
+            let status = last.insert(self.status()?);
+            Ok(is(status)?.then(|| status.take()))
+        });
+        waited.with_context(|| format!("the last status was {}", last.unwrap_or_default()))
     }
 
     /// Bytes that are free: what statfs(2) says, and no more than the first disk has.
@@ -46,17 +44,11 @@ impl Served {
 
     /// Waits until all but 1 % of `before` is free again; answers how long that took.
     pub fn wait_for_space(&self, before: u64) -> anyhow::Result<Duration> {
-        let began = Instant::now();
-        loop {
-            let now = self.free()?;
-            if now >= before / 100 * 99 {
-                return Ok(began.elapsed());
-            }
-            ensure!(
-                began.elapsed() < BACK_WITHIN,
-                "of {before} bytes only {now} are free after {BACK_WITHIN:?}"
-            );
-            std::thread::sleep(LOOK);
-        }
+        let (began, mut free) = (Instant::now(), 0);
+        let waited = wait::every(LOOK).until(BACK_WITHIN, "did the space come back", || {
+            free = self.free()?;
+            Ok(free >= before / 100 * 99)
+        });
+        waited.map(|()| began.elapsed()).with_context(|| format!("of {before} bytes only {free} are free"))
     }
 }

@@ -65,8 +65,7 @@ fn members(cluster: &Cluster) -> anyhow::Result<Vec<(Part, Pod)>> {
 /// The first report with another phase.
 fn wait_past(cluster: &Cluster, phase: &str) -> anyhow::Result<Value> {
     let mut last = String::new();
-    let found = wait::until_some(STEP_MAX, "reached the next phase", || {
-        std::thread::sleep(Duration::from_secs(2));
+    let found = wait::pausing(Duration::from_secs(2)).until_some(STEP_MAX, "reached the next phase", || {
         last = cert(cluster, &["status", "--json"]).unwrap_or_else(|error| format!("{error:#}"));
         Ok(serde_json::from_str::<Value>(&last).ok().filter(|report| report["phase"] != phase))
     });

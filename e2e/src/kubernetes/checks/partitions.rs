@@ -89,8 +89,7 @@ fn volumes(cluster: &Cluster) -> anyhow::Result<[u64; PARTITIONS]> {
 
 fn wait_for(cluster: &Cluster, what: &str, holds: impl Fn(&[Value]) -> bool) -> anyhow::Result<()> {
     let mut last = Vec::new();
-    let waited = wait::until(STEP_MAX, what, || {
-        std::thread::sleep(Duration::from_millis(500));
+    let waited = wait::pausing(Duration::from_millis(500)).until(STEP_MAX, what, || {
         last = partitions(cluster)?;
         Ok(last.len() == PARTITIONS && holds(&last))
     });

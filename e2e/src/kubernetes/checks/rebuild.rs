@@ -189,12 +189,15 @@ fn change_key(cluster: &Cluster, dir: &Path) -> anyhow::Result<()> {
         anyhow::Ok((output.status.success(), shell::printed(&output)))
     };
     let (new_key, mut said) = (format!("--recovery-key={}", dir.join("new.key").display()), String::new());
-    let waited = wait::until(DEADLINE, "did a rehearsal with the new key succeed without a warning", || {
-        std::thread::sleep(Duration::from_secs(2));
-        let (has_succeeded, printed) = rehearse(&new_key)?;
-        said = printed;
-        Ok(has_succeeded && !said.contains("warning"))
-    });
+    let waited = wait::pausing(Duration::from_secs(2)).until(
+        DEADLINE,
+        "did a rehearsal with the new key succeed without a warning",
+        || {
+            let (has_succeeded, printed) = rehearse(&new_key)?;
+            said = printed;
+            Ok(has_succeeded && !said.contains("warning"))
+        },
+    );
     waited.with_context(|| said)?;
     let (_, said) = rehearse(&old_key)?;
     ensure!(said.contains("no recovery point opens with this recovery key"), "with the old key: {said}");

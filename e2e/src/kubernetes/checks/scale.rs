@@ -69,8 +69,7 @@ fn measure(cluster: &Cluster, audit: Audit) -> anyhow::Result<()> {
     // New operators have to list everything.
     let operators = "--selector=app.kubernetes.io/component=operator";
     cluster.wait(STEP_MAX, &["delete", "pods", "--namespace", NAMESPACE, operators])?;
-    wait::until(STEP_MAX, "did a new operator lead", || {
-        std::thread::sleep(Duration::from_secs(1));
+    wait::pausing(Duration::from_secs(1)).until(STEP_MAX, "did a new operator lead", || {
         Ok(ours::pods(cluster, Part::Operator)?.len() == 2 && ours::leading_operator(cluster)?.is_some())
     })?;
     wait::until(STEP_MAX, "did the operator leave the Volumes alone", || {
@@ -112,11 +111,14 @@ fn create(cluster: &Cluster, objects: impl Iterator<Item = Value>) -> anyhow::Re
 
 /// The lines that kubectl prints for objects, once `is_done` accepts them.
 fn poll(cluster: &Cluster, args: &[&str], is_done: impl Fn(&[&str]) -> bool) -> anyhow::Result<String> {
-    wait::until_some(STEP_MAX, &format!("did `kubectl {}` show the result", args.join(" ")), || {
-        std::thread::sleep(Duration::from_secs(2));
-        let text = shell::read(&mut cluster.kubectl(STEP_MAX, args))?;
-        Ok(is_done(&Vec::from_iter(text.lines())).then_some(text))
-    })
+    wait::pausing(Duration::from_secs(2)).until_some(
+        STEP_MAX,
+        &format!("did `kubectl {}` show the result", args.join(" ")),
+        || {
+            let text = shell::read(&mut cluster.kubectl(STEP_MAX, args))?;
+            Ok(is_done(&Vec::from_iter(text.lines())).then_some(text))
+        },
+    )
 }
 
 /// Creates real volumes, and a PersistentVolume for each.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::harness::s3::{Fault, RECOVERY_KEY, S3};
 use crate::harness::served::{Served, Up, number};
-use crate::harness::wait::{until, until_some};
+use crate::harness::wait::{self, until};
 use crate::system::{Run, Tally};
 
 const TESTS: &[Test] = &[
@@ -131,8 +131,7 @@ pub(super) fn set_rpo(up: &mut Up, seconds: u32) {
 }
 
 pub(super) fn await_new_blob(s3: &S3, known: &[PathBuf]) -> anyhow::Result<PathBuf> {
-    until_some(BACKGROUND_MAX, "a new blob", || {
-        std::thread::sleep(std::time::Duration::from_millis(100));
+    wait::pausing(std::time::Duration::from_millis(100)).until_some(BACKGROUND_MAX, "a new blob", || {
         Ok(s3.blobs()?.into_iter().find(|blob| !known.contains(blob)))
     })
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, ensure};
@@ -15,6 +15,7 @@ use tooling::{shell, tree};
 
 use super::model::between;
 use super::writer::{Signals, sync_folder};
+use crate::harness::child::OwnedChild;
 
 /// The program that does the calls.
 const SOURCE: &str = include_str!("durable.c");
@@ -198,22 +199,20 @@ impl Durable {
 }
 
 /// The program that does the calls.
-struct Caller(Child);
+struct Caller(OwnedChild);
 
 impl Caller {
     fn start(paths: &[PathBuf]) -> anyhow::Result<Caller> {
-        let child = Command::new(program()?)
-            .args(paths)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .context("start the program that writes durably")?;
+        let child = OwnedChild::spawn(
+            Command::new(program()?).args(paths).stdin(Stdio::piped()).stdout(Stdio::piped()),
+        )?;
         Ok(Caller(child))
     }
 
     /// Returns when the write is said to be durable.
     fn write(&mut self, way: Way, file: usize, at: usize, data: &[u8]) -> anyhow::Result<()> {
-        let (to, from) = (self.0.stdin.as_mut(), self.0.stdout.as_mut());
+        let child = &mut *self.0;
+        let (to, from) = (child.stdin.as_mut(), child.stdout.as_mut());
         let (to, from) = (to.context("it has an input")?, from.context("it has an output")?);
         let numbers = [way.caller, way.sync, u32::from(way.direct), file as u32];
         let mut order: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
@@ -226,14 +225,6 @@ impl Caller {
             0 => Ok(()),
             errno => Err(io::Error::from_raw_os_error(errno).into()),
         }
-    }
-}
-
-impl Drop for Caller {
-    fn drop(&mut self) {
-        // It may wait for a mount that is gone, or have ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -168,10 +168,8 @@ impl Locked {
     fn deleted(&mut self) -> anyhow::Result<()> {
         self.gateway.kill()?;
         let began = Instant::now();
-        wait::until_some(4 * MOVE, "released", || {
-            sleep(Duration::from_millis(250));
-            try_lock(&self.file)
-        })?;
+        wait::pausing(Duration::from_millis(250))
+            .until_some(4 * MOVE, "released", || try_lock(&self.file))?;
         println!("{STAGE}: the mount got the lock after {:.1?}", began.elapsed());
         ensure!(self.sessions()?.is_empty(), "sessions are left over: {:?}", self.sessions());
         Ok(())

@@ -6,9 +6,9 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use random::Random;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -21,6 +21,7 @@ use super::reports::{Key, Reports};
 use crate::harness::cluster::{Lab, Shape, Target};
 use crate::harness::s3::{self, S3};
 use crate::harness::served;
+use crate::harness::wait;
 use crate::system::shared::nodes::target;
 
 /// The deadline of any command or condition. It is generous because other tests run at the same time.
@@ -188,15 +189,8 @@ impl World {
     }
 
     /// Repeats `look` until it succeeds. Its last error says what is missing at the deadline.
-    pub fn eventually<T>(&self, mut look: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let began = Instant::now();
-        loop {
-            match look() {
-                Err(error) if began.elapsed() > DEADLINE => bail!("after {DEADLINE:?}: {error:#}"),
-                Err(_) => std::thread::sleep(LOOK),
-                found => return found,
-            }
-        }
+    pub fn eventually<T>(&self, look: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        wait::every(LOOK).until_ok(DEADLINE, look)
     }
 
     pub fn status(&self) -> anyhow::Result<Report> {

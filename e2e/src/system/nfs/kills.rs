@@ -92,10 +92,8 @@ fn kill_repeatedly(gateway: &mut Gateway, kills: usize, mut random: Random) -> a
 fn wait_for_write(gateway: &Gateway) -> anyhow::Result<()> {
     let written = || gateway.metric("holdfast_gateway_written_bytes_total");
     let before = written()?;
-    wait::until(PAUSE_MAX, "received the guest's writes", || {
-        std::thread::sleep(Duration::from_millis(50));
-        Ok(written()? > before)
-    })
+    wait::pausing(Duration::from_millis(50))
+        .until(PAUSE_MAX, "received the guest's writes", || Ok(written()? > before))
 }
 
 fn check_files(directory: &Path, files: usize) -> anyhow::Result<()> {

@@ -4,12 +4,13 @@ use std::fs::{self, Permissions};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
 use tooling::tree;
 
+use crate::harness::child::OwnedChild;
 use crate::harness::gateway::{Daemon, GatewaySite};
 use crate::harness::guest::{Guest, HOST, Network, OTHER_HOSTS, SUBNET};
 use crate::harness::wait;
@@ -103,7 +104,7 @@ fn other_queries(guest: &Guest) -> anyhow::Result<()> {
 }
 
 /// The guest's `rpcbind`, run on the host with a `/run` of its own. Dropping it kills it.
-struct Rpcbind(Child);
+struct Rpcbind(OwnedChild);
 
 impl Rpcbind {
     fn start(packages: &Path, dir: &Path) -> anyhow::Result<Rpcbind> {
@@ -116,16 +117,10 @@ impl Rpcbind {
             .args(["--mount", "--propagation=private", "sh", "-ec", script, "sh"])
             .arg(passwd)
             .arg(packages);
-        let rpcbind = Rpcbind(command.spawn()?);
+        let rpcbind = Rpcbind(OwnedChild::spawn(&mut command)?);
         wait::until(Duration::from_secs(60), "did rpcbind listen", || {
             Ok(TcpStream::connect((HOST, 111)).is_ok())
         })?;
         Ok(rpcbind)
-    }
-}
-
-impl Drop for Rpcbind {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
     }
 }

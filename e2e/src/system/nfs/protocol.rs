@@ -108,11 +108,14 @@ fn stalled_clients(gateway: &Gateway) -> anyhow::Result<()> {
         clients.extend([reader, truncated]);
     }
     let mut last = 0.0;
-    wait::until(Duration::from_secs(50), "saw the reads stall", || {
-        std::thread::sleep(Duration::from_millis(500));
-        let read = gateway.metric("holdfast_gateway_read_bytes_total")?;
-        Ok(std::mem::replace(&mut last, read) == read && read > (100 * PAYLOAD_MAX) as f64)
-    })?;
+    wait::pausing(Duration::from_millis(500)).until(
+        Duration::from_secs(50),
+        "saw the reads stall",
+        || {
+            let read = gateway.metric("holdfast_gateway_read_bytes_total")?;
+            Ok(std::mem::replace(&mut last, read) == read && read > (100 * PAYLOAD_MAX) as f64)
+        },
+    )?;
     expect_status(gateway, &file, OK)?;
     let growth = peak_memory(gateway)?.saturating_sub(before);
     println!("{STAGE}: the stalled clients cost {} MiB", growth >> 20);

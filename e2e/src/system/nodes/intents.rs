@@ -3,13 +3,14 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use anyhow::{Context, ensure};
 use random::Random;
 use tooling::tree;
 
 use super::{GOES_ON_WITHIN, Run, Tally, target};
+use crate::harness::child::OwnedChild;
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::served::number;
 use crate::harness::wait::until;
@@ -120,7 +121,7 @@ fn check(bytes: &[u8], synced: u64) -> anyhow::Result<()> {
 
 /// A process of its own, because this one must not have a file open on a mount that dies.
 struct Writer {
-    child: Child,
+    child: OwnedChild,
     lines: Lines<BufReader<ChildStdout>>,
     synced: u64,
 }
@@ -129,8 +130,7 @@ impl Writer {
     fn start(path: PathBuf, dsync: u64) -> anyhow::Result<Writer> {
         let mut python = Command::new("python3");
         python.args(["-c", WRITER]).arg(path).args([PAGES.to_string(), dsync.to_string()]);
-        let mut child =
-            python.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().context("start python3")?;
+        let mut child = OwnedChild::spawn(python.stdout(Stdio::piped()).stderr(Stdio::null()))?;
         let lines = BufReader::new(child.stdout.take().context("no pipe")?).lines();
         Ok(Writer { child, lines, synced: 0 })
     }
@@ -150,12 +150,5 @@ impl Writer {
             self.synced = line?.parse()?;
         }
         Ok(self.synced)
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -14,7 +14,7 @@ use status::ReplicaState;
 use tooling::tree;
 
 use crate::harness::machines::{Machine, Machines, TEST_DIR};
-use crate::harness::wait::until;
+use crate::harness::wait;
 use crate::system::{Run, Tally};
 use replica::{ADDRESSES, Cost, Replica, sockets, status};
 use simulated::Nodes;
@@ -133,8 +133,7 @@ fn fail_over(machine: &Machine, leader: Replica, nodes: &Nodes, count: usize) ->
     machine.kill(leader.job)?;
     nodes.change_free_space();
     let log = || others.iter().map(|one| one.job.printed()).collect::<String>();
-    until(PHASE_MAX, "all agents had reported", || {
-        std::thread::sleep(Duration::from_millis(200));
+    wait::pausing(Duration::from_millis(200)).until(PHASE_MAX, "all agents had reported", || {
         Ok(log().matches("a storage node has joined").count() >= count)
     })?;
     let reported = began.elapsed();
@@ -152,8 +151,5 @@ fn fail_over(machine: &Machine, leader: Replica, nodes: &Nodes, count: usize) ->
 
 /// Checks a condition once a second, because checks cost the leader time.
 fn poll(what: &str, mut is: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    until(PHASE_MAX, what, || {
-        std::thread::sleep(Duration::from_secs(1));
-        is()
-    })
+    wait::pausing(Duration::from_secs(1)).until(PHASE_MAX, what, || is())
 }

@@ -4,16 +4,18 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use tooling::shell;
 
 use super::server::Server;
+use crate::harness::child::OwnedChild;
+use crate::harness::wait;
 
 /// How many tellers there are.
 const TELLERS: u64 = 2;
@@ -54,7 +56,7 @@ struct Signals {
 /// The clients at work.
 pub struct Running {
     signals: Arc<Signals>,
-    pgbench: Child,
+    pgbench: OwnedChild,
     tellers: Vec<JoinHandle<anyhow::Result<Told>>>,
 }
 
@@ -92,12 +94,8 @@ impl Clients {
         pgbench.args(["--no-vacuum", "--log", "--random-seed=1", "--client", &PGBENCH_CLIENTS.to_string()]);
         pgbench.args(["--time", &PGBENCH_SECONDS.to_string()]).arg("--log-prefix").arg(logs.join("log"));
         let errors = printed.try_clone().context("use the file twice")?;
-        let pgbench = pgbench.stdin(Stdio::null()).stdout(printed).stderr(errors).spawn();
-        let mut running = Running {
-            signals: Arc::clone(&signals),
-            pgbench: pgbench.context("start pgbench")?,
-            tellers: Vec::new(),
-        };
+        let pgbench = OwnedChild::spawn(pgbench.stdin(Stdio::null()).stdout(printed).stderr(errors));
+        let mut running = Running { signals: Arc::clone(&signals), pgbench: pgbench?, tellers: Vec::new() };
         for (teller, sure) in self.told.iter().enumerate() {
             // Numbers that may be there are not used again.
             let sure = self.unsure[teller].last().map_or(*sure, |unsure| (*unsure).max(*sure));
@@ -225,28 +223,16 @@ impl Running {
 
     /// Waits until tellers were told of `least` commits each, on average.
     pub fn wait(&self, least: u64, at_most: Duration) -> anyhow::Result<()> {
-        let began = Instant::now();
-        loop {
+        let told = || self.signals.told.load(Ordering::Acquire);
+        let waited = wait::every(Duration::from_millis(50)).until(at_most, "had enough commits", || {
             ensure!(!self.signals.failed.load(Ordering::Acquire), "a teller failed before the crash");
-            let told = self.signals.told.load(Ordering::Acquire);
-            if told >= least * TELLERS {
-                return Ok(());
-            }
-            ensure!(began.elapsed() < at_most, "void: only {told} commits within {at_most:?}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            Ok(told() >= least * TELLERS)
+        });
+        waited.with_context(|| format!("void: only {} commits", told()))
     }
 
     /// The crash is next: from now on errors are its effect.
     pub fn begin(&self) {
         self.signals.crashing.store(true, Ordering::Release);
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Only after a failure; without its server it ends by itself.
-        let _ = self.pgbench.kill();
-        let _ = self.pgbench.wait();
     }
 }

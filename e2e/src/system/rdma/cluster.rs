@@ -4,18 +4,19 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tooling::{setup, shell, tree};
 
 use super::{STAGE, add_device, boot};
+use crate::harness::child::OwnedChild;
 use crate::harness::guest::{GUEST, HOST, Network};
 use crate::system::{Run, Tally, fsx};
 
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let (holdfast, scratch) = (std::path::absolute(tree::holdfast())?, run.scratch("cluster")?);
     let network = Network::enter()?;
-    let _metadata = Metadata::start(&holdfast, &scratch)?;
+    let _metadata = start_metadata(&holdfast, &scratch)?;
     let guest = boot(run, &network)?;
     guest.run(&format!("echo '{}' > /run/fsx.toml", fsx::CONFIG))?;
     let prelude = format!(
@@ -48,30 +49,18 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The metadata service. Dropping it kills it.
-struct Metadata(Child);
-
-impl Metadata {
-    /// Creates the certificates of all processes in `dir`, and starts the service there.
-    fn start(holdfast: &Path, dir: &Path) -> anyhow::Result<Metadata> {
-        let run = |line: &str| shell::read(Command::new(holdfast).current_dir(dir).args(line.split(' ')));
-        run("cert create-ca ca")?;
-        run("cert create metadata --ca ca --role metadata --node host")?;
-        run("cert create agent --ca ca --role agent --node guest")?;
-        run("cert create client --ca ca --role operator --node guest")?;
-        let mut serve = Command::new(holdfast);
-        serve.current_dir(dir).args("metadata serve --data data --certs metadata".split(' '));
-        serve.arg(format!("--listen={HOST}:7400"));
-        // Without the intent log, all synced data goes to the agent.
-        serve.env("HOLDFAST_RDMA", "off").env("HOLDFAST_TEST_TUNING", "intent_rate=0");
-        serve.stdout(Stdio::null()).stderr(File::create(dir.join("metadata.log"))?);
-        Ok(Metadata(serve.spawn()?))
-    }
-}
-
-impl Drop for Metadata {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Creates the certificates of all processes in `dir`, and starts the metadata service there.
+fn start_metadata(holdfast: &Path, dir: &Path) -> anyhow::Result<OwnedChild> {
+    let run = |line: &str| shell::read(Command::new(holdfast).current_dir(dir).args(line.split(' ')));
+    run("cert create-ca ca")?;
+    run("cert create metadata --ca ca --role metadata --node host")?;
+    run("cert create agent --ca ca --role agent --node guest")?;
+    run("cert create client --ca ca --role operator --node guest")?;
+    let mut serve = Command::new(holdfast);
+    serve.current_dir(dir).args("metadata serve --data data --certs metadata".split(' '));
+    serve.arg(format!("--listen={HOST}:7400"));
+    // Without the intent log, all synced data goes to the agent.
+    serve.env("HOLDFAST_RDMA", "off").env("HOLDFAST_TEST_TUNING", "intent_rate=0");
+    serve.stdout(Stdio::null()).stderr(File::create(dir.join("metadata.log"))?);
+    OwnedChild::spawn(&mut serve)
 }

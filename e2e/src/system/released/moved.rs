@@ -4,13 +4,14 @@
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tooling::{shell, tree};
 
+use crate::harness::child::OwnedChild;
 use crate::harness::served::{Served, Up};
 use crate::harness::wait;
 use crate::system::crash::Load;
@@ -26,7 +27,7 @@ const SYNCS: u64 = 300;
 const ANY_PORT: &str = "127.0.0.1:0";
 
 /// One process of the cluster. Dropped, it is killed.
-struct Part(Child);
+struct Part(OwnedChild);
 
 impl Part {
     /// Starts it; answers where it serves, which it says when it does.
@@ -34,7 +35,7 @@ impl Part {
         let out = File::create(log).with_context(|| format!("make {}", log.display()))?;
         let mut command = Command::new(tree::holdfast());
         command.args(args).args(["--listen", listen]).stdin(Stdio::null());
-        let mut part = Part(command.stdout(out.try_clone()?).stderr(out).spawn().context("start holdfast")?);
+        let mut part = Part(OwnedChild::spawn(command.stdout(out.try_clone()?).stderr(out))?);
         let at = wait::until_some(WITHIN, "ready", || {
             let said = std::fs::read_to_string(log)?;
             if let Some(status) = part.0.try_wait()? {
@@ -52,14 +53,6 @@ impl Part {
         let status = wait::until_some(WITHIN, "gone", || Ok(self.0.try_wait()?))?;
         ensure!(status.success(), "it stopped with {status}");
         Ok(())
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
