@@ -27,12 +27,13 @@ impl Served {
         what: &str,
         is: impl Fn(&Value) -> anyhow::Result<bool>,
     ) -> anyhow::Result<Value> {
-        let mut last = None;
-        let waited = wait::every(LOOK).until_some(within, what, || {
-            let status = last.insert(self.status()?);
-            Ok(is(status)?.then(|| status.take()))
+        let mut last = Value::Null;
+        let waited = wait::every(LOOK).until(within, what, || {
+            last = self.status()?;
+            is(&last)
         });
-        waited.with_context(|| format!("the last status was {}", last.unwrap_or_default()))
+        waited.with_context(|| format!("the last status was {last}"))?;
+        Ok(last)
     }
 
     /// Bytes that are free: what statfs(2) says, and no more than the first disk has.

@@ -218,8 +218,11 @@ impl Paces {
             self.figures.iter().filter(|((phase, ..), _)| *phase != CALM_PHASE)
         {
             let calm = self.figures.get(&(CALM_PHASE, *volume, *kind)).context("there was no calm")?;
-            let beside = |pairs: &[[f64; 2]]| median(pairs.iter().map(|[one, other]| one / other));
-            let kept = beside(pairs) / beside(calm);
+            let beside = |pairs: &[[f64; 2]]| {
+                bench::median(&Vec::from_iter(pairs.iter().map(|[one, other]| one / other)))
+                    .context("nothing was measured")
+            };
+            let kept = beside(pairs)? / beside(calm)?;
             let what = format!("{} {} while {phase}", VOLUMES[*volume], KINDS[*kind]);
             println!("nodes: {what}: {kept:.2} of the speed before and after ({} figures)", pairs.len());
             if pairs.len() >= FIGURES_MIN && kept < KEPT_MIN {
@@ -273,10 +276,4 @@ fn measure(mount: &Path, kind: usize, turn: u64) -> anyhow::Result<f64> {
             f64::from(syncs) / began.elapsed().as_secs_f64()
         }
     })
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut sorted: Vec<f64> = values.collect();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
