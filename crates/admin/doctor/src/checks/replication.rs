@@ -118,8 +118,9 @@ fn progress(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
 }
 
 /// The skipped files of a replication whose state is about something else.
-fn skipped(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Problem> {
-    Some(Problem {
+fn skipped(facts: &Facts<'_>, one: &ReplicationReport) -> Option<Draft> {
+    Some(Draft {
+        code: Code::ReplicationBehind,
         severity: Warning,
         summary: format!("replication {} {SKIPS}", one.spec.name),
         cause: one.skipped.clone().filter(|_| one.state != ReplicationState::Degraded)?,

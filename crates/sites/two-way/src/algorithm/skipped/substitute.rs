@@ -6,7 +6,7 @@ use namespace::NewKind;
 use namespace::two_way::{Attributes, Name, Node};
 use types::Ino;
 
-use super::{Earlier, Skipped, Substitute, has_level, scan};
+use super::{Earlier, Skipped, has_level, scan};
 use crate::algorithm::content::Content;
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::io::Site;
