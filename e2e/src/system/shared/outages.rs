@@ -43,10 +43,10 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             let title = format!("{seconds} seconds");
             let case = move || {
                 let dir = run.scratch(&format!("outage-{seconds}"))?.join("lab");
-                let mut lab = starting
-                    .lock()
-                    .map_err(|_| anyhow!("another case panicked"))
-                    .and_then(|_turn| start(&dir))?;
+                let mut lab = {
+                    let _turn = starting.lock();
+                    start(&dir)?
+                };
                 let result = outage(&lab, Duration::from_secs(seconds));
                 if result.is_ok() { lab.down() } else { lab.stop(&target("all")?) }?;
                 result.with_context(|| format!("logs are in {}", dir.display()))

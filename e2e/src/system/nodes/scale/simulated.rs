@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use daemon::figures::keep_reporting;
+use daemon::stats::keep_reporting;
 use extents::memory::MemoryStore;
 use extents::{Group, Placement};
 use identity::{Authority, Credentials, Name, Role};
