@@ -68,7 +68,7 @@ mod tests {
             assert_eq!(volume(other, "Replica: 2"), volume(usual, "replica:2"));
         }
         let invalid = volume("10g", "two");
-        assert_eq!((invalid.capacity.bytes(), invalid.redundancy.as_deref()), (None, Some("two")));
+        assert_eq!((invalid.capacity.bytes(), invalid.redundancy().map(String::as_str)), (None, Some("two")));
         let cluster = |size, redundancy| {
             let spec = json!({"storage": {"directory": {"size": size}}, "redundancy": redundancy});
             from_value::<ClusterSpec>(spec).expect("a spec")
