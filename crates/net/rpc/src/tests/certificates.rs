@@ -37,7 +37,7 @@ async fn check(role: Role, from: SystemTime, is_foreign: bool, own: &str, seen: 
 
     cluster.authority.issue(&cluster.name(role), DAY).unwrap().save(&dir).unwrap();
     assert_eq!(soon(waiting).await.unwrap().unwrap().head, b"waits");
-    assert_eq!(bad.health().warnings, [""; 0]);
+    assert_eq!(bad.health().warnings, []);
 }
 
 async fn check_both_ends(from: SystemTime, is_foreign: bool, own: &str, seen: &str) {
