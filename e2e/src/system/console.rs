@@ -161,7 +161,7 @@ fn daily_work(up: &Up, packages: &Path) -> anyhow::Result<()> {
 
 /// A running `holdfast console`, which is killed when dropped.
 struct Console {
-    child: OwnedChild,
+    _child: OwnedChild,
     links: BufReader<ChildStdout>,
     address: String,
 }
@@ -173,7 +173,7 @@ impl Console {
         let mut child =
             OwnedChild::spawn(command.args(["console", "--data"]).arg(&up.data).stdout(Stdio::piped()))?;
         let links = BufReader::new(child.stdout.take().context("the console has no output")?);
-        let mut console = Console { child, links, address: String::new() };
+        let mut console = Console { _child: child, links, address: String::new() };
         let code = console.read_link()?;
         Ok((console, code))
     }

@@ -121,7 +121,7 @@ fn check(bytes: &[u8], synced: u64) -> anyhow::Result<()> {
 
 /// A process of its own, because this one must not have a file open on a mount that dies.
 struct Writer {
-    child: OwnedChild,
+    _child: OwnedChild,
     lines: Lines<BufReader<ChildStdout>>,
     synced: u64,
 }
@@ -132,7 +132,7 @@ impl Writer {
         python.args(["-c", WRITER]).arg(path).args([PAGES.to_string(), dsync.to_string()]);
         let mut child = OwnedChild::spawn(python.stdout(Stdio::piped()).stderr(Stdio::null()))?;
         let lines = BufReader::new(child.stdout.take().context("no pipe")?).lines();
-        Ok(Writer { child, lines, synced: 0 })
+        Ok(Writer { _child: child, lines, synced: 0 })
     }
 
     /// Waits for so many further syncs.

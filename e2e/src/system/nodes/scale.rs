@@ -150,6 +150,6 @@ fn fail_over(machine: &Machine, leader: Replica, nodes: &Nodes, count: usize) ->
 }
 
 /// Checks a condition once a second, because checks cost the leader time.
-fn poll(what: &str, mut is: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    wait::pausing(Duration::from_secs(1)).until(PHASE_MAX, what, || is())
+fn poll(what: &str, is: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    wait::pausing(Duration::from_secs(1)).until(PHASE_MAX, what, is)
 }
