@@ -8,6 +8,7 @@ use extents::memory::MemoryStore;
 use futures_util::future::join_all;
 use namespace::{Answer, Command, FallocateMode, Query, Reply};
 use store::FragmentStore;
+use test_support::settings::by_tier;
 use types::{BLOCK, Errno, FragmentId, FragmentKind, Ino};
 
 use super::bench::{Bench, Sizes};
@@ -16,6 +17,11 @@ use crate::{Handle, Op, Outcome};
 
 const FILES: usize = 4;
 const ROUNDS: usize = 120;
+
+/// A refusal is slow, because the write first waits for space. The gate therefore ends a history after this many
+/// rounds, or as soon afterwards as it has had [`GATE_REFUSALS`].
+const GATE_ROUNDS: usize = 24;
+const GATE_REFUSALS: u32 = 40;
 
 /// A file and its expected content.
 struct Model {
@@ -141,7 +147,11 @@ async fn play(seed: u64) {
         let (ino, handle) = bench.create(&name).await;
         files.push(Model { name, ino, handle, bytes: Vec::new(), refused: 0 });
     }
+    let refusals = |files: &[Model]| files.iter().map(|file| file.refused).sum::<u32>();
     for round in 0..ROUNDS {
+        if round >= by_tier(GATE_ROUNDS, ROUNDS) && refusals(&files) >= GATE_REFUSALS {
+            break;
+        }
         if has_rival && round == 1 {
             bench.store.leave(200_000);
         }
@@ -155,7 +165,8 @@ async fn play(seed: u64) {
             reclaim(&bench).await;
         }
     }
-    assert!(files.iter().map(|file| file.refused).sum::<u32>() > 10, "it was never full");
+    println!("{} refusals", refusals(&files));
+    assert!(refusals(&files) > 10, "it was never full");
     bench.vfs.flush_everything().await.expect("what was accepted fits");
     assert_eq!(bench.vfs.space.charged(), Charge::default());
     for file in &files {
