@@ -43,7 +43,6 @@ type Check = (&'static str, fn() -> anyhow::Result<Findings>);
 const CHECKS: &[Check] = &[
     ("format", format),
     ("words", words::check),
-    ("messages", messages::check),
     ("layers", layers::check),
     ("pure", pure::check),
     ("features", features::check),
@@ -51,6 +50,7 @@ const CHECKS: &[Check] = &[
     ("places", places::check),
     ("modules", modules::check),
     ("links", links::check),
+    ("messages", messages::check),
     ("chart", chart::check),
     ("no-std", no_std::check),
     ("lints", lints),

@@ -14,7 +14,7 @@ mod exceptions;
 mod matching;
 mod tokens;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -86,11 +86,14 @@ fn product(files: Vec<(PathBuf, String)>) -> Vec<Source> {
 }
 
 fn text_matches(sources: &[Source], exceptions: &[(&str, &str, &str)]) -> Findings {
-    let phrases: BTreeSet<&str> =
-        sources.iter().flat_map(|source| matching::phrase_constants(&source.tokens)).collect();
+    let mut of_crate: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
+    for Source { path, tokens } in sources {
+        of_crate.entry(crate_of(path)).or_default().extend(matching::phrase_constants(tokens));
+    }
+    let all: BTreeSet<&str> = of_crate.values().flatten().copied().collect();
     let (mut findings, mut unused) = (Findings::new(), exceptions.to_vec());
     for Source { path, tokens } in sources.iter().filter(|source| source.path != Path::new(FALLBACK)) {
-        for Token { text, line, .. } in matching::find(tokens, &phrases) {
+        for Token { text, line, .. } in matching::find(tokens, &of_crate[&crate_of(path)], &all) {
             let applies =
                 |(file, pattern, _): &(&str, &str, &str)| path == Path::new(file) && pattern == text;
             unused.retain(|exception| !applies(exception));
@@ -164,7 +167,13 @@ mod tests {
     #[test]
     fn a_message_constant_is_recognized_in_another_file() {
         let constant = r#"pub const LEADS: &str = "it is the leader";"#;
-        let all = sources(&[("a/src/b.rs", constant), ("a/src/c.rs", "if text == b::LEADS {}")]);
-        assert_eq!(text_matches(&all, &[]).len(), 1);
+        for (file, code, expected) in [
+            ("a/src/c.rs", "if text == b::LEADS {}", 1),
+            ("z/src/c.rs", "if why == a::LEADS {}", 1),
+            ("z/src/c.rs", "if kind == LEADS {}", 0),
+        ] {
+            let all = sources(&[("a/src/b.rs", constant), (file, code)]);
+            assert_eq!(text_matches(&all, &[]).len(), expected, "{file}: {code}");
+        }
     }
 }

@@ -12,7 +12,6 @@ pub const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("crates/gateways/smb-gateway/src/users.rs", "missing field", "serde"),
     ("crates/gateways/smb-gateway/src/users.rs", "unknown field", "serde"),
     ("crates/mount/fuse-mount/src/fusermount.rs", "busy", "fusermount3"),
-    ("crates/mount/vfs/src/caller.rs", " 0x0 0x0", "/proc/PID/syscall"),
     ("operator/src/api.rs", "failed to convert new object", "the API server"),
     ("operator/src/cluster/advice.rs", "insufficient quota to match these scopes", "the API server"),
     (
@@ -27,4 +26,5 @@ pub const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("crates/admin/doctor/src/checks/metadata.rs", "why", "avoids printing a message twice"),
     ("crates/admin/doctor/src/checks/workloads.rs", "kubectl ", "tells a command line from a sentence"),
     ("csi-driver/src/staged.rs", "cause", "avoids printing a message twice"),
+    ("metadata/src/backend/overview/nodes.rs", "THIS_MACHINE", "the name of a node"),
 ];

@@ -9,7 +9,7 @@ use super::tokens::{Kind, Token, begins_with, nesting};
 
 /// The methods that search a text, in Rust and in JavaScript.
 const SEARCHES: &str = "contains starts_with ends_with strip_prefix strip_suffix find rfind matches split rsplit \
-    split_once rsplit_once trim_start_matches trim_end_matches eq_ignore_ascii_case includes startsWith endsWith indexOf \
+    split_once rsplit_once eq_ignore_ascii_case includes startsWith endsWith indexOf \
     match search";
 
 /// The last words of the names that messages have.
@@ -24,7 +24,7 @@ fn is_in(list: &str, word: &str) -> bool {
 }
 
 fn is_phrase(text: &str) -> bool {
-    text.split(' ').filter(|word| word.contains(char::is_alphabetic)).count() >= 2
+    text.trim_start_matches('^').split(' ').filter(|word| word.starts_with(char::is_alphabetic)).count() >= 2
 }
 
 /// The names of the constants whose value is a phrase.
@@ -36,11 +36,14 @@ pub fn phrase_constants(tokens: &[Token]) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The pattern of each match on message text. `constants` are the [`phrase_constants`] of all files.
-pub fn find<'a>(tokens: &'a [Token], constants: &BTreeSet<&str>) -> Vec<&'a Token> {
+/// The pattern of each match on message text.
+///
+/// `own` and `all` are the [`phrase_constants`] of the file's crate and of all crates. Unrelated constants share names, so
+/// one of another crate counts only next to a message.
+pub fn find<'a>(tokens: &'a [Token], own: &BTreeSet<&str>, all: &BTreeSet<&str>) -> Vec<&'a Token> {
     let is_wording = |token: &Token| match token.kind {
         Kind::Literal => is_phrase(&token.text),
-        _ => constants.contains(token.text.as_str()),
+        _ => own.contains(token.text.as_str()),
     };
     let mut found: Vec<&Token> = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
@@ -50,7 +53,8 @@ pub fn find<'a>(tokens: &'a [Token], constants: &BTreeSet<&str>) -> Vec<&'a Toke
                 operand(arguments).filter(|pattern| is_wording(pattern) || is_message(before, true))
             }
             ("==" | "!=" | "===" | "!==", _) => operand(after).filter(|other| {
-                is_wording(other) || (other.kind == Kind::Literal && is_message(before, false))
+                let is_fixed = other.kind == Kind::Literal || all.contains(other.text.as_str());
+                is_wording(other) || (is_fixed && is_message(before, false))
             }),
             ("matches", [bang, group @ ..]) if bang.code() == "!" => {
                 let mut depth = 0;
@@ -112,7 +116,8 @@ mod tests {
     fn found(source: &str, language: Language) -> usize {
         let source = format!("const LEADS: &str = \"it leads\"; const PREFIX: &str = \"auto-\"; {source}");
         let tokens = split(&source, language);
-        find(&tokens, &phrase_constants(&tokens).collect()).len()
+        let constants = phrase_constants(&tokens).collect();
+        find(&tokens, &constants, &constants).len()
     }
 
     #[test]
