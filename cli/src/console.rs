@@ -65,7 +65,7 @@ impl Backend for Server {
         let parsed = self.kubernetes().zip(serde_json::from_slice::<ClaimPlan>(&plan).ok());
         let (tunnel, plan) = parsed.ok_or_else(|| HttpError::refused(UNEXPECTED))?;
         let client =
-            tunnel.client().await.map_err(|error| HttpError::unavailable(crate::sentence(&error)))?;
+            tunnel.client().await.map_err(|error| HttpError::unavailable(crate::text::sentence(&error)))?;
         plan.apply(&client).await
     }
 
