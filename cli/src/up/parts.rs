@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use client::holder_link::{Link, NO_MOUNT, Name};
-use client::mounts::{self, Common, Found, Mounts};
+use client::mounts::{self, Common, Mounts, PendingRecoveries};
 use client::{FileCache, Memory};
 use clock::{Clock, SystemClock};
 use daemon::data_dir::{DataDir, SetupState};
@@ -65,7 +65,7 @@ struct Start<'a> {
     link: &'a Arc<Link>,
     clock: Arc<dyn Clock>,
     dir: DataDir,
-    left: Found,
+    left: PendingRecoveries,
     /// The connection to a cluster's metadata service.
     metadata: Option<Arc<rpc::Link>>,
     began: Instant,
@@ -89,8 +89,17 @@ impl Parts {
             _ => "loading the certificate".to_string(),
         };
         let starting = Starting::announce(&dir, &step);
-        let start =
-            Start { args, tuning, link, clock, dir, left: Found::new(), metadata: None, began, starting };
+        let start = Start {
+            args,
+            tuning,
+            link,
+            clock,
+            dir,
+            left: PendingRecoveries::new(),
+            metadata: None,
+            began,
+            starting,
+        };
         match &args.cluster {
             None if args.is_client() => {
                 let membership = enroll::join::Membership::of(&args.data);
