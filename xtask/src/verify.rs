@@ -6,6 +6,7 @@ mod features;
 mod invariants;
 mod layers;
 mod links;
+mod maps;
 mod markdown;
 mod messages;
 mod modules;

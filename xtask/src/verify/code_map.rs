@@ -1,85 +1,74 @@
-//! The code map of ARCHITECTURE.md is the tree: each crate in it, and all that it names is there.
+//! The code maps in the READMEs list every crate with its layer, and name only files that exist.
+//!
+//! A row is `| folder | layer | contents, with files in backticks |`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::Context;
 use tooling::tree;
 
+use super::maps::{self, CODE_MAP, Page};
 use super::{Findings, layers, markdown};
-
-/// The page, and the section whose table rows are `| folder | layer | what, with files in backticks |`.
-const PAGE: &str = "ARCHITECTURE.md";
-pub(super) const SECTION: &str = "Code map";
 
 /// Checks each row against the tree, and that no crate is missing.
 pub fn check() -> anyhow::Result<Findings> {
     let metadata = layers::metadata()?;
-    let crates: BTreeMap<String, String> = metadata
-        .workspace_packages()
+    let packages = metadata.workspace_packages();
+    let crates = packages
         .into_iter()
-        .map(|package| {
-            (
-                layers::folder(package).display().to_string(),
-                layers::layer(package).unwrap_or_default().to_owned(),
-            )
-        })
-        .collect();
-    let text = tree::text(Path::new(PAGE))?.with_context(|| format!("{PAGE} is not text"))?;
-    Ok(differences(&text, &crates, |path| tree::root().join(path).exists()))
+        .map(|package| (layers::folder(package).to_owned(), layers::layer(package).unwrap_or_default()));
+    Ok(differences(&maps::pages()?, crates.collect(), |path| tree::root().join(path).exists()))
 }
 
-fn differences(text: &str, crates: &BTreeMap<String, String>, exists: impl Fn(&str) -> bool) -> Findings {
-    let Some(lines) = markdown::section(text, SECTION) else {
-        return vec![format!("{PAGE} has no section {SECTION:?}")];
-    };
+/// `unlisted` has the layer of each crate, by folder.
+fn differences(
+    pages: &[Page],
+    mut unlisted: BTreeMap<PathBuf, &str>,
+    exists: impl Fn(&Path) -> bool,
+) -> Findings {
     let mut findings = Findings::new();
-    let mut missing: BTreeMap<&str, &str> =
-        crates.iter().map(|(folder, layer)| (folder.as_str(), layer.as_str())).collect();
-    for (number, line) in lines {
-        let Some(cells) = markdown::cells(line) else { continue };
-        let Some(folder) = cells.first().and_then(|cell| markdown::code(cell).next()) else { continue };
-        let folder = folder.trim_end_matches('/');
-        match crates.get(folder) {
-            Some(layer) => {
-                missing.remove(folder);
-                if cells.get(1) != Some(&layer.as_str()) {
-                    findings.push(format!("{PAGE}:{number}: {folder} is of layer {layer}"));
-                }
+    for page in pages {
+        for (number, line) in markdown::section(&page.text, CODE_MAP).unwrap_or_default() {
+            let Some(cells) = markdown::cells(line) else { continue };
+            let Some(name) = cells.first().and_then(|cell| markdown::code(cell).next()) else { continue };
+            let place = format!("{}:{number}", page.path.display());
+            let folders = [page.base.join(name), PathBuf::from(name)];
+            let Some((folder, layer)) = folders.iter().find_map(|folder| unlisted.remove_entry(folder))
+            else {
+                findings.push(format!("{place}: there is no crate in {name}, or it is listed twice"));
+                continue;
+            };
+            if cells.get(1) != Some(&layer) {
+                findings.push(format!("{place}: {name} is of layer {layer}"));
             }
-            None => findings.push(format!("{PAGE}:{number}: there is no crate in {folder}")),
-        }
-        for file in
-            cells.iter().skip(2).flat_map(|cell| markdown::code(cell)).filter(|word| word.ends_with(".rs"))
-        {
-            if !exists(&format!("{folder}/src/{file}")) && !exists(&format!("{folder}/{file}")) {
-                findings.push(format!("{PAGE}:{number}: {folder} has no {file}"));
+            let words = cells.iter().skip(2).flat_map(|cell| markdown::code(cell));
+            for file in words.filter(|word| word.ends_with(".rs")) {
+                if !exists(&folder.join("src").join(file)) && !exists(&folder.join(file)) {
+                    findings.push(format!("{place}: {name} has no {file}"));
+                }
             }
         }
     }
-    findings.extend(missing.into_keys().map(|folder| format!("{PAGE}: {folder} is missing in the code map")));
+    findings
+        .extend(unlisted.keys().map(|folder| format!("no README has {} in its code map", folder.display())));
     findings
 }
 
 #[cfg(test)]
 mod tests {
-    use super::differences;
+    use super::{Page, differences};
     use std::collections::BTreeMap;
+    use std::path::Path;
 
     #[test]
     fn map_and_tree_have_to_agree() {
-        let crates = BTreeMap::from([
-            ("cli".to_owned(), "cli".to_owned()),
-            ("crates/a".to_owned(), "pure".to_owned()),
-        ]);
+        let crates = BTreeMap::from([("cli".into(), "cli"), ("crates/base/a".into(), "pure")]);
         let check = |rows: &str| {
-            differences(
-                &format!("## Code map\n| where | layer | what |\n|---|---|---|\n{rows}"),
-                &crates,
-                |path| path == "crates/a/src/x.rs",
-            )
+            let text = format!("## Code map\n| crate | layer | contents |\n|---|---|---|\n{rows}");
+            let page = Page { path: "crates/base/README.md".into(), text, base: "crates/base".into() };
+            differences(&[page], crates.clone(), |path| path == Path::new("crates/base/a/src/x.rs"))
         };
-        let right = "| `cli` | cli | the program |\n| `crates/a` | pure | `x.rs` counts |\n";
+        let right = "| `cli` | cli | the program |\n| `a` | pure | `x.rs` counts |\n";
         assert!(check(right).is_empty());
         assert_eq!(check("| `cli` | cli | - |\n").len(), 1, "one is missing");
         assert_eq!(check(&format!("{right}| `b` | pure | - |\n")).len(), 1, "one is too many");

@@ -1,55 +1,65 @@
-//! Each invariant of ARCHITECTURE.md names tests that guard it, and they exist.
+//! Each invariant of ARCHITECTURE.md has tests that guard it, and they exist.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::{Findings, markdown};
 
-/// The page, and the section whose table rows are `| number | invariant | guards in backticks |`.
-const PAGE: &str = "ARCHITECTURE.md";
-const SECTION: &str = "Invariants";
+/// The page whose section "Invariants" is a numbered list.
+const INVARIANTS: &str = "ARCHITECTURE.md";
+
+/// The page whose section "Guards" has the rows `| number | guards in backticks |`.
+const GUARDS: &str = "crates/testing/README.md";
+
+/// The cell with the guards of each invariant, by number. It is empty for an invariant without a row.
+type Guards = BTreeMap<u32, String>;
 
 /// What is wrong with the guards, if `known` are all there are: tests, `verify CHECK` and `test STAGE`.
 pub fn unguarded(known: &BTreeSet<String>) -> anyhow::Result<Findings> {
-    let text = tree::text(Path::new(PAGE))?.with_context(|| format!("{PAGE} is not text"))?;
-    Ok(missing(&text, |guard| known.contains(guard)))
+    Ok(missing(&load()?, |guard| known.contains(guard)))
 }
 
 /// The invariants that none of the gate's guards protects.
 pub fn outside_the_gate(of_gate: &BTreeSet<String>) -> anyhow::Result<Findings> {
-    let text = tree::text(Path::new(PAGE))?.with_context(|| format!("{PAGE} is not text"))?;
-    Ok(without_any(&text, |guard| of_gate.contains(guard)))
+    Ok(without_any(&load()?, |guard| of_gate.contains(guard)))
 }
 
-fn without_any(text: &str, is_in_gate: impl Fn(&str) -> bool) -> Findings {
-    let rows =
-        markdown::section(text, SECTION).into_iter().flatten().filter_map(|(_, line)| markdown::cells(line));
-    rows.filter(|cells| cells[0].parse::<u32>().is_ok())
-        .filter(|cells| !markdown::code(cells.get(2).copied().unwrap_or_default()).any(&is_in_gate))
-        .map(|cells| format!("{PAGE}: invariant {} has no guard in the gate", cells[0]))
-        .collect()
+fn load() -> anyhow::Result<Guards> {
+    let read = |page| tree::text(Path::new(page))?.with_context(|| format!("{page} is not text"));
+    parse(&read(INVARIANTS)?, &read(GUARDS)?)
 }
 
-fn missing(text: &str, known: impl Fn(&str) -> bool) -> Findings {
-    let Some(lines) = markdown::section(text, SECTION) else {
-        return vec![format!("{PAGE} has no section {SECTION:?}")];
+fn parse(invariants: &str, guards: &str) -> anyhow::Result<Guards> {
+    let list = markdown::section(invariants, "Invariants").unwrap_or_default();
+    let numbers = list.iter().filter_map(|(_, line)| line.split_once(". ")?.0.parse().ok());
+    let mut found: Guards = numbers.map(|number| (number, String::new())).collect();
+    ensure!(!found.is_empty(), "{INVARIANTS} lists no invariant");
+    for (_, line) in markdown::section(guards, "Guards").unwrap_or_default() {
+        if let Some([number, cell]) = markdown::cells(line).as_deref()
+            && let Ok(number) = number.parse()
+        {
+            let entry = found
+                .get_mut(&number)
+                .with_context(|| format!("{GUARDS}: there is no invariant {number}"))?;
+            entry.push_str(cell);
+        }
+    }
+    Ok(found)
+}
+
+fn without_any(guards: &Guards, is_in_gate: impl Fn(&str) -> bool) -> Findings {
+    let unguarded = guards.iter().filter(|(_, cell)| !markdown::code(cell).any(&is_in_gate));
+    unguarded.map(|(number, _)| format!("{GUARDS}: invariant {number} has no guard in the gate")).collect()
+}
+
+fn missing(guards: &Guards, known: impl Fn(&str) -> bool) -> Findings {
+    let wrong = |(number, cell): (&u32, &String)| {
+        wrong_guards(&format!("{GUARDS}: invariant {number}"), cell, &known)
     };
-    let mut findings = Findings::new();
-    let mut invariants = 0;
-    for (line_number, line) in lines {
-        let Some(cells) = markdown::cells(line) else { continue };
-        let Ok(number) = cells[0].parse::<u32>() else { continue };
-        invariants += 1;
-        let what = format!("{PAGE}:{line_number}: invariant {number}");
-        findings.extend(wrong_guards(&what, cells.get(2).copied().unwrap_or_default(), &known));
-    }
-    if invariants == 0 {
-        findings.push(format!("{PAGE}: section {SECTION:?} holds no invariant"));
-    }
-    findings
+    guards.iter().flat_map(wrong).collect()
 }
 
 /// What is wrong with the guards in a table's cell; `what` they guard.
@@ -64,24 +74,29 @@ pub(super) fn wrong_guards(what: &str, cell: &str, known: impl Fn(&str) -> bool)
 
 #[cfg(test)]
 mod tests {
-    use super::{missing, without_any};
+    use super::{Guards, missing, parse, without_any};
+
+    fn guards(rows: &str) -> anyhow::Result<Guards> {
+        parse(
+            "## Invariants\n1. It holds. Always.\n",
+            &format!("## Guards\n| invariant | guards |\n|---|---|\n{rows}"),
+        )
+    }
 
     #[test]
     fn each_invariant_has_a_guard_in_the_gate() {
-        let page =
-            "## Invariants\n| # | what | guards |\n|---|---|---|\n| 1 | holds | `test a`, `test b` |\n";
-        assert!(without_any(page, |guard| guard == "test b").is_empty());
-        assert_eq!(without_any(page, |guard| guard == "test c").len(), 1);
+        let guards = guards("| 1 | `test a`, `test b` |\n").expect("valid");
+        assert!(without_any(&guards, |guard| guard == "test b").is_empty());
+        assert_eq!(without_any(&guards, |guard| guard == "test c").len(), 1);
     }
 
     #[test]
     fn each_invariant_names_a_known_test() {
-        let page = |guard: &str| {
-            format!("## Invariants\n| # | what | guards |\n|---|---|---|\n| 1 | holds | {guard} |\n")
-        };
-        assert!(missing(&page("`a::b`"), |guard| guard == "a::b").is_empty());
-        assert_eq!(missing(&page("`a::c`"), |guard| guard == "a::b").len(), 1, "unknown");
-        assert_eq!(missing(&page("none"), |_| true).len(), 1, "without a guard");
-        assert_eq!(missing("## Invariants\n", |_| true).len(), 1, "no invariant at all");
+        let check = |rows| missing(&guards(rows).expect("valid"), |guard| guard == "a::b").len();
+        assert_eq!(check("| 1 | `a::b` |\n"), 0);
+        assert_eq!(check("| 1 | `a::c` |\n"), 1, "unknown");
+        assert_eq!(check(""), 1, "without a row");
+        assert!(guards("| 2 | `a::b` |\n").is_err(), "a row without an invariant");
+        assert!(parse("## Invariants\n", "").is_err(), "no invariant at all");
     }
 }

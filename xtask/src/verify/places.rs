@@ -1,40 +1,46 @@
-//! The ways and the places of ARCHITECTURE.md lead to code: each file that a table names exists, and has what is named in it.
+//! Each file that a table of ARCHITECTURE.md or of a folder's README names exists, and contains the items named with it.
+//!
+//! A cell names them as `` `path/to/file.rs`: `function`, `Type` ``, any number of times.
 
 use std::path::Path;
 
-use anyhow::Context;
 use tooling::tree;
 
-use super::{Findings, code_map, markdown};
-
-/// The page. Before the code map, cells of its tables say `` `path/from/the/root.rs`: `function`, `Type` ``, any number of
-/// times.
-const PAGE: &str = "ARCHITECTURE.md";
+use super::{Findings, maps, markdown};
 
 /// Checks every such cell.
 pub fn check() -> anyhow::Result<Findings> {
-    let page = tree::text(Path::new(PAGE))?.with_context(|| format!("{PAGE} is not text"))?;
-    Ok(missing(&page, |file| tree::text(Path::new(file)).ok().flatten()))
+    let mut findings = Findings::new();
+    for page in maps::pages()? {
+        let read = |file: &str| {
+            [&*page.base.join(file), Path::new(file)]
+                .into_iter()
+                .find_map(|path| tree::text(path).ok().flatten())
+        };
+        let missing = missing(&page.text, read);
+        findings.extend(missing.into_iter().map(|finding| format!("{}:{finding}", page.path.display())));
+    }
+    Ok(findings)
 }
 
 fn missing(page: &str, read: impl Fn(&str) -> Option<String>) -> Findings {
     let mut findings = Findings::new();
-    let ways =
-        (1..).zip(page.lines()).take_while(|(_, line)| line.strip_prefix("## ") != Some(code_map::SECTION));
-    for (number, line) in ways {
+    // The paths of a code map are relative to each crate, and have their own check.
+    let code_map = markdown::section(page, maps::CODE_MAP).unwrap_or_default();
+    for (number, line) in (1..).zip(page.lines()).filter(|line| !code_map.contains(line)) {
         for (file, items) in markdown::cells(line).into_iter().flatten().flat_map(places) {
             let Some(text) = read(file) else {
-                findings.push(format!("{PAGE}:{number}: there is no {file}"));
+                findings.push(format!("{number}: there is no {file}"));
                 continue;
             };
             let gone = items.into_iter().filter(|item| !declares(&text, item));
-            findings.extend(gone.map(|item| format!("{PAGE}:{number}: {file} has no {item}")));
+            findings.extend(gone.map(|item| format!("{number}: {file} has no {item}")));
         }
     }
     findings
 }
 
-/// The files that a cell names from the root, each with what is named in it.
+/// The files that a cell names, each with what is named in it.
 fn places(cell: &str) -> Vec<(&str, Vec<&str>)> {
     let mut places: Vec<(&str, Vec<&str>)> = Vec::new();
     // Whether the next word in backticks still belongs to the last file.
