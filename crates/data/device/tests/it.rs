@@ -402,12 +402,12 @@ fn a_disk_file_can_be_overwritten_when_its_filesystem_is_full() {
     let path = btrfs.0.path().join("mount/disk");
     create_disk_file(&path, 32 * MIB).expect("a disk file");
     let disk = std::fs::File::options().write(true).open(&path).expect("open");
-    let write_all = |fill: u8| {
-        let mut blocks = 0..32;
+    let write_all = |fill: u8, mebibytes: u64| {
+        let mut blocks = 0..mebibytes;
         blocks.try_for_each(|at| disk.write_all_at(&vec![fill; MIB as usize], at * MIB))?;
         disk.sync_all()
     };
-    write_all(1).expect("the first time");
+    write_all(1, 32).expect("the first time");
     let filler = std::fs::File::create(btrfs.0.path().join("mount/filler")).expect("another file");
     let mut at = 0;
     for len in [8 * MIB, MIB, 64 << 10] {
@@ -416,5 +416,6 @@ fn a_disk_file_can_be_overwritten_when_its_filesystem_is_full() {
         }
     }
     assert!(at > 0 && at < 160 * MIB, "{at} bytes fill it");
-    write_all(2).expect("the second time");
+    // A full btrfs takes more than a second for each MiB. With copy-on-write, the first MiB would already fail.
+    write_all(2, test_support::settings::by_tier(2, 32)).expect("the second time");
 }
