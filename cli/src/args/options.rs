@@ -48,9 +48,10 @@ impl TakesOptions for OfVolume {
         Some(match option.check_changeable() {
             Ok(()) => with_value(option),
             // The flag exists only so that its error can say why.
-            Err(error) => {
-                described(option).hide(true).value_parser(move |_: &str| Err::<String, _>(error.clone()))
-            }
+            Err(error) => described(option)
+                .value_name(option.value_name)
+                .hide(true)
+                .value_parser(move |_: &str| Err::<String, _>(error.clone())),
         })
     }
 }

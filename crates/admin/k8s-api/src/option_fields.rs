@@ -118,6 +118,9 @@ fn spec_field(option: &VolumeOption) -> Value {
         }
     };
     let mut description = option.description();
+    if option.kind == OptionKind::Duration {
+        description += " In YAML, write `\"0\"` in quotes.";
+    }
     if option.fixed.is_some() {
         description += " Immutable.";
     }

@@ -5,6 +5,7 @@ use anyhow::ensure;
 use namespace::VolumeInfo;
 use status::admin::AdminAnswer;
 use status::modify::ModifyVolume;
+use status::problem::Code;
 use status::volume::VolumeReport;
 use types::{ByteSize, NewSize, OptionStorage, VolumeChanges};
 use volume_api::Settings;
@@ -33,7 +34,7 @@ impl VolumeAdmin<'_> {
     ) -> AdminAnswer {
         let changes = match request.validate() {
             Ok(changes) => changes,
-            Err(error) => return AdminAnswer::refused(error.to_string()),
+            Err(error) => return AdminAnswer::coded(Code::Invalid, error.to_string()),
         };
         if changes.size.is_none() && changes.stored_in(OptionStorage::Retention).is_empty() {
             return set_options.await;
