@@ -100,9 +100,10 @@ fn only_the_basic_flags_of_up_have_no_group() {
 fn every_example_parses() {
     for Example { text, .. } in Example::all(&help::command()) {
         assert!(text.starts_with("# ") && text.lines().all(|line| line.len() <= 98), "{text}");
+        assert!(!text.contains('{'), "a help template cannot contain braces: {text}");
         assert!(
-            !text.contains(['{', '\'', '"']),
-            "neither the template nor this test handles quoting: {text}"
+            !help::words(text).any(|word| word.contains(['\'', '"'])),
+            "this test handles no quoting: {text}"
         );
         assert_eq!(help::words(text).next(), Some("holdfast"), "{text}");
         parse(help::words(text)).unwrap_or_else(|error| panic!("{text}\n{error}"));
