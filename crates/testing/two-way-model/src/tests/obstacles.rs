@@ -1,5 +1,7 @@
 //! Files that cannot be transferred: they are skipped, or the offer is replaced.
 
+mod histories;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 
