@@ -13,10 +13,10 @@ export const json = (line) => JSON.parse(ask(`${line} --json`));
 export const button = (page, name) => page.getByRole("button", { name }).first();
 export const closed = (page) => page.locator("dialog").waitFor({ state: "hidden" });
 
-/** Fills in fields by the start of their labels. */
+/** Fills in fields by the first words of their labels. */
 export async function fill(page, values) {
   for (const [label, value] of Object.entries(values)) {
-    const field = page.locator("dialog").getByLabel(new RegExp(`^${label}`));
+    const field = page.locator("dialog").getByLabel(new RegExp(`^${label}\\b`));
     if (typeof value === "boolean") await field.setChecked(value);
     else if (await field.evaluate((element) => element.tagName === "SELECT")) await field.selectOption(value);
     else await field.fill(value);
@@ -29,7 +29,7 @@ export async function submit(page) {
   if (line.startsWith("holdfast ")) {
     assert.equal(spawnSync("sh", ["-c", line.replace(/^holdfast/, '"$HOLDFAST_BINARY"')]).status, 1, line);
   }
-  for (const name of await page.locator("dialog label code").allInnerTexts()) await fill(page, { "Type ": name });
+  for (const name of await page.locator("dialog label code").allInnerTexts()) await fill(page, { Type: name });
   await page.click("dialog .primary");
   await page.locator("dialog:not([open]), dialog:has([role=alert], .invalid)").waitFor({ state: "attached" });
   assert.deepEqual(await page.locator("dialog :is([role=alert], .invalid)").allInnerTexts(), []);
