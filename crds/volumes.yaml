@@ -67,7 +67,7 @@ spec:
                 nullable: true
                 type: string
               coldRedundancy:
-                description: 'Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none`. Default: that of all data.'
+                description: 'Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none` for that of all data. Default: `none`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(none|replicas? *[:=-]? *[1-8]|ec *[:=-]? *[0-9]{1,2} *[+] *[1-7]) *$
@@ -79,17 +79,17 @@ spec:
                 pattern: (?i)^ *(none|lz4|zstd) *$
                 type: string
               consistency:
-                description: 'Consistency mode when several nodes can mount the volume: `strict`, `cached`, `close-to-open` or `uncached`. Immutable. Default: `strict`.'
+                description: 'Consistency mode of the volume''s shared mounts: `strict`, `cached`, `close-to-open` or `uncached`. `holdfast up --consistency` overrides it, and its help describes the modes. Immutable. Default: `strict`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(strict|cached|close-to-open|uncached) *$
                 type: string
               dedupe:
-                description: 'Whether new data is deduplicated. Default: false.'
+                description: 'Deduplicate new data, so that equal data is stored only once. Default: `false`.'
                 nullable: true
                 type: boolean
               encryption:
-                description: 'Encryption of file data: `none` or `aes-256-gcm`. The PersistentVolume must name a Secret with the key. Immutable. Default: `none`, or that of the source of a clone.'
+                description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file` or from the Secret that the PersistentVolume names. A clone has the encryption of its source. Immutable. Default: `none`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(none|aes-256-gcm) *$
@@ -101,7 +101,7 @@ spec:
                 description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
                 type: boolean
               redundancy:
-                description: 'Number of data copies, `replica:1` to `replica:8`, or an erasure code such as `ec:4+2`. Each copy or shard is on a different node. Editing it converts the existing data while the volume is in use. Default: the Cluster''s `status.redundancy` at creation.'
+                description: Number of copies of file data, from `replica:1` to `replica:8`, or an erasure code such as `ec:4+2`. Each copy or shard is on a different node. A change converts the existing data while the volume is in use. By default there is one copy per storage node, up to 3, unless the Cluster resource or `holdfast up` on one machine sets another redundancy.
                 nullable: true
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$|^ *ec *[:=-]? *[0-9]{1,2} *[+] *[1-7] *$
                 type: string
@@ -112,12 +112,12 @@ spec:
                 nullable: true
                 type: string
               snapshotLimit:
-                description: 'No snapshot is taken while the volume''s snapshots hold more than this, for example `100Gi`. Default: `none`.'
+                description: 'Take no snapshot while the existing ones hold more than this, for example `100Gi`; or `none`. Default: `none`.'
                 maxLength: 256
                 nullable: true
                 type: string
               snapshotSchedule:
-                description: 'Intervals at which snapshots are taken, each with the number to keep, for example `1h:24,1d:7`. Default: `none`.'
+                description: 'Take snapshots at these intervals and keep this many of each, for example `1h:24,1d:7`; or `none`. Default: `none`.'
                 maxLength: 256
                 nullable: true
                 type: string
@@ -128,13 +128,13 @@ spec:
                 pattern: ^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$
                 type: string
               tier:
-                description: 'Which data goes to the Cluster''s bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Default: `local`.'
+                description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`. Default: `local`.'
                 maxLength: 32
                 nullable: true
                 pattern: (?i)^ *(local|tier|mirror|s3-only) *$
                 type: string
               trashRetention:
-                description: 'How long the volume stays in the trash after its deletion, for example `7d`. `"0"` deletes it at once. Default: `24h`.'
+                description: 'Keep the volume in the trash for this long after its deletion, for example `7d`; `0` for not at all, or `default`. In YAML, write `"0"` in quotes. Default: `1d`.'
                 maxLength: 256
                 nullable: true
                 type: string
@@ -151,10 +151,6 @@ spec:
             x-kubernetes-validations:
             - message: 'volumeID cannot be changed: it identifies the data of this Volume'
               rule: has(self.volumeID) == has(oldSelf.volumeID) && (!has(self.volumeID) || self.volumeID == oldSelf.volumeID)
-            - message: 'consistency cannot be changed: it is chosen when the volume is created'
-              rule: has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)
-            - message: 'encryption cannot be changed: copy the files to a new volume instead'
-              rule: has(self.encryption) == has(oldSelf.encryption) && (!has(self.encryption) || self.encryption == oldSelf.encryption)
             - message: 'source cannot be changed: it is chosen when the volume is created'
               rule: has(self.source) == has(oldSelf.source) && (!has(self.source) || self.source == oldSelf.source)
             - message: 'readOnly cannot be changed: clone the volume instead'
@@ -167,6 +163,10 @@ spec:
               rule: 'quantity(isQuantity(string(self.capacity)) ? string(self.capacity) : string(self.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i'')).compareTo(quantity(isQuantity(string(oldSelf.capacity)) ? string(oldSelf.capacity) : string(oldSelf.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i''))) >= 0'
             - message: capacity must be a size greater than 0, for example 10Gi
               rule: 'isQuantity(string(self.capacity)) ? quantity(string(self.capacity)).isGreaterThan(quantity(''0'')) : string(self.capacity).matches(''^ *([1-9][0-9]*([.][0-9]+)?|0[.][1-9][0-9]*) *([MGTP]|(?i:[kmgtp](i|i?b)|b)) *$'')'
+            - message: 'encryption cannot be changed: copy the files to a new volume instead'
+              rule: has(self.encryption) == has(oldSelf.encryption) && (!has(self.encryption) || self.encryption == oldSelf.encryption)
+            - message: 'consistency cannot be changed: it is chosen when the volume is created'
+              rule: has(self.consistency) == has(oldSelf.consistency) && (!has(self.consistency) || self.consistency == oldSelf.consistency)
           status:
             description: The observed state of a volume.
             nullable: true
@@ -177,15 +177,15 @@ spec:
                 nullable: true
                 type: integer
               coldRedundancy:
-                description: Redundancy of cold data on the disks.
+                description: The value of `coldRedundancy` that is in effect.
                 nullable: true
                 type: string
               compression:
-                description: Compression of new data.
+                description: The value of `compression` that is in effect.
                 nullable: true
                 type: string
               conditions:
-                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash settings of the spec have not taken effect.
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true if the volume can be mounted. `CapacityOK` is false if the disks may fill up before the volume does. `RedundancyChanging` is true until an edit of `spec.redundancy` has taken effect. `SettingsApplied` is false while the snapshot and trash settings of the spec have not taken effect. `OptionsApplied` is present, and false, while another option of the spec is refused.
                 items:
                   properties:
                     lastTransitionTime:
@@ -224,11 +224,11 @@ spec:
                 nullable: true
                 type: string
               dedupe:
-                description: Whether new data is deduplicated.
+                description: The value of `dedupe` that is in effect.
                 nullable: true
                 type: boolean
               encryption:
-                description: Encryption of file data.
+                description: The value of `encryption` that is in effect.
                 nullable: true
                 type: string
               keyVersion:
@@ -316,7 +316,7 @@ spec:
                 nullable: true
                 type: string
               tier:
-                description: Which data goes to the bucket.
+                description: The value of `tier` that is in effect.
                 nullable: true
                 type: string
               trashRetention:

@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum eb38bdf3
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 14c0c564
 ---
 apiVersion: v1
 kind: Namespace
@@ -159,6 +159,20 @@ reclaimPolicy: Delete
 volumeBindingMode: Immediate
 
 ---
+# The chart does not bind this role. Bind it to the operator in each namespace whose claims the console behind an Ingress may
+# create and expand. `kubectl holdfast console` does not need it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-edit-claims
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: api
+rules:
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [create, patch]
+---
 # The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver without topology or attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -213,6 +227,13 @@ rules:
   - apiGroups: [""]
     resources: [pods, persistentvolumeclaims]
     verbs: [list]
+  # The console offers Holdfast's classes, and does not change an option that a claim's class sets.
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses]
+    verbs: [list]
+  - apiGroups: [storage.k8s.io]
+    resources: [volumeattributesclasses]
+    verbs: [get]
   # Authenticates pods that enroll for a certificate, and callers of the API.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
