@@ -292,6 +292,10 @@ fn status(
     cluster: Option<&ClusterInfo>,
 ) -> VolumeStatus {
     let mut status = volume.status.clone().unwrap_or_default();
+    if status.observed_generation != volume.metadata.generation {
+        // If the leader does not answer now, the provisioner must not take an old refusal for that of the new spec.
+        status.conditions.retain(|condition| condition.r#type != options::APPLIED);
+    }
     status.observed_generation = volume.metadata.generation;
     status.redundancy = redundancy;
     let (reason, message) = match done {
@@ -418,6 +422,26 @@ mod tests {
         let ready = away.conditions.iter().find(|one| one.r#type == "Ready").expect("a condition");
         assert_eq!((ready.status.as_str(), ready.reason.as_str()), ("False", "Waiting"));
         assert!(away.message.expect("a message").contains("no answer") && away.next_action.is_some());
+    }
+
+    #[test]
+    fn a_refusal_of_options_ends_with_the_spec_that_it_is_about() {
+        let (mut volume, mut refused) = (Volume::default(), k8s_api::VolumeStatus::default());
+        crate::api::set(
+            &mut refused.conditions,
+            super::options::APPLIED,
+            false,
+            "Refused".into(),
+            "why".into(),
+        );
+        volume.status = Some(refused);
+        let is_refused = |volume: &Volume| {
+            let status = status(volume, &Ok(actual()), None, None);
+            status.conditions.iter().any(|one| one.r#type == super::options::APPLIED)
+        };
+        assert!(is_refused(&volume));
+        volume.metadata.generation = Some(2);
+        assert!(!is_refused(&volume));
     }
 
     #[test]

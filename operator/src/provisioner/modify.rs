@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_api::{OptionFields, Volume};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use types::{OptionStorage, VolumeOptions};
 use volume_api::{Answer, ErrorCode, Refusal, Settings};
 
@@ -34,7 +34,11 @@ impl Provisioner {
         }
         let outcome = |volume: &Volume| verdict(volume, &options, &settings);
         let volume = self.wait(&name, |volume| volume.is_none_or(|volume| outcome(volume).is_some())).await?;
-        volume.as_ref().and_then(outcome).unwrap_or_else(|| Err(missing(number)))
+        let volume = volume.ok_or_else(|| missing(number))?;
+        if let Some(spec) = undo(&before, &volume, &options) {
+            self.edit(&name, spec).await?;
+        }
+        outcome(&volume).unwrap_or_else(|| Err(missing(number)))
     }
 
     /// Waits until the new redundancy is accepted. If it is refused, the edit is undone.
@@ -75,17 +79,35 @@ fn verdict(volume: &Volume, options: &Changes, settings: &Changes) -> Option<Res
         return None;
     }
     match status.conditions.iter().find(|condition| lacks_options && condition.r#type == options::APPLIED) {
-        // The option stays in the spec, and the operator keeps trying.
-        Some(refused) => Some(Err(Refusal::new(ErrorCode::Later, &refused.message))),
+        // After `Later`, Kubernetes would retry this class forever, and ignore any other that the claim is given.
+        Some(refused) => Some(Err(Refusal::new(ErrorCode::Invalid, &refused.message))),
         None => refusal_in(&status.conditions, settings::APPLIED).filter(|_| lacks_settings).map(Err),
     }
+}
+
+/// The edit that takes the options which the volume did not get out of its spec again, or `None` if it got all of them.
+/// Otherwise they would take effect later, when the claim may have another class.
+fn undo(before: &Volume, after: &Volume, options: &Changes) -> Option<Value> {
+    let status = after.status.as_ref()?;
+    let mut spec = Map::new();
+    for (name, value) in options.iter().filter(|(name, value)| !options::shows(status, name, value)) {
+        // An attempt that timed out may have left the value in the spec.
+        let old = before.spec.fields.get(name).and_then(|old| match old == value {
+            true => status.fields.get(name),
+            false => Some(old),
+        });
+        let old: OptionFields = old.map(|old| (name, old.clone())).into_iter().collect();
+        // A missing field reads as null, which removes it from the spec.
+        spec.insert(name.clone(), json!(old)[name.as_str()].clone());
+    }
+    (!spec.is_empty()).then_some(Value::Object(spec))
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::{Changes, ErrorCode, verdict};
+    use super::{Changes, ErrorCode, Volume, undo, verdict};
 
     #[test]
     fn a_change_is_answered_once_the_status_shows_it_or_its_refusal() {
@@ -99,7 +121,28 @@ mod tests {
             outcome.map(|outcome| outcome.map(drop).map_err(|refusal| refusal.kind))
         };
         assert_eq!(verdict(1, "local"), None, "the refusal is about an earlier spec");
-        assert_eq!(verdict(2, "local"), Some(Err(ErrorCode::Later)));
+        assert_eq!(verdict(2, "local"), Some(Err(ErrorCode::Invalid)));
         assert_eq!(verdict(2, "mirror"), Some(Ok(())));
+    }
+
+    #[test]
+    fn only_refused_options_are_taken_out_of_the_spec() {
+        let volume = |mut spec: serde_json::Value| -> Volume {
+            spec["capacity"] = json!("1Gi");
+            let status = json!({"compression": "lz4", "dedupe": false, "tier": "local"});
+            serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec, "status": status}))
+                .expect("a Volume")
+        };
+        let changes = |pairs: &[(&str, &str)]| -> Changes {
+            pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
+        };
+        let wanted = changes(&[("compression", "lz4"), ("dedupe", "true"), ("tier", "mirror")]);
+        let after = volume(json!({"compression": "lz4", "dedupe": true, "tier": "mirror"}));
+        assert_eq!(
+            undo(&volume(json!({"dedupe": false})), &after, &wanted),
+            Some(json!({"dedupe": false, "tier": null}))
+        );
+        assert_eq!(undo(&after, &after, &wanted), Some(json!({"dedupe": false, "tier": "local"})));
+        assert_eq!(undo(&after, &after, &changes(&[("compression", "lz4")])), None);
     }
 }
