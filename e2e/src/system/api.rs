@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tooling::{shell, tree};
 
 use super::{Run, Tally};
@@ -41,6 +41,17 @@ pub fn on_one_machine(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         refused(up.ask("volume describe shop/db"), "without Kubernetes")?;
         for list in ["findings", "claims", "nodes", "jobs", "snapshots", "sessions", "locks", "history"] {
             ensure!(get(served.data(), list)?["items"].is_array(), "{list} is no list");
+        }
+        Ok(())
+    });
+    tally.test(STAGE, "a refused change of a volume has its exact code", || {
+        for (volume, compression, code) in [("missing", "lz4", "not-found"), ("busy", "zip", "invalid")] {
+            let changes = json!({"compression": compression});
+            let body = json!({"type": "modify-volume", "volume": volume, "changes": changes}).to_string();
+            let request =
+                format!("POST /api/v1/admin HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            let error = send(served.data(), &request)?;
+            ensure!(error["code"] == code, "{volume}: {error}");
         }
         Ok(())
     });
@@ -113,8 +124,13 @@ fn is_at_its_limit(dir: &Path) -> bool {
 
 /// The document of a route under `/api/v1`, from the admin socket in a data directory.
 fn get(data: &Path, route: &str) -> anyhow::Result<Value> {
+    send(data, &format!("GET /api/v1/{route} HTTP/1.0\r\n\r\n"))
+}
+
+/// The document in the response to a whole HTTP request.
+fn send(data: &Path, request: &str) -> anyhow::Result<Value> {
     let (mut socket, mut response) = (UnixStream::connect(data.join("admin.sock"))?, String::new());
-    write!(socket, "GET /api/v1/{route} HTTP/1.0\r\n\r\n")?;
+    socket.write_all(request.as_bytes())?;
     socket.read_to_string(&mut response)?;
     Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("the response has no body")?.1)?)
 }

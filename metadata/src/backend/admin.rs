@@ -8,6 +8,7 @@ use namespace::VolumeInfo;
 use placement::{Driver, GroupProvisioner, ScrubControl};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::modify::ModifyVolume;
+use status::problem::Code;
 use status::volume::VolumeRequest;
 use volumes::{InstallationInfo, SnapshotAdmin, VolumeAdmin};
 
@@ -128,9 +129,10 @@ impl Admin {
                 self.readability.refresh(&volume).await;
                 AdminAnswer::Policy(self.policy_of(&volume))
             }
-            Ok(_) => AdminAnswer::refused(format!(
-                "volume {name} does not exist; `holdfast volume list` shows the volumes"
-            )),
+            Ok(_) => AdminAnswer::coded(
+                Code::NotFound,
+                format!("volume {name} does not exist; `holdfast volume list` shows the volumes"),
+            ),
             Err(error) => AdminAnswer::later(format!("{error:#}")),
         }
     }

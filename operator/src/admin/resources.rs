@@ -11,6 +11,7 @@ use kube::api::{ListParams, PostParams};
 use serde_json::{Value, json};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, NodeIntent, NodeUpdate};
 use status::modify::ModifyVolume;
+use status::problem::Code;
 use status::replication::ReplicationRequest;
 use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
@@ -127,7 +128,7 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, H
 }
 
 async fn plan_modify(operator: &Operator, request: &ModifyVolume) -> Result<Edit, HttpError> {
-    let changes = request.validate().map_err(HttpError::refused)?;
+    let changes = request.validate().map_err(|error| HttpError::refused(error).with_code(Code::Invalid))?;
     // These are edited even if the request bypasses Kubernetes, or the operator would change them back.
     let mut values = changes.stored_in(OptionStorage::Volume);
     let mut capacity = None;

@@ -65,6 +65,8 @@ in_pod db 'echo second > file'
 
 api 409 claims "{\"action\": \"expand\", \"claim\": \"$NAMESPACE/db\", \"bytes\": 1048576}"
 api 409 admin "{\"type\": \"modify-volume\", \"volume\": \"$db\", \"changes\": {\"size\": \"2GiB\"}}"
+api 409 admin "{\"type\": \"modify-volume\", \"volume\": \"$db\", \"changes\": {\"compression\": \"zip\"}}"
+found '"code":"invalid"'
 api 409 quotas "{\"volume\": \"$db\", \"path\": \"/\", \"bytes\": 2147483648}"
 api 200 claims "{\"action\": \"expand\", \"claim\": \"$NAMESPACE/db\", \"bytes\": 2147483648}"
 is 2Gi claim db .spec.resources.requests.storage
