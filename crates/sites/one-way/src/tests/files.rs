@@ -93,6 +93,19 @@ impl Mount {
         self.commit(ino, start + bytes.len() as u64, Content::Segments { extents: vec![extent], segments })
     }
 
+    /// Writes one extent, with a hole after each of its bytes.
+    pub(super) async fn write_scattered(&mut self, ino: Ino, start: u64, bytes: &[u8]) -> Reply {
+        let extent = self.extents.seal(bytes).await.unwrap();
+        let segment =
+            |offset: u32| Segment { start: start + 2 * u64::from(offset), len: 1, extent: extent.id, offset };
+        let segments = (0..bytes.len() as u32).map(segment).collect();
+        self.commit(
+            ino,
+            start + 2 * bytes.len() as u64,
+            Content::Segments { extents: vec![extent], segments },
+        )
+    }
+
     fn commit(&mut self, ino: Ino, end: u64, content: Content) -> Reply {
         let Attr { grant, applied, size, .. } = self.attr(ino).unwrap();
         let (applied, size, mtime) = (Dseq(applied.0 + 1), size.max(end), Some(Nanos(i64::MAX)));

@@ -134,6 +134,22 @@ async fn intact_files_cross_in_the_same_page_as_any_number_of_damaged_ones() {
 }
 
 #[tokio::test]
+async fn thousands_of_closed_gaps_do_not_hide_an_open_one() {
+    let world = World::simple().await;
+    for number in 0..12 {
+        let mut mount = world.mount(EAST);
+        let ino = mount.create(Ino::ROOT, &number.to_string(), NewKind::File);
+        mount.write_scattered(ino, MIB, &content(number, 512)).await;
+        drop(mount);
+        world.flip(EAST, ino, MIB);
+    }
+    // Only the files of the first 4,096 gaps are counted.
+    world.round_without(EAST, 8).await;
+    (0..11).for_each(|number| unlink(&world, &number.to_string()));
+    world.round_without(EAST, 1).await;
+}
+
+#[tokio::test]
 async fn a_gap_is_recorded_and_filled_whatever_fails() {
     let mut world = World::simple().await;
     let ino = world.damage_a_change().await;
