@@ -213,21 +213,18 @@ impl Replicator {
         let (mut tries, mut pages) =
             (pin!(stream::iter(tries).buffer_unordered(EXTENTS_AT_ONCE).take_until(deadline)), Vec::new());
         while let Some(page) = tries.next().await {
-            pages.extend(page?);
+            pages.extend(page);
         }
         Ok(pages)
     }
 
     /// The page that a query lists, if its data can be read. The bytes are read again when it is sent, to bound the memory.
-    async fn repair(
-        &self,
-        position: u32,
-        query: ReplicationQuery,
-        extents: &Arc<Extents>,
-    ) -> Result<Option<Listed>, Error> {
-        let found = group::export(&*self.site.service, query).await?;
+    ///
+    /// A repair that fails must not stop the round. A leader of release 0.2, for example, does not know the query.
+    async fn repair(&self, position: u32, query: ReplicationQuery, extents: &Arc<Extents>) -> Option<Listed> {
+        let found = group::export(&*self.site.service, query).await.ok()?;
         if found.sources.is_empty() || self.site.read_parts(extents, found.sources.clone()).await.is_err() {
-            return Ok(None);
+            return None;
         }
         let page = Delivery {
             volume: position,
@@ -236,6 +233,6 @@ impl Replicator {
             records: found.records,
             parts: Vec::new(),
         };
-        Ok(Some(Listed { page, sources: found.sources, extents: Some(Arc::clone(extents)) }))
+        Some(Listed { page, sources: found.sources, extents: Some(Arc::clone(extents)) })
     }
 }

@@ -10,6 +10,7 @@ use clock::Clock;
 use extents::memory::MemoryStore;
 use extents::{Extents, FixedPlacement, Group, MetadataFeatures, Stores, VolumeKey};
 use meta_client::{CallError, MetaFuture, MetaService};
+use namespace::replication::ReplicationQuery;
 use namespace::{
     Answer, Command, Cred, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, Rows, RowsError,
     SessionInfo, SlotRef, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotQuery, VolumeInfo,
@@ -209,6 +210,11 @@ impl MetaService for Cluster {
     }
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
+        let is_new =
+            matches!(query, Query::Snapshots(SnapshotQuery::Replication(ReplicationQuery::ExportGap { .. })));
+        if is_new && self.level.load(Relaxed) < 2 {
+            return Box::pin(ready(Err(CallError::Lost("an unknown query".into()))));
+        }
         let answer = namespace::query(&Counted(&self.metadata().rows, &self.rows_read), &query).unwrap();
         let answer = namespace::decode_answer(&namespace::encode_answer(&answer)).unwrap();
         Box::pin(ready(self.faults.pass("a query").map(|()| answer).map_err(CallError::Lost)))

@@ -204,3 +204,18 @@ async fn a_secondary_below_level_2_makes_the_round_wait_for_its_upgrade_or_a_del
         world.round_without(EAST, is_upgraded.into()).await;
     }
 }
+
+#[tokio::test]
+async fn a_primary_whose_leader_cannot_list_a_repair_sends_its_other_changes() {
+    let mut world = World::simple().await;
+    world.clusters[EAST].level.store(1, Relaxed);
+    let ino = world.damage_a_change().await;
+    world.round_without(EAST, 1).await;
+    let other = write_large(&world, EAST, "other", 1).await;
+    world.round_without(EAST, 1).await;
+    assert_eq!(world.read(WEST, other).await, world.read(EAST, other).await);
+
+    world.flip(EAST, ino, MIB);
+    world.clusters[EAST].level.store(2, Relaxed);
+    world.round_without(EAST, 0).await;
+}
