@@ -32,8 +32,8 @@ pub(super) fn common_mode(a: &Attributes, b: &Attributes) -> Option<u32> {
     is_comparable.then_some((a.mode & b.mode) | ((a.mode | b.mode) & STICKY))
 }
 
-/// Whether two directories differ in their owners, but belong to one team: its group may do anything in both, and it is the only way
-/// to create a directory in their `parent`. Neither owner then needs the ownership.
+/// Whether two directories differ in their owners, but belong to one team: its group may do anything in both, and in their
+/// `parent`. The owners are then assumed to be members, who do not need the ownership.
 pub(super) fn are_of_one_team(a: &Attributes, b: &Attributes, parent: &Attributes) -> bool {
     let is_of_team = |dir: &Attributes| dir.gid == parent.gid && dir.mode & (STICKY | GROUP | 0o002) == GROUP;
     a.uid != b.uid && lists(a).eq(lists(b)) && [a, b, parent].into_iter().all(is_of_team)
