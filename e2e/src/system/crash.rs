@@ -48,7 +48,7 @@ pub struct Args {
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
-    /// Write the result to docs/test-results.md.
+    /// Write the results to target/crash-results.txt.
     #[arg(long)]
     pub record: bool,
 }
@@ -134,19 +134,11 @@ fn scratch(name: &str) -> anyhow::Result<PathBuf> {
     crate::harness::scratch::empty(&format!("crash-{name}"))
 }
 
+/// Writes the notes of a run that passed to the build directory. The manual keeps no log of runs.
 fn record(args: &Args, notes: &[String]) -> anyhow::Result<()> {
-    let mut text = String::from(
-        "# Test results\n\nIn the last run of `cargo xtask crash --record`, no acknowledged data was lost, and `fsck` was clean after every crash.\n\n",
-    );
-    text.push_str(&format!("Seed {}.\n\n", args.seed));
-    for note in notes {
-        text.push_str(&format!("- {note}\n"));
-    }
-    // What other runs noted stands below, in sections of its own.
-    let page = tree::root().join("docs/test-results.md");
-    let before = std::fs::read_to_string(&page).context("read docs/test-results.md")?;
-    if let Some(at) = before.find("\n## ") {
-        text.push_str(&before[at..]);
-    }
-    std::fs::write(page, text).context("write docs/test-results.md")
+    let path = tree::target().join("crash-results.txt");
+    let text = format!("seed {}\n{}\n", args.seed, notes.join("\n"));
+    std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
+    println!("the results are in {}", path.display());
+    Ok(())
 }
