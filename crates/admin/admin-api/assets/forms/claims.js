@@ -68,14 +68,15 @@ function provision(values, size, source) {
     bytes_exact: String(size),
     source: source && titleOf(source),
   };
-  const spec = [
-    `storageClassName: "${values.class}"`,
-    `accessModes: [${values.modes}]`,
-    `resources: {requests: {storage: ${quantity(size)}}}`,
-    source && `dataSource: {kind: PersistentVolumeClaim, name: "${source.claim}"}`,
-  ];
-  const metadata = `{name: ${JSON.stringify(values.name || "NAME")}}`;
-  const manifest = `{apiVersion: v1, kind: PersistentVolumeClaim, metadata: ${metadata}, spec: {${spec.filter(Boolean).join(", ")}}}`;
+  const spec = {
+    storageClassName: values.class,
+    accessModes: request.access_modes,
+    resources: { requests: { storage: quantity(size) } },
+    dataSource: source && { kind: "PersistentVolumeClaim", name: source.claim },
+  };
+  const claim = { apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: { name: values.name || "NAME" }, spec };
+  // The spaces let the line break.
+  const manifest = JSON.stringify(claim, null, 1).replace(/\n */g, " ");
   return {
     lines: [[`echo ${quote(manifest)}`, `kubectl -n ${quote(values.namespace)} create --filename -`]],
     route: "claims",
