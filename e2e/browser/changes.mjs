@@ -57,6 +57,21 @@ test("a volume is resized", async (t) => {
   await sees(page.locator(".tile").first(), "3 GiB");
 });
 
+test("a dialog spares a new volume with the same name", async (t) => {
+  ask("volume create reused --size 1GiB");
+  const page = await open(t, "claims?name=reused");
+  await button(page, "Resize reused").click();
+  await fill(page, { "New size": "2GiB" });
+  const remove = () => ["delete", "purge"].forEach((verb) => ask(`volume ${verb} reused --yes`));
+  remove();
+  ask("volume create reused --size 5GiB");
+  await sees(page.locator(".tile").first(), "5 GiB");
+  await page.keyboard.press("Enter");
+  await sees(page.locator("dialog [role=alert]"), "was replaced");
+  assert.equal(volume("reused").size_bytes, 5120 * MIB);
+  remove();
+});
+
 test("only the edited settings are sent, and a single copy needs the name", async (t) => {
   const page = await open(t, "claims?name=photos");
   const sent = page.waitForRequest((call) => call.postData()?.includes("modify-volume"));

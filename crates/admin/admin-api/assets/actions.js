@@ -4,7 +4,7 @@ import { change } from "./api.js";
 import { cluster, lacksContext } from "./cluster.js";
 import { h, render } from "./dom.js";
 import { checkFields, fieldList } from "./fields.js";
-import { reload, watch } from "./store.js";
+import { findClaim, reload, titleOf, watch } from "./store.js";
 import { command, commandLine, notice, prose, toast } from "./widgets.js";
 
 const dialog = document.getElementById("dialog");
@@ -18,6 +18,7 @@ let current;
  * - `words`: the arguments of the equivalent command. `lines` gives whole lines or pipelines instead.
  * - `request`, `route`: what to send, by default to `/admin`. Without a request, the dialog only shows the command.
  *   It names its target, and has identifiers only in their exact forms.
+ * - `claim`: the claim or volume that the request names. The request is not sent if another one has taken its name.
  * - `first`: `{ request, adds(answer), remains }` for a request to `/admin` that must succeed before, the fields that its
  *   answer adds to `request`, and a sentence about what remains if `request` then fails.
  * - `done`, `open`: the message afterwards, and the volume whose page then opens.
@@ -159,9 +160,19 @@ const failure = ({ error, finished, isLoaded }) =>
     ),
   );
 
+/** A dialog can stay open while its volume is deleted and created again. The server refuses a name that is gone. */
+async function checkNotReplaced(claim) {
+  await reload();
+  const present = findClaim(titleOf(claim))?.details;
+  if (present && present.id_exact !== claim.details.id_exact) {
+    throw new Error(`${titleOf(claim)} was replaced after this dialog was opened; close it, and check the new one`);
+  }
+}
+
 async function send(state, spec) {
   draw({ isBusy: true, error: null });
   try {
+    if (spec.claim?.details && !state.finished) await checkNotReplaced(spec.claim);
     // A second attempt does not repeat the part that has succeeded.
     if (spec.first && !state.finished) {
       const { request, adds, remains } = spec.first;

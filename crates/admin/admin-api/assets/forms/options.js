@@ -70,6 +70,7 @@ export function changeOptions(claim, label, kind) {
   return action({
     label,
     subject: `of ${title}`,
+    claim,
     submit: "Save",
     about: "The volume can stay in use.",
     async load() {
@@ -107,6 +108,7 @@ export function setPathPolicy(claim) {
   return action({
     label: "Set a policy",
     subject: `for a path in ${title}`,
+    claim,
     submit: "Save",
     about: "It applies to everything below the path. Options that you leave out stay as they are.",
     load: async () => (await read(optionsRoute(claim))).filter((option) => option.per_path),
@@ -131,6 +133,7 @@ export const removePathPolicy = (claim, path) =>
   action({
     label: "Remove",
     subject: `the policy of ${path}`,
+    claim,
     about: "The path then follows its directory or the volume. A job converts its data if the redundancy differs.",
     words: ["policy", "unset", titleOf(claim), "--path", path],
     request: modifyVolume(claim.volume, {}, path),

@@ -97,6 +97,7 @@ export const setQuota = (claim, before = {}) =>
   action({
     label: before.kind ? "Edit" : "Set a quota",
     subject: before.kind ? `the quota of ${quotaName(before)}` : `in ${titleOf(claim)}`,
+    claim,
     submit: "Save",
     about: "Existing files count toward the quota. They are kept even if they exceed it.",
     fields(_, edits) {
@@ -128,6 +129,7 @@ export function removeQuota(claim, values) {
   return action({
     label: "Remove",
     subject: `the quota of ${quotaName(values)}`,
+    claim,
     about: "No files are deleted.",
     words: ["quota", "remove", ...words],
     route: "quotas",

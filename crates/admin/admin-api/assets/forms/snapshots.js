@@ -9,6 +9,7 @@ export const takeSnapshot = (claim) =>
   action({
     label: "Take a snapshot",
     subject: `of ${titleOf(claim)}`,
+    claim,
     about: [
       "The snapshot shares its data with the volume, which can stay in use.",
       isKubernetes() ? " It gets no VolumeSnapshot." : "",

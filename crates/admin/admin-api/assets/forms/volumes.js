@@ -45,7 +45,7 @@ const createVolume = () => ({
 });
 
 export function resize(claim) {
-  const spec = { label: "Resize", subject: titleOf(claim) };
+  const spec = { label: "Resize", subject: titleOf(claim), claim };
   const field = { name: "size", label: "New size", value: sizeText(claim.requested_bytes) };
   if (claim.claim) return action({ ...spec, ...expandClaim(claim, field) });
   const check = (size) =>
@@ -68,6 +68,7 @@ export function clone(volume, claim, snapshot) {
   const spec = {
     label: "Clone",
     subject: source,
+    claim,
     about: "The clone shares its data with the source, so it is ready at once and takes no space at first.",
   };
   if (claim?.claim && !snapshot) return action({ ...spec, ...cloneClaim(claim) });
