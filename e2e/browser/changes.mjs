@@ -90,6 +90,16 @@ test("only the edited settings are sent, and a single copy needs the name", asyn
   assert.equal(policy("photos").redundancy, "replica:1");
 });
 
+test("removing a policy needs the name if that leaves a single copy", async (t) => {
+  mkdirSync(`${SCRATCH}/mnt/single/kept`, { recursive: true });
+  const rules = Object.entries({ "/single": "replica:1", "/single/kept": "replica:2" });
+  for (const [path, scheme] of rules) ask(`policy set default --path ${path} --redundancy ${scheme} --wait`);
+  const page = await open(t, "claims?name=default");
+  await button(page, "Remove the policy of /single/kept").click();
+  for (const text of ["the loss of one disk loses data", "Type default to confirm"]) await sees(page, text);
+  for (const [path] of rules) ask(`policy unset default --path ${path} --wait`);
+});
+
 test("a schedule is set", async (t) => {
   const page = await open(t, "claims?name=photos");
   await act(page, "Set the schedule", { "Snapshot schedule": "1h:24,1d:7" });

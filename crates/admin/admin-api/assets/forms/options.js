@@ -61,6 +61,13 @@ function danger(pairs, before, title) {
   return thins && { warning: "Scheduled snapshots beyond the new counts are deleted." };
 }
 
+/** The value of an option at a path: that of the nearest rule at or above it, or else the volume's. */
+function valueAt(path, option, rules) {
+  const normal = (text) => `/${text}/`.replace(/\/+/g, "/");
+  const setting = rules.filter((rule) => rule[option.name] != null && normal(path).startsWith(normal(rule.path)));
+  return setting.toSorted((a, b) => b.path.length - a.path.length)[0]?.[option.name] ?? option.value;
+}
+
 const NO_EDIT = "Change a setting first.";
 
 /** Changes the options of a volume: all that can change, or those of one `kind`. */
@@ -91,19 +98,22 @@ export function changeOptions(claim, label, kind) {
       }),
     filled(values, { options }) {
       const pairs = edited(options, values, current);
+      // A redundancy of `none` follows the first one, which is that of all data.
+      const general = options.find((option) => option.kind === "redundancy");
+      const inEffect = (option) => (option.kind === "redundancy" && option.value === "none" ? general : option).value;
       return {
         words: ["volume", "set", title, ...asFlags(pairs)],
         request: modifyVolume(claim.volume, asChanges(pairs)),
         obstacle: pairs.length === 0 && NO_EDIT,
         done: `Changed the settings of ${title}`,
-        ...danger(pairs, current, title),
+        ...danger(pairs, inEffect, title),
       };
     },
   });
 }
 
 /** Gives a directory or a file options of its own. */
-export function setPathPolicy(claim) {
+export function setPathPolicy(claim, rules) {
   const title = titleOf(claim);
   return action({
     label: "Set a policy",
@@ -123,18 +133,26 @@ export function setPathPolicy(claim) {
         request: modifyVolume(claim.volume, asChanges(pairs), values.path),
         // A request without changes would remove the policy.
         obstacle: pairs.length === 0 && NO_EDIT,
-        ...danger(pairs, (option) => option.value, title),
+        ...danger(pairs, (option) => valueAt(values.path, option, rules), title),
       };
     },
   });
 }
 
-export const removePathPolicy = (claim, path) =>
-  action({
+export function removePathPolicy(claim, rule, rules, options) {
+  const { path } = rule;
+  return action({
     label: "Remove",
     subject: `the policy of ${path}`,
     claim,
     about: "The path then follows its directory or the volume. A job converts its data if the redundancy differs.",
     words: ["policy", "unset", titleOf(claim), "--path", path],
     request: modifyVolume(claim.volume, {}, path),
+    filled() {
+      const others = rules.filter((other) => other !== rule);
+      const unset = options.filter((option) => option.per_path && rule[option.name] != null);
+      const pairs = unset.map((option) => [option, valueAt(path, option, others)]);
+      return danger(pairs, (option) => rule[option.name], titleOf(claim));
+    },
   });
+}

@@ -70,7 +70,7 @@ export function claimPage(name) {
       isWritable && [options && changeOptions(claim, "Set the schedule", "schedule"), takeSnapshot(claim)],
       snapshotTable(watch(`snapshots${query}`), claim),
     ),
-    isWritable && [quotas(claim), options && pathPolicies(claim)],
+    isWritable && [quotas(claim), options && pathPolicies(claim, options)],
     command(commandLine("volume", "describe", title)),
   ];
 }

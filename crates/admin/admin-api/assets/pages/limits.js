@@ -57,13 +57,13 @@ const amount = ({ used, limit, soft_limit }, show) => [
   soft_limit !== null && h("small", `soft limit ${show(soft_limit)}`),
 ];
 
-export function pathPolicies(claim) {
+export function pathPolicies(claim, volumeOptions) {
   const rules = watch("admin", { type: "path-policies", volume: claim.volume })?.rules;
   const options = (rule) => Object.entries(rule).filter(([name, value]) => name !== "path" && value !== null);
   const tag = ([name, value]) => h("span.tag.plain", `${name}: ${value}`);
   return card(
     "Policies of directories and files",
-    setPathPolicy(claim),
+    rules && setPathPolicy(claim, rules),
     table({
       name: "path policies",
       rows: rules,
@@ -71,7 +71,11 @@ export function pathPolicies(claim) {
       columns: [
         { title: "Path", cell: (rule) => h("span.name", rule.path) },
         { title: "Options", kind: "text", cell: (rule) => h(".tags", options(rule).map(tag)) },
-        isAdmin() && { title: "Actions", kind: "buttons", cell: (rule) => removePathPolicy(claim, rule.path) },
+        isAdmin() && {
+          title: "Actions",
+          kind: "buttons",
+          cell: (rule) => removePathPolicy(claim, rule, rules, volumeOptions),
+        },
       ],
       blank: h("p.empty", "All paths follow the volume's settings"),
     }),
