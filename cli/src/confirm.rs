@@ -2,6 +2,7 @@
 //!
 //! The effort matches the danger: most questions take `y`, and those that destroy current files take a name. If standard input is
 //! not a terminal, the action proceeds, because released scripts depend on that, unless the question is [`Question::required`].
+//! So does a command in the background, which the kernel would stop when it reads the answer.
 
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -51,7 +52,8 @@ impl Question {
             return Ok(());
         }
         let stdin = io::stdin();
-        let answers = stdin.is_terminal().then(|| stdin.lock());
+        let can_answer = stdin.is_terminal() && (self.refusal.is_some() || !runs_in_background(&stdin));
+        let answers = can_answer.then(|| stdin.lock());
         // The question must be visible even if the output is redirected, and must not end up in JSON.
         match File::options().write(true).open("/dev/tty") {
             Ok(terminal) => self.ask_on(answers, terminal),
@@ -83,9 +85,26 @@ impl Question {
     }
 }
 
+/// Whether another process group has the terminal, as after `&` in a shell or under timeout(1) in a script.
+fn runs_in_background(terminal: &io::Stdin) -> bool {
+    let (Ok(stat), Ok(file)) = (std::fs::read_to_string("/proc/self/stat"), rustix::fs::fstat(terminal))
+    else {
+        return false;
+    };
+    is_background(&stat, file.st_rdev)
+}
+
+/// `stat` is the text of `/proc/PID/stat`. Job control applies only if `device` is the controlling terminal.
+fn is_background(stat: &str, device: u64) -> bool {
+    // The program's name is in parentheses, and may contain anything.
+    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+    let [_state, _parent, group, _session, terminal, foreground, ..] = fields[..] else { return false };
+    terminal.parse::<u64>() == Ok(device) && group != foreground
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Question;
+    use super::{Question, is_background};
 
     /// Whether the action proceeds, and what was shown.
     fn ask(question: Question, answer: Option<&str>) -> (bool, String) {
@@ -110,6 +129,15 @@ mod tests {
         assert_eq!(ask(Question::new("Go?").naming("photos", true), None), (true, String::new()));
         assert_eq!(ask(Question::new("Go?").required("go"), None), (false, String::new()));
         assert!(Question::new("Go?").required("go").ask(true).is_ok());
+    }
+
+    #[test]
+    fn only_another_group_on_the_controlling_terminal_means_the_background() {
+        assert!(is_background("9 (a) b) R 1 9 5 34816 5 0", 34816));
+        assert!(!is_background("9 (a) b) R 1 9 5 34816 9 0", 34816));
+        assert!(!is_background("9 (a) R 1 9 5 34816 5 0", 34817));
+        assert!(!is_background("9 (a) R 1 9 5 0 -1 0", 34816));
+        assert!(!is_background("", 34816));
     }
 
     #[test]
