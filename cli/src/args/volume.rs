@@ -32,7 +32,7 @@ pub enum VolumeWhat {
         json: bool,
     },
     /// Show a volume's claim, health, sizes, policy, mounts and snapshots.
-    #[command(visible_alias = "show")]
+    #[command(visible_alias = "show", alias = "get")]
     Describe {
         /// Name of the volume, or NAMESPACE/CLAIM.
         #[arg(value_name = "VOLUME")]
@@ -161,6 +161,7 @@ pub enum VolumeWhat {
     /// Recover a volume from the trash.
     ///
     /// If several deleted volumes have the name, give it as NAME~ID, as `holdfast volume list --deleted` shows it.
+    #[command(aliases = ["recover", "restore"])]
     Undelete {
         /// The volume.
         #[command(flatten)]
