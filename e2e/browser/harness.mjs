@@ -17,7 +17,7 @@ const NARROW = { width: 375, height: 760 };
 
 /** The fields that the API may leave out, and the names that JavaScript itself looks up. */
 const OPTIONAL = `backup_error backup_interval_seconds backup_protection bucket contended device level_blockers metadata
-  node_name placement replicas replication scrub silent_seconds then`.split(/\s+/);
+  node_name placement replicas replication scrub silent_seconds then warning`.split(/\s+/);
 
 /** The exceptions in all pages, including those of `reportFaults`. */
 const faults = new Set();
@@ -115,12 +115,13 @@ export async function alterAnswers(page, change) {
 export async function inspect(page, name) {
   assert.doesNotMatch(await page.innerText("body"), /undefined|NaN|Infinity|\bnull\b|\[object/);
   if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
+  const fullPage = !(await page.isVisible("dialog"));
   for (const [width, viewport] of Object.entries({ narrow: NARROW, wide: WIDE })) {
     await page.setViewportSize(viewport);
     for (const colorScheme of ["dark", "light"]) {
       const look = `${name}-${width}-${colorScheme}`;
       await page.emulateMedia({ colorScheme });
-      await page.screenshot({ path: `${SCREENSHOTS}/${look}.png`, fullPage: true, caret: "initial" });
+      await page.screenshot({ path: `${SCREENSHOTS}/${look}.png`, fullPage, caret: "initial" });
       const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
       assert.ok(overflow <= 0, `${look} is ${overflow} pixels too wide`);
       // Two runs of axe cover both themes and both widths.

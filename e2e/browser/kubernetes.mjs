@@ -67,7 +67,7 @@ test("a claim is created, expanded and cloned through its PersistentVolumeClaim"
   });
   assert.match(
     await page.textContent("dialog .command"),
-    /^echo '.*storage: 2Gi.*' \| kubectl -n shop create .*--context west$/,
+    /^echo '.*"storage": "2Gi".*' \| kubectl -n shop create .*--context west$/,
   );
   await inspect(page, "kubernetes-create");
   await submit(page);

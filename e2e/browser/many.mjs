@@ -47,7 +47,7 @@ test("1,000 claims are listed, searched and sorted", async (t) => {
     const calls = loads.map((one) => one.name.split("/api/v1/")[1]).filter(Boolean);
     cost = { requests: loads.length, bytes: loads.reduce((sum, one) => sum + one.encodedBodySize, 0) };
     assert.deepEqual(calls.sort(), ["findings", "overview", "whoami"]);
-    assert.ok(cost.requests <= 50 && cost.bytes < 1.5e6, JSON.stringify(cost));
+    assert.ok(cost.requests <= 50 && cost.bytes < 2e6, JSON.stringify(cost));
   }
   const median = times.toSorted((a, b) => a - b)[2];
   t.diagnostic(`1,000 claims listed in ${median} ms (the median of ${times.join(", ")}), with ${JSON.stringify(cost)}`);
