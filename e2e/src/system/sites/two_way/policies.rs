@@ -27,7 +27,8 @@ pub(super) fn arrivals(sites: &Sites) -> anyhow::Result<()> {
     converge(sites)?;
     shell(
         east,
-        "for n in 6 7 8 9; do cp image image-$n; done; mkdir logs/new; head -c 40M <(yes) > logs/new/log",
+        "for n in 6 7 8 9; do cp image image-$n; done; mkdir logs/new
+         dd if=<(yes) of=logs/new/log bs=1M count=40 iflag=fullblock",
     )?;
     converge(sites)?;
     let grown = poll("counted", || Ok(stored(west)?.checked_sub(before).filter(|grown| *grown >= 4 * MIB)))?;
