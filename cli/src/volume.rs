@@ -1,6 +1,7 @@
 //! `holdfast volume`: lists, describes, creates, clones, changes, deletes and recovers volumes.
 
 mod claims;
+mod create;
 mod deleted;
 mod describe;
 pub(crate) mod modify;
@@ -11,7 +12,7 @@ use anyhow::bail;
 use daemon::runtime::on_this_thread;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
-use types::{ByteSize, NewSize, VolumeOptions};
+use types::{ByteSize, NewSize};
 
 use crate::args::{CloneSource, VolumeArgs, VolumeTarget, VolumeWhat};
 use crate::output::{note, print, print_line};
@@ -26,17 +27,8 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
             VolumeWhat::List { deleted, json } => claims::print_list(&server, *deleted, *json).await,
             VolumeWhat::Describe { name, json } => describe::run(&server, name, *json).await,
             VolumeWhat::Create { target, size, options, partition, json } => {
-                let mut options = options.values.clone();
-                // In its own field, `strict` is compared with the mode of a volume that already exists.
-                let consistency = options.remove(VolumeOptions::CONSISTENCY);
-                let create = VolumeChange::Create {
-                    bytes: size.0,
-                    copies: None,
-                    consistency,
-                    options,
-                    partition: *partition,
-                };
-                show(report(change(&server, target, create).await?)?, *json)
+                let ask = |request| server.ask(request);
+                show(report(create::send(target, size.0, &options.values, *partition, ask).await?)?, *json)
             }
             VolumeWhat::Resize { target, size, json } => show(
                 modify::modify(&server, target, Default::default(), Some(NewSize(size.0))).await?.0,

@@ -5,9 +5,9 @@ mod modify;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use meta_client::{Affinity, MetaService};
-use namespace::{VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
+use namespace::{Retention, VOLUME_NAME_MAX, VolumeInfo, is_volume_name};
 use status::admin::AdminAnswer;
 use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
 use types::{ByteSize, COPIES_MAX, Redundancy, VolumeChanges, VolumeId, VolumeOptions};
@@ -167,13 +167,14 @@ impl VolumeAdmin<'_> {
         partition: Option<u8>,
     ) -> anyhow::Result<()> {
         let bytes = bytes.map(in_blocks).transpose()?;
-        if volume_named(self.service, name).await?.is_none() {
+        let is_new = volume_named(self.service, name).await?.is_none();
+        if is_new {
             if wanted.cold_redundancy.is_some() {
                 self.redundancy(wanted.cold_redundancy)?;
             }
             let options = VolumeOptions { redundancy: self.redundancy(wanted.redundancy)?, ..wanted.clone() };
             let size = self.size(bytes, &options).await?;
-            let id = make_volume(
+            make_volume(
                 self.service,
                 name,
                 size,
@@ -181,11 +182,11 @@ impl VolumeAdmin<'_> {
                 partition.map_or(Affinity::Any, Affinity::Partition),
             )
             .await?;
-            trash::modify(self.service, &Entry::by_id(self.service, id).await?, settings).await?;
         }
         // This also catches a volume that another caller has created in the meantime.
         let volume = self.find(name).await?;
-        let VolumeReport { size_bytes, redundancy, partition: home, .. } = self.report(&volume).await?;
+        let VolumeReport { size_bytes, redundancy, partition: home, inodes, snapshots, .. } =
+            self.report(&volume).await?;
         ensure!(
             partition.is_none_or(|wanted| wanted == home),
             exists(format!("volume {name} already exists in metadata partition {home}, and cannot move"))
@@ -219,14 +220,24 @@ impl VolumeAdmin<'_> {
                 ))
             );
         }
-        let retention = Entry::by_id(self.service, volume.id).await?.catalog.retention;
+        // The settings are a second step, which a repeated request completes. They can delete snapshots, so a volume that has been
+        // used keeps its own.
+        let entry = Entry::by_id(self.service, volume.id).await?;
+        let retention = &entry.catalog.retention;
+        let is_unused = is_new || (inodes <= 1 && snapshots == 0);
         ensure!(
-            trash::changed(retention.clone(), settings)? == retention,
+            (is_unused && *retention == Retention::default())
+                || trash::changed(retention.clone(), settings)? == *retention,
             exists(format!(
                 "volume {name} already exists with other settings of snapshots or the trash; change them with `holdfast volume set`"
             ))
         );
-        if bytes.is_some() { self.fix_size(volume.id, true) } else { Ok(()) }
+        if bytes.is_some() {
+            self.fix_size(volume.id, true)?;
+        }
+        trash::modify(self.service, &entry, settings).await.with_context(|| {
+            format!("volume {name} was created without its settings of snapshots and the trash (repeat the request to add them)")
+        })
     }
 
     /// The redundancy of a new volume; `None` if it is that of the data directory.

@@ -215,6 +215,28 @@ fn texts(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, String> {
 }
 
 #[tokio::test]
+async fn a_repeated_creation_adds_the_missing_settings_only_to_an_unused_volume() {
+    let bench = Bench::new(None);
+    let with_settings = || {
+        let options = texts(&[("trashRetention", "1h")]);
+        Create { bytes: Some(8 * MIB), copies: None, consistency: None, options, partition: None }
+    };
+    // Feature level 0 refuses the second step.
+    let answer = bench.change("v", with_settings()).await;
+    assert!(
+        matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains("created without")),
+        "{answer:?}"
+    );
+    assert_eq!(bench.service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 })), Reply::Done);
+    assert_eq!(bench.volume("v", with_settings()).await.trash_retention_seconds, 3_600);
+
+    let used = VolumeId(bench.volume("used", create(Some(8 * MIB), None)).await.id);
+    let snapshot = namespace::SnapshotChange::Create { name: "s".into(), volumes: vec![(used, true)] };
+    assert!(!matches!(bench.service.run(Command::Snapshot(snapshot)), Reply::Failed(_)));
+    bench.refuses("used", with_settings(), "other settings").await;
+}
+
+#[tokio::test]
 async fn a_modification_changes_nothing_unless_every_part_is_accepted() {
     let mut bench = Bench::new(None);
     assert_eq!(bench.service.run(Command::Placement(PlacementChange::RaiseLevel { level: 1 })), Reply::Done);
