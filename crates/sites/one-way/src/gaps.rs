@@ -17,7 +17,7 @@ use std::time::Duration;
 use extents::Extents;
 use futures_util::{StreamExt, stream};
 use meta_client::MetaService;
-use namespace::replication::{GAPS_MAX, Gap, Record, ReplicationAnswer, ReplicationQuery, Role, Source};
+use namespace::replication::{GAPS_MAX, Gap, Record, ReplicationAnswer, ReplicationQuery, Source};
 use namespace::wire::{DecodeError, Reader, Wire};
 use namespace::{Answer, Query, VolumeInfo};
 use types::{Ino, VolumeId};
@@ -32,8 +32,8 @@ use crate::{Error, ErrorKind, Replicator, Site};
 /// A summary reads this many pages of each volume's gaps.
 const PAGES_COUNTED: usize = 4;
 
-/// At a secondary it reads up to this many until it has found a gap. Rounds delete the entries of closed gaps only a page at a time,
-/// and those must not hide an open one.
+/// It reads up to this many until it has found a gap. The entries of closed gaps must not hide an open one: a secondary deletes them
+/// only a page at a time, and a promoted site keeps them.
 const PAGES_SEARCHED: usize = 64;
 
 /// How long a round may spend on trying to read gaps. A read waits for as long as its disks are away.
@@ -112,7 +112,7 @@ pub(crate) async fn summary(service: &dyn MetaService, group: &Group) -> Result<
     for volume in group.members.iter().map(|member| &member.volume) {
         let (mut next, mut inos) = (Some(START), Vec::<Ino>::new());
         for page in 0..PAGES_SEARCHED {
-            let is_searching = group.state.role == Role::Secondary && files.count == 0 && inos.is_empty();
+            let is_searching = files.count == 0 && inos.is_empty();
             let Some(from) = next.filter(|_| page < PAGES_COUNTED || is_searching) else { break };
             let gaps;
             (gaps, next) = list(service, volume.id, from, GAPS_MAX).await?;

@@ -17,6 +17,11 @@ pub(crate) fn has_decrypted(records: &[Record]) -> bool {
     records.iter().any(|record| matches!(record, Record::DecryptedIntent { .. }))
 }
 
+/// Whether the records have an intent of a volume without encryption.
+pub(crate) fn has_plaintext(records: &[Record]) -> bool {
+    records.iter().any(|record| matches!(record, Record::Intent { .. }))
+}
+
 /// Prepares exported records for the link.
 pub(crate) fn decrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
     for record in records {

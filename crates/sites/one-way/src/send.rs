@@ -183,6 +183,7 @@ impl Transfer<'_> {
     async fn send(&self, (number, listed): Message) -> Result<u64, Error> {
         let Some(listed) = listed else { return self.finish(number).await.map(|()| 0) };
         let has_intents = intents::has_encrypted(&listed.page.records);
+        let has_plaintext_intents = intents::has_plaintext(&listed.page.records);
         let page = self.read(listed).await?;
         let (records, position, damaged) =
             (page.records.len(), page.volume, gaps::first_unreadable(&page.records));
@@ -191,6 +192,11 @@ impl Transfer<'_> {
             (Ok(_), _) => Err(Error::wrong_response()),
             (Err(Error { kind: ErrorKind::Malformed | ErrorKind::Mismatch, .. }), Some(ino)) => {
                 self.give_up_on(position, ino).await
+            }
+            (Err(error), None) if error.kind == ErrorKind::Malformed && has_plaintext_intents => {
+                // The snapshot would keep the refused intents for good, even after a commit or a deletion has removed them.
+                self.abandon().await?;
+                Err(error)
             }
             (Err(error), _) => Err(if has_intents { intents::explain(error) } else { error }),
         }

@@ -147,6 +147,8 @@ async fn thousands_of_closed_gaps_do_not_hide_an_open_one() {
     world.round_without(EAST, 8).await;
     (0..11).for_each(|number| unlink(&world, &number.to_string()));
     world.round_without(EAST, 1).await;
+    world.change(WEST, Action::Promote(Some(world.state(WEST).await.epoch))).await.unwrap();
+    assert_eq!(control::incomplete_files(&*world.clusters[WEST], NAME).await.unwrap().count, 1);
 }
 
 #[tokio::test]

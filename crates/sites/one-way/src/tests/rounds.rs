@@ -169,6 +169,24 @@ async fn encrypted_intents_get_the_secondarys_key_once_it_supports_them() {
 }
 
 #[tokio::test]
+async fn refused_intents_stop_the_rounds_only_until_they_are_gone() {
+    let mut world = World::simple().await;
+    world.round(EAST).await;
+    let mut mount = world.mount(EAST);
+    let ino = mount.create(Ino::ROOT, "log", NewKind::File);
+    // A secondary refuses intents that exceed the size of its volume.
+    for dseq in (1..=SIZE >> 16).map(types::Dseq) {
+        let (time, data) = (types::Nanos(1), vec![1; 1 << 16]);
+        let write = namespace::LoggedWrite { dseq, offset: 0, time, kill_priv: false, data };
+        assert_eq!(mount.log(ino, vec![write]), Reply::Done);
+    }
+    assert_eq!(world.refusal(EAST).await, ErrorKind::Malformed);
+    mount.call(Command::Unlink { parent: Ino::ROOT, name: "log".into(), pinned: false, cred: ROOT });
+    drop(mount);
+    world.round(EAST).await;
+}
+
+#[tokio::test]
 async fn nothing_disturbs_a_secondary_or_the_common_snapshot() {
     let mut world = World::simple().await;
     world.round(EAST).await;
