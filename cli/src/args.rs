@@ -35,6 +35,7 @@ mod rebuild;
 #[cfg(test)]
 mod reference;
 mod replication;
+mod respell;
 mod session;
 mod sizing;
 mod snapshot;
@@ -88,11 +89,15 @@ pub struct Args {
 impl Args {
     /// Parses a command line, including the program's name. The help is returned as an error, as usual with clap.
     pub fn from_words(mut words: Vec<OsString>) -> Result<Args, clap::Error> {
+        let mut command = help::command();
+        respell::move_connection_flags(&mut words, &command);
         if words.get(1).is_some_and(|word| word == "quota") {
             quota::accept_volume_name(&mut words);
         }
-        let mut command = help::command();
-        let mut matches = command.try_get_matches_from_mut(words)?;
+        let mut matches = command.try_get_matches_from_mut(&words).or_else(|error| {
+            let respelled = respell::with_declared_booleans(&words);
+            respelled.and_then(|words| help::command().try_get_matches_from(words).ok()).ok_or(error)
+        })?;
         Args::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
     }
 }

@@ -27,6 +27,7 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::args::{BackupArgs, ServerArg};
+use crate::confirm::Question;
 use crate::output::{note, print, print_line};
 use crate::progress::{Progress, StatusLine};
 use crate::server::{Server, print_json};
@@ -130,7 +131,8 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     if args.file == Path::new(STANDARD_STREAM) {
         return to_standard_output(args, &runtime);
     }
-    if args.file == Path::new("list") {
+    if let Some(question) = question_if_mistaken(&args.file) {
+        question.ask(false)?;
         note("writing a backup to the file `list`; to list backups, run `holdfast metadata list-backups`");
     }
     let (target, source) = (Target::check(&args.file)?, Source::of(args, &runtime)?);
@@ -155,6 +157,13 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     ))?;
     protected.map_or(Ok(()), print_line)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// `metadata backup list` is more likely an attempt to list the backups than to write one.
+fn question_if_mistaken(file: &Path) -> Option<Question> {
+    let text =
+        "To list backups, run `holdfast metadata list-backups`.\nWrite a new backup to the file `list`?";
+    (file == Path::new("list")).then(|| Question::new(text))
 }
 
 /// Streams a backup to a pipe. It cannot be read back, so the receiver has to verify it.

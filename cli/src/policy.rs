@@ -1,5 +1,7 @@
 //! `holdfast policy`: shows and changes the storage policy of a volume.
 
+pub(crate) mod single_copy;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -37,13 +39,16 @@ pub fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     on_this_thread()?.block_on(async {
         match &args.what {
             PolicyWhat::Get { volume, json } => get(&server, volume, *json).await,
-            PolicyWhat::Set { volume, path: Some(path), options, wait } => {
+            PolicyWhat::Set { volume, path: Some(path), options, yes, wait } => {
+                single_copy::confirm(&server, volume, Some(path), &options.values, *yes).await?;
                 set_path(&server, volume, path, options.values.clone(), *wait).await
             }
-            PolicyWhat::Set { volume, path: None, options, wait } => {
+            PolicyWhat::Set { volume, path: None, options, yes, wait } => {
+                single_copy::confirm(&server, volume, None, &options.values, *yes).await?;
                 set(&server, volume, &options.values, *wait).await
             }
-            PolicyWhat::Unset { volume, path, wait } => {
+            PolicyWhat::Unset { volume, path, yes, wait } => {
+                single_copy::confirm(&server, volume, Some(path), &BTreeMap::new(), *yes).await?;
                 set_path(&server, volume, path, BTreeMap::new(), *wait).await
             }
             PolicyWhat::History { volume, json } => {

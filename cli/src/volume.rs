@@ -50,7 +50,9 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                     VolumeReport { name, .. } => print_line(format_args!("{name}: it reads no other volume")),
                 }
             }
-            VolumeWhat::Set { target, size, options, wait, json } => {
+            VolumeWhat::Set { target, size, options, yes, wait, json } => {
+                crate::policy::single_copy::confirm(&server, &target.name, None, &options.values, *yes)
+                    .await?;
                 let size = size.map(|size| NewSize(size.0));
                 let modified = modify::modify(&server, target, options.values.clone(), size).await?;
                 modify::show_settings(&server, modified, *wait, *json).await

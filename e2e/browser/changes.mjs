@@ -90,6 +90,15 @@ test("only the edited settings are sent, and a single copy needs the name", asyn
   assert.equal(policy("photos").redundancy, "replica:1");
 });
 
+test("ending the cold redundancy needs the name if that leaves a single copy", async (t) => {
+  ask("policy set photos --redundancy replica:1 --cold-redundancy replica:2 --wait");
+  const page = await open(t, "claims?name=photos");
+  await button(page, "Change the settings").click();
+  await fill(page, { "Cold redundancy": "none" });
+  for (const text of ["the loss of one disk loses data", "Type photos to confirm"]) await sees(page, text);
+  ask("policy set photos --cold-redundancy none");
+});
+
 test("removing a policy needs the name if that leaves a single copy", async (t) => {
   mkdirSync(`${SCRATCH}/mnt/single/kept`, { recursive: true });
   const rules = Object.entries({ "/single": "replica:1", "/single/kept": "replica:2" });

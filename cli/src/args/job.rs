@@ -145,6 +145,10 @@ pub enum PolicyWhat {
         #[command(flatten)]
         options: OptionFlags<OfPolicy>,
 
+        /// Do not ask at a terminal before lowering the redundancy to a single copy.
+        #[arg(long, short = 'y')]
+        yes: bool,
+
         /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
         #[arg(long)]
         wait: bool,
@@ -158,6 +162,10 @@ pub enum PolicyWhat {
         /// The directory or file, given from the root of the volume.
         #[arg(long)]
         path: String,
+
+        /// Do not ask at a terminal before lowering the redundancy to a single copy.
+        #[arg(long, short = 'y')]
+        yes: bool,
 
         /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
         #[arg(long)]

@@ -20,7 +20,10 @@ const VERBS: [(&str, &[&str]); 4] = [
 ];
 
 /// The commands that cannot be undone, or that disrupt applications.
-const CONFIRMED: [&str; 16] = [
+const CONFIRMED: [&str; 19] = [
+    "volume set",
+    "policy set",
+    "policy unset",
     "volume delete",
     "volume purge",
     "snapshot delete",
@@ -197,6 +200,38 @@ fn other_spellings_of_a_command_mean_the_same() {
         assert_eq!(args.check_usage().is_ok(), is_valid, "{line}");
     }
     assert!(parsed("conflict list --volume v").contains("volume: Some(\"v\")"));
+}
+
+fn assert_same(usual: &str, other: &str) {
+    let parsed =
+        |line: &str| format!("{:?}", parse_line(line).unwrap_or_else(|error| panic!("{line}: {error}")));
+    assert_eq!(parsed(other), parsed(usual));
+}
+
+#[test]
+fn connection_flags_may_precede_the_command() {
+    assert_same("status -n storage", "-n storage status");
+    assert_same("status -n status --context c", "-nstatus --context=c status");
+    assert_same("volume list --kubeconfig k -n s", "--kubeconfig k --namespace s volume list");
+    assert_same("metadata backup f --data d", "--data d metadata backup f");
+    assert_same("quota list --in v --data d", "--data=d quota list --volume v");
+    for bad in ["-n", "-n status", "-n s sync dir", "-n s unknown", "--data d up --mount m"] {
+        assert!(parse_line(bad).is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn a_boolean_option_works_with_and_without_a_value() {
+    assert_same("volume create v --dedupe", "volume create v --dedupe true");
+    assert_same("volume create v --dedupe", "volume create --dedupe=yes v");
+    assert_same("volume create v", "volume create --dedupe false v");
+    assert_same("volume set v --dedupe true", "volume set --dedupe v");
+    assert_same("policy set v --dedupe true --wait", "policy set v --dedupe --wait");
+    // As released, the word after the switch can be the volume's name.
+    assert_same("volume create off --dedupe", "volume create --dedupe off");
+    for bad in ["volume set v --dedupe maybe", "volume create v --dedupe=maybe"] {
+        assert!(parse_line(bad).is_err(), "{bad}");
+    }
 }
 
 #[test]

@@ -137,6 +137,10 @@ pub enum VolumeWhat {
         #[command(flatten)]
         options: OptionFlags<OfVolume>,
 
+        /// Do not ask at a terminal before lowering the redundancy to a single copy.
+        #[arg(long, short = 'y')]
+        yes: bool,
+
         /// Wait until all data is converted; exit with code 1 if the job fails or is canceled.
         #[arg(long, conflicts_with = "json")]
         wait: bool,

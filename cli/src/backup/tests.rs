@@ -1,7 +1,7 @@
 use std::fs;
 use std::io::Write;
 
-use super::Target;
+use super::{Target, question_if_mistaken};
 
 #[test]
 fn only_a_whole_backup_gets_its_name_and_nothing_else_is_replaced() {
@@ -23,4 +23,10 @@ fn only_a_whole_backup_gets_its_name_and_nothing_else_is_replaced() {
     assert!(refused(tmp.path()).contains("is a directory"));
     assert!(refused(&tmp.path().join("no/where")).contains("create the directory first"));
     assert_eq!(fs::read(&file).expect("there"), b"a thesis");
+}
+
+#[test]
+fn only_the_bare_word_list_is_questioned() {
+    let asks = ["list", "./list", "list.bak"].map(|file| question_if_mistaken(file.as_ref()).is_some());
+    assert_eq!(asks, [true, false, false]);
 }

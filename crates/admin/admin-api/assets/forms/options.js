@@ -101,12 +101,15 @@ export function changeOptions(claim, label, kind) {
       // A redundancy of `none` follows the first one, which is that of all data.
       const general = options.find((option) => option.kind === "redundancy");
       const inEffect = (option) => (option.kind === "redundancy" && option.value === "none" ? general : option).value;
+      const follows = (option, value) => option.kind === "redundancy" && /^\s*none\s*$/i.test(value);
+      const newGeneral = pairs.find(([option]) => option === general)?.[1] ?? general?.value;
+      const after = pairs.map(([option, value]) => [option, follows(option, value) ? newGeneral : value]);
       return {
         words: ["volume", "set", title, ...asFlags(pairs)],
         request: modifyVolume(claim.volume, asChanges(pairs)),
         obstacle: pairs.length === 0 && NO_EDIT,
         done: `Changed the settings of ${title}`,
-        ...danger(pairs, inEffect, title),
+        ...danger(after, inEffect, title),
       };
     },
   });
