@@ -84,7 +84,9 @@ impl<B: Backend> Api<B> {
 fn explain(errno: &str) -> HttpError {
     let why = match errno {
         "EBUSY" => {
-            return HttpError::unavailable("another quota is being counted; try again when that has finished");
+            return HttpError::unavailable(
+                "another quota is being counted; try again when that has finished",
+            );
         }
         "ENODATA" => "there is no such quota",
         "ESTALE" | "ENOENT" => "the directory was removed",

@@ -213,7 +213,8 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_option() {
-        let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/use/smb.md"));
+        let manual =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/use/smb.md"));
         let manual = manual.expect("the manual");
         for (name, _) in ALLOWED {
             assert!(manual.contains(&format!("`{name}`")), "{name}");

@@ -7,7 +7,7 @@ import { bytes, quote } from "../format.js";
 import { parseSize, quantity } from "../parse.js";
 import { findClaim, titleOf } from "../store.js";
 import { commandLine } from "../widgets.js";
-import { changeVolume, checkName, checkSize, readIfServed, stamp } from "./common.js";
+import { changeVolume, checkName, checkSize, readIfServed, stamp } from "./inputs.js";
 
 const MODES = {
   ReadWriteOnce: "Pods on one node; the fastest mode",

@@ -4,7 +4,7 @@ import { action } from "../actions.js";
 import { read } from "../api.js";
 import { capital } from "../format.js";
 import { titleOf } from "../store.js";
-import { readIfServed } from "./common.js";
+import { readIfServed } from "./inputs.js";
 
 export const optionsRoute = ({ volume }) => `volume-options?volume=${encodeURIComponent(volume)}`;
 

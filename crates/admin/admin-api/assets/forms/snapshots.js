@@ -3,7 +3,7 @@
 import { action } from "../actions.js";
 import { bytes, dateTime } from "../format.js";
 import { isKubernetes, titleOf, volumeTitle } from "../store.js";
-import { checkName, stamp } from "./common.js";
+import { checkName, stamp } from "./inputs.js";
 
 export const takeSnapshot = (claim) =>
   action({

@@ -5,7 +5,7 @@ import { bytes } from "../format.js";
 import { parseSize, sizeText } from "../parse.js";
 import { isKubernetes, titleOf, volumeTitle } from "../store.js";
 import { cloneClaim, cloneToClaim, createClaim, expandClaim, recoverClaim } from "./claims.js";
-import { changeVolume, checkSize, readIfServed, volumeName } from "./common.js";
+import { changeVolume, checkSize, readIfServed, volumeName } from "./inputs.js";
 import { asChanges, asFlags, edited, modifyVolume, optionField } from "./options.js";
 
 export const create = () => action({ isMain: true, ...(isKubernetes() ? createClaim() : createVolume()) });

@@ -22,7 +22,7 @@ static FILES: &[(&str, &str)] = embed![
     "fields.js",
     "format.js",
     "forms/claims.js",
-    "forms/common.js",
+    "forms/inputs.js",
     "forms/options.js",
     "forms/quotas.js",
     "forms/snapshots.js",

@@ -200,8 +200,8 @@ async fn a_row_that_does_not_fit_is_told() {
         ),
         (ExtentRow { stored_len: 8999, ..good }, ReadExtentError::Damaged { extent, at: 8999, source: None }),
         (
-            ExtentRow { codec: types::Codec::numbered(3), ..good },
-            ReadExtentError::UnknownCodec { extent, codec: 3 },
+            ExtentRow { codec: types::Codec::numbered(4), ..good },
+            ReadExtentError::UnknownCodec { extent, codec: 4 },
         ),
         (
             ExtentRow { group: GroupId(4), ..good },

@@ -1,4 +1,4 @@
-// Fields and helpers that several forms share.
+// Fields, checks and requests that several forms share.
 
 import { read } from "../api.js";
 import { parseSize } from "../parse.js";
