@@ -48,7 +48,7 @@ A dangerous command asks first if standard input is a terminal. `--yes` or `-y` 
 | `snapshot delete`, `disk fail`, `conflict resolve`, `replication promote --force` | Answer `y`. | Proceeds. |
 | `metadata release`, `remove`, `recover`, and `partitions` with a higher `--count` | Answer `y`. | Proceeds. |
 
-A script that you start at a terminal inherits that terminal, and so does a command under `kubectl exec -it` or `ssh -t`. Give it `--yes`, or redirect its input from `/dev/null`. A command that proceeds without a terminal also does so in the background.
+A script that you start at a terminal inherits that terminal, and so does a command that you run in a pod or over SSH with `-t`. Give it `--yes`, or redirect its input from `/dev/null`. A command that proceeds without a terminal also does so in the background.
 
 ## Sizes
 
