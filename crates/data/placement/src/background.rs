@@ -224,7 +224,9 @@ impl Loops {
         let mut trouble = None;
         loop {
             let (began, served) = (self.clock.elapsed(), driver.served());
-            let outcome = jobs.step().await.map(|step| match step {
+            let stepped = jobs.step().await;
+            let began = began + jobs.take_time_lost();
+            let outcome = stepped.map(|step| match step {
                 JobsStep::Idle => watch_every,
                 // Unlike a rebuild, a job has no copies at stake, and its steps are larger.
                 JobsStep::More => between_steps.max(2 * self.yielding(&driver, began, served)),

@@ -2,6 +2,7 @@
 //!
 //! Slots are moved by `plan` and `backfill`; here such jobs are only watched. Extents are relocated from here.
 
+mod bucket_waits;
 mod drain;
 mod emptying;
 pub(crate) mod labels;
@@ -12,6 +13,7 @@ mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 
@@ -23,6 +25,7 @@ use crate::records::Goal;
 use crate::relocate::Relocator;
 use crate::stats::PlacementStats;
 use crate::view::{GroupView, View};
+use bucket_waits::BucketWaits;
 use emptying::Emptying;
 
 /// Bytes that one step relocates to one group.
@@ -46,6 +49,7 @@ pub(crate) struct Jobs {
     rebalance: rebalance::State,
     passes: BTreeMap<u64, redundancy::Pass>,
     tiering: tiering::State,
+    bucket_waits: BucketWaits,
     upkeep: upkeep::State,
 }
 
@@ -57,9 +61,15 @@ impl Jobs {
             rebalance: rebalance::State::new(driver.elapsed()),
             passes: BTreeMap::new(),
             tiering: tiering::State::default(),
+            bucket_waits: BucketWaits::default(),
             upkeep: upkeep::State::default(),
             driver,
         }
+    }
+
+    /// The time since the last call that steps spent on failed reads from the bucket.
+    pub(crate) fn take_time_lost(&mut self) -> Duration {
+        self.bucket_waits.take_lost()
     }
 
     /// Takes one step of every running job. One that fails does not hold up the others.

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tooling::{shell, tree};
 
 use super::{
-    BACKGROUND_MAX, MIB, Test, await_heat, catch_up, garbage, has, holdfast, run_each, with_bucket,
+    BACKGROUND_MAX, MIB, Test, await_heat, catch_up, garbage, has, holdfast, run_each, stuck, with_bucket,
     with_volume, write_synced,
 };
 use crate::harness::s3::{Fault, RECOVERY_KEY, S3};
@@ -27,6 +27,7 @@ const TESTS: &[Test] = &[
     ("an older recovery point replaces an unreadable one only on request", allow_older),
     ("deleted files make room in a full bucket", garbage::full),
     ("a denied deletion holds up no other", garbage::denied),
+    ("a job proceeds while data waits to return from an unavailable bucket", stuck::jobs_proceed),
 ];
 
 /// The files of the prefix, each with its volume. `data` is mirrored, and only the bucket has the data of `default`.

@@ -1,4 +1,4 @@
-//! Reads that wait for the bucket do not delay other reads of their mount, and end with their programs.
+//! Reads that wait for the bucket delay neither other reads nor jobs, and end with their programs.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -9,8 +9,9 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use random::content;
+use serde_json::Value;
 
-use super::{BACKGROUND_MAX, MIB, write_synced};
+use super::{BACKGROUND_MAX, MIB, await_heat, with_bucket, with_volume, write_synced};
 use crate::harness::s3::{Fault, S3};
 use crate::harness::served::Served;
 use crate::harness::wait::until;
@@ -80,4 +81,32 @@ fn read_block(file: &File, expected: &[u8], number: usize) -> anyhow::Result<()>
     file.read_exact_at(&mut block, at as u64).with_context(|| format!("read at {at}"))?;
     ensure!(block == expected[at..at + BLOCK], "wrong bytes at {at}");
     Ok(())
+}
+
+/// Tiering shares its task with the jobs, which also yield to applications in proportion to the time that a step took.
+pub(super) fn jobs_proceed(dir: &Path, s3: &S3) -> anyhow::Result<()> {
+    let mut up = with_bucket(dir, s3)?;
+    up.args.extend((1..=2).map(|disk| format!("--disk={}", dir.join(format!("disk-{disk}")).display())));
+    up.args.push("--redundancy=replica:1".into());
+    let (served, offloaded) = with_volume(&mut up, "--tier s3-only")?;
+    write_synced(&offloaded.join("file"), &content(1, 96 * MIB))?;
+    await_heat(|line| up.ask(line), "offloaded_bytes", 96 * MIB)?;
+    write_synced(&up.mount.join("file"), &content(2, 64 * MIB))?;
+
+    s3.set_fault(Some(Fault::Outage));
+    up.ask("policy set data --tier local")?;
+    up.ask("policy set default --redundancy replica:2")?;
+    until(BACKGROUND_MAX, "the end of the conversion", || {
+        write_synced(&up.mount.join("busy"), &content(3, MIB))?;
+        let jobs: Vec<Value> = serde_json::from_str(&up.ask("job list --json")?)?;
+        Ok(jobs.iter().any(|job| job["kind"] == "redundancy" && job["state"] == "done"))
+    })?;
+    ensure!(s3.faulted() > 0, "no request met the outage");
+
+    s3.set_fault(None);
+    until(3 * BACKGROUND_MAX, "the return of the data", || {
+        let heat: Value = serde_json::from_str(&up.ask("heat data --json")?)?;
+        Ok(heat[0]["offloaded_bytes"] == 0)
+    })?;
+    served.stop().map(drop)
 }

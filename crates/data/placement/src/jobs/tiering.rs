@@ -274,7 +274,11 @@ impl Jobs {
         }
         self.tiering.is_unfinished |= self.driver.fall_back_to_bucket(&work.lost).await?;
         // Delete the last disk copy only after confirming that the bucket has the extent.
-        let verify = if is_owned { work.verify } else { Vec::new() };
+        let mut verify = if is_owned { work.verify } else { Vec::new() };
+        let (began, mut has_failed) = (self.driver.elapsed(), false);
+        if self.bucket_waits.is_paused(began) {
+            self.tiering.is_unfinished |= !std::mem::take(&mut verify).is_empty();
+        }
         for (read, (row, evicts)) in join_all(verify.iter().map(|(row, _)| self.driver.read_blob(row, 1)))
             .await
             .into_iter()
@@ -283,8 +287,12 @@ impl Jobs {
             match read {
                 Ok(_) => work.evict.extend(evicts.then_some(*row)),
                 Err(BucketError::Lost(_)) => work.detach.push(*row),
-                Err(BucketError::Unavailable(_) | BucketError::Full(_)) => self.tiering.is_unfinished = true,
+                Err(BucketError::Unavailable(_) | BucketError::Full(_)) => has_failed = true,
             }
+        }
+        if has_failed {
+            self.tiering.is_unfinished = true;
+            self.bucket_waits.note_failure(began, self.driver.elapsed());
         }
         if !work.detach.is_empty() {
             self.driver
@@ -304,7 +312,15 @@ impl Jobs {
                     self.tiering.is_unfinished = true;
                     continue;
                 };
+                let (began, is_recall) = (self.driver.elapsed(), rows.iter().any(ExtentRow::is_offloaded));
+                if is_recall && self.bucket_waits.is_paused(began) {
+                    self.tiering.is_unfinished = true;
+                    continue;
+                }
                 let relocated = self.relocator.relocate(rows, &view.joined(to)).await?;
+                if is_recall && relocated.bytes == 0 && relocated.deferred > 0 {
+                    self.bucket_waits.note_failure(began, self.driver.elapsed());
+                }
                 self.driver.charge(relocated.bytes);
                 // Extents of a local volume that have returned from the bucket are detached by the next pass.
                 let is_local = |row: &ExtentRow| {
