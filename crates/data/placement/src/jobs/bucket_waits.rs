@@ -1,8 +1,10 @@
 //! Keeps an unavailable bucket from starving the jobs.
 //!
-//! Tiering shares its task with drains and all other jobs, and a read from an unavailable bucket takes seconds to fail. After such a
-//! failure, tiering therefore leaves the bucket alone for a multiple of the time that it lost. That time was no load on the disks,
-//! so the task does not yield to applications for it either.
+//! Tiering shares its task with all jobs. In a task of its own, it could write an extent with a redundancy that a conversion has
+//! just replaced, after the conversion has passed that extent.
+//!
+//! But a read from an unavailable bucket takes seconds to fail. After such a failure, tiering therefore leaves the bucket alone for
+//! a multiple of the time that it lost. That time was no load on the disks, so the task does not yield to applications for it either.
 
 use std::time::Duration;
 

@@ -272,7 +272,13 @@ impl Jobs {
                 None => self.tiering.is_unfinished = true,
             }
         }
-        self.tiering.is_unfinished |= self.driver.fall_back_to_bucket(&work.lost).await?;
+        let began = self.driver.elapsed();
+        if self.bucket_waits.is_paused(began) {
+            self.tiering.is_unfinished |= !work.lost.is_empty();
+        } else if self.driver.fall_back_to_bucket(&work.lost).await? {
+            self.tiering.is_unfinished = true;
+            self.bucket_waits.note_failure(began, self.driver.elapsed());
+        }
         // Delete the last disk copy only after confirming that the bucket has the extent.
         let mut verify = if is_owned { work.verify } else { Vec::new() };
         let (began, mut has_failed) = (self.driver.elapsed(), false);
