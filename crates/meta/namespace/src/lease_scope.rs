@@ -81,7 +81,7 @@ impl InoRanges {
         self.0.is_empty()
     }
 
-    /// The ranges, in ascending order.
+    /// The ranges of inode numbers, in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<Ino>> {
         self.0.iter().map(|(first, last)| *first..=*last)
     }

@@ -25,7 +25,7 @@ pub enum User {
     },
     /// Another filesystem that is mounted on or below the mount point.
     Mount {
-        /// The mount point of that filesystem.
+        /// Where the other filesystem is mounted.
         path: PathBuf,
     },
 }

@@ -49,7 +49,7 @@ pub(crate) struct Piece<'a> {
     /// The file's quota directory.
     pub(crate) label: Ino,
     pub(crate) owners: Owners,
-    /// On a shared mount: the [term](meta_client::Leases::write_term) of the write lease under which it was prepared.
+    /// On a shared mount: the [term](meta_client::Leases::write_term) of the lease under which this write was prepared.
     pub(crate) term: Option<u64>,
 }
 

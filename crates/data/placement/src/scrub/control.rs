@@ -135,7 +135,7 @@ impl ScrubControl {
     }
 }
 
-/// Applies a request after `passes` complete passes, and describes what it has changed.
+/// Applies a request to the scrub's settings, and describes the changes. `passes` is the number of completed scrubs.
 fn apply(settings: &mut Settings, request: ScrubRequest, passes: u64) -> Vec<String> {
     fn set<T: PartialEq>(field: &mut T, value: T, text: impl Into<String>) -> Option<String> {
         let is_new = *field != value;

@@ -71,8 +71,8 @@ fn step(tx: &mut Tx<'_, '_>, state: &Replication, membership: &mut Membership) -
 fn clear(tx: &mut Tx<'_, '_>, staging: Staging, cursor: &mut Vec<u8>) -> Outcome<bool> {
     let names = keys::prefix(tx.id, kind::DENTRY);
     let from = names.clone().max(cursor.clone());
-    // The staging directory has the highest inode number, so its entries come last, when all other directories are
-    // empty.
+    // Unlinked files are parked in the replication's staging directory. It has the highest inode number, so the scan
+    // reaches its entries last, when all other directories are empty.
     let parked = keys::of_inode(tx.id, kind::DENTRY, staging.0);
     let to = if from < parked { parked.clone() } else { keys::after(&names) };
     let found = reclaim::some::<Dentry>(tx, &from, &to, STEPS_MAX)?;

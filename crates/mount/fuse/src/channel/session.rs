@@ -265,7 +265,7 @@ fn has_more(connection: &Connection) -> bool {
     let device = connection.device();
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     let found = rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&at_once));
-    // If poll(2) fails, assume that there is one. The next request then shows whether the resends are over.
+    // If poll(2) fails, assume that a request is queued. That request then shows whether the kernel is still resending.
     !matches!(found, Ok(0))
 }
 

@@ -148,8 +148,8 @@ impl Compaction {
             }
             walk.busy = 0;
             walk.found.pop_front();
-            // Space may have become scarcer since the window was found, which changes the windows that
-            // qualify.
+            // Which file ranges are worth compacting depends on the free space, which may have changed since this
+            // range was found.
             if !need.wants(&window) {
                 return Ok(Duration::ZERO);
             }

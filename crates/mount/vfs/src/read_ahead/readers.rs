@@ -21,7 +21,7 @@ const RUNS_MAX: usize = 2 * STREAMS_MAX;
 const SEQUENTIAL_READS: u32 = 3;
 const SEQUENTIAL_BYTES: u64 = 64 << 10;
 
-/// A stream with batches can be replaced once the file has had this many other reads.
+/// A sequential reader that holds read-ahead data counts as abandoned once the file has had this many other reads.
 const ABANDONED_READS: u64 = 8 * STREAMS_MAX as u64;
 
 /// After this many seconds without a read, a stream is forgotten.
@@ -118,7 +118,7 @@ impl Readers {
             Some(index) => self.runs.remove(index),
             None => Run { range: read.range.clone(), reads: 0, first_read: self.reads },
         };
-        // A run's first read absorbs no later runs, or a reader that goes backwards would look sequential.
+        // Do not join a lone read to the reads that follow it in the file, or a backward reader would look sequential.
         let (end, later) = if run.reads > 0 { self.absorb(read.range.end) } else { (read.range.end, 0) };
         (run.range.end, run.reads) = (end, run.reads.saturating_add(later).saturating_add(1));
         let len = run.range.end - run.range.start;
