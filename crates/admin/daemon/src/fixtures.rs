@@ -87,6 +87,7 @@ pub fn blank_report() -> Report {
         placement: None,
         bucket: None,
         replication: None,
+        volume_backups: None,
         metadata: Some(metadata),
         memory: None,
         sizing: Some(status::sizing::SizingReport::default()),

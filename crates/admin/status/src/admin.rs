@@ -166,6 +166,8 @@ pub enum AdminRequest {
     Conflict(crate::conflict::ConflictRequest),
     /// Lists or changes the protected metadata backups: [`AdminAnswer::Backups`].
     Backups(crate::backup::BackupRequest),
+    /// Shows or changes volume backups, their targets and their plans: [`AdminAnswer::VolumeBackup`].
+    VolumeBackup(crate::volume_backup::VolumeBackupRequest),
     /// Lists the partitions of the metadata, or begins to add some: [`AdminAnswer::Partitions`].
     Partitions {
         /// The number of partitions to grow to, or `None` to only list them.
@@ -226,6 +228,8 @@ pub enum AdminAnswer {
     Conflicts(crate::conflict::ConflictPage),
     /// Protected metadata backups.
     Backups(crate::backup::ProtectedBackups),
+    /// Volume backups, their targets or their plans.
+    VolumeBackup(crate::volume_backup::VolumeBackupAnswer),
     /// The partitions of the metadata.
     Partitions(crate::partitions::PartitionsReport),
     /// A page of a check.

@@ -12,6 +12,7 @@
 //! | `api`, `finding` | the envelopes of the JSON API; the findings of `holdfast doctor` |
 //! | `kubernetes` | claims, classes and gateways as the API shows them; requests that change claims |
 //! | `backup` | the protection of metadata backups |
+//! | `volume_backup` | requests about volume backups, their targets, plans and restores, and their state |
 //! | `damage` | what can be read, and with how many copies |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
@@ -67,6 +68,7 @@ pub mod snapshot;
 pub mod text;
 pub mod token;
 pub mod volume;
+pub mod volume_backup;
 
 pub use certificate::CertificateReport;
 pub use leases::{ContendedReport, LateCause, LateHolderReport, LateOutcome, LeaseReport};

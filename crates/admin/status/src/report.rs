@@ -99,6 +99,9 @@ pub struct Report {
     /// Other sites and the replications to them; `None` unless there are some and this process is the metadata leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<crate::replication::SitesReport>,
+    /// Backup targets, plans and restores; `None` unless there are some and this process is the metadata leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_backups: Option<crate::volume_backup::VolumeBackupsReport>,
     /// Its metadata service, unless that is another process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<MetadataReport>,
@@ -490,6 +493,7 @@ impl Report {
             placement: None,
             bucket: None,
             replication: None,
+            volume_backups: None,
             metadata: None,
             memory: None,
             sizing: None,

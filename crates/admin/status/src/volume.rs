@@ -141,6 +141,9 @@ pub struct VolumeReport {
     /// Set while the disks are so full that it would not get all its time in the trash.
     #[serde(default)]
     pub early_purge: Option<EarlyPurge>,
+    /// The plans that back it up; `None` if the server has no volume backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<crate::volume_backup::Coverage>,
 }
 
 /// When a volume in the trash is purged before its time because the disks are short of space.

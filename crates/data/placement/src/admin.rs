@@ -99,6 +99,7 @@ impl Driver {
             | AdminRequest::Snapshot(_)
             | AdminRequest::Conflict(_)
             | AdminRequest::Backups(_)
+            | AdminRequest::VolumeBackup(_)
             | AdminRequest::DamagedFiles
             | AdminRequest::Policy { .. }
             | AdminRequest::Scrub(_) => {

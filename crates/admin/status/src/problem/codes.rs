@@ -195,6 +195,22 @@ codes! {
     /// A failover would land on a smaller volume.
     SecondaryTooSmall = "secondary-too-small",
 
+    // Volume backups
+    /// No process runs volume backups: the replicator is stopped, or is too old.
+    NoBackupWorker = "no-backup-worker",
+    /// A plan has no complete backup from its last two intervals.
+    VolumeBackupOverdue = "volume-backup-overdue",
+    /// Volume backups are damaged or partial, or their locks are not renewed.
+    VolumeBackupAtRisk = "volume-backup-at-risk",
+    /// A backup target cannot be used, or a plan's last attempt has failed.
+    VolumeBackupFailing = "volume-backup-failing",
+    /// A backup target has no Object Lock, so stolen credentials can delete its backups.
+    VolumeBackupUnlocked = "volume-backup-unlocked",
+    /// No backup plan covers a volume.
+    NoVolumeBackup = "no-volume-backup",
+    /// The restore of a volume backup has failed.
+    RestoreFailed = "restore-failed",
+
     // Kubernetes
     /// A node cannot open the FUSE device.
     NoFuse = "no-fuse",

@@ -1,0 +1,168 @@
+//! The state of targets, plans and restores. Its size does not depend on the number of backups.
+
+use serde::{Deserialize, Serialize};
+
+use super::{DamagedFile, PlanSpec, Progress, RestoreSpec, TargetSpec};
+use crate::problem::Problem;
+use crate::replication::Requests;
+
+states! {
+    /// Whether the worker can use a target.
+    TargetState {
+        /// The worker has not tested these settings yet.
+        Untested = "untested",
+        /// It works.
+        Ready = "ready",
+        /// Its test or its maintenance fails for the reason in its message. The worker keeps trying.
+        Failing = "failing",
+    }
+    /// What a plan is doing.
+    PlanState {
+        /// No backup is due.
+        Idle = "idle",
+        /// A backup is due, and waits for the worker or for other backups.
+        Waiting = "waiting",
+        /// A backup is running.
+        Running = "running",
+        /// It was paused.
+        Paused = "paused",
+        /// The last attempt has failed for the reason in its message. The worker keeps trying.
+        Failing = "failing",
+        /// One of its volumes was deleted, so it takes no backups.
+        Stopped = "stopped",
+    }
+    /// What a restore is doing.
+    RestoreState {
+        /// It waits for the worker or for other restores, or retries after the error in its message.
+        Waiting = "waiting",
+        /// Data is being copied. The volume cannot be mounted yet.
+        Running = "running",
+        /// The volume can be mounted.
+        Done = "done",
+        /// It has ended for the reason in its message.
+        Failed = "failed",
+    }
+}
+
+/// All targets, plans and restores.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeBackupsReport {
+    /// The node of the worker; `None` if none is running.
+    pub worker: Option<String>,
+    /// Sorted by name.
+    pub targets: Vec<TargetReport>,
+    /// Sorted by name.
+    pub plans: Vec<PlanReport>,
+    /// Those that have not ended, and the latest of the others. Sorted by name.
+    pub restores: Vec<RestoreReport>,
+}
+
+/// A target.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct TargetReport {
+    /// Its settings.
+    #[serde(flatten)]
+    pub spec: TargetSpec,
+    /// Whether the worker can use it.
+    pub state: TargetState,
+    /// Why it fails.
+    pub message: Option<String>,
+    /// When the daily verification last ended.
+    pub last_verified: Option<u64>,
+    /// The backups that it has found damaged.
+    pub damaged_backups: u64,
+    /// When the first lock of a kept backup ends unless it is renewed.
+    pub locked_until: Option<u64>,
+    /// Damage, lapsing locks, and the lack of Object Lock. Their subject is the target.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
+}
+
+/// A plan.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct PlanReport {
+    /// Its settings, without the claims.
+    #[serde(flatten)]
+    pub spec: PlanSpec,
+    /// What it is doing.
+    pub state: PlanState,
+    /// Why it takes no backup, and what to do.
+    pub message: Option<String>,
+    /// Of the running backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
+    /// Its newest complete backup.
+    pub last_complete: Option<LastBackup>,
+    /// The shortest interval of its schedule.
+    pub interval_seconds: Option<u64>,
+    /// When the next scheduled backup is due.
+    pub next: Option<u64>,
+    /// Whether it has no complete backup from the last two intervals. A paused plan is never overdue.
+    pub overdue: bool,
+    /// Why its newest backup cannot be restored in full, or may not stay so.
+    pub at_risk: Option<String>,
+    /// Something that needs no action, such as the start of a new series.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Backups on request.
+    #[serde(default)]
+    pub manual: Requests,
+    /// The backup that finished the last request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manual_backup: Option<LastBackup>,
+}
+
+/// A backup that a plan has taken.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LastBackup {
+    /// Its ID.
+    pub id: String,
+    /// When its snapshot was taken.
+    pub taken: u64,
+    /// How long its last attempt took.
+    pub seconds: u64,
+    /// What that attempt uploaded.
+    pub uploaded_bytes: u64,
+    /// The files that could not be read. It is complete if there are none.
+    pub unreadable_files: u64,
+}
+
+/// A restore.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RestoreReport {
+    /// Its settings.
+    #[serde(flatten)]
+    pub spec: RestoreSpec,
+    /// What it is doing.
+    pub state: RestoreState,
+    /// Why it waits or has failed, and what to do.
+    pub message: Option<String>,
+    /// When it was requested.
+    pub started: u64,
+    /// How far it has come.
+    #[serde(default)]
+    pub progress: Progress,
+    /// How many files were not restored in full.
+    #[serde(default)]
+    pub damaged: u64,
+    /// The first of them.
+    #[serde(default)]
+    pub damaged_files: Vec<DamagedFile>,
+    /// The first path policies that the volume had. They are not restored.
+    #[serde(default)]
+    pub path_policies: Vec<crate::admin::PathRule>,
+}
+
+/// The plans that back up a volume.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Coverage {
+    /// Their names; empty if no plan covers the volume.
+    pub plans: Vec<String>,
+    /// When the newest complete backup of any of them was taken.
+    pub last_complete: Option<u64>,
+    /// Whether one of them is overdue.
+    pub overdue: bool,
+}

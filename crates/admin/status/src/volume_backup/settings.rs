@@ -1,0 +1,116 @@
+//! The settings of targets, plans and restores. They name files with secrets, and contain no secret.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// A place for volume backups. All paths are absolute, and are those of the worker's machine.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TargetSpec {
+    /// A DNS label of at most 63 characters.
+    pub name: String,
+    /// How to reach the bucket.
+    pub store: StoreSpec,
+    /// The file with the key that encrypts the backups.
+    pub key_file: PathBuf,
+    /// For how long Object Lock protects each kept backup at least; `None` without Object Lock.
+    pub lock_seconds: Option<u64>,
+    /// Only for restores: nothing in the bucket is written, deleted or locked, and no plan can use it.
+    pub read_only: bool,
+    /// The Kubernetes resource that manages it, such as `Cluster/holdfast`.
+    pub owner: Option<String>,
+}
+
+/// A prefix of an S3 bucket, with the values of the flags `--bucket` and `--s3-*`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreSpec {
+    /// `s3://BUCKET/PREFIX`.
+    pub bucket: String,
+    /// The URL of the server; `None` for AWS.
+    pub endpoint: Option<String>,
+    /// The region; `None` for `us-east-1`.
+    pub region: Option<String>,
+    /// Whether the bucket is part of the host name although there is an endpoint.
+    pub virtual_hosted: bool,
+    /// The file or directory with the access keys; `None` for the web identity in the worker's environment.
+    pub credentials: Option<PathBuf>,
+    /// The URL of the STS server for the web identity.
+    pub sts_endpoint: Option<String>,
+    /// The file with the trusted CA certificates.
+    pub ca: Option<PathBuf>,
+    /// The URL of a proxy without a password, or `env`.
+    pub proxy: Option<String>,
+    /// The file with `USER:PASSWORD` for the proxy.
+    pub proxy_credentials: Option<PathBuf>,
+}
+
+/// Which volumes are backed up together, where to, and how often.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlanSpec {
+    /// DNS labels with dots between them, of at most 128 characters in all.
+    pub name: String,
+    /// The target.
+    pub target: String,
+    /// The volumes, which must be in one metadata partition.
+    pub volumes: Vec<String>,
+    /// Intervals with the number of backups to keep, such as `1h:24,1d:14`; or `none` for manual backups only.
+    pub schedule: String,
+    /// Whether scheduled backups and their expiry are stopped.
+    pub paused: bool,
+    /// The claims to save with the backups, by the names of their volumes. Reports leave them out.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<String, SavedClaim>,
+    /// The Kubernetes resource that manages it, such as `BackupPlan/NAME` or `Volume/NAME`.
+    pub owner: Option<String>,
+}
+
+/// What a backup records of a volume's PersistentVolumeClaim.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedClaim {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its StorageClass.
+    pub storage_class: Option<String>,
+    /// Its VolumeAttributesClass.
+    pub attributes_class: Option<String>,
+    /// Its access modes, such as `ReadWriteOnce`.
+    pub access_modes: Vec<String>,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// Its annotations, without those that Kubernetes sets.
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// The restore of one volume of a backup into a new volume.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreSpec {
+    /// The name of the new volume.
+    pub name: String,
+    /// The target; `None` to search all.
+    pub target: Option<String>,
+    /// The backup's ID.
+    pub backup: String,
+    /// The volume's name in the backup; `None` if the backup has only one.
+    pub volume: Option<String>,
+    /// The metadata partition. By default, the volumes of one backup are restored into the same one.
+    pub partition: Option<u8>,
+    /// The size; `None` for that in the backup.
+    pub bytes: Option<u64>,
+    /// Options of [`types::VOLUME_OPTIONS`] that replace those in the backup, by name.
+    pub options: BTreeMap<String, String>,
+    /// Allow `options` to restore an encrypted volume without encryption.
+    pub allow_unencrypted: bool,
+    /// Restore what remains of a damaged or partial backup.
+    pub partial: bool,
+    /// The Kubernetes resource that manages it, such as `Volume/NAME`. Where Kubernetes manages the volumes, a restore without one
+    /// is refused.
+    pub owner: Option<String>,
+}
