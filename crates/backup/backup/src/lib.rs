@@ -1,0 +1,12 @@
+//! Takes, expires and restores volume backups. docs/design/backups.md explains the design.
+//!
+//! Nothing here has a timer, a socket or state that must survive: that is in the metadata and in the bucket. The caller decides
+//! when each operation runs, and may drop its future at any time.
+//!
+//! | module | has |
+//! |---|---|
+//! | `error` | the errors of all operations |
+
+mod error;
+
+pub use error::{Error, ErrorKind};
