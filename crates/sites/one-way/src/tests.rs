@@ -1,15 +1,12 @@
 //! Two sites in memory, on the real state machine and the real extent code.
 
-mod cluster;
 mod failover;
-mod files;
 mod format;
 mod gaps;
 mod histories;
 mod malformed;
 mod policies;
 mod rounds;
-mod tree;
 mod world;
 
 /// The first `count` seeds, or those of `HOLDFAST_SEEDS=FROM..TO`.

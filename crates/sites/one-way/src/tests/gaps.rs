@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use namespace::replication::{Action, KEPT_PREFIX};
 use namespace::{Answer, Command, ExtentRow, MapSegment, NewKind, Query};
 use random::content;
+use site_fixture::{Cluster, ROOT};
 use types::{Encryption, Ino, SessionId, VolumeId, VolumeOptions};
 
-use super::cluster::{Cluster, ROOT};
 use super::rounds::write_large;
 use super::world::{EAST, NAME, WEST, World};
 use crate::{ErrorKind, control};

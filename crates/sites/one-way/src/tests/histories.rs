@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::replication::Action;
 use namespace::{Reply, SnapshotChange};
+use site_fixture::Mount;
 use types::{Compression, Encryption, VolumeOptions};
 
-use super::files::Mount;
 use super::seeds;
 use super::world::{EAST, WEST, World};
 use crate::Role;

@@ -7,10 +7,9 @@ use futures_util::FutureExt;
 use namespace::replication::{Attributes, Offer, Outline, PAYLOAD_MAX, RECORDS_MAX, Record};
 use namespace::{LoggedWrite, NewKind, Owner, OwnerLimits};
 use random::Random;
+use site_fixture::{SIZE, acl};
 use types::{Dseq, FILE_SIZE_MAX, Ino, Nanos};
 
-use super::cluster::SIZE;
-use super::files::acl;
 use super::seeds;
 use super::world::{EAST, WEST, World};
 use crate::protocol::{Decision, Delivery, Request, Response};

@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use namespace::{Answer, Command, ExtentRow, NewKind, PlacementChange, Query, RenameMode, Reply};
 use random::content;
+use site_fixture::ROOT;
 use types::{Ino, PathPolicy, Redundancy};
 
-use super::cluster::ROOT;
 use super::world::{EAST, WEST, World};
 
 const MIB: usize = 1 << 20;

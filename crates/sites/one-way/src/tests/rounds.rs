@@ -6,10 +6,9 @@ use clock::Clock;
 use namespace::replication::Action;
 use namespace::{Answer, Command, NewKind, Query, Reply, SnapshotChange};
 use random::content;
+use site_fixture::{Mount, ROOT, SIZE};
 use types::{Encryption, Errno, Ino, Redundancy, VolumeOptions};
 
-use super::cluster::{ROOT, SIZE};
-use super::files::Mount;
 use super::world::{EAST, WEST, World};
 use crate::ErrorKind;
 

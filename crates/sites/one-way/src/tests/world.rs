@@ -1,54 +1,32 @@
 //! Two clusters, their replicators, and a link that reorders and loses messages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::sync::{Arc, OnceLock, Weak};
 
-use namespace::SnapshotId;
+use extents::Extents;
 use namespace::replication::{Action, RECORDS_MAX};
+use namespace::{SessionInfo, SnapshotId, VolumeInfo};
 use parking_lot::Mutex;
 use random::Random;
-use types::{VolumeId, VolumeOptions};
+use site_fixture::{Cluster, Faults, Mount, NODE, Tree};
+use types::{SessionId, VolumeId, VolumeOptions};
 
-use super::cluster::{Cluster, NODE};
-use super::files::Mount;
-use super::tree::Tree;
-use crate::{BoxFuture, Error, ErrorKind, Link, Replication, Replicator, Role, Round, Site, control};
+use crate::{
+    BoxFuture, Error, ErrorKind, Link, Replication, Replicator, Role, Round, Site, Storage, control,
+};
 
 pub(super) const NAME: &str = "dr";
 pub(super) const EAST: usize = 0;
 pub(super) const WEST: usize = 1;
 
-/// The steps at which the link, a leader or a replicator can die.
-#[derive(Default)]
-pub(super) struct Faults(Mutex<Plan>);
-
-#[derive(Default)]
-struct Plan {
-    step: u64,
-    failing: std::ops::Range<u64>,
-    first_hit: Option<&'static str>,
-}
-
-impl Faults {
-    pub(super) fn pass(&self, place: &'static str) -> Result<(), String> {
-        let mut plan = self.0.lock();
-        plan.step += 1;
-        if plan.failing.contains(&(plan.step - 1)) {
-            Err(format!("died {}", plan.first_hit.get_or_insert(place)))
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Fails one step, or with `is_crash` all from there on.
-    pub(super) fn arm(&self, step: u64, is_crash: bool) {
-        *self.0.lock() =
-            Plan { step: 0, failing: step..if is_crash { u64::MAX } else { step + 1 }, first_hit: None };
-    }
-
-    /// Returns where the fault happened, if it did.
-    pub(super) fn disarm(&self) -> Option<&'static str> {
-        std::mem::take(&mut *self.0.lock()).first_hit
+impl Storage for Cluster {
+    fn extents<'a>(
+        &'a self,
+        volume: &'a VolumeInfo,
+        session: Option<SessionInfo>,
+    ) -> BoxFuture<'a, Result<Arc<Extents>, String>> {
+        Box::pin(ready(Ok(Arc::new(self.open(volume, session.map_or(SessionId(0), |info| info.session))))))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::{pending, ready};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,30 +14,36 @@ use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::replication::ReplicationQuery;
 use namespace::{
     Answer, Command, Cred, Entry, Envelope, MemoryRows, PlacementChange, Query, Reply, Rows, RowsError,
-    SessionInfo, SlotRef, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotQuery, VolumeInfo,
+    SlotRef, SnapshotAnswer, SnapshotChange, SnapshotId, SnapshotQuery, VolumeInfo,
 };
 use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 use store::DiskId;
 use types::{Nanos, SessionId, VolumeId, VolumeOptions};
 
-use super::world::Faults;
-use crate::{BoxFuture, Storage};
+use crate::Faults;
 
-pub(super) const ROOT: Cred = Cred { uid: 0, gid: 0 };
-pub(super) const NODE: u64 = 7;
-pub(super) const SIZE: u64 = 64 << 20;
+/// The credentials of the superuser.
+pub const ROOT: Cred = Cred { uid: 0, gid: 0 };
+/// The only node.
+pub const NODE: u64 = 7;
+/// The size of each volume.
+pub const SIZE: u64 = 64 << 20;
 
+/// The state machine of the metadata service.
 #[derive(Clone)]
-pub(super) struct Metadata {
-    pub(super) rows: MemoryRows,
-    pub(super) time: i64,
+pub struct Metadata {
+    /// Its rows.
+    pub rows: MemoryRows,
+    /// The time of the last command, in nanoseconds.
+    pub time: i64,
     /// The volumes that the leader would send `Reclaim` to.
     woken: BTreeSet<VolumeId>,
 }
 
 impl Metadata {
-    pub(super) fn send(&mut self, slot: Option<SlotRef>, command: Command) -> Reply {
+    /// Applies a command.
+    pub fn send(&mut self, slot: Option<SlotRef>, command: Command) -> Reply {
         match &command {
             Command::Snapshot(change) => self.woken.extend(change.reclaims()),
             Command::CloseSession { volume, .. } | Command::DeleteVolume { volume } => {
@@ -53,20 +60,24 @@ impl Metadata {
         replies.remove(0)
     }
 
-    pub(super) fn change(&mut self, change: SnapshotChange) -> Reply {
+    /// Applies a command about snapshots.
+    pub fn change(&mut self, change: SnapshotChange) -> Reply {
         self.send(None, Command::Snapshot(change))
     }
 
-    pub(super) fn ask(&self, query: Query) -> Answer {
+    /// Answers a query.
+    pub fn ask(&self, query: Query) -> Answer {
         namespace::query(&self.rows, &query).unwrap()
     }
 
-    pub(super) fn volume(&self, volume: VolumeId) -> VolumeInfo {
+    /// A volume that exists.
+    pub fn volume(&self, volume: VolumeId) -> VolumeInfo {
         let Answer::Volume(info) = self.ask(Query::Volume { volume }) else { panic!("no volume {volume}") };
         info
     }
 
-    pub(super) fn snapshots(&self, volume: VolumeId) -> Vec<(String, SnapshotId)> {
+    /// The snapshots of a volume, with their names.
+    pub fn snapshots(&self, volume: VolumeId) -> Vec<(String, SnapshotId)> {
         let answer = self.ask(Query::Snapshots(SnapshotQuery::Catalog(volume)));
         let Answer::Snapshots(SnapshotAnswer::Catalog(catalog)) = answer else { panic!("{answer:?}") };
         let visible = catalog.snapshots.into_iter().filter(|snapshot| !snapshot.is_deleted);
@@ -75,7 +86,8 @@ impl Metadata {
             .collect()
     }
 
-    pub(super) fn clone_of(&mut self, source: SnapshotId, name: &str) -> VolumeId {
+    /// Clones a snapshot.
+    pub fn clone_of(&mut self, source: SnapshotId, name: &str) -> VolumeId {
         let (name, options) = (name.into(), VolumeOptions::default());
         let reply = self.change(SnapshotChange::Clone { source, name, limit: SIZE, options });
         let Reply::Volume(clone) = reply else { panic!("{reply:?}") };
@@ -93,13 +105,15 @@ impl Metadata {
         }
     }
 
-    pub(super) fn settle(&mut self) {
+    /// Completes all background work.
+    pub fn settle(&mut self) {
         while !self.woken.is_empty() {
             self.reclaim(1_000);
         }
     }
 
-    pub(super) fn fsck(&self) {
+    /// Panics unless all rows are consistent.
+    pub fn fsck(&self) {
         let Answer::Volumes(volumes) = self.ask(Query::Volumes) else { panic!("no volumes") };
         for volume in volumes.iter().map(|volume| volume.id).chain([VolumeId(0)]) {
             assert_eq!(namespace::check(&self.rows, volume, &mut |_| {}).unwrap(), []);
@@ -107,15 +121,17 @@ impl Metadata {
     }
 }
 
-pub(super) struct Cluster {
+/// A metadata service, its disks and its clock.
+pub struct Cluster {
     metadata: Mutex<Metadata>,
-    pub(super) disk: Arc<MemoryStore>,
+    /// The disk of all other volumes.
+    pub disk: Arc<MemoryStore>,
     /// The disks of erasure-coded volumes.
-    pub(super) shards: [Arc<MemoryStore>; 3],
+    pub shards: [Arc<MemoryStore>; 3],
     /// How many rows the engine's queries have read.
-    pub(super) rows_read: AtomicU64,
+    pub rows_read: AtomicU64,
     /// The feature level that the replicator sees.
-    pub(super) level: AtomicU32,
+    pub level: AtomicU32,
     slept: Mutex<Duration>,
     key: [u8; 32],
     random: Mutex<Random>,
@@ -124,7 +140,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// The clocks of the sites are a year apart.
-    pub(super) fn start(site: u8, seed: u64, faults: Arc<Faults>) -> Arc<Cluster> {
+    pub fn start(site: u8, seed: u64, faults: Arc<Faults>) -> Arc<Cluster> {
         let time = (50 + i64::from(site)) * 365 * 86_400 * 1_000_000_000;
         let mut metadata = Metadata { rows: MemoryRows::default(), time, woken: BTreeSet::new() };
         metadata.send(None, Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
@@ -144,11 +160,13 @@ impl Cluster {
         })
     }
 
-    pub(super) fn metadata(&self) -> MutexGuard<'_, Metadata> {
+    /// Locks the state machine.
+    pub fn metadata(&self) -> MutexGuard<'_, Metadata> {
         self.metadata.lock()
     }
 
-    pub(super) fn create_volume(&self, name: &str, options: VolumeOptions) -> VolumeId {
+    /// Creates a volume of [`SIZE`] bytes.
+    pub fn create_volume(&self, name: &str, options: VolumeOptions) -> VolumeId {
         let (name, hash_key) = (name.into(), [self.key[0]; 16]);
         let create = match options.is_default() {
             true => Command::CreateVolume { name, limit: SIZE, hash_key, mode: 0o755, cred: ROOT },
@@ -160,8 +178,23 @@ impl Cluster {
         volume
     }
 
+    /// A second cluster with the same rows and the same disks, such as a restored metadata backup or a copied machine.
+    pub fn copy(&self) -> Arc<Cluster> {
+        Arc::new(Cluster {
+            metadata: Mutex::new(self.metadata().clone()),
+            disk: Arc::clone(&self.disk),
+            shards: self.shards.clone(),
+            rows_read: AtomicU64::new(0),
+            level: AtomicU32::new(self.level.load(Relaxed)),
+            slept: Mutex::default(),
+            key: self.key,
+            random: Mutex::new(Random::new(self.random.lock().draw())),
+            faults: Arc::clone(&self.faults),
+        })
+    }
+
     /// Adds a group for `ec:2+1`, and one for the two copies that small extents get instead.
-    pub(super) fn add_coded_groups(&self) {
+    pub fn add_coded_groups(&self) {
         let (mut metadata, disks) = (self.metadata(), [[2; 16], [3; 16], [4; 16]]);
         for disk in disks {
             metadata.send(None, Command::AddDisk { disk, bytes: 1 << 30 });
@@ -171,7 +204,8 @@ impl Cluster {
         }
     }
 
-    pub(super) fn groups(&self) -> Vec<Group> {
+    /// The placement groups, with their disks.
+    pub fn groups(&self) -> Vec<Group> {
         let Answer::Groups(mut groups) = self.metadata().ask(Query::Groups) else { panic!("no groups") };
         let mut stores = Stores::new();
         for (id, disk) in (1..).zip([&self.disk].into_iter().chain(&self.shards)) {
@@ -181,7 +215,8 @@ impl Cluster {
         extents::join(groups, &stores)
     }
 
-    pub(super) fn open(&self, volume: &VolumeInfo, session: SessionId) -> Extents {
+    /// Access to a volume's extents.
+    pub fn open(&self, volume: &VolumeInfo, session: SessionId) -> Extents {
         let features =
             MetadataFeatures { level: self.level.load(Relaxed), intents: true, extended_intents: true };
         let placement = FixedPlacement::with_features(self.groups(), features);
@@ -221,16 +256,6 @@ impl MetaService for Cluster {
     }
 }
 
-impl Storage for Cluster {
-    fn extents<'a>(
-        &'a self,
-        volume: &'a VolumeInfo,
-        session: Option<SessionInfo>,
-    ) -> BoxFuture<'a, Result<Arc<Extents>, String>> {
-        Box::pin(ready(Ok(Arc::new(self.open(volume, session.map_or(SessionId(0), |info| info.session))))))
-    }
-}
-
 impl Clock for Cluster {
     fn now(&self) -> Nanos {
         Nanos(self.metadata().time)
@@ -241,7 +266,7 @@ impl Clock for Cluster {
     }
 
     /// A pause lets the background work run, and a timeout never expires.
-    fn sleep(&self, span: Duration) -> BoxFuture<'static, ()> {
+    fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         if span > Duration::from_secs(1) {
             return Box::pin(pending());
         }

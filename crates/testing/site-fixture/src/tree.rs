@@ -7,18 +7,19 @@ use extents::Extents;
 use namespace::{Answer, Attr, FileKind, Owner, Query, QuotaState, SnapshotId};
 use types::{Ino, SessionId, VolumeId};
 
-use super::cluster::{Cluster, Metadata};
+use crate::cluster::{Cluster, Metadata};
 
+/// The content of a volume, in a form that can be compared.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct Tree {
+pub struct Tree {
     /// Each name and each quota of an owner, as text.
-    pub(super) lines: BTreeMap<String, String>,
+    pub lines: BTreeMap<String, String>,
     /// The directory quotas, which a secondary does not show.
-    pub(super) quotas: Vec<(Ino, u64, u64)>,
+    pub quotas: Vec<(Ino, u64, u64)>,
 }
 
 /// Every name of a volume: its directory, itself, and what it stands for. The root comes first.
-pub(super) fn names(metadata: &Metadata, volume: VolumeId) -> Vec<(Ino, Vec<u8>, Attr)> {
+pub fn names(metadata: &Metadata, volume: VolumeId) -> Vec<(Ino, Vec<u8>, Attr)> {
     let Answer::Attr(root) = metadata.ask(Query::GetAttr { volume, ino: Ino::ROOT }) else {
         panic!("no root")
     };
@@ -35,12 +36,14 @@ pub(super) fn names(metadata: &Metadata, volume: VolumeId) -> Vec<(Ino, Vec<u8>,
 }
 
 impl Tree {
-    pub(super) async fn of_head(cluster: &Cluster, volume: VolumeId) -> Tree {
+    /// The present content of a volume.
+    pub async fn of_head(cluster: &Cluster, volume: VolumeId) -> Tree {
         let metadata = cluster.metadata().clone();
         Tree::read(cluster, &metadata, volume).await
     }
 
-    pub(super) async fn of_snapshot(cluster: &Cluster, snapshot: SnapshotId) -> Tree {
+    /// The content of a snapshot.
+    pub async fn of_snapshot(cluster: &Cluster, snapshot: SnapshotId) -> Tree {
         let mut scratch = cluster.metadata().clone();
         let view = scratch.clone_of(snapshot, "view");
         Tree::read(cluster, &scratch, view).await
@@ -87,8 +90,9 @@ impl Tree {
         tree
     }
 
+    /// Panics at the first line that differs.
     #[track_caller]
-    pub(super) fn assert_shows(&self, expected: &Tree) {
+    pub fn assert_shows(&self, expected: &Tree) {
         for name in self.lines.keys().chain(expected.lines.keys()) {
             assert_eq!(self.lines.get(name), expected.lines.get(name), "{name}");
         }

@@ -11,13 +11,14 @@ use namespace::{
 use random::{Random, content};
 use types::{Dseq, Errno, Ino, Nanos, VolumeId};
 
-use super::cluster::{Cluster, NODE, ROOT};
-use super::tree::names;
+use crate::cluster::{Cluster, NODE, ROOT};
+use crate::tree::names;
 
 /// Random offsets and lengths are below this.
 const SPAN: u64 = 12_000;
 
-pub(super) struct Mount {
+/// A session that sends the commands of an exclusive mount.
+pub struct Mount {
     cluster: Arc<Cluster>,
     session: SessionInfo,
     extents: Extents,
@@ -27,7 +28,8 @@ pub(super) struct Mount {
 }
 
 impl Mount {
-    pub(super) fn open(cluster: &Arc<Cluster>, volume: VolumeId) -> Result<Mount, Errno> {
+    /// Mounts a volume.
+    pub fn open(cluster: &Arc<Cluster>, volume: VolumeId) -> Result<Mount, Errno> {
         let info = cluster.metadata().volume(volume);
         let Answer::NextSession(session) = cluster.metadata().ask(Query::NextSession { volume }) else {
             panic!("no number")
@@ -45,7 +47,8 @@ impl Mount {
         }
     }
 
-    pub(super) fn call(&mut self, command: Command) -> Reply {
+    /// Runs a command in the session.
+    pub fn call(&mut self, command: Command) -> Reply {
         let (SessionInfo { volume, session, epoch, .. }, mut metadata) =
             (self.session, self.cluster.metadata());
         self.seq += 1;
@@ -59,7 +62,8 @@ impl Mount {
         }
     }
 
-    pub(super) fn create(&mut self, parent: Ino, name: &str, kind: NewKind) -> Ino {
+    /// Creates an inode with a name.
+    pub fn create(&mut self, parent: Ino, name: &str, kind: NewKind) -> Ino {
         match self.call(Command::Create {
             parent,
             name: name.into(),
@@ -81,7 +85,7 @@ impl Mount {
     }
 
     /// Writes one extent, with a map row for each `row_len` bytes.
-    pub(super) async fn write(&mut self, ino: Ino, start: u64, bytes: &[u8], row_len: usize) -> Reply {
+    pub async fn write(&mut self, ino: Ino, start: u64, bytes: &[u8], row_len: usize) -> Reply {
         let extent = self.extents.seal(bytes).await.unwrap();
         let segment = |(chunk, offset): (&[u8], u32)| Segment {
             start: start + u64::from(offset),
@@ -94,7 +98,7 @@ impl Mount {
     }
 
     /// Writes one extent, with a hole after each of its bytes.
-    pub(super) async fn write_scattered(&mut self, ino: Ino, start: u64, bytes: &[u8]) -> Reply {
+    pub async fn write_scattered(&mut self, ino: Ino, start: u64, bytes: &[u8]) -> Reply {
         let extent = self.extents.seal(bytes).await.unwrap();
         let segment =
             |offset: u32| Segment { start: start + 2 * u64::from(offset), len: 1, extent: extent.id, offset };
@@ -113,7 +117,7 @@ impl Mount {
     }
 
     /// Makes random calls, many of which fail.
-    pub(super) async fn work(&mut self, random: &mut Random, calls: u64) {
+    pub async fn work(&mut self, random: &mut Random, calls: u64) {
         for _ in 0..calls {
             let all = names(&self.cluster.metadata(), self.session.volume);
             let of_kind =
@@ -158,7 +162,8 @@ impl Mount {
         }
     }
 
-    pub(super) fn log(&mut self, ino: Ino, mut writes: Vec<LoggedWrite>) -> Reply {
+    /// Logs synced writes as an intent.
+    pub fn log(&mut self, ino: Ino, mut writes: Vec<LoggedWrite>) -> Reply {
         let cipher = self.extents.key().map(|key| extents::encrypt_writes(key, ino, &mut writes));
         self.call(Command::Intent(Intent { ino, grant: self.attr(ino).unwrap().grant, writes, cipher }))
     }
@@ -244,7 +249,7 @@ fn change_attributes(random: &mut Random, ino: Ino, dir: Ino) -> Command {
 }
 
 /// An ACL with the owner, one user, the group, the mask and the others.
-pub(super) fn acl(random: &mut Random) -> Vec<u8> {
+pub fn acl(random: &mut Random) -> Vec<u8> {
     let entries = [1, 2, 4, 16, 32].map(|tag| [tag, 0, random.below(8) as u8, 0, 9, 0, 0, 0]);
     [&[2, 0, 0, 0], entries.as_flattened()].concat()
 }
