@@ -8,7 +8,7 @@ use namespace::replication::Record;
 use crate::{Error, ErrorKind};
 
 /// Whether the records that a site's service has exported need the volume's key.
-pub(crate) fn has_encrypted(records: &[Record]) -> bool {
+pub fn has_encrypted(records: &[Record]) -> bool {
     records.iter().any(|record| matches!(record, Record::EncryptedIntent { .. }))
 }
 
@@ -22,8 +22,11 @@ pub(crate) fn has_plaintext(records: &[Record]) -> bool {
     records.iter().any(|record| matches!(record, Record::Intent { .. }))
 }
 
-/// Prepares exported records for the link.
-pub(crate) fn decrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
+/// Turns each `EncryptedIntent` of exported records into a `DecryptedIntent`.
+///
+/// # Errors
+/// An intent is corrupt, or the key is missing.
+pub fn decrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
     for record in records {
         if let Record::EncryptedIntent { ino, writes, cipher, repeated } = record {
             decrypt_writes(key_of(extents)?, *ino, cipher, writes).map_err(Error::malformed)?;

@@ -4,11 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use extents::Extents;
-use futures_util::future::{ready, try_join_all};
+use futures_util::future::ready;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use namespace::replication::{Action, Gap, Offer, ReplicationQuery, Role, Source};
-use namespace::{Flushed, LeaseAction, LeaseRequest, LeaseResponse};
-use types::{Ino, SessionId};
+use types::Ino;
 
 use crate::group::{self, Group};
 use crate::protocol::{Decision, Delivery, Request, Response, WINDOW};
@@ -31,14 +30,8 @@ impl Replicator {
         Ok(Round { bytes: self.status().sent_bytes - sent_before, records })
     }
 
-    /// A mount that does not flush in time delays nothing further: the snapshot has all that it has synced.
     async fn take_snapshots(&self, group: &Group) -> Result<(), Error> {
-        let flush = |volume| {
-            let action = LeaseAction::FlushMounts;
-            self.site.service.lease(LeaseRequest { volume, session: SessionId(0), generation: 0, action })
-        };
-        let responses = try_join_all(group.state.volumes.iter().copied().map(flush)).await?;
-        let is_flushed = responses.iter().all(|response| *response == LeaseResponse::Flushed(Flushed::All));
+        let is_flushed = self.site.flush_mounts(&group.state.volumes).await?;
         self.run(group, Action::Snapshot { point: draw(), is_flushed }).await.map(drop)
     }
 
@@ -223,12 +216,7 @@ impl Transfer<'_> {
 
     async fn read(&self, Listed { mut page, sources, extents }: Listed) -> Result<Delivery, Error> {
         let (Some(extents), site) = (extents, &self.replicator.site) else { return Ok(page) };
-        page.parts = match site.read_parts(&extents, sources.clone()).await {
-            Err(Error { kind: ErrorKind::Malformed, .. }) => {
-                gaps::read_around(site, &extents, sources, &mut page.records).await?
-            }
-            parts => parts?,
-        };
+        page.parts = site.read_payload(&extents, sources, &mut page.records).await?;
         if let Err(error) = intents::decrypt(&extents, &mut page.records) {
             // The snapshot would keep the corrupt intent for good, even after its file is deleted.
             self.abandon().await?;

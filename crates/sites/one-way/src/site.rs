@@ -7,13 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use clock::Clock;
 use extents::{CurrentRow, Extents};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meta_client::MetaService;
-use namespace::replication::Source;
-use namespace::{Answer, ExtentRow, SessionInfo, VolumeInfo, live_extent, row_of_extent};
-use types::ExtentId;
+use namespace::replication::{Record, Source};
+use namespace::{
+    Answer, ExtentRow, Flushed, LeaseAction, LeaseRequest, LeaseResponse, SessionInfo, VolumeInfo,
+    live_extent, row_of_extent,
+};
+use types::{ExtentId, SessionId, VolumeId};
 
-use crate::{BoxFuture, Error};
+use crate::{BoxFuture, Error, ErrorKind, gaps};
 
 /// How many extents of one page are read or written at once.
 pub(crate) const EXTENTS_AT_ONCE: usize = 8;
@@ -84,12 +88,49 @@ impl Site {
             .map_or(CurrentRow::Unknown, |row| row.map_or(CurrentRow::Freed, CurrentRow::Live))
     }
 
-    pub(crate) async fn extents(
+    /// Access to a volume's extents; see [`Storage::extents`].
+    ///
+    /// # Errors
+    /// The disks or the volume's key are unavailable.
+    pub async fn extents(
         &self,
         volume: &VolumeInfo,
         session: Option<SessionInfo>,
     ) -> Result<Arc<Extents>, Error> {
         self.storage.extents(volume, session).await.map_err(Error::unavailable)
+    }
+
+    /// Has the mounts of these volumes flush before a snapshot, and returns whether all did. A mount that does not flush in
+    /// time delays nothing further: the snapshot has all that it has synced.
+    ///
+    /// # Errors
+    /// The metadata service does not answer.
+    pub async fn flush_mounts(&self, volumes: &[VolumeId]) -> Result<bool, Error> {
+        let flush = |volume| {
+            let action = LeaseAction::FlushMounts;
+            self.service.lease(LeaseRequest { volume, session: SessionId(0), generation: 0, action })
+        };
+        let responses = try_join_all(volumes.iter().copied().map(flush)).await?;
+        Ok(responses.iter().all(|response| *response == LeaseResponse::Flushed(Flushed::All)))
+    }
+
+    /// Reads the payload of a page, in one part for each extent. The `Data` records of damaged ranges become `Unreadable`, and
+    /// the payload omits these ranges.
+    ///
+    /// # Errors
+    /// A disk or the metadata service is unavailable.
+    pub async fn read_payload(
+        &self,
+        extents: &Extents,
+        sources: Vec<Source>,
+        records: &mut [Record],
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        match self.read_parts(extents, sources.clone()).await {
+            Err(Error { kind: ErrorKind::Malformed, .. }) => {
+                gaps::read_around(self, extents, sources, records).await
+            }
+            parts => parts,
+        }
     }
 
     /// The parts of a page's payload.
@@ -122,6 +163,6 @@ impl Site {
 }
 
 /// A number that no other process draws, and that users cannot predict.
-pub(crate) fn draw() -> u64 {
+pub fn draw() -> u64 {
     RandomState::new().hash_one(0)
 }
