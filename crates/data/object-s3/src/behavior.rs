@@ -35,7 +35,8 @@ impl Inner {
         let is_versioned = match versioning {
             Ok(answer) => Some(answer.status == Some(BucketVersioningStatus::Enabled)),
             Err(_) => {
-                let written = self.retrying(Repeat::Always, || self.send(scratch, &PROBE, md5(&PROBE))).await;
+                let written =
+                    self.retrying(Repeat::Always, || self.send(scratch, &PROBE, md5(&PROBE), None)).await;
                 let version = written.map_err(|failure| failure.error)?.version_id;
                 version.is_some_and(|version| version != "null").then_some(true)
             }

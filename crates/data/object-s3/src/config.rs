@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use object::StoreSpec;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -124,6 +125,24 @@ pub struct Config {
 }
 
 impl Config {
+    /// Checks and parses recorded settings. It reads none of the files that they name.
+    pub fn of(spec: &StoreSpec) -> Result<Config, ConfigError> {
+        let spec = spec.clone();
+        let web_identity = CredentialSource::WebIdentity { sts_endpoint: spec.sts_endpoint };
+        let config = Config {
+            location: spec.bucket.parse()?,
+            endpoint: spec.endpoint,
+            region: spec.region.unwrap_or_else(|| "us-east-1".into()),
+            is_virtual_hosted: spec.virtual_hosted,
+            credentials: spec.credentials.map_or(web_identity, CredentialSource::Keys),
+            ca: spec.ca,
+            proxy: spec.proxy.map(|proxy| proxy.parse()).transpose()?,
+            proxy_credentials: spec.proxy_credentials,
+        };
+        config.url()?;
+        Ok(config)
+    }
+
     /// The server, for messages.
     pub(crate) fn server_name(&self) -> String {
         self.endpoint.clone().unwrap_or_else(|| format!("AWS S3 in {}", self.region))

@@ -25,17 +25,28 @@ fn object_size(content_range: &str) -> Option<u64> {
 }
 
 impl Inner {
-    pub(crate) async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, ObjectError> {
-        let attempt = || self.download(key, range.clone());
+    pub(crate) async fn get(
+        &self,
+        key: &str,
+        version: Option<&str>,
+        range: Option<Range<u64>>,
+    ) -> Result<Vec<u8>, ObjectError> {
+        let attempt = || self.download(key, version, range.clone());
         self.retrying(Repeat::Always, attempt).await.map_err(|failure| failure.error)
     }
 
     /// One attempt.
-    async fn download(&self, key: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, Failure> {
+    async fn download(
+        &self,
+        key: &str,
+        version: Option<&str>,
+        range: Option<Range<u64>>,
+    ) -> Result<Vec<u8>, Failure> {
         let server = &self.server.name;
         let header = range.as_ref().map(|range| format!("bytes={}-{}", range.start, range.end - 1));
         let request = self.client.get_object().bucket(self.bucket()).key(key).set_range(header);
-        let mut answer = self.answer(Action::Get, request.send()).await?;
+        let action = if version.is_some() { Action::GetVersion } else { Action::Get };
+        let mut answer = self.answer(action, request.set_version_id(version.map(Into::into)).send()).await?;
 
         let wanted = range.as_ref().map(|range| (range.end - range.start) as usize);
         let ignores_range = || Failure::new(Cause::Lasting, format!("{server} ignores the range of a GET"));

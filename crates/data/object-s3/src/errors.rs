@@ -12,12 +12,20 @@ use crate::Inner;
 /// The most characters of a server's own message that are shown.
 const MESSAGE_MAX: usize = 200;
 
+const HELD: &str = "a hold or a retention period protects the object";
+
 /// The kind of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
     Get,
+    GetVersion,
+    List,
+    ReadLock,
     Put,
+    /// A PUT with a lock, or the extension of a lock.
+    Lock,
     Delete,
+    DeleteVersion,
 }
 
 /// What decides whether an attempt is repeated.
@@ -113,11 +121,12 @@ impl Inner {
         let (status, code) = (response.status().as_u16(), printable(error.code().unwrap_or_default()));
         match (action, code.as_str(), status) {
             // A bare 404 may come from a proxy, and proves nothing.
-            (Action::Get | Action::Delete, "NoSuchKey", _) => {
+            (_, "NoSuchKey" | "NoSuchVersion", _) if !matches!(action, Action::Put | Action::List) => {
                 return Failure::of(Cause::Lasting, ObjectError::NotFound);
             }
-            (Action::Get, "InvalidRange", _) | (Action::Get, _, 416) => return Failure::too_short(),
-            (Action::Get, "InvalidObjectState", _) => {
+            (Action::Get | Action::GetVersion, "InvalidRange", _)
+            | (Action::Get | Action::GetVersion, _, 416) => return Failure::too_short(),
+            (Action::Get | Action::GetVersion, "InvalidObjectState", _) => {
                 let why = "the object is archived; restore it, and remove the lifecycle rule";
                 return Failure::of(Cause::Lasting, ObjectError::Unreadable(why.into()));
             }
@@ -146,19 +155,38 @@ impl Inner {
         let is_held = code.starts_with("ObjectLocked")
             || ["RetentionPolicyNotMet", "ObjectUnderActiveHold"].contains(&code);
         Some(match (action, code) {
-            (Action::Put, _) if is_full => {
+            (Action::Put | Action::Lock, _) if is_full => {
                 (ObjectError::Full, "the bucket is full; raise its quota, or delete data".into())
             }
-            (Action::Put | Action::Delete, _) if is_held => {
-                (ObjectError::Denied, "a hold or a retention period protects the object".into())
+            (Action::Put | Action::Lock | Action::Delete | Action::DeleteVersion, _) if is_held => {
+                (ObjectError::Denied, HELD.into())
+            }
+            // This is how MinIO reports a lock.
+            (Action::DeleteVersion, "InvalidRequest") => (ObjectError::Denied, HELD.into()),
+            (Action::DeleteVersion, "AccessDenied") => (
+                ObjectError::Denied,
+                format!("{HELD}, or {lacks}; in that case, grant s3:DeleteObjectVersion"),
+            ),
+            (Action::Lock, "AccessDenied") => {
+                (ObjectError::Denied, format!("{lacks}; grant s3:PutObject and s3:PutObjectRetention"))
+            }
+            (Action::Lock, "InvalidRequest" | "NotImplemented") => (
+                ObjectError::Denied,
+                format!("the lock was refused; check that bucket {} has Object Lock", self.bucket()),
+            ),
+            (Action::GetVersion, "AccessDenied") => {
+                (ObjectError::Unavailable, format!("{lacks}; grant s3:GetObjectVersion"))
+            }
+            (Action::ReadLock, "AccessDenied") => {
+                (ObjectError::Unavailable, format!("{lacks}; grant s3:GetObjectRetention"))
+            }
+            (Action::List, "AccessDenied") => {
+                (ObjectError::Unavailable, format!("{lacks}; grant s3:ListBucket and s3:ListBucketVersions"))
             }
             (Action::Put, "AccessDenied") => (ObjectError::Denied, format!("{lacks}; grant s3:PutObject")),
-            (Action::Delete, "AccessDenied") => (
-                ObjectError::Denied,
-                format!(
-                    "a hold or a retention period protects the object, or {lacks}; lift the hold, or grant s3:DeleteObject"
-                ),
-            ),
+            (Action::Delete, "AccessDenied") => {
+                (ObjectError::Denied, format!("{HELD}, or {lacks}; lift the hold, or grant s3:DeleteObject"))
+            }
             (Action::Get, "AccessDenied") => (
                 ObjectError::Unavailable,
                 format!(

@@ -1,4 +1,4 @@
-//! An [`ObjectStore`] behind the S3 API.
+//! An [`ObjectStore`] and [`BackupStore`] behind the S3 API.
 //!
 //! The SDK encodes and signs requests. Retries, timeouts and credentials are handled here, because they must also cover the body
 //! of a response. `aws-config` is not linked, so nothing asks an instance metadata address, and the environment has an effect
@@ -10,6 +10,7 @@
 //! | `network`, `proxy` | connections, their trusted certificates and their proxy |
 //! | `credentials` | access keys from a file or from a web identity |
 //! | `download`, `upload` | GET; PUT and its verification |
+//! | `listing`, `locks` | listings of versions or objects; Object Lock |
 //! | `retry`, `progress` | which failures are repeated, and when; timeouts on a lack of progress |
 //! | `errors` | what a failed request means, and what to do about it |
 //! | `behavior` | checksums, versioning and lifecycle rules, for `holdfast bucket check` |
@@ -19,6 +20,8 @@ mod config;
 mod credentials;
 mod download;
 mod errors;
+mod listing;
+mod locks;
 mod network;
 mod progress;
 mod proxy;
@@ -31,7 +34,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use aws_sdk_s3::Client;
-use object::{Behavior, ObjectError, ObjectFuture, ObjectStore};
+use object::{BackupStore, Behavior, Cursor, Depth, ObjectError, ObjectFuture, ObjectStore, Page, StoreSpec};
+use types::Nanos;
 
 pub use config::{Config, ConfigError, CredentialSource, Location};
 use credentials::Keys;
@@ -43,6 +47,11 @@ use upload::Uploads;
 
 /// Looks up an environment variable. An empty one counts as missing.
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// Opens the store with these settings; see [`S3Store::open`].
+pub fn open(spec: &StoreSpec) -> Result<Arc<dyn BackupStore>, ConfigError> {
+    Ok(Arc::new(S3Store::open(Config::of(spec)?)?))
+}
 
 /// A prefix of an S3 bucket.
 #[derive(Clone)]
@@ -70,9 +79,9 @@ impl S3Store {
         Ok(S3Store(Arc::new(Inner { config, server, client, keys, uploads: Uploads::default() })))
     }
 
-    fn write(&self, name: &str, bytes: Vec<u8>, repeat: Repeat) -> ObjectFuture<()> {
+    fn write(&self, name: &str, bytes: Vec<u8>, repeat: Repeat, until: Option<Nanos>) -> ObjectFuture<()> {
         let (inner, key) = (Arc::clone(&self.0), self.0.key(name));
-        Box::pin(async move { inner.put(&key, bytes.into(), repeat).await })
+        Box::pin(async move { inner.put(&key, bytes.into(), repeat, until).await })
     }
 }
 
@@ -88,10 +97,11 @@ impl Inner {
         &self.config.location.bucket
     }
 
-    async fn delete(&self, key: &str) -> Result<(), ObjectError> {
+    async fn delete(&self, key: &str, version: Option<&str>) -> Result<(), ObjectError> {
+        let action = if version.is_some() { Action::DeleteVersion } else { Action::Delete };
         let attempt = || async {
             let request = self.client.delete_object().bucket(self.bucket()).key(key);
-            self.answer(Action::Delete, request.send()).await
+            self.answer(action, request.set_version_id(version.map(Into::into)).send()).await
         };
         match self.retrying(Repeat::Always, attempt).await {
             Ok(_) | Err(Failure { error: ObjectError::NotFound, .. }) => Ok(()),
@@ -107,24 +117,60 @@ impl ObjectStore for S3Store {
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
         let (inner, key) = (Arc::clone(&self.0), self.0.key(name));
-        Box::pin(async move { inner.get(&key, range).await })
+        Box::pin(async move { inner.get(&key, None, range).await })
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
-        self.write(name, bytes, Repeat::Always)
+        self.write(name, bytes, Repeat::Always, None)
     }
 
     fn replace(&self, name: &str, bytes: Vec<u8>) -> ObjectFuture<()> {
-        self.write(name, bytes, Repeat::IfRefused)
+        self.write(name, bytes, Repeat::IfRefused, None)
     }
 
     fn delete(&self, name: &str) -> ObjectFuture<()> {
         let (inner, key) = (Arc::clone(&self.0), self.0.key(name));
-        Box::pin(async move { inner.delete(&key).await })
+        Box::pin(async move { inner.delete(&key, None).await })
     }
 
     fn behavior(&self, scratch: &str) -> ObjectFuture<Behavior> {
         let (inner, key) = (Arc::clone(&self.0), self.0.key(scratch));
         Box::pin(async move { inner.behavior(&key).await })
+    }
+}
+
+impl BackupStore for S3Store {
+    fn list_page(&self, prefix: &str, depth: Depth, after: Option<Cursor>) -> ObjectFuture<Page> {
+        let (inner, prefix) = (Arc::clone(&self.0), self.0.key(prefix));
+        Box::pin(async move { inner.list(&prefix, depth, after).await })
+    }
+
+    fn get_version(&self, name: &str, id: &str, range: Option<Range<u64>>) -> ObjectFuture<Vec<u8>> {
+        let (inner, key, id) = (Arc::clone(&self.0), self.0.key(name), id.to_owned());
+        Box::pin(async move { inner.get(&key, Some(&id), range).await })
+    }
+
+    fn put_locked(&self, name: &str, bytes: Vec<u8>, until: Option<Nanos>) -> ObjectFuture<()> {
+        self.write(name, bytes, Repeat::Always, until)
+    }
+
+    fn delete_version(&self, name: &str, id: &str) -> ObjectFuture<()> {
+        let (inner, key, id) = (Arc::clone(&self.0), self.0.key(name), id.to_owned());
+        Box::pin(async move { inner.delete(&key, Some(&id)).await })
+    }
+
+    fn locked_until(&self, name: &str, id: &str) -> ObjectFuture<Option<Nanos>> {
+        let (inner, key, id) = (Arc::clone(&self.0), self.0.key(name), id.to_owned());
+        Box::pin(async move { inner.locked_until(&key, &id).await })
+    }
+
+    fn extend_lock(&self, name: &str, id: &str, until: Nanos) -> ObjectFuture<()> {
+        let (inner, key, id) = (Arc::clone(&self.0), self.0.key(name), id.to_owned());
+        Box::pin(async move { inner.extend_lock(&key, &id, until).await })
+    }
+
+    fn has_object_lock(&self) -> ObjectFuture<Option<bool>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.has_object_lock().await })
     }
 }

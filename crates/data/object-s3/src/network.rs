@@ -128,8 +128,9 @@ impl Intercept for WithoutOperationName {
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         let request = context.request_mut();
-        if let Some((uri, _)) = request.uri().split_once("?x-id=").filter(|(_, rest)| !rest.contains('&')) {
-            let uri = uri.to_owned();
+        if let Some((path, rest)) = request.uri().split_once("?x-id=") {
+            let uri =
+                rest.split_once('&').map_or_else(|| path.to_owned(), |(_, query)| format!("{path}?{query}"));
             request.set_uri(uri)?;
         }
         Ok(())

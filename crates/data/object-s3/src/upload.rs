@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use aws_sdk_s3::operation::put_object::PutObjectOutput;
 use aws_sdk_s3::primitives::ByteStream;
+use aws_sdk_s3::types::ObjectLockMode;
 use bytes::Bytes;
 use md5::{Digest, Md5};
 use object::ObjectError;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
+use types::Nanos;
 
 use crate::Inner;
 use crate::errors::{Action, Cause, Failure};
+use crate::locks::lock_date;
 use crate::progress::{Progress, SILENCE_MAX};
 use crate::retry::Repeat;
 
@@ -47,7 +50,13 @@ pub(crate) fn md5(bytes: &[u8]) -> [u8; 16] {
 }
 
 impl Inner {
-    pub(crate) async fn put(&self, key: &str, bytes: Bytes, repeat: Repeat) -> Result<(), ObjectError> {
+    pub(crate) async fn put(
+        &self,
+        key: &str,
+        bytes: Bytes,
+        repeat: Repeat,
+        until: Option<Nanos>,
+    ) -> Result<(), ObjectError> {
         let digest = if bytes.len() <= HASHED_INLINE_MAX {
             md5(&bytes)
         } else {
@@ -56,7 +65,7 @@ impl Inner {
             hashed.map_err(|_| ObjectError::Unavailable("the process is stopping".into()))?
         };
         let attempt = || async {
-            let tag = self.send(key, &bytes, digest).await?.e_tag.unwrap_or_default();
+            let tag = self.send(key, &bytes, digest, until).await?.e_tag.unwrap_or_default();
             let is_md5 = tag.trim_matches('"').eq_ignore_ascii_case(&hex::encode(digest));
             // An answer without an ETag may be the page of a proxy that has not passed the upload on.
             if is_md5 || (!tag.is_empty() && self.store_checks().await) {
@@ -67,16 +76,19 @@ impl Inner {
         self.retrying(repeat, attempt).await.map_err(|failure| failure.error)
     }
 
-    /// One attempt.
+    /// One attempt, which locks the object if `until` is given.
     pub(crate) async fn send(
         &self,
         key: &str,
         bytes: &Bytes,
         digest: [u8; 16],
+        until: Option<Nanos>,
     ) -> Result<PutObjectOutput, Failure> {
         let (len, progress, began) = (bytes.len(), Progress::new(), Instant::now());
         let request = self.client.put_object().bucket(self.bucket()).key(key).content_length(len as i64);
         let request = request.content_md5(aws_smithy_types::base64::encode(digest));
+        let request = request.set_object_lock_mode(until.map(|_| ObjectLockMode::Compliance));
+        let request = request.set_object_lock_retain_until_date(until.map(lock_date));
         let request = request.body(ByteStream::from_body_1_x(progress.body(bytes.clone())));
         // The signature covers the MD5, which spares a second hash of the body.
         let request = request.customize().disable_payload_signing();
@@ -96,7 +108,9 @@ impl Inner {
                 }
                 Ok(answer)
             }
-            Ok(Err(error)) => Err(self.explain(Action::Put, &error)),
+            Ok(Err(error)) => {
+                Err(self.explain(if until.is_some() { Action::Lock } else { Action::Put }, &error))
+            }
             Err(0) => Err(self.server.silent()),
             Err(taken) => {
                 adapt(doublings + 1);
@@ -118,7 +132,7 @@ impl Inner {
     /// Uploads a probe with a wrong MD5, and returns whether the store has refused it for that reason.
     pub(crate) async fn refuses_wrong_checksum(&self, key: &str) -> Result<bool, Failure> {
         let attempt = || async {
-            match self.send(key, &PROBE, md5(b"other bytes")).await {
+            match self.send(key, &PROBE, md5(b"other bytes"), None).await {
                 Err(failure) if failure.cause == Cause::WrongChecksum => Ok(true),
                 sent => sent.map(|_| false),
             }
@@ -135,7 +149,7 @@ impl Inner {
                 Ok(false) => {
                     tracing::warn!("the store does not check uploads, so each one is read back");
                     // A leftover probe is a few bytes that nothing refers to.
-                    _ = self.delete(&key).await;
+                    _ = self.delete(&key, None).await;
                     Ok(false)
                 }
                 Err(failure) if failure.cause == Cause::Lasting => Ok(false),
@@ -147,7 +161,7 @@ impl Inner {
 
     async fn read_back(&self, key: &str, bytes: &[u8]) -> Result<(), Failure> {
         for (start, sent) in (0..).step_by(READ_BACK).zip(bytes.chunks(READ_BACK)) {
-            match self.get(key, Some(start..start + sent.len() as u64)).await {
+            match self.get(key, None, Some(start..start + sent.len() as u64)).await {
                 Ok(found) if found == sent => {}
                 Err(ObjectError::Unavailable(why)) => return Err(Failure::new(Cause::Lasting, why)),
                 Ok(_) | Err(_) => {

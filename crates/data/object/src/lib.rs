@@ -1,15 +1,26 @@
-//! The interface of an object store.
+//! The interfaces of an object store.
 //!
-//! It has no listing and no conditional PUT. Common stores lack the second or ignore it, and a failed listing must never look like
-//! an empty one.
+//! [`ObjectStore`] is all that the tier may use. It has no listing and no conditional PUT. Common stores lack the second or ignore
+//! it, and a failed listing must never look like an empty one.
+//!
+//! | module | has |
+//! |---|---|
+//! | `backup` | [`BackupStore`]: the listings, versions and locks that volume backups need |
+//! | `spec` | the settings of a store, as they are recorded |
+
+mod backup;
+mod spec;
 
 use std::ops::Range;
 use std::pin::Pin;
 
+pub use backup::{BackupStore, Cursor, Depth, Listing, Page, Version};
+pub use spec::StoreSpec;
+
 /// What a store answers later. Dropping it does not undo the request.
 pub type ObjectFuture<T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send>>;
 
-/// Why a request failed. A GET fails only with one of the first three kinds.
+/// Why a request failed. A request that only reads fails only with one of the first three kinds.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ObjectError {
     /// The store has answered that there is no such object.
@@ -21,7 +32,7 @@ pub enum ObjectError {
     /// The store is away, busy or misconfigured. The text says what to do. A PUT or DELETE may still take effect.
     #[error("{0}")]
     Unavailable(String),
-    /// The store accepts the credentials, but denies this PUT or DELETE, as under a hold or a policy. Other objects may be allowed.
+    /// The store accepts the credentials, but denies this change, as under a hold or a policy. Other objects may be allowed.
     #[error("{0}")]
     Denied(String),
     /// The store has refused a PUT because the bucket has reached its quota, or the store has no space.
