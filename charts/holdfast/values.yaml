@@ -242,6 +242,10 @@ cluster:
     rpoSeconds: ""
     # Space on each storage node for data that was read from the bucket. If empty, 1Gi.
     cacheSize: ""
+  # The buckets for volume backups, for example `[{name: vault, bucket: "s3://backups/volumes", secretName: vault, lock: 14d}]`.
+  # The Secret is in the release's namespace, and has the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `backupKey`.
+  # The Cluster resource describes all fields. A target starts the replicator.
+  backupTargets: []
   # The clients. One client serves all mounts on its node.
   client:
     # Space on each node for copies of the large files of read-only clones, for example 50Gi. If empty, nothing is copied.
@@ -269,9 +273,9 @@ cluster:
     network: ""
     # The pods that get the device: `metadata`, `agent` or `client`. Empty means all three.
     components: []
-  # The replicator, which exchanges snapshots with other sites.
+  # The replicator, which exchanges snapshots with other sites, and takes and restores volume backups.
   replicator:
-    # Run the replicator.
+    # Replicate with other sites. If false, the replicator runs only for `cluster.backupTargets`, and has no Service.
     enabled: false
     # The Service through which other sites connect.
     service:
@@ -279,8 +283,12 @@ cluster:
       type: ClusterIP
       # Annotations of the Service.
       annotations: {}
-    # Name of the Secret with the keys of the encrypted volumes that are replicated, in the release namespace.
+    # Name of the Secret with the keys of the encrypted volumes that are replicated, backed up or restored, in the release namespace.
     keySecret: ""
+    # The role for the backup targets with `webIdentity`. If empty, the one that the platform gives to the pod.
+    roleARN: ""
+    # The audience of the token for those targets. If empty, `sts.amazonaws.com` with `roleARN`, and otherwise the platform's token.
+    tokenAudience: ""
     # Resource requests and limits of the replicator.
     resources:
       requests: {cpu: 100m, memory: 512Mi}

@@ -274,8 +274,13 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     // Kubelet passes these attributes to each node, but only the first of the access modes.
     let attributes = [(SHARED, modes.iter().any(|mode| is_of_many_nodes(*mode))), (READ_ONLY, is_read_only)];
     let set = attributes.into_iter().filter(|(_, is_set)| *is_set);
+    let mut volume_context: HashMap<_, _> =
+        set.map(|(name, _)| (name.to_owned(), true.to_string())).collect();
+    if !is_read_only {
+        volume_context.extend(parameters::backup_attributes(&request.parameters)?);
+    }
     Ok(Volume {
-        volume_context: set.map(|(name, _)| (name.to_owned(), true.to_string())).collect(),
+        volume_context,
         content_source: request.volume_content_source,
         ..csi_volume(cluster, &volume)
     })

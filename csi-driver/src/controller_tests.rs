@@ -45,6 +45,29 @@ async fn create(service: &Volumes, request: CreateVolumeRequest) -> Result<Volum
 }
 
 #[tokio::test]
+async fn the_backup_parameters_of_a_class_become_attributes_of_the_volume() {
+    let (_dir, _fake, service) = service();
+    let map = |pairs: &[(&str, &str)]| -> HashMap<String, String> {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    };
+    let with = |pairs: &[(&str, &str)]| CreateVolumeRequest { parameters: map(pairs), ..good("pvc-1") };
+    for bad in [
+        with(&[("backupSchedule", "1h:24")]),
+        with(&[("backupTarget", "")]),
+        with(&[("backupTarget", "s3://b/p")]),
+        with(&[("backupTarget", "vault"), ("backupSchedule", "hourly")]),
+        CreateVolumeRequest { mutable_parameters: map(&[("backupTarget", "vault")]), ..good("pvc-1") },
+    ] {
+        assert_eq!(create(&service, bad).await.expect_err("refused").code(), Code::InvalidArgument);
+    }
+    let volume = create(&service, with(&[("backuptarget", "vault"), ("backupSchedule", "60m:24")])).await;
+    assert_eq!(
+        volume.expect("made").volume_context,
+        map(&[("backupTarget", "vault"), ("backupSchedule", "1h:24")])
+    );
+}
+
+#[tokio::test]
 async fn a_volume_is_made_once() {
     let (_dir, fake, service) = service();
     let mut request = good("pvc-1");

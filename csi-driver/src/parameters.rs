@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use tonic::Status;
 use types::spelling::is_one_of;
-use types::{VOLUME_OPTIONS, VolumeOption, VolumeOptions};
-use volume_api::Settings;
+use types::{Schedule, VOLUME_OPTIONS, VolumeOption, VolumeOptions};
+use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET, Settings};
 
 /// The prefix of parameters that the sidecars add themselves, such as the name of the claim.
 const ADDED: &str = "csi.storage.k8s.io/";
@@ -13,11 +13,15 @@ const ADDED: &str = "csi.storage.k8s.io/";
 const STORAGE_CLASS: &str = "StorageClass";
 const ATTRIBUTES_CLASS: &str = "VolumeAttributesClass";
 
+/// The longest name of a backup target that a Cluster accepts.
+const BACKUP_TARGET_MAX: usize = 56;
+
 type Parameters = HashMap<String, String>;
 
 /// The options and settings of a new volume. Its VolumeAttributesClass, `mutable`, overrides its StorageClass.
 pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOptions, Settings), Status> {
-    let mut values = read(class, STORAGE_CLASS, VOLUME_OPTIONS.iter())?;
+    backup_attributes(class)?;
+    let mut values = read(class, STORAGE_CLASS, VOLUME_OPTIONS.iter(), &[BACKUP_TARGET, BACKUP_SCHEDULE])?;
     values.extend(of_attributes_class(mutable)?);
     let settings = Settings::from_values(Settings::NAMES.map(|name| values.remove(name)));
     let mut options = VolumeOptions::default();
@@ -37,16 +41,48 @@ pub fn of_attributes_class(parameters: &Parameters) -> Result<BTreeMap<String, S
             Status::invalid_argument(format!("{error}; remove it from the {ATTRIBUTES_CLASS}"))
         })?;
     }
-    read(parameters, ATTRIBUTES_CLASS, VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()))
+    read(parameters, ATTRIBUTES_CLASS, VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()), &[])
 }
 
-/// The checked values of the `allowed` options. Any other parameter is an error.
+/// The attributes that make the operator back up a claim of this StorageClass.
+pub fn backup_attributes(class: &Parameters) -> Result<Parameters, Status> {
+    let invalid = |why: String| Status::invalid_argument(format!("{why} (in the {STORAGE_CLASS})"));
+    let is_name = |name: &str| {
+        (1..=BACKUP_TARGET_MAX).contains(&name.len())
+            && name.trim_matches('-') == name
+            && name.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    };
+    let mut attributes = Parameters::new();
+    if let Some(target) = value(class, STORAGE_CLASS, BACKUP_TARGET)? {
+        if !is_name(&target) {
+            return Err(invalid(format!(
+                "invalid {BACKUP_TARGET} {target:?}; use a name from the chart value cluster.backupTargets"
+            )));
+        }
+        attributes.insert(BACKUP_TARGET.to_owned(), target);
+    }
+    if let Some(schedule) = value(class, STORAGE_CLASS, BACKUP_SCHEDULE)? {
+        if attributes.is_empty() {
+            return Err(invalid(format!(
+                "{BACKUP_SCHEDULE} has no effect without {BACKUP_TARGET}; add that"
+            )));
+        }
+        let schedule: Schedule =
+            schedule.parse().map_err(|error| invalid(format!("{BACKUP_SCHEDULE}: {error}")))?;
+        attributes.insert(BACKUP_SCHEDULE.to_owned(), schedule.to_string());
+    }
+    Ok(attributes)
+}
+
+/// The checked values of the `allowed` options. Any other parameter is an error, unless it is one of `others`.
 fn read(
     parameters: &Parameters,
     class: &str,
     allowed: impl Iterator<Item = &'static VolumeOption> + Clone,
+    others: &[&'static str],
 ) -> Result<BTreeMap<String, String>, Status> {
-    check_names(parameters, class, &Vec::from_iter(allowed.clone().map(|option| option.name)))?;
+    let names = allowed.clone().map(|option| option.name).chain(others.iter().copied());
+    check_names(parameters, class, &Vec::from_iter(names))?;
     let mut values = BTreeMap::new();
     for option in allowed {
         if let Some(value) = value(parameters, class, option.name)? {

@@ -57,6 +57,6 @@ rules:
     resources: [pods/portforward]
     verbs: [get, create]
   - apiGroups: [holdfast.io]
-    resources: [clusters, volumes, snapshots, gateways, sites, replications]
+    resources: [clusters, volumes, snapshots, gateways, sites, replications, backupplans]
     verbs: [get, list]
 {{- end }}

@@ -10,7 +10,7 @@ metadata:
     # Keep the Cluster, and the pods that serve its data, when the release is uninstalled.
     helm.sh/resource-policy: keep
 {{- /* An outdated CRD would reject the settings of the replicator. */}}
-{{- $unused := ternary "replicator" "" (empty (.Values.cluster.replicator).enabled) }}
+{{- $unused := ternary "replicator" "" (empty (or (.Values.cluster.replicator).enabled .Values.cluster.backupTargets)) }}
 {{- with include "holdfast.given" (omit .Values.cluster "create" "name" $unused) | trim }}
 spec:
   {{- . | nindent 2 }}

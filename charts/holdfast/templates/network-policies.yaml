@@ -43,7 +43,7 @@ spec:
     # So can an Ingress controller. The API needs a token.
     - ports: [{port: 7443, protocol: TCP}]
     {{- end }}
-    {{- if eq $part.component "replicator" }}
+    {{- if and (eq $part.component "replicator") (or ($.Values.cluster.replicator).enabled (not $.Values.cluster.backupTargets)) }}
     # Other sites authenticate with their certificates.
     - ports: [{port: 7402, protocol: TCP}]
     {{- end }}
@@ -58,7 +58,7 @@ spec:
   {{- end }}
   {{- if has $part.component (list "operator" "csi-controller" "replicator") }}
   egress:
-    # Allow all egress, because no pod selector can match the API server or another site.
+    # Allow all egress, because no pod selector can match the API server, another site or a backup target.
     - {}
   {{- else if and ($.Values.cluster.objectStore).bucket (has $part.component (list "metadata" "agent")) }}
   egress:

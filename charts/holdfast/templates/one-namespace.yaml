@@ -11,7 +11,7 @@ spec:
       - apiGroups: [holdfast.io]
         apiVersions: ["*"]
         operations: [CREATE]
-        resources: [clusters, volumes, snapshots, gateways, sites, replications]
+        resources: [clusters, volumes, snapshots, gateways, sites, replications, backupplans]
   validations:
     - expression: object.metadata.namespace == {{ .Release.Namespace | squote }}
       message: Holdfast manages resources only in namespace {{ .Release.Namespace }}; add --namespace {{ .Release.Namespace }}

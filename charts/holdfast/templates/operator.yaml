@@ -30,11 +30,15 @@ rules:
   - apiGroups: [holdfast.io]
     resources: [replications]
     verbs: [get, list, watch, patch, delete]
+  # A claim whose StorageClass has a backup target gets a BackupPlan.
+  - apiGroups: [holdfast.io]
+    resources: [backupplans]
+    verbs: [get, list, watch, create, delete]
   - apiGroups: [holdfast.io]
     resources: [gateways]
     verbs: [list, watch]
   - apiGroups: [holdfast.io]
-    resources: [clusters/status, volumes/status, snapshots/status, gateways/status, sites/status, replications/status]
+    resources: [clusters/status, volumes/status, snapshots/status, gateways/status, sites/status, replications/status, backupplans/status]
     verbs: [patch]
   # Needed to set owner references if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
   - apiGroups: [holdfast.io]
@@ -122,7 +126,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, create, patch, delete]
-  # A claim is exported or replicated only while its label allows that.
+  # A claim is exported, replicated or backed up only while its label allows that.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, watch]

@@ -39,6 +39,8 @@ use crate::{Backup, DiskDrainStatus, DrainStatus, JobStatus, Quantity, Resources
         .message("storage.directory.size must be a size greater than 0, for example 100Gi"),
     validation = Rule::new("!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]")
         .message("metadata.replicas must be 1, 3 or 5"),
+    validation = Rule::new("!has(self.backupTargets) || self.backupTargets.all(a, self.backupTargets.exists_one(b, b.name == a.name))")
+        .message("each of backupTargets needs a name of its own"),
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
@@ -74,6 +76,11 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object_store: Option<crate::ObjectStore>,
 
+    /// The buckets for volume backups. With at least one, the replicator runs. Removing a target deletes no backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    pub backup_targets: Vec<crate::BackupTarget>,
+
     /// Settings of the clients. One client serves all mounts on its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
@@ -82,7 +89,7 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rdma: Option<crate::Rdma>,
 
-    /// Settings of the replicator, which exchanges snapshots with other sites. Default: none runs.
+    /// Settings of the replicator, which exchanges snapshots with other sites, and takes and restores volume backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicator: Option<crate::Replicator>,
 

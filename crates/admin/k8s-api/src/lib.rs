@@ -5,13 +5,15 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication` | the resources |
-//! | `backup`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: scheduled backups; drains, jobs and the scrub; the bucket; RDMA devices |
+//! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication`, `backup_plan` | the resources |
+//! | `backup`, `backup_target`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: metadata backups; the buckets of volume backups; drains, jobs and the scrub; the bucket; RDMA devices |
 //! | `condition`, `resources`, `toleration`, `exposure` | Kubernetes' own types: conditions, quantities, tolerations and Services |
 //! | `option_fields` | the fields of a `Volume` that come from the table of volume options |
 //! | `spelling` | other spellings of redundancies and sizes |
 
 mod backup;
+mod backup_plan;
+mod backup_target;
 mod cluster;
 mod condition;
 mod exposure;
@@ -29,6 +31,8 @@ mod toleration;
 mod volume;
 
 pub use backup::Backup;
+pub use backup_plan::{BackupPlan, BackupPlanSpec, BackupPlanStatus, PlannedClaim};
+pub use backup_target::BackupTarget;
 pub use cluster::{
     Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReplicaStatus, Storage,
 };
@@ -46,7 +50,9 @@ pub use resources::{Quantity, Resources};
 pub use site::{Replicator, Site, SiteSpec, SiteStatus};
 pub use snapshot::{Snapshot, SnapshotMember, SnapshotPhase, SnapshotSpec, SnapshotStatus};
 pub use toleration::Toleration;
-pub use volume::{AccessMode, RollbackPhase, RollbackStatus, Volume, VolumePhase, VolumeSpec, VolumeStatus};
+pub use volume::{
+    AccessMode, RestoreSource, RollbackPhase, RollbackStatus, Volume, VolumePhase, VolumeSpec, VolumeStatus,
+};
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
@@ -55,23 +61,28 @@ use kube::CustomResourceExt;
 pub const GROUP: &str = "holdfast.io";
 
 /// All CRDs, as an API server accepts them.
-pub fn definitions() -> [CustomResourceDefinition; 6] {
-    [Cluster::crd(), Volume::crd(), Snapshot::crd(), Gateway::crd(), Site::crd(), Replication::crd()].map(
-        |definition| {
-            let mut document = serde_json::json!(definition);
-            if definition.spec.names.kind == "Volume" {
-                option_fields::add_to_schema(
-                    &mut document["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
-                );
-            }
-            join_lines(&mut document);
-            serde_json::from_value(document).expect("it is still a definition")
-        },
-    )
+pub fn definitions() -> [CustomResourceDefinition; 7] {
+    [
+        Cluster::crd(),
+        Volume::crd(),
+        Snapshot::crd(),
+        Gateway::crd(),
+        Site::crd(),
+        Replication::crd(),
+        BackupPlan::crd(),
+    ]
+    .map(|definition| {
+        let mut document = serde_json::json!(definition);
+        if definition.spec.names.kind == "Volume" {
+            option_fields::add_to_schema(&mut document["spec"]["versions"][0]["schema"]["openAPIV3Schema"]);
+        }
+        join_lines(&mut document);
+        serde_json::from_value(document).expect("it is still a definition")
+    })
 }
 
 /// The files of `crds/`: their names and their YAML.
-pub fn files() -> [(String, String); 6] {
+pub fn files() -> [(String, String); 7] {
     definitions().map(|definition| {
         let text = serde_yaml::to_string(&definition).expect("a definition is a document");
         (format!("{}.yaml", definition.spec.names.plural), text)

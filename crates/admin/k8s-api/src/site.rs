@@ -76,15 +76,23 @@ pub struct SiteStatus {
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Replicator {
-    /// Set to true to run the replicator.
+    /// Set to true to replicate with other sites. Otherwise the replicator runs only for `backupTargets`, and has no Service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub enabled: bool,
     /// Settings of the Service through which other sites connect. Default: type `ClusterIP`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<Exposure>,
-    /// Name of the Secret with the keys of the encrypted volumes that are replicated, in this namespace.
+    /// Name of the Secret with the keys of the encrypted volumes that are replicated, backed up or restored, in this namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_secret: Option<String>,
+    /// The role for the backup targets with `webIdentity`. Default: the one that the platform gives to the pod.
+    #[serde(default, rename = "roleARN", skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 2048), regex(pattern = "^arn:[!-~]+$"))]
+    pub role_arn: Option<String>,
+    /// The audience of the token for those targets. Default: `sts.amazonaws.com` with `roleARN`, and otherwise the platform's token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 512))]
+    pub token_audience: Option<String>,
     /// Labels of the nodes on which the replicator can run. Default: all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,

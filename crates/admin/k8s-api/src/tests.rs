@@ -52,7 +52,7 @@ fn the_definitions_can_be_applied_with_kubectl() {
     for definition in definitions() {
         let text = serde_json::to_string(&definition).expect("written");
         // `kubectl apply` keeps a copy in an annotation, which has room for 256 KiB.
-        assert!(text.len() < 32 << 10, "{} bytes", text.len());
+        assert!(text.len() < 48 << 10, "{} bytes", text.len());
         // An unsigned format makes an API server warn, and an enum with null refuse what is right.
         assert!(!text.contains("\"uint"), "{text}");
         assert!(!text.contains(",null") && !text.contains("[null"), "{text}");

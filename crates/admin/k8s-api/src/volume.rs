@@ -42,6 +42,9 @@ use crate::spelling::{self, cel_is_size, cel_size};
         .message("readOnly needs a source: a new volume would stay empty"),
     validation = Rule::new("!has(self.source) || !has(self.volumeID)")
         .message("set either source, to create a clone, or volumeID, to adopt a volume"),
+    validation = Rule::new(immutable("restoreFrom")).message("restoreFrom cannot be changed: it is chosen when the volume is created"),
+    validation = Rule::new("!has(self.restoreFrom) || !has(self.source) && !has(self.volumeID)")
+        .message("restoreFrom creates a new volume: remove source and volumeID"),
     validation = Rule::new(format!("{}.compareTo({}) >= 0", cel_size("self.capacity"), cel_size("oldSelf.capacity")))
         .message("capacity cannot be decreased: volumes can only be expanded"),
     validation = Rule::new(cel_is_size("self.capacity"))
@@ -80,6 +83,12 @@ pub struct VolumeSpec {
     )]
     pub source: Option<String>,
 
+    /// The volume backup whose content the volume starts with. Options that this spec does not set are those in the backup,
+    /// except for the redundancy. If the claim in `claim` has the `volumeName` `holdfast-NAME`, where NAME is this Volume's name,
+    /// the operator creates that PersistentVolume when the restore is done. Immutable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_from: Option<RestoreSource>,
+
     /// Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
@@ -95,6 +104,28 @@ pub struct VolumeSpec {
     /// uses the volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub erase: bool,
+}
+
+/// One volume of a volume backup.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreSource {
+    /// Name of one of the Cluster's `backupTargets`.
+    #[schemars(length(max = 56), regex(pattern = crate::backup_target::TARGET_NAME))]
+    pub target: String,
+    /// ID of the backup, as `kubectl holdfast backup list` shows it.
+    #[schemars(length(min = 1, max = 256))]
+    pub backup: String,
+    /// Name of the volume in the backup. Needed only if the backup has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub volume: Option<String>,
+    /// Set to true to restore what remains of a damaged or partial backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
+    /// Set to true, with `encryption: none`, to restore an encrypted volume without encryption.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unencrypted: bool,
 }
 
 /// The CEL expression that forbids setting, changing or removing an optional field after creation.
@@ -211,6 +242,9 @@ pub struct VolumeStatus {
     /// Handle of the snapshot or volume from which this volume was cloned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
+    /// ID of the volume backup from which this volume was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<String>,
     /// The `spec.snapshotSchedule` that has taken effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_schedule: Option<String>,

@@ -24,5 +24,12 @@ pub const SHARED: &str = "shared";
 /// The attribute of a PersistentVolume that is `true` for a read-only clone. Every pod then gets a read-only mount.
 pub const READ_ONLY: &str = "readOnly";
 
+/// The parameter of a StorageClass that names the target of its claims' volume backups. The driver copies it into the attributes of
+/// the PersistentVolume, where the operator finds it.
+pub const BACKUP_TARGET: &str = "backupTarget";
+
+/// Like [`BACKUP_TARGET`], for the schedule of those backups.
+pub const BACKUP_SCHEDULE: &str = "backupSchedule";
+
 /// The CSI driver rounds the size of a volume up to a multiple of this.
 pub const SIZE_STEP: u64 = 1 << 20;

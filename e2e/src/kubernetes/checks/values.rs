@@ -21,6 +21,14 @@ const REFUSED: &[(&str, &[&str])] = &[
     ),
     ("sambaImage: {name: x}", &["/sambaImage", "'name'"]),
     ("cluster: {replicator: {service: {type: Ingress}}}", &["/cluster/replicator/service/type"]),
+    (
+        "cluster: {backupTargets: [{name: vault, bucket: \"s3://b/p\"}]}",
+        &["/cluster/backupTargets/0", "secretName"],
+    ),
+    (
+        "cluster: {backupTargets: [{name: vault, bucket: \"s3://b/p\", secretName: vault, lock: 14}]}",
+        &["/cluster/backupTargets/0/lock", "want string"],
+    ),
     ("operator: {nodeselector: {a: b}}", &["/operator", "nodeselector"]),
     ("cluster: {storage: {devices: /dev/sdb}}", &["/cluster/storage/devices", "want array"]),
     ("cluster: {storage: {dir: {size: 1Gi}}}", &["/cluster/storage", "'dir'"]),

@@ -12,6 +12,9 @@ const INTRODUCTION: &str = "\
 Each option is a flag of `holdfast volume create`, a parameter of a StorageClass, and a field of a [Volume](resources.md#volume).
 Change it with `holdfast volume set`, a VolumeAttributesClass, the Volume or the console, while the volume is in use.
 Where the table allows it, `holdfast policy set --path` sets it for one directory or file.
+
+A StorageClass also takes `backupTarget` and `backupSchedule`, which give each of its claims a plan of
+[volume backups](../operate/volume-backups.md).
 ";
 
 /// The whole page.
