@@ -10,6 +10,7 @@ use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
 use status::token::TokenRequest;
 use status::volume::{VolumeChange, VolumeRequest};
+use status::volume_backup::{Operation, PlanChange, VolumeBackupRequest};
 
 /// What a viewer gets in place of a file name.
 const HIDDEN: &str = "(hidden)";
@@ -49,6 +50,17 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
         AdminRequest::Conflict(request) if !matches!(request.action, ConflictAction::Resolve { .. }) => {
             Need::Files
         }
+        AdminRequest::VolumeBackup(request) => match request {
+            VolumeBackupRequest::Status
+            | VolumeBackupRequest::ShowRestore { .. }
+            | VolumeBackupRequest::Plan { change: PlanChange::Show, .. }
+            | VolumeBackupRequest::Run { operation: Operation::List { .. }, .. } => Need::View,
+            VolumeBackupRequest::Run {
+                operation: Operation::Files { .. } | Operation::Verify { .. },
+                ..
+            } => Need::Files,
+            _ => Need::Change,
+        },
         _ => Need::Change,
     }
 }
@@ -72,6 +84,9 @@ pub(crate) fn volumes_in(request: &mut AdminRequest) -> Vec<&mut String> {
         ) => vec![volume],
         AdminRequest::Snapshot(SnapshotRequest::Create { volumes, .. }) => volumes.iter_mut().collect(),
         AdminRequest::Replication(ReplicationRequest::Create { spec, .. }) => {
+            spec.volumes.iter_mut().collect()
+        }
+        AdminRequest::VolumeBackup(VolumeBackupRequest::PutPlan { spec, .. }) => {
             spec.volumes.iter_mut().collect()
         }
         AdminRequest::Conflict(request) => request.volume.iter_mut().collect(),

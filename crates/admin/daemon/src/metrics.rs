@@ -17,6 +17,7 @@ mod replication;
 mod sizing;
 mod snapshots;
 mod storage;
+mod volume_backups;
 mod volumes;
 
 use fuse::{LATENCY_BOUNDS_US, OpStats};
@@ -150,6 +151,7 @@ fn registry(report: &Report) -> Registry {
     data_size::register(&mut registry, report);
     report.bucket.iter().for_each(|report| bucket::register(&mut registry, report));
     report.replication.iter().for_each(|report| replication::register(&mut registry, report));
+    report.volume_backups.iter().for_each(|report| volume_backups::register(&mut registry, report));
     counters::register(&mut registry, report);
     registry.register(
         "starts",

@@ -45,7 +45,7 @@ pub enum VolumeBackupRequest {
     },
     /// Creates a plan or changes it: [`VolumeBackupAnswer::Plan`].
     PutPlan {
-        /// Its settings. The target and the volumes of an existing plan cannot change.
+        /// Its settings. An existing plan keeps its target, and the metadata partition of its volumes.
         spec: PlanSpec,
         /// Replace other settings under this name, instead of refusing the request.
         replace: bool,
@@ -58,7 +58,7 @@ pub enum VolumeBackupRequest {
         change: PlanChange,
     },
     /// Begins to restore a volume: [`VolumeBackupAnswer::Restore`]. It continues without the caller. Repeating the request
-    /// restarts a restore that has failed.
+    /// restarts a restore that has failed; if it has an owner, only after a pause.
     Restore(RestoreSpec),
     /// Shows a restore: [`VolumeBackupAnswer::Restore`].
     ShowRestore {

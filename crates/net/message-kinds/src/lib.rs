@@ -43,6 +43,8 @@ pub const REPLICATOR: u16 = 24;
 pub const SITE_HELLO: u16 = 25;
 /// Between the replicators of two sites: a request about one replication.
 pub const SITE_CALL: u16 = 26;
+/// A replicator reports its work on volume backups to the leader, and gets new work.
+pub const BACKUP_WORKER: u16 = 27;
 /// To an agent: the calls of a fragment store.
 pub const PUT: u16 = 32;
 /// See [`PUT`].
@@ -102,6 +104,7 @@ pub fn name(kind: u16) -> &'static str {
         REPLICATOR => "replicator",
         SITE_HELLO => "site-hello",
         SITE_CALL => "site-call",
+        BACKUP_WORKER => "backup-worker",
         PUT => "put",
         REPLACE => "replace",
         FENCE => "fence",

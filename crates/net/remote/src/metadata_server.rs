@@ -45,6 +45,9 @@ pub trait Metadata: Send + Sync + 'static {
     /// Answers the `CheckIn` of a replicator with its `Assignment`, both JSON documents of the crate `sites`.
     fn replicator(&self, peer: &Name, document: &[u8]) -> Result<Vec<u8>, String>;
 
+    /// Answers the `CheckIn` of the backup worker with its `Assignment`, both JSON documents of the crate `backup-plans`.
+    fn backup_worker(&self, peer: &Name, document: &[u8]) -> serde_json::Result<BoxFuture<Vec<u8>>>;
+
     /// The status report: the document of `holdfast status --json`.
     fn report(&self) -> BoxFuture<Vec<u8>>;
 
@@ -172,6 +175,11 @@ impl MetadataServer {
                 let answer = self.metadata.replicator(peer, &head).map_err(Malformed)?;
                 Box::pin(std::future::ready(Ok(answer)))
             }
+            kind::BACKUP_WORKER => {
+                let answer = self.metadata.backup_worker(peer, &head);
+                let answer = answer.map_err(|error| Malformed(format!("invalid check-in: {error}")))?;
+                Box::pin(async move { Ok(answer.await) })
+            }
             kind::REPORT => {
                 let report = self.metadata.report();
                 Box::pin(async move { Ok(report.await) })
@@ -220,7 +228,7 @@ fn may(role: Role, kind: u16) -> bool {
                 kind::METADATA | kind::MAP | kind::LOST | kind::BAD_COPY | kind::DISCARD | kind::NODE_NAME
             )
         }
-        Role::Replicator => kind == kind::REPLICATOR || may(Role::Client, kind),
+        Role::Replicator => matches!(kind, kind::REPLICATOR | kind::BACKUP_WORKER) || may(Role::Client, kind),
         Role::Agent => matches!(kind, kind::AGENT_HEARTBEAT | kind::ACCESS),
         Role::Metadata => kind == kind::ADMIN,
     }

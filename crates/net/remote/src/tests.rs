@@ -106,6 +106,10 @@ impl Metadata for Counts {
         Ok(document.to_vec())
     }
 
+    fn backup_worker(&self, _: &Name, document: &[u8]) -> serde_json::Result<BoxFuture<Vec<u8>>> {
+        Ok(Box::pin(std::future::ready(document.to_vec())))
+    }
+
     fn leave(&self, _: Vec<String>) -> BoxFuture<Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }

@@ -164,6 +164,7 @@ fn full() -> Report {
         }),
         bucket,
         replication: Some(sites()),
+        volume_backups: Some(volume_backups()),
         network: Some(network()),
         mounts: vec![mount],
         disks: vec![disk],
@@ -175,6 +176,14 @@ fn full() -> Report {
         scrub,
         ..blank_report()
     }
+}
+
+fn volume_backups() -> status::volume_backup::VolumeBackupsReport {
+    let plan = serde_json::json!({
+        "name": "db", "target": "vault", "state": "idle", "overdue": true, "last_complete": {"taken": 9},
+    });
+    let target = serde_json::json!({"name": "vault", "state": "ready", "damaged_backups": 0});
+    serde_json::from_value(serde_json::json!({"plans": [plan], "targets": [target]})).expect("a report")
 }
 
 /// The row that the page has for a family, whose samples are among `lines`.

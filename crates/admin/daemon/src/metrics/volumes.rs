@@ -17,11 +17,12 @@ pub struct VolumeUsage {
     inodes: u64,
     limit_inodes: u64,
     stored_bytes: Option<u64>,
+    backup_plans: u64,
 }
 
 impl VolumeUsage {
     /// `stored_bytes` is the disk space of all copies and shards, if it has been measured.
-    pub fn new(volume: &VolumeInfo, stored_bytes: Option<u64>) -> VolumeUsage {
+    pub fn new(volume: &VolumeInfo, stored_bytes: Option<u64>, backup_plans: u64) -> VolumeUsage {
         VolumeUsage {
             name: String::from_utf8_lossy(&volume.name).into_owned(),
             bytes: volume.used,
@@ -29,6 +30,7 @@ impl VolumeUsage {
             inodes: volume.inodes,
             limit_inodes: volume.inode_limit(),
             stored_bytes,
+            backup_plans,
         }
     }
 
@@ -53,6 +55,7 @@ pub(super) fn register_usage(gauges: &mut Gauges<'_>, volumes: &[VolumeUsage]) {
     gauge("usage_stored", "Disk space of all copies and shards of the volume", bytes(), |one| {
         one.stored_bytes
     });
+    gauge("volume_backup_plans", "Backup plans that cover the volume", None, |one| Some(one.backup_plans));
 }
 
 /// Registers the gauges that show a stalled or lost mount. Each has the highest value of the volume's mounts.

@@ -132,6 +132,8 @@ states! {
         Partial = "partial",
         /// Some of its objects are missing or damaged.
         Damaged = "damaged",
+        /// It has expired or was deleted. It can be restored for as long as Object Lock keeps its objects.
+        Deleted = "deleted",
     }
     /// The type of a file.
     FileKind {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{DamagedFile, PlanSpec, Progress, RestoreSpec, TargetSpec};
-use crate::problem::Problem;
+use crate::problem::{Code, Problem};
 use crate::replication::Requests;
 
 states! {
@@ -28,7 +28,7 @@ states! {
         Paused = "paused",
         /// The last attempt has failed for the reason in its message. The worker keeps trying.
         Failing = "failing",
-        /// One of its volumes was deleted, so it takes no backups.
+        /// All its volumes are deleted, so it takes no backups.
         Stopped = "stopped",
     }
     /// What a restore is doing.
@@ -79,6 +79,13 @@ pub struct TargetReport {
     pub problems: Vec<Problem>,
 }
 
+impl TargetReport {
+    /// Whether it has damaged backups, or its locks are not renewed.
+    pub fn is_at_risk(&self) -> bool {
+        self.problems.iter().any(|problem| problem.code == Code::VolumeBackupAtRisk)
+    }
+}
+
 /// A plan.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PlanReport {
@@ -98,7 +105,7 @@ pub struct PlanReport {
     pub interval_seconds: Option<u64>,
     /// When the next scheduled backup is due.
     pub next: Option<u64>,
-    /// Whether it has no complete backup from the last two intervals. A paused plan is never overdue.
+    /// Whether it has no complete backup from the last two intervals. A paused plan becomes overdue too.
     pub overdue: bool,
     /// Why its newest backup cannot be restored in full, or may not stay so.
     pub at_risk: Option<String>,

@@ -50,6 +50,7 @@ async fn only_operators_and_replicas_may_send_admin_calls() {
     for role in [Role::Agent, Role::Client, Role::Metadata] {
         let link = cluster.link(at, Role::Metadata, role);
         assert_eq!(ask(&link, kind::FORWARD, b"{}").await, Some(RefusedCode::NotAllowed), "{role:?}");
+        assert_eq!(ask(&link, kind::BACKUP_WORKER, b"{}").await, Some(RefusedCode::NotAllowed), "{role:?}");
     }
 }
 
