@@ -136,13 +136,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             with(over, now, *volume, |tx| sessions::settle(tx, *session, *settled))
         }
         Command::DeleteVolume { volume } => deletion::delete(over, *volume),
-        Command::Reclaim { volume, steps } => match catalog::lineage(over, *volume)? {
-            Some(lineage) => snapshots::background::reclaim(over, now, *volume, &lineage, *steps),
-            None => match deletion::reclaim(over, *volume, *steps)? {
-                Some(reply) => Ok(reply),
-                None => with_lineage(over, now, *volume, None, |tx| reclaim::reclaim(tx, *steps)),
-            },
-        },
+        Command::Reclaim { volume, steps } => reclaim_step(over, now, *volume, *steps),
         // All other commands come from mounts, which must send them in a command slot.
         command => {
             let slot = envelope.slot.ok_or(Errno::EINVAL)?;
@@ -152,6 +146,19 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             })
         }
     }
+}
+
+/// Does one bounded step of each kind of background work that a volume has.
+fn reclaim_step(over: &mut Overlay<'_>, now: Nanos, volume: VolumeId, steps: u32) -> Outcome<Reply> {
+    let is_sweeping = crate::replication::gaps::sweep(over, volume, steps)?;
+    let reply = match catalog::lineage(over, volume)? {
+        Some(lineage) => snapshots::background::reclaim(over, now, volume, &lineage, steps)?,
+        None => match deletion::reclaim(over, volume, steps)? {
+            Some(reply) => reply,
+            None => with_lineage(over, now, volume, None, |tx| reclaim::reclaim(tx, steps))?,
+        },
+    };
+    Ok(if is_sweeping && reply == Reply::Left(0) { Reply::Left(1) } else { reply })
 }
 
 /// Runs a transaction on a volume.

@@ -80,6 +80,9 @@ pub(crate) fn reclaim(tx: &mut Tx<'_, '_>, steps: u32) -> Outcome<Reply> {
 /// # Errors
 /// The rows cannot be read.
 pub fn needs_reclaim(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    if crate::replication::gaps::is_sweeping(rows, volume)? {
+        return Ok(true);
+    }
     let lineage = catalog::lineage(rows, volume)?;
     if let Some(lineage) = &lineage {
         let is_flattening = matches!(lineage.inheritance, Inheritance::Copying(_) | Inheritance::Sweeping(_));

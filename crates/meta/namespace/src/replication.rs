@@ -18,7 +18,7 @@ pub(crate) mod answer;
 pub(crate) mod changed;
 mod content;
 mod export;
-mod gaps;
+pub(crate) mod gaps;
 mod import;
 mod inodes;
 mod page;

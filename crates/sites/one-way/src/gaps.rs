@@ -32,8 +32,8 @@ use crate::{Error, ErrorKind, Replicator, Site};
 /// A summary reads this many pages of each volume's gaps.
 const PAGES_COUNTED: usize = 4;
 
-/// It reads up to this many until it has found a gap. The entries of closed gaps must not hide an open one: a secondary deletes them
-/// only a page at a time, and a promoted site keeps them.
+/// It reads up to this many until it has found a gap. The entries of closed gaps must not hide an open one: they are deleted in the
+/// background, and a promoted site keeps those that its base still has.
 const PAGES_SEARCHED: usize = 64;
 
 /// How long a round may spend on trying to read gaps. A read waits for as long as its disks are away.

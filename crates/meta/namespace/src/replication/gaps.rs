@@ -4,8 +4,9 @@
 //! clones and copies need no special case.
 //!
 //! Extents do not know their files, so an index lists the gaps. Its entries are only hints, and have no versions: each is checked
-//! against the file before it is reported. An entry is deleted only when a transfer ends, because the volume then equals its base,
-//! and no rollback can bring the gap back.
+//! against the file before it is reported. An entry is stale once neither the present files nor a recovery point have its gap,
+//! because undoing a transfer or a resync returns to a recovery point. `Reclaim` sweeps the index for stale entries whenever the
+//! base or the role has changed, and empties it after the replication is deleted.
 //!
 //! A transfer that adds a gap may replace the last good version of a file. The previous base is then kept as an ordinary snapshot.
 
@@ -13,18 +14,19 @@ use alloc::format;
 use alloc::vec::Vec;
 use types::{Errno, Ino, VolumeId};
 
-use super::stored::snapshots_of;
+use super::stored::{self, snapshots_of};
 use super::{Gap, Replication};
 use crate::answer::segments;
 use crate::keys::{self, kind};
 use crate::overlay::Overlay;
 use crate::row::inode::Inode;
 use crate::rows::{Rows, RowsError};
-use crate::snapshots::catalog;
+use crate::snapshots::layered::Layered;
+use crate::snapshots::{catalog, rollback};
 use crate::tx::{Outcome, Tx};
 use crate::{row, snapshots};
 
-/// The most entries of the index that a query or a command reads.
+/// The most entries of the index that a query reads.
 pub const GAPS_MAX: usize = 1_024;
 
 /// How the names of the kept snapshots begin.
@@ -42,12 +44,27 @@ const INDEX: u8 = 16;
 /// The ledger's key of the last point that has added a gap.
 const LAST_POINT: u8 = 17;
 
+/// The ledger's key of the position of a running sweep.
+const SWEEP: u8 = 18;
+
+/// The most entries that one step of a sweep checks. Each is looked up in the present files and in three points.
+const SWEPT_MAX: usize = GAPS_MAX / 4;
+
 fn key(volume: VolumeId, ino: Ino, offset: u64) -> Vec<u8> {
     keys::with(volume, kind::LEDGER, &[&[INDEX], &ino.0.to_be_bytes(), &offset.to_be_bytes()])
 }
 
 fn last_point_key(volume: VolumeId) -> Vec<u8> {
     keys::with(volume, kind::LEDGER, &[&[LAST_POINT]])
+}
+
+fn sweep_key(volume: VolumeId) -> Vec<u8> {
+    keys::with(volume, kind::LEDGER, &[&[SWEEP]])
+}
+
+/// Stores the inode and the offset at which the sweep continues. Every value of the ledger is a byte string.
+fn put_sweep(over: &mut Overlay<'_>, volume: VolumeId, ino: Ino, offset: u64) {
+    over.put(sweep_key(volume), row::value(&[ino.0.to_le_bytes(), offset.to_le_bytes()].concat()));
 }
 
 fn length(value: &[u8]) -> u32 {
@@ -111,11 +128,6 @@ pub(super) fn finish(over: &mut Overlay<'_>, state: &Replication, point: u64) ->
     for &volume in &state.volumes {
         let last = row::get::<Vec<u8>>(over, &last_point_key(volume))?;
         has_new_gap |= last.is_some_and(|last| last == point.to_le_bytes());
-        for gap in entries(over, volume, (Ino(0), 0), GAPS_MAX / state.volumes.len())? {
-            if !is_open(&snapshots::layered::Layered::present(over, volume)?, volume, gap)? {
-                over.delete(key(volume, gap.ino, gap.offset));
-            }
-        }
     }
     let Some(base) = state.base.as_ref().filter(|_| has_new_gap) else { return Ok(()) };
     let name = format!("{KEPT_PREFIX}{:016x}", base.id).into_bytes();
@@ -130,6 +142,66 @@ pub(super) fn finish(over: &mut Overlay<'_>, state: &Replication, point: u64) ->
         }
     }
     Ok(())
+}
+
+/// Starts a sweep in each volume that has entries. A running one continues, so that frequent rounds cannot keep it from
+/// its end, unless this is the last sweep because the replication is deleted.
+pub(super) fn begin_sweep(over: &mut Overlay<'_>, volumes: &[VolumeId], is_last: bool) -> Outcome<()> {
+    for &volume in volumes {
+        if is_last && over.get(&last_point_key(volume))?.is_some() {
+            over.delete(last_point_key(volume));
+        }
+        if (is_last || !is_sweeping(over, volume)?) && !entries(over, volume, (Ino(0), 0), 1)?.is_empty() {
+            put_sweep(over, volume, Ino(0), 0);
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn is_sweeping(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    Ok(rows.get(&sweep_key(volume))?.is_some())
+}
+
+/// Deletes the stale entries among the next `steps`, if a sweep is running. Returns whether it needs another step.
+pub(crate) fn sweep(over: &mut Overlay<'_>, volume: VolumeId, steps: u32) -> Outcome<bool> {
+    let Some(position) = row::get::<Vec<u8>>(over, &sweep_key(volume))? else { return Ok(false) };
+    // The present files are inconsistent until a rollback has ended.
+    if rollback::is_running(over, volume)? {
+        return Ok(true);
+    }
+    let number =
+        |at: usize| position.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |n| u64::from_le_bytes(*n));
+    let max = (steps as usize).clamp(1, SWEPT_MAX);
+    let mut found = entries(over, volume, (Ino(number(0)), number(8)), max + 1)?;
+    let next = if found.len() > max { found.pop() } else { None };
+    for gap in stale_among(over, volume, found)? {
+        over.delete(key(volume, gap.ino, gap.offset));
+    }
+    match next {
+        Some(next) => put_sweep(over, volume, next.ino, next.offset),
+        None => over.delete(sweep_key(volume)),
+    }
+    Ok(next.is_some())
+}
+
+/// The entries that can be deleted. That is all of them if the volume is not replicated.
+fn stale_among(rows: &dyn Rows, volume: VolumeId, entries: Vec<Gap>) -> Outcome<Vec<Gap>> {
+    if !stored::is_replicated(rows, volume)? {
+        return Ok(entries);
+    }
+    let mut views = Vec::from([Layered::present(rows, volume)?]);
+    for number in stored::held_snapshots(rows, volume)? {
+        views.push(Layered::at(rows, volume, &catalog::known_lineage(rows, volume)?, number)?);
+    }
+    let mut stale = Vec::new();
+    for gap in entries {
+        let mut is_needed = false;
+        for view in &views {
+            is_needed = is_needed || is_open(view, volume, gap)?;
+        }
+        stale.extend((!is_needed).then_some(gap));
+    }
+    Ok(stale)
 }
 
 /// Whether a snapshot outlasts the point that it was taken for.

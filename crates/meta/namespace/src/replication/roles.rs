@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, VolumeId};
 
 use super::stored::{self, Membership};
-use super::{Action, Point, Replication, ReplicationChange, Role, Stage, import, stages, transfer};
+use super::{Action, Point, Replication, ReplicationChange, Role, Stage, gaps, import, stages, transfer};
 use crate::overlay::Overlay;
 use crate::rows::Rows;
 use crate::snapshots::change::has_snapshot;
@@ -29,6 +29,9 @@ pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &ReplicationChan
     let reply = act(over, now, &mut state, action)?;
     let is_deleted = state.is_deleting && state.role == Role::Primary;
     stored::replace(over, name, &before, (!is_deleted).then_some(&state))?;
+    if is_deleted || state.role != before.role || state.base != before.base {
+        gaps::begin_sweep(over, volumes, is_deleted)?;
+    }
     Ok(reply)
 }
 

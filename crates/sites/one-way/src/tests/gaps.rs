@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use namespace::replication::{Action, KEPT_PREFIX};
-use namespace::{Answer, Command, ExtentRow, MapSegment, NewKind, Query};
+use namespace::{Answer, Command, ExtentRow, MapSegment, NAMESPACE_TABLE, NewKind, Query, Rows};
 use random::content;
 use site_fixture::{Cluster, ROOT};
 use types::{Encryption, Ino, SessionId, VolumeId, VolumeOptions};
@@ -54,6 +54,32 @@ impl World {
         let incomplete = control::incomplete_files(&*self.clusters[1 - site], NAME).await.unwrap();
         assert_eq!((incomplete.count, &incomplete), (count, &self.replicators[site].status().skipped));
         self.clusters.iter().for_each(|cluster| cluster.metadata().fsck());
+    }
+
+    /// How many rows about gaps west has, once its background work is done.
+    fn gap_rows(&self) -> usize {
+        let mut metadata = self.clusters[WEST].metadata();
+        metadata.settle();
+        let (mut count, volume) = (0, self.volumes[WEST][0]);
+        assert!(!namespace::needs_reclaim(&metadata.rows, volume).unwrap());
+        let ledger = |kind: u8| [&[NAMESPACE_TABLE][..], &volume.0.to_be_bytes(), &[kind]].concat();
+        let mut each = |_: &[u8], _: &[u8]| {
+            count += 1;
+            true
+        };
+        metadata.rows.scan(&ledger(b'm'), &ledger(b'n'), false, &mut each).unwrap();
+        count
+    }
+
+    /// Writes files with 512 damaged ranges each.
+    async fn damage_scattered(&self, files: u64) {
+        for number in 0..files {
+            let mut mount = self.mount(EAST);
+            let ino = mount.create(Ino::ROOT, &number.to_string(), NewKind::File);
+            mount.write_scattered(ino, MIB, &content(number, 512)).await;
+            drop(mount);
+            self.flip(EAST, ino, MIB);
+        }
     }
 
     /// Clones of the snapshots that west has kept.
@@ -136,19 +162,39 @@ async fn intact_files_cross_in_the_same_page_as_any_number_of_damaged_ones() {
 #[tokio::test]
 async fn thousands_of_closed_gaps_do_not_hide_an_open_one() {
     let world = World::simple().await;
-    for number in 0..12 {
-        let mut mount = world.mount(EAST);
-        let ino = mount.create(Ino::ROOT, &number.to_string(), NewKind::File);
-        mount.write_scattered(ino, MIB, &content(number, 512)).await;
-        drop(mount);
-        world.flip(EAST, ino, MIB);
-    }
+    world.damage_scattered(12).await;
     // Only the files of the first 4,096 gaps are counted.
     world.round_without(EAST, 8).await;
     (0..11).for_each(|number| unlink(&world, &number.to_string()));
     world.round_without(EAST, 1).await;
     world.change(WEST, Action::Promote(Some(world.state(WEST).await.epoch))).await.unwrap();
     assert_eq!(control::incomplete_files(&*world.clusters[WEST], NAME).await.unwrap().count, 1);
+}
+
+#[tokio::test]
+async fn stale_gap_rows_are_deleted_behind_open_ones_at_a_promoted_site_and_after_a_deletion() {
+    // One more row names the last point that has added a gap.
+    let rows_of = |files: usize| files * 512 + 1;
+    let world = World::simple().await;
+    world.damage_scattered(4).await;
+    world.round_without(EAST, 4).await;
+    assert_eq!(world.gap_rows(), rows_of(4));
+    unlink(&world, "3");
+    world.round_without(EAST, 3).await;
+    assert_eq!(world.gap_rows(), rows_of(3));
+
+    // The base still has the gaps of a file that the promoted site deletes, and a resync could return to it.
+    let name = b"2".to_vec();
+    world.change(WEST, Action::Promote(Some(world.state(WEST).await.epoch))).await.unwrap();
+    world.mount(WEST).call(Command::Unlink { parent: Ino::ROOT, name, pinned: false, cred: ROOT });
+    assert_eq!(world.gap_rows(), rows_of(3));
+    world.change(EAST, Action::Resync(world.state(EAST).await.epoch)).await.unwrap();
+    world.replicators[WEST].step().await.unwrap().unwrap();
+    assert_eq!(world.gap_rows(), rows_of(2));
+
+    world.change(WEST, Action::Delete).await.unwrap();
+    assert_eq!(world.gap_rows(), 0);
+    world.clusters[WEST].metadata().fsck();
 }
 
 #[tokio::test]
