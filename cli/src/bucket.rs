@@ -12,8 +12,8 @@ use anyhow::Context;
 use bucket::Finding;
 use codec::RecoveryKey;
 use daemon::runtime::on_this_thread;
-use object::ObjectStore;
-use object_s3::{Config, CredentialSource, S3Store};
+use object::{ObjectStore, StoreSpec};
+use object_s3::Proxy;
 use status::admin::BucketOrder;
 use status::bucket::{BucketReport, BucketState};
 use types::ByteSize;
@@ -64,26 +64,33 @@ fn check(args: &StoreArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The bucket that the flags name. It sends no request.
-pub fn store(args: &StoreArgs) -> anyhow::Result<Option<Arc<dyn ObjectStore>>> {
+/// The settings of the bucket that the flags name.
+pub fn store_spec(args: &StoreArgs) -> anyhow::Result<Option<StoreSpec>> {
     let args = args.clone();
     let Some(location) = args.bucket else { return Ok(None) };
-    let credentials = match args.s3_credentials {
-        Some(path) => CredentialSource::Keys(path),
-        None if args.s3_web_identity => CredentialSource::WebIdentity { sts_endpoint: args.s3_sts_endpoint },
-        None => anyhow::bail!("--bucket needs credentials; add --s3-credentials or --s3-web-identity"),
-    };
-    let config = Config {
-        location,
+    anyhow::ensure!(
+        args.s3_credentials.is_some() || args.s3_web_identity,
+        "--bucket needs credentials; add --s3-credentials or --s3-web-identity"
+    );
+    args.s3_proxy.as_deref().map(str::parse::<Proxy>).transpose().context("invalid --s3-proxy")?;
+    Ok(Some(StoreSpec {
+        bucket: location.to_string(),
         endpoint: args.s3_endpoint,
-        region: args.s3_region,
-        is_virtual_hosted: args.s3_virtual_hosted,
-        credentials,
+        region: Some(args.s3_region),
+        virtual_hosted: args.s3_virtual_hosted,
+        credentials: args.s3_credentials,
+        sts_endpoint: args.s3_sts_endpoint,
         ca: args.s3_ca,
-        proxy: args.s3_proxy.map(|proxy| proxy.parse()).transpose().context("invalid --s3-proxy")?,
+        proxy: args.s3_proxy,
         proxy_credentials: args.s3_proxy_credentials,
-    };
-    Ok(Some(Arc::new(S3Store::open(config)?)))
+    }))
+}
+
+/// The bucket that the flags name. It sends no request.
+pub fn store(args: &StoreArgs) -> anyhow::Result<Option<Arc<dyn ObjectStore>>> {
+    let Some(spec) = store_spec(args)? else { return Ok(None) };
+    let store: Arc<dyn ObjectStore> = object_s3::open(&spec)?;
+    Ok(Some(store))
 }
 
 /// Reads a recovery key from its file.

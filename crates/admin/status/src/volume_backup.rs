@@ -7,6 +7,7 @@ mod operation;
 mod report;
 mod settings;
 
+pub use object::StoreSpec;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -18,7 +19,7 @@ pub use self::report::{
     Coverage, LastBackup, PlanReport, PlanState, RestoreReport, RestoreState, TargetReport, TargetState,
     VolumeBackupsReport,
 };
-pub use self::settings::{PlanSpec, RestoreSpec, SavedClaim, StoreSpec, TargetSpec};
+pub use self::settings::{PlanSpec, RestoreSpec, SavedClaim, TargetSpec};
 
 /// The schedule of a plan that is created without one.
 pub const DEFAULT_SCHEDULE: &str = "1d:14,1w:8";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use object::StoreSpec;
 use serde::{Deserialize, Serialize};
 
 /// A place for volume backups. All paths are absolute, and are those of the worker's machine.
@@ -21,30 +22,6 @@ pub struct TargetSpec {
     pub read_only: bool,
     /// The Kubernetes resource that manages it, such as `Cluster/holdfast`.
     pub owner: Option<String>,
-}
-
-/// A prefix of an S3 bucket, with the values of the flags `--bucket` and `--s3-*`.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StoreSpec {
-    /// `s3://BUCKET/PREFIX`.
-    pub bucket: String,
-    /// The URL of the server; `None` for AWS.
-    pub endpoint: Option<String>,
-    /// The region; `None` for `us-east-1`.
-    pub region: Option<String>,
-    /// Whether the bucket is part of the host name although there is an endpoint.
-    pub virtual_hosted: bool,
-    /// The file or directory with the access keys; `None` for the web identity in the worker's environment.
-    pub credentials: Option<PathBuf>,
-    /// The URL of the STS server for the web identity.
-    pub sts_endpoint: Option<String>,
-    /// The file with the trusted CA certificates.
-    pub ca: Option<PathBuf>,
-    /// The URL of a proxy without a password, or `env`.
-    pub proxy: Option<String>,
-    /// The file with `USER:PASSWORD` for the proxy.
-    pub proxy_credentials: Option<PathBuf>,
 }
 
 /// Which volumes are backed up together, where to, and how often.
