@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta_raft::Space;
-use namespace::{Answer, ChangeMark, Changed, Command, Envelope, Query, Reply};
+use namespace::{Answer, ChangeMark, Changed, Command, Envelope, Query, Reply, SnapshotChange};
 use parking_lot::Mutex;
 use types::VolumeId;
 
@@ -38,6 +38,11 @@ impl Deleted {
     pub(crate) fn note(&self, envelope: &Envelope) -> bool {
         let volume = match (&envelope.command, envelope.slot) {
             (Command::RegisterNode { .. }, _) => EVERY,
+            // The command does not name the plan's volumes. The search visits only those that have changed.
+            (Command::Snapshot(SnapshotChange::BackupPlan(_)), _) => {
+                self.add(EVERY);
+                return true;
+            }
             (Command::Snapshot(change), _) => {
                 change.reclaims().iter().for_each(|volume| self.add(*volume));
                 return true;

@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker};
 use lease_server::Waiters;
 use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
+use namespace::backup_plans::{PlanAnswer, PlanQuery};
 use namespace::replication::{ReplicationAnswer, ReplicationQuery};
 use namespace::{
     Answer, Command, Envelope, MESSAGE_MAX, Query, Reply, SessionInfo, SnapshotAnswer, SnapshotQuery,
@@ -140,7 +141,7 @@ impl MetaRpcService {
             let read = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
                 let has = |(volume, node, usage)| match usage {
-                    Use::Replicate => runtime.block_on(inner.is_replicated(volume)).ok(),
+                    Use::Replicate => runtime.block_on(inner.is_exported(volume, true)).ok(),
                     _ => runtime.block_on(inner.may_use(volume, node, usage == Use::Read)).ok(),
                 };
                 nodes.into_iter().map(has).collect()
@@ -200,6 +201,12 @@ impl Inner {
     async fn read_here(&self, caller: Caller, right: Right, query: Query) -> Result<Vec<u8>, Refused> {
         if let Right::OfReplicated(volume) = right
             && let Some(refusal) = self.unless_replicated(volume).await
+        {
+            return refusal;
+        }
+        if let Right::OfExported(volume) = right
+            && let Some(refusal) =
+                self.unless_exported(volume, volume_of_extent_query(&query).is_some()).await
         {
             return refusal;
         }
@@ -297,6 +304,34 @@ impl Inner {
         match self.is_replicated(volume).await {
             Ok(true) => None,
             Ok(false) => Some(Err(Refused(Refusal::NotYours, format!("volume {volume} is not replicated")))),
+            Err(error) => Some(answer_none(error)),
+        }
+    }
+
+    /// Whether a volume is replicated or in a backup plan. To read its extents, a plan of a clone is enough.
+    async fn is_exported(&self, volume: VolumeId, reads_extents: bool) -> Result<bool, CallError> {
+        // Ask about plans last: during an upgrade, the leader of the volume's partition may not know that query.
+        if self.is_replicated(volume).await? {
+            return Ok(true);
+        }
+        let query = if reads_extents { PlanQuery::IsCovered(volume) } else { PlanQuery::OfVolume(volume) };
+        Ok(match self.service.read(query.into()).await? {
+            Answer::Snapshots(SnapshotAnswer::BackupPlan(PlanAnswer::IsCovered(is_covered))) => is_covered,
+            Answer::Snapshots(SnapshotAnswer::BackupPlan(PlanAnswer::All(plans))) => !plans.is_empty(),
+            _ => false,
+        })
+    }
+
+    /// As [`Inner::unless_replicated`], for a request that a backup needs too.
+    async fn unless_exported(
+        &self,
+        volume: VolumeId,
+        reads_extents: bool,
+    ) -> Option<Result<Vec<u8>, Refused>> {
+        let why = || format!("volume {volume} is not replicated, and is in no backup plan");
+        match self.is_exported(volume, reads_extents).await {
+            Ok(true) => None,
+            Ok(false) => Some(Err(Refused(Refusal::NotYours, why()))),
             Err(error) => Some(answer_none(error)),
         }
     }

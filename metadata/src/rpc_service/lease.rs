@@ -18,7 +18,7 @@ impl Inner {
             return response.map_or_else(answer_none, |response| bounded(&Response::Lease(response)));
         }
         if caller.role == Role::Replicator && matches!(request.action, LeaseAction::FlushMounts) {
-            if let Some(refusal) = self.unless_replicated(request.volume).await {
+            if let Some(refusal) = self.unless_exported(request.volume, false).await {
                 return refusal;
             }
             let flushed = self.service.lease(request).await;

@@ -61,6 +61,8 @@ pub(super) enum Right {
     OfVolume(VolumeId),
     /// This, if the volume or one of its clones is replicated.
     OfReplicated(VolumeId),
+    /// As `OfReplicated`, or if the volume is in a backup plan. For the row of an extent, a plan of a clone is enough.
+    OfExported(VolumeId),
 }
 
 /// The owner of a command.

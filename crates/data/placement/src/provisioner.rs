@@ -58,7 +58,7 @@ impl GroupProvisioner {
                 SnapshotChange::Clone { options, .. } if !options.extensions().is_empty() => {
                     options_blocker(&driver, options.level()).await.is_none()
                 }
-                _ => driver.require_level().await.is_ok(),
+                _ => driver.require_level_of(change.level()).await.is_ok(),
             };
             let rolls_back = match &change {
                 SnapshotChange::Rollback { to, .. } => Some(to.volume),

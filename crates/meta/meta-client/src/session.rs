@@ -57,7 +57,8 @@ pub enum OpenSessionError {
     RollingBack,
     /// The volume is replicated, and this site is not its primary.
     #[error(
-        "the volume is a replication secondary; run `holdfast replication promote` first, or mount a clone of it"
+        "the volume is a replication secondary; run `holdfast replication promote` first, or mount a clone of it. If it is \
+         being restored from a backup, wait until `holdfast backup restores` no longer lists it"
     )]
     Secondary,
     /// Two-way replication also changes the volume, so it cannot be mounted exclusively.

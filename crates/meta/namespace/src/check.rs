@@ -1,5 +1,6 @@
 //! The part of fsck that needs no I/O to disks: it checks that the rows of a volume are consistent with each other.
 
+mod backup_plans;
 mod backups;
 mod data;
 mod deleted;
@@ -131,6 +132,8 @@ pub enum Fault {
     StrayIndexEntry,
     #[error("the replication {0}")]
     BadReplication(&'static str),
+    #[error("the backup plan {0}")]
+    BadBackupPlan(&'static str),
     #[error("the row belongs to a backup that is not protected")]
     NoBackup,
 }
@@ -270,6 +273,7 @@ impl Check<'_> {
         self.each(kind::RECORD, |_, _, _: Record| {})?;
         self.objects()?;
         self.replications()?;
+        self.backup_plans()?;
         self.backups()?;
         let level = self.one::<Level>(&keys::level())?.map_or(0, |row| row.level);
         let ahead = |volume: u32, group: u32| {

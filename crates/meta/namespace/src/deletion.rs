@@ -27,7 +27,7 @@ use crate::command::Reply;
 use crate::keys::{self, class, kind};
 use crate::overlay::Overlay;
 use crate::reclaim::STEPS_MAX;
-use crate::replication::stored;
+use crate::replication::{restore, stored};
 use crate::row;
 
 use crate::row::data::Extent;
@@ -94,7 +94,8 @@ pub(crate) fn name_after_deletion(volume: &Volume, id: VolumeId, separator: u8) 
     name.chain([separator]).chain(format!("{id}").bytes()).collect()
 }
 
-/// Frees the volume's name and starts its deletion in the background. `EBUSY` while it has a session.
+/// Frees the volume's name and starts its deletion in the background. `EBUSY` while it has a session. This also cancels
+/// its restore, and takes it out of its backup plans.
 pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
     let Some(mut volume) = row::get::<Volume>(over, &keys::volume(id))? else {
         // Volume IDs are allocated in order and never reused, so a lower ID without a row belongs to a finished
@@ -106,7 +107,9 @@ pub(crate) fn delete(over: &mut Overlay<'_>, id: VolumeId) -> Outcome<Reply> {
     if over.get(&keys::deletion(id))?.is_some() {
         return Ok(Reply::Done);
     }
+    restore::cancel(over, id)?;
     check_deletable(over, id)?;
+    crate::backup_plans::stored::leave(over, id)?;
     if trash::get(over, id)?.is_some() {
         over.delete(snapshots::keys::catalog(id, snapshots::keys::entry::TRASHED));
     }

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 use types::SessionId;
 
+use crate::backup_plans::{Plan, Point};
 use crate::backups::rows as backup_rows;
 use crate::intent::{Intent, Marker};
 use crate::keys::{KeyReader, class, kind};
@@ -52,6 +53,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::LAYOUT => body::<OpenLayout>(value),
         kind::PARTITIONS => body::<crate::Partitions>(value),
         kind::REPLICATION => body::<Replication>(value),
+        kind::BACKUP_PLAN => with::<Plan>(value, plan_text),
         kind::SUSPENDED_QUOTA => body::<Limits>(value),
         kind::RECLAIMABLE => body::<Reclaimable>(value),
         kind::BUCKET => body::<crate::BucketCounters>(value),
@@ -145,6 +147,7 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
             Some(entry::PRUNING) => body::<Pruning>(value),
             Some(entry::RETENTION) => body::<Retention>(value),
             Some(entry::REPLICATED) => body::<Membership>(value),
+            Some(entry::PLANNED) => with::<row::Empty>(value, |_| "member".to_string()),
             _ => body::<Trashed>(value),
         },
         kind::LOCK => match LockKey::of(key) {
@@ -177,6 +180,22 @@ fn with<T: Wire>(value: &[u8], text: impl FnOnce(T) -> String) -> String {
     }
 }
 
+fn plan_text(Plan { volumes, series, manifest, base, pending }: Plan) -> String {
+    let text = |point: Option<Point>| match point {
+        Some(point) => {
+            format!("{} {:?} \"{}\"", point.snapshot_name(), point.snapshots, point.manifest.escape_ascii())
+        }
+        None => "none".to_string(),
+    };
+    let (series, manifest, base, pending) =
+        (series.escape_ascii(), manifest.escape_ascii(), text(base), text(pending));
+    format!("{volumes:?} series \"{series}\" manifest \"{manifest}\" base {base} pending {pending}")
+}
+
+fn plan_name(rest: &mut KeyReader<'_>) -> Option<String> {
+    Some(format!("backup plan home {} {}", rest.u32()?, rest.rest().escape_ascii()))
+}
+
 /// Describes a key as text. `None` if it is not a valid key of this crate.
 pub(crate) fn key_name(key: &[u8]) -> Option<String> {
     let (volume, kind, mut rest) = KeyReader::open(key)?;
@@ -195,6 +214,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
         kind::CLOSED => format!("closed group {}", rest.u32()?),
         kind::RECORD => format!("record {}", rest.rest().escape_ascii()),
         kind::REPLICATION => format!("replication {}", rest.rest().escape_ascii()),
+        kind::BACKUP_PLAN => plan_name(&mut rest)?,
         kind::SUSPENDED_QUOTA => format!("suspended quota dir {}", rest.u64()?),
         kind::RECLAIMABLE => format!("trash of volume {}", rest.u32()?),
         kind::NODE => format!("node {}", rest.u64()?),
@@ -237,6 +257,7 @@ pub(crate) fn key_name(key: &[u8]) -> Option<String> {
             entry::RETENTION => "retention".to_string(),
             entry::TRASHED => "trash".to_string(),
             entry::REPLICATED => "replication".to_string(),
+            entry::PLANNED => plan_name(&mut rest)?,
             _ => return None,
         },
         kind::HISTORY => {

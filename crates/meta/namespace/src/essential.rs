@@ -58,6 +58,7 @@ impl Command {
             )
             | Command::Placement(_) => true,
             Command::Snapshot(SnapshotChange::Replication(change)) => change.is_essential(),
+            Command::Snapshot(SnapshotChange::BackupPlan(change)) => change.is_essential(),
             command => command.deletes(),
         }
     }

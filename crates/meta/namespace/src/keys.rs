@@ -35,6 +35,7 @@ pub(crate) mod kind {
     pub(crate) const REPLICATION: u8 = b'p';
     pub(crate) const PARTITIONS: u8 = b'x';
     pub(crate) const BACKUP: u8 = b'a';
+    pub(crate) const BACKUP_PLAN: u8 = b'i';
     /// The row of a partition other than 0. This kind occurs only in recovery points.
     pub(crate) const OF_PARTITION: u8 = b'y';
     pub(crate) const FLOOR: u8 = b'z';

@@ -36,6 +36,7 @@
 //! | `snapshots` | snapshots, clones, rollback and the trash |
 //! | [`two_way`] | transactions, the ledger and the queries of two-way replication |
 //! | [`replication`] | one-way replication: roles, the stream of a snapshot diff, and its import |
+//! | [`backup_plans`] | volume backups: the snapshots that plans hold, and the fencing of their workers |
 //! | `cluster`, `groups` | nodes and volumes; disks and placement groups |
 //! | `changed` | which volumes have changed since a mark |
 //! | `partitions` | which partition stores a volume; the rows of all partitions as one namespace |
@@ -53,6 +54,7 @@ mod acl;
 mod answer;
 mod apply;
 mod attrs;
+pub mod backup_plans;
 mod backups;
 mod bounds;
 mod bucket;

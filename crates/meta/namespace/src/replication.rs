@@ -11,13 +11,14 @@
 //! | `transfer`, `stages` | the secondary: the start and the end of a transfer; the steps before a transfer and before a promotion |
 //! | `import`, `staging`, `content`, `quotas` | applying records: inodes; names; file data; quotas |
 //! | `gaps` | the ranges that the primary could not read |
+//! | `restore` | the secondary that a restore from a volume backup fills |
 //! | `answer`, `export`, `page` | the queries; the order of the stream; the limits of a page |
 //! | `changed`, `inodes`, `ranges` | what differs between two snapshots: rows; attributes; byte ranges |
 
 pub(crate) mod answer;
 pub(crate) mod changed;
 mod content;
-mod export;
+pub(crate) mod export;
 pub(crate) mod gaps;
 mod import;
 mod inodes;
@@ -25,6 +26,7 @@ mod page;
 pub(crate) mod quotas;
 pub(crate) mod ranges;
 mod record;
+pub(crate) mod restore;
 pub(crate) mod roles;
 mod stages;
 mod staging;
@@ -39,6 +41,7 @@ use types::{Ino, VolumeId};
 pub use self::gaps::{GAPS_MAX, KEPT_PREFIX};
 pub use self::page::{CURSOR_MAX, PAYLOAD_MAX, Page, RECORDS_MAX, Source};
 pub use self::record::{Attributes, Gap, Record};
+pub use self::restore::restore_name;
 pub use self::state::{Incoming, Member, Offer, Outline, Point, Replication, Role, Stage};
 use crate::wire::{wire_enum, wire_struct};
 use crate::{Command, ExtentRow, Query, SnapshotChange, SnapshotId, SnapshotQuery};
@@ -112,6 +115,8 @@ pub enum Action {
     Import(Import),
     /// Completes the transfer of this recovery point by taking its snapshots, once all of it is imported.
     Finish(u64),
+    /// Gives the volume of a restore its real name. `EEXIST` if another volume has it. Needs feature level 2.
+    Rename(Vec<u8>),
 }
 wire_enum!(Action {
     1 => Create(role),
@@ -128,6 +133,7 @@ wire_enum!(Action {
     12 => Attach { volume, node, incarnation },
     13 => Import(import),
     14 => Finish(point),
+    20 => Rename(name),
 });
 
 /// One page of the stream. The reply is `Fenced` unless `cursor` is the transfer's current position, `ENOSPC` if the
@@ -154,8 +160,21 @@ impl ReplicationChange {
     pub fn is_administrative(&self) -> bool {
         matches!(
             self.action,
-            Action::Create(_) | Action::Delete | Action::Demote | Action::Promote(_) | Action::Resync(_)
+            Action::Create(_)
+                | Action::Delete
+                | Action::Demote
+                | Action::Promote(_)
+                | Action::Resync(_)
+                | Action::Rename(_)
         )
+    }
+
+    /// Whether the command prepares a restore from a volume backup.
+    pub(crate) fn is_of_restore(&self) -> bool {
+        match self.action {
+            Action::Create(_) => restore::is_restore_name(&self.name),
+            ref action => matches!(action, Action::Rename(_)),
+        }
     }
 
     /// The volumes that may have work for `Reclaim` after the command.

@@ -9,7 +9,9 @@
 //!
 //! A rewrite can also cost space. Data that a snapshot or a clone's source shares would be stored twice, and data that
 //! is only in the bucket would return to the disks. Those bytes are subtracted from the waste, and if they exceed it,
-//! no saved rows are reported either. Replication's own snapshots are ignored here, because they are soon deleted.
+//! no saved rows are reported either. The snapshots of replications and backup plans are ignored here: one of them
+//! always exists, but each is replaced by the next. A plan's may stay for days, so what it holds is never reported as
+//! freed immediately.
 //!
 //! The figures are only advice. `rewrite` checks again that the rows are unchanged when the compaction commits.
 
@@ -33,9 +35,9 @@ use crate::tx::{Outcome, live_inode};
 /// The most map rows that one query examines, whatever it requests.
 const LOOK_MAX: usize = 16_384;
 
-/// Replication sends compacted data again, so a replicated volume tolerates this many times more map rows before
+/// Replications and backups send compacted data again, so their volumes tolerate this many times more map rows before
 /// compaction.
-const REPLICATED_ROWS: u32 = 8;
+const EXPORTED_ROWS: u32 = 8;
 
 /// Rates the 1 MiB windows in up to `look` map rows from `from` on. Windows are independent, so a scan can stop after
 /// any of them. A window with more than `look` rows is reported in parts.
@@ -45,7 +47,8 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     }
     let look = look.clamp(1, LOOK_MAX);
     let found = some_rows(rows, volume, from, look)?;
-    let lineage = lasting_lineage(rows, volume)?;
+    let planned = crate::backup_plans::stored::held_snapshots(rows, volume)?;
+    let (lineage, newest_planned) = (lasting_lineage(rows, volume, &planned)?, planned.iter().copied().max());
     let mut windows: Vec<&[(Ino, u64, Map)]> =
         found.chunk_by(|one, next| one.0 == next.0 && one.1 / EXTENT_MAX == next.1 / EXTENT_MAX).collect();
     let mut next = None;
@@ -62,19 +65,23 @@ pub(crate) fn scattered(rows: &dyn Rows, volume: VolumeId, from: (Ino, u64), loo
     }
     let (mut answers, backups) = (Vec::new(), backups::rows::totals(rows)?);
     for window in windows {
-        answers.extend(rate_window(rows, volume, lineage.as_ref(), &backups, window)?);
+        answers.extend(rate_window(rows, volume, lineage.as_ref(), newest_planned, &backups, window)?);
     }
-    if stored::is_replicated(rows, volume)? {
-        answers.iter_mut().for_each(|window| window.needless_rows /= REPLICATED_ROWS);
+    if !planned.is_empty() || stored::is_replicated(rows, volume)? {
+        answers.iter_mut().for_each(|window| window.needless_rows /= EXPORTED_ROWS);
     }
     Ok(Answer::Scattered { windows: answers, next })
 }
 
-/// The volume's lineage, ignoring the snapshots of replication. One of those always exists, but each is soon deleted.
-fn lasting_lineage(rows: &dyn Rows, volume: VolumeId) -> Result<Option<Lineage>, RowsError> {
+/// The volume's lineage, ignoring the snapshots of replications and the `planned` ones of backup plans.
+fn lasting_lineage(rows: &dyn Rows, volume: VolumeId, planned: &[u64]) -> Result<Option<Lineage>, RowsError> {
     let Some(mut lineage) = catalog::lineage(rows, volume)? else { return Ok(None) };
-    let held =
-        [stored::held_snapshots(rows, volume)?, crate::two_way::held_snapshots(rows, volume)?].concat();
+    let held = [
+        stored::held_snapshots(rows, volume)?,
+        crate::two_way::held_snapshots(rows, volume)?,
+        planned.to_vec(),
+    ]
+    .concat();
     if held.contains(&lineage.newest) {
         lineage.newest =
             catalog::numbers(rows, volume)?.into_iter().rfind(|number| !held.contains(number)).unwrap_or(0);
@@ -102,15 +109,16 @@ fn rate_window(
     rows: &dyn Rows,
     volume: VolumeId,
     lineage: Option<&Lineage>,
+    newest_planned: Option<u64>,
     backups: &Totals,
     window: &[(Ino, u64, Map)],
 ) -> Result<Option<FragmentedWindow>, RowsError> {
     let Some((ino, ..)) = window.first() else { return Ok(None) };
     let Some(inode) = live_inode(rows, volume, *ino)? else { return Ok(None) };
     let tail = map::tail(rows, volume, *ino, &inode)?;
-    // For each extent: the window's bytes in it, and whether a snapshot or the clone's source shares one of those map
-    // rows.
-    let mut extents: BTreeMap<ExtentId, (u64, bool)> = BTreeMap::new();
+    // For each extent: the window's bytes in it, whether a lasting snapshot or the clone's source shares one of those
+    // map rows, and whether a plan's snapshot does.
+    let mut extents: BTreeMap<ExtentId, (u64, bool, bool)> = BTreeMap::new();
     let (mut count, mut runs, mut bytes) = (0, 0, 0);
     let (mut start, mut end) = (u64::MAX, u64::MAX);
     for (_, at, row) in window {
@@ -122,11 +130,12 @@ fn rate_window(
         runs += u32::from(end != *at);
         bytes += row.len;
         (start, end) = (start.min(*at), at.saturating_add(row.len));
-        let (mine, is_shared) = extents.entry(id).or_default();
+        let (mine, is_shared, is_planned) = extents.entry(id).or_default();
         *mine += row.len;
         if let Some(lineage) = lineage {
             let born = rows.get(&keys::map(volume, *ino, *at))?.map_or(0, |value| row::born(&value));
             *is_shared |= lineage.is_seen(born) || born == 0 && lineage.origin().is_some();
+            *is_planned |= Some(born) <= newest_planned;
         }
     }
     if count == 0 {
@@ -135,7 +144,7 @@ fn rate_window(
     // The window's waste is its proportional share of each extent's dead bytes and header block. The one header that it
     // would need after compaction is subtracted below.
     let (mut waste, mut frees, mut duplicated): (u64, u64, u64) = (0, 0, 0);
-    for (id, (mine, is_shared)) in extents {
+    for (id, (mine, is_shared, is_planned)) in extents {
         let Some(extent) = row::get::<Extent>(rows, &keys::extent(id))? else { continue };
         let is_in_backup = may_name(rows, backups.newest, id)?;
         if is_in_backup && backups.refuses(rows, id)? {
@@ -152,7 +161,7 @@ fn rate_window(
         }
         let overhead = u64::from(extent.plain_len).saturating_sub(extent.live) + BLOCK;
         waste += overhead * mine / extent.live.max(1);
-        if mine >= extent.live && !is_in_backup {
+        if mine >= extent.live && !is_in_backup && !is_planned {
             frees += u64::from(extent.plain_len).next_multiple_of(BLOCK) + BLOCK;
         }
     }

@@ -43,6 +43,7 @@ use core::slice;
 use types::{ExtentId, Ino, Nanos, VolumeId, VolumeOptions};
 
 pub use self::held::{HeldSpace, HeldTally};
+use crate::backup_plans::{PlanAnswer, PlanChange, PlanQuery};
 use crate::query::{FileKind, SessionInfo};
 use crate::replication::{ReplicationAnswer, ReplicationChange, ReplicationQuery};
 
@@ -88,18 +89,19 @@ pub struct Trashed {
     pub seconds_left: u64,
 }
 
-/// A command about snapshots, clones or the trash. All are idempotent, and need feature level 1.
+/// A command about snapshots, clones or the trash. All are idempotent, and need at least feature level 1.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotChange {
     /// Takes a snapshot of each volume. `EEXIST` if only some have one with this name, `EMLINK` beyond [`SNAPSHOTS_MAX`], and
-    /// `EBUSY` during a rollback.
+    /// `EBUSY` during a rollback, a transfer or a restore.
     Create {
         /// Its name, which follows the rules for volume names.
         name: Vec<u8>,
         /// The volumes, each with whether its mounts have flushed.
         volumes: Vec<(VolumeId, bool)>,
     },
-    /// Deletes a snapshot. Its rows stay as long as clones read them. `EBUSY` if a rollback needs it.
+    /// Deletes a snapshot. Its rows stay as long as clones read them. `EBUSY` if a rollback needs it, `EPERM` if a
+    /// replication holds it, and `ETXTBSY` if a backup plan does.
     Delete(SnapshotId),
     /// Creates a volume with the content of a snapshot, and replies with its ID. `EEXIST` if another volume has the name, and
     /// `EAGAIN` beyond [`CLONE_DEPTH_MAX`].
@@ -131,7 +133,8 @@ pub enum SnapshotChange {
         /// The settings.
         retention: Retention,
     },
-    /// Moves a volume to the trash, which frees its name. `EBUSY` while it is mounted.
+    /// Moves a volume to the trash, which frees its name. `EBUSY` while it is mounted. A volume that is still being
+    /// restored is deleted for good instead.
     Trash {
         /// The volume.
         volume: VolumeId,
@@ -157,16 +160,30 @@ pub enum SnapshotChange {
     /// A change by one-way replication. While a volume is replicated, commands that would disturb that fail with
     /// `EPERM`.
     Replication(Box<ReplicationChange>),
+    /// A change of a backup plan.
+    BackupPlan(Box<PlanChange>),
 }
 
 impl SnapshotChange {
-    /// The volumes that have work for `Reclaim` after the command. A new clone has some too.
+    /// The feature level from which on every replica understands the command.
+    pub fn level(&self) -> u32 {
+        match self {
+            SnapshotChange::Replication(change) if change.is_of_restore() => crate::backup_plans::LEVEL,
+            SnapshotChange::BackupPlan(_) => crate::backup_plans::LEVEL,
+            _ => 1,
+        }
+    }
+
+    /// The volumes that have work for `Reclaim` after the command. A new clone has some too, and so may the volumes of
+    /// a backup plan, which its commands do not list.
     pub fn reclaims(&self) -> &[VolumeId] {
         match self {
             SnapshotChange::Delete(id) | SnapshotChange::Rollback { to: id, .. } => {
                 slice::from_ref(&id.volume)
             }
-            SnapshotChange::Flatten(volume) | SnapshotChange::Purge(volume) => slice::from_ref(volume),
+            SnapshotChange::Flatten(volume)
+            | SnapshotChange::Purge(volume)
+            | SnapshotChange::Trash { volume, .. } => slice::from_ref(volume),
             SnapshotChange::Replication(change) => change.reclaims(),
             _ => &[],
         }
@@ -205,6 +222,8 @@ pub enum SnapshotQuery {
     HasDataChanged(SnapshotId),
     /// A query of one-way replication.
     Replication(ReplicationQuery),
+    /// A query of backup plans. Release 0.2 cannot decode it.
+    BackupPlan(PlanQuery),
     /// A query of two-way replication.
     TwoWay(VolumeId, crate::two_way::TwoWayQuery),
     /// Finds a session that the node has on any clone that may share the volume's extents.
@@ -241,6 +260,8 @@ pub enum SnapshotAnswer {
     HasDataChanged(bool),
     /// The answer to `Replication`.
     Replication(ReplicationAnswer),
+    /// The answer to `BackupPlan`.
+    BackupPlan(PlanAnswer),
     /// The answer to `TwoWay`.
     TwoWay(crate::two_way::TwoWayAnswer),
     /// The answer to `CloneSession`.

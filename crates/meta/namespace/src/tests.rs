@@ -1,5 +1,6 @@
 //! Tests of the state machine through its public commands and queries, and their shared fixture.
 
+mod backup_plans;
 mod backups;
 mod corrupt;
 mod data;

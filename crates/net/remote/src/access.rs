@@ -41,7 +41,7 @@ pub enum Use {
     Write,
     /// Reading, for which a session on a clone of the volume is enough.
     Read,
-    /// A replicator reads. That needs no session if the volume is replicated.
+    /// A replicator reads. That needs no session if the volume is replicated or in a backup plan.
     Replicate,
 }
 

@@ -20,11 +20,11 @@ fn name_taken_by(command: &Command) -> Option<Query> {
         | Command::Snapshot(SnapshotChange::Clone { name, .. } | SnapshotChange::Untrash { name, .. }) => {
             Some(Query::VolumeByName { name: name.clone() })
         }
-        Command::Snapshot(SnapshotChange::Replication(change))
-            if matches!(change.action, Action::Create(_)) =>
-        {
-            Some(ReplicationQuery::State(change.name.clone()).into())
-        }
+        Command::Snapshot(SnapshotChange::Replication(change)) => match &change.action {
+            Action::Create(_) => Some(ReplicationQuery::State(change.name.clone()).into()),
+            Action::Rename(name) => Some(Query::VolumeByName { name: name.clone() }),
+            _ => None,
+        },
         _ => None,
     }
 }

@@ -6,8 +6,11 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::{select_all, try_join_all};
 use meta_client::{CallError, MetaFuture};
+use namespace::backup_plans::{PlanAnswer, PlanQuery};
 use namespace::replication::ReplicationQuery;
-use namespace::{Answer, ChangeMark, PlacementAnswer, PlacementQuery, Query, SnapshotQuery, VolumeChanges};
+use namespace::{
+    Answer, ChangeMark, PlacementAnswer, PlacementQuery, Query, SnapshotAnswer, SnapshotQuery, VolumeChanges,
+};
 use types::{Errno, ExtentId, LayoutId};
 
 use super::{Access, Router};
@@ -35,6 +38,9 @@ impl Router {
             Query::Volumes | Query::VolumesAfter { .. } => Box::pin(async move { router.list(query).await }),
             Query::Placement(PlacementQuery::ChangedVolumes { since }) => {
                 Box::pin(async move { router.changed(since).await })
+            }
+            Query::Snapshots(SnapshotQuery::BackupPlan(PlanQuery::All)) => {
+                Box::pin(async move { router.backup_plans().await })
             }
             Query::Garbage { ids } => Box::pin(async move { router.garbage(ids).await }),
             Query::ExtentRows { ids } => Box::pin(async move { router.extent_rows(ids).await }),
@@ -115,6 +121,19 @@ impl Router {
             all.sort_by(|one, other| one.name.cmp(&other.name));
         }
         Ok(Answer::Volumes(all))
+    }
+
+    /// The backup plans of all partitions. It fails if one is down.
+    async fn backup_plans(&self) -> Result<Answer, CallError> {
+        let reads = self.partitions().map(|partition| self.of(partition).read(PlanQuery::All.into()));
+        let mut all = Vec::new();
+        for answer in try_join_all(reads).await? {
+            let Answer::Snapshots(SnapshotAnswer::BackupPlan(PlanAnswer::All(some))) = answer else {
+                return Ok(answer);
+            };
+            all.extend(some);
+        }
+        Ok(Answer::Snapshots(SnapshotAnswer::BackupPlan(PlanAnswer::All(all))))
     }
 
     /// The changes of the partitions that are up.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use meta_client::protocol::Refusal::{self, NotAllowed, NotYours};
+use namespace::backup_plans::{self, PlanChange, PlanId, PlanQuery};
 use namespace::replication::{Action, ReplicationChange};
 use namespace::{
     Command, Commit, Content, DecodeError, Envelope, Expected, FallocateMode, Intent, Journaled, LeafCommand,
@@ -328,13 +329,48 @@ fn a_replicator_reaches_only_replicated_volumes_and_changes_no_role() {
         assert_eq!(may(&command, true), expected, "{command:?}");
     }
     for (query, [of_client, ..]) in queries() {
-        let expected = if of_client == IF_ITS_VOLUME { Ok(Right::OfReplicated(VOLUME)) } else { of_client };
+        let expected = match query {
+            Query::Path { .. } => Ok(Right::OfExported(VOLUME)),
+            _ if of_client == IF_ITS_VOLUME => Ok(Right::OfReplicated(VOLUME)),
+            _ => of_client,
+        };
         assert_eq!(told(of_query(&replicator, &query)), expected, "{query:?}");
     }
-    for (action, expected) in
-        [(Action::Advance, YES), (Action::Promote(Some(1)), NONE), (Action::Delete, NONE)]
-    {
+    for (action, expected) in [
+        (Action::Advance, YES),
+        (Action::Promote(Some(1)), NONE),
+        (Action::Delete, NONE),
+        (Action::Rename(vec![]), NONE),
+    ] {
         let command = ReplicationChange { name: b"r".to_vec(), volumes: vec![VOLUME], action }.into();
         assert_eq!(may(&command, false), expected, "{command:?}");
+    }
+}
+
+#[test]
+fn only_a_replicator_takes_backups_and_it_changes_no_plan() {
+    use backup_plans::Action;
+    let plan = || PlanId { home: VOLUME, name: b"p".to_vec() };
+    let callers =
+        [Role::Replicator, Role::Client, Role::Agent, Role::Operator].map(|role| Caller { role, node: NODE });
+    for (action, expected) in [
+        (Action::Set(vec![VOLUME]), NONE),
+        (Action::Reset, NONE),
+        (Action::Delete, NONE),
+        (Action::Snapshot { point: 1, is_flushed: true }, YES),
+        (Action::Abandon(1), YES),
+    ] {
+        let envelope = sent(&PlanChange { plan: plan(), action }.into(), false);
+        assert_eq!(callers.map(|caller| told(of_command(&caller, &envelope))), [expected, NONE, NONE, NONE]);
+    }
+    for (query, expected) in
+        [(PlanQuery::State(plan()), YES), (PlanQuery::All, NONE), (PlanQuery::OfVolume(VOLUME), NONE)]
+    {
+        let query = Query::from(query);
+        assert_eq!(callers.map(|caller| told(of_query(&caller, &query))), [expected, NONE, NONE, NONE]);
+    }
+    let extent = ExtentId { volume: VOLUME, session: SESSION, counter: 1 };
+    for query in [namespace::row_of_key(VOLUME), namespace::row_of_extent(extent)] {
+        assert_eq!(told(of_query(&callers[0], &query)), Ok(Right::OfExported(VOLUME)));
     }
 }

@@ -31,6 +31,7 @@ impl Check<'_> {
                 entry::PRUNING => check.one::<Pruning>(key).map(drop),
                 entry::RETENTION => check.one::<Retention>(key).map(drop),
                 entry::REPLICATED => check.membership(key),
+                entry::PLANNED => check.plan_membership(key),
                 _ => check.one::<Trashed>(key).map(|row| is_trashed = row.is_some()),
             };
             failure = failure.take().or(read.err());

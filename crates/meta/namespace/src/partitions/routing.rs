@@ -53,6 +53,7 @@ impl SnapshotChange {
         match self {
             SnapshotChange::Create { volumes, .. } => volumes.iter().map(|(volume, _)| *volume).collect(),
             SnapshotChange::Replication(change) => change.volumes.clone(),
+            SnapshotChange::BackupPlan(change) => change.volumes(),
             SnapshotChange::Delete(id)
             | SnapshotChange::Clone { source: id, .. }
             | SnapshotChange::Rollback { to: id, .. } => alloc::vec![id.volume],
@@ -112,6 +113,7 @@ impl Query {
                     | ReplicationQuery::LastComplete(volume),
                 ),
             ) => Some(*volume),
+            Query::Snapshots(SnapshotQuery::BackupPlan(query)) => query.volume(),
             Query::Snapshots(SnapshotQuery::HasDataChanged(since)) => Some(since.volume),
             Query::Snapshots(SnapshotQuery::Changes { from, .. }) => Some(from.volume),
             Query::Rows { from, .. } => volume_of_range(from, from),

@@ -82,7 +82,7 @@ struct Cursor {
 }
 wire_struct!(Cursor { pass, row, within });
 
-pub(super) fn page(pair: &Pair<'_>, cursor: &[u8], records_max: usize) -> Outcome<Page> {
+pub(crate) fn page(pair: &Pair<'_>, cursor: &[u8], records_max: usize) -> Outcome<Page> {
     let mut page = Builder::new(records_max);
     let cursor = match cursor.len() {
         0 => {

@@ -4,7 +4,9 @@ use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, VolumeId};
 
 use super::stored::{self, Membership};
-use super::{Action, Point, Replication, ReplicationChange, Role, Stage, gaps, import, stages, transfer};
+use super::{
+    Action, Point, Replication, ReplicationChange, Role, Stage, gaps, import, restore, stages, transfer,
+};
 use crate::overlay::Overlay;
 use crate::rows::Rows;
 use crate::snapshots::change::has_snapshot;
@@ -60,6 +62,7 @@ fn act(over: &mut Overlay<'_>, now: Nanos, state: &mut Replication, action: &Act
         }
         Action::Import(ref page) => import::apply(over, now, state, page)?,
         Action::Finish(point) => transfer::finish(over, state, point)?,
+        Action::Rename(ref name) => restore::rename(over, state, name)?,
     }
     Ok(Reply::Done)
 }

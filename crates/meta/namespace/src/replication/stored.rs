@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use types::{Errno, Ino, Nanos, VolumeId};
 
-use super::{Point, Replication, Role, Stage, gaps};
+use super::{Point, Replication, Role, Stage, gaps, restore};
 use crate::keys::{self, kind};
 use crate::overlay::Overlay;
 use crate::row;
@@ -68,6 +68,13 @@ pub(crate) fn is_incomplete(rows: &dyn Rows, volume: VolumeId) -> Result<bool, R
     Ok(row::get::<Membership>(rows, &membership_key(volume))?.is_some_and(|row| row.stage != Stage::Idle))
 }
 
+/// Whether the volume still waits for its content: it is being restored, or is a secondary before its first transfer.
+pub(crate) fn is_unfilled(rows: &dyn Rows, volume: VolumeId) -> Result<bool, RowsError> {
+    let is_new =
+        |state: Replication| state.role == Role::Secondary && state.base.is_none() && !state.is_resyncing;
+    Ok(of_volume(rows, volume)?.is_some_and(is_new) || restore::is_running(rows, volume)?)
+}
+
 /// The numbers of the volume's snapshots that replication needs.
 pub(crate) fn held_snapshots(rows: &dyn Rows, volume: VolumeId) -> Result<Vec<u64>, RowsError> {
     let Some(replication) = of_volume(rows, volume)? else { return Ok(Vec::new()) };
@@ -84,7 +91,7 @@ pub(super) fn snapshots_of(volumes: &[VolumeId], point: &Point) -> impl Iterator
 }
 
 /// Takes a snapshot of each volume, and returns their numbers.
-pub(super) fn take_snapshots(
+pub(crate) fn take_snapshots(
     over: &mut Overlay<'_>,
     time: Nanos,
     volumes: &[VolumeId],
@@ -120,7 +127,7 @@ pub(super) fn replace(
         if let Some(snapshot) = row::get::<Snapshot>(over, &snapshots::keys::snapshot(id))?
             && !gaps::is_kept(&snapshot.name)
         {
-            catalog::store(over, id, &Snapshot { is_deleted: true, ..snapshot })?;
+            catalog::free(over, id)?;
         }
     }
     Ok(())

@@ -145,7 +145,7 @@ pub(super) fn attach(
 }
 
 /// Closes the session of a transfer. It has no other rows, so nothing needs to be queued for reclaim.
-fn detach(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
+pub(super) fn detach(over: &mut Overlay<'_>, volume: VolumeId) -> Outcome<()> {
     for session in numbers_under(over, &keys::prefix(volume, kind::SESSION), 1)? {
         over.delete(keys::session(volume, SessionId(session)));
     }

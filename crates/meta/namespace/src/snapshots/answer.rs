@@ -30,6 +30,9 @@ pub(crate) fn answer(rows: &dyn Rows, query: &SnapshotQuery) -> Outcome<Snapshot
         SnapshotQuery::Replication(query) => {
             crate::replication::answer::answer(rows, query).map(SnapshotAnswer::Replication)
         }
+        SnapshotQuery::BackupPlan(query) => {
+            crate::backup_plans::answer::answer(rows, query).map(SnapshotAnswer::BackupPlan)
+        }
         SnapshotQuery::TwoWay(volume, query) => {
             crate::two_way::answer::answer(rows, *volume, query).map(SnapshotAnswer::TwoWay)
         }

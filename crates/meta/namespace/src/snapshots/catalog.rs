@@ -73,6 +73,19 @@ pub(crate) fn store(over: &mut Overlay<'_>, id: SnapshotId, snapshot: &Snapshot)
     Ok(true)
 }
 
+/// Deletes a snapshot that a replication or a backup plan no longer holds. `EAGAIN` while a rollback restores it,
+/// because that could not finish without it.
+pub(crate) fn free(over: &mut Overlay<'_>, id: SnapshotId) -> Outcome<()> {
+    let Some(snapshot) = row::get::<Snapshot>(over, &keys::snapshot(id))? else { return Ok(()) };
+    let is_restored =
+        known_lineage(over, id.volume)?.rollback.is_some_and(|rollback| rollback.to == id.number);
+    if is_restored && crate::feature_level(over)? >= 2 {
+        return Err(Errno::EAGAIN.into());
+    }
+    store(over, id, &Snapshot { is_deleted: true, ..snapshot })?;
+    Ok(())
+}
+
 /// Decrements a snapshot's count of clones. Returns the snapshot's volume if that has rows to prune now.
 pub(crate) fn release(over: &mut Overlay<'_>, id: SnapshotId) -> Result<Option<VolumeId>, RowsError> {
     let lost =

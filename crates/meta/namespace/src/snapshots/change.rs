@@ -14,7 +14,7 @@ use crate::command::Reply;
 use crate::keys::{class, kind, numbers_under};
 use crate::level::feature_level;
 use crate::overlay::Overlay;
-use crate::replication::{roles, stored};
+use crate::replication::{restore, roles, stored};
 use crate::row::cluster::VolumeName;
 use crate::row::reclaim::{DeadSession, SessionPhase};
 use crate::row::snapshot::{Inheritance, Lineage, Snapshot};
@@ -22,7 +22,7 @@ use crate::row::volume::{AttributeBytes, Volume};
 use crate::rows::{Rows, RowsError};
 use crate::tx::Outcome;
 use crate::wire::Last;
-use crate::{deletion, footprint, row};
+use crate::{backup_plans, deletion, footprint, row};
 
 pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &SnapshotChange) -> Outcome<Reply> {
     if feature_level(over)? < 1 {
@@ -42,6 +42,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &SnapshotChange)
         SnapshotChange::Untrash { volume, name } => trash::take_out(over, *volume, name)?,
         SnapshotChange::Purge(volume) => trash::purge(over, *volume)?,
         SnapshotChange::Replication(change) => return roles::apply(over, now, change),
+        SnapshotChange::BackupPlan(change) => backup_plans::change::apply(over, now, change)?,
     }
     Ok(Reply::Done)
 }
@@ -54,6 +55,9 @@ fn create(over: &mut Overlay<'_>, now: Nanos, name: &[u8], volumes: &[(VolumeId,
     let mut existing = 0;
     for volume in distinct {
         crate::two_way::refuse_snapshot(over, volume, name)?;
+        if restore::is_running(over, volume)? {
+            return Err(Errno::EBUSY.into());
+        }
         existing += usize::from(has_snapshot(over, volume, name)?);
     }
     match existing {
@@ -123,6 +127,9 @@ fn delete(over: &mut Overlay<'_>, id: SnapshotId) -> Outcome<()> {
     crate::two_way::refuse_snapshot(over, id.volume, &snapshot.name)?;
     if stored::held_snapshots(over, id.volume)?.contains(&id.number) {
         return Err(Errno::EPERM.into());
+    }
+    if backup_plans::stored::held_snapshots(over, id.volume)?.contains(&id.number) {
+        return Err(Errno::ETXTBSY.into());
     }
     let rollback = catalog::known_lineage(over, id.volume)?.rollback;
     if rollback.is_some_and(|rollback| [rollback.to, rollback.from].contains(&id.number)) {

@@ -37,6 +37,7 @@ wire_enum!(SnapshotChange {
     9 => Untrash { volume, name },
     10 => Purge(volume),
     11 => Replication(change),
+    20 => BackupPlan(change),
 });
 
 wire_enum!(SnapshotQuery {
@@ -48,6 +49,7 @@ wire_enum!(SnapshotQuery {
     6 => TwoWay(volume, query),
     20 => DeletedPaths(volume),
     21 => HasDataChanged(since),
+    22 => BackupPlan(query),
 });
 
 wire_enum!(SnapshotAnswer {
@@ -59,4 +61,5 @@ wire_enum!(SnapshotAnswer {
     6 => TwoWay(answer),
     20 => DeletedPaths(paths),
     21 => HasDataChanged(has_changed),
+    22 => BackupPlan(answer),
 });

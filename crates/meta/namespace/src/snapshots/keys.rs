@@ -14,6 +14,7 @@ pub(crate) mod entry {
     pub(crate) const RETENTION: u8 = 4;
     pub(crate) const TRASHED: u8 = 5;
     pub(crate) const REPLICATED: u8 = 6;
+    pub(crate) const PLANNED: u8 = 7;
 }
 
 /// The row kinds that snapshots preserve, in key order.

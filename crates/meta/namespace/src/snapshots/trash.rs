@@ -42,6 +42,9 @@ pub(crate) fn forget_bytes(over: &mut Overlay<'_>, id: VolumeId) -> Result<(), R
 
 pub(super) fn put(over: &mut Overlay<'_>, now: Nanos, id: VolumeId, seconds_left: u64) -> Outcome<()> {
     let volume: Volume = row::get(over, &crate::keys::volume(id))?.ok_or(Errno::ENOENT)?;
+    if crate::replication::restore::is_running(over, id)? {
+        return deletion::delete(over, id).map(drop);
+    }
     if !volume.is_deleted() {
         deletion::check_deletable(over, id)?;
         if volume.used > 0 {

@@ -105,9 +105,10 @@ impl Entry {
         self.held_by(service, self.catalog.snapshots.iter().map(|snapshot| snapshot.number).collect()).await
     }
 
-    /// The bytes that count toward the snapshot limit. Nobody can delete the snapshots of a replication, so those do not.
+    /// The bytes that count toward the snapshot limit. Users cannot delete the snapshots of replications and backup plans, so
+    /// those do not.
     pub(crate) async fn held_under_limit(&self, service: &dyn MetaService) -> Done<u64> {
-        let counted = self.catalog.snapshots.iter().filter(|snapshot| !is_of_replication(&snapshot.name));
+        let counted = self.catalog.snapshots.iter().filter(|snapshot| !is_held(&snapshot.name));
         Ok(self.held_by(service, counted.map(|snapshot| snapshot.number).collect()).await?.total)
     }
 
@@ -129,11 +130,12 @@ impl Entry {
     }
 }
 
-/// Whether a snapshot is named `replication-ID` or `two-way-TURN`, as replications name theirs.
-fn is_of_replication(name: &[u8]) -> bool {
+/// Whether a snapshot is named `replication-ID`, `two-way-TURN` or `backup-ID`, as replications and backup plans name theirs.
+fn is_held(name: &[u8]) -> bool {
     let is_point = |id: &[u8]| id.len() == 16 && id.iter().all(u8::is_ascii_hexdigit);
     let turn = name.strip_prefix(namespace::two_way::SNAPSHOT_PREFIX.as_bytes());
     name.strip_prefix(b"replication-").is_some_and(is_point)
+        || name.strip_prefix(namespace::backup_plans::SNAPSHOT_PREFIX.as_bytes()).is_some_and(is_point)
         || turn.and_then(<[u8]>::first).is_some_and(u8::is_ascii_digit)
 }
 

@@ -74,7 +74,7 @@ pub(crate) async fn take(service: &dyn MetaService, name: &str, volumes: &[Entry
         Err(Errno::EEXIST) => Err(exists("some of the volumes")),
         Err(Errno::EBUSY) => Err(Refusal::new(
             ErrorCode::Later,
-            "cannot take a snapshot during a rollback or a transfer from another site; wait until it has finished",
+            "cannot take a snapshot during a rollback, a restore or a transfer from another site; wait until it has finished",
         )),
         Err(Errno::EMEDIUMTYPE) => {
             Err(Refusal::new(ErrorCode::Invalid, "this snapshot name is reserved for replication"))
@@ -148,6 +148,10 @@ pub(crate) async fn delete(service: &dyn MetaService, id: SnapshotId) -> Done<()
         Err(Errno::EPERM | Errno::EMEDIUMTYPE) => Err(Refusal::new(
             ErrorCode::InUse,
             "replication needs this snapshot, and deletes it after the next round",
+        )),
+        Err(Errno::ETXTBSY) => Err(Refusal::new(
+            ErrorCode::InUse,
+            "a backup plan needs this snapshot, and deletes it after its next backup; `holdfast backup plan reset` frees it now",
         )),
         Err(errno) => Err(refused("delete the snapshot", errno)),
     }
