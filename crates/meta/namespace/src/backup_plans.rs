@@ -22,7 +22,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use types::{Nanos, VolumeId};
 
-use crate::replication::{Outline, Page};
+use crate::replication::{Gap, Outline, Page};
 use crate::wire::{wire_enum, wire_struct};
 use crate::{Command, Query, SnapshotChange, SnapshotId, SnapshotQuery, VolumeInfo};
 
@@ -227,6 +227,17 @@ pub enum PlanQuery {
     OfVolume(VolumeId),
     /// Whether a backup may read the volume's extents: the volume or one of its clones is in a plan.
     IsCovered(VolumeId),
+    /// A page with the data that a point has in a range that an earlier backup could not read.
+    ExportGap {
+        /// The plan.
+        plan: PlanId,
+        /// The volume.
+        volume: VolumeId,
+        /// The point.
+        point: u64,
+        /// The range.
+        gap: Gap,
+    },
 }
 wire_enum!(PlanQuery {
     1 => State(plan),
@@ -234,13 +245,16 @@ wire_enum!(PlanQuery {
     3 => All,
     4 => OfVolume(volume),
     5 => IsCovered(volume),
+    6 => ExportGap { plan, volume, point, gap },
 });
 
 impl PlanQuery {
     /// The volume that selects the partition. `None` for a query of all partitions.
     pub(crate) fn volume(&self) -> Option<VolumeId> {
         match self {
-            PlanQuery::State(plan) | PlanQuery::Export { plan, .. } => Some(plan.home),
+            PlanQuery::State(plan) | PlanQuery::Export { plan, .. } | PlanQuery::ExportGap { plan, .. } => {
+                Some(plan.home)
+            }
             PlanQuery::OfVolume(volume) | PlanQuery::IsCovered(volume) => Some(*volume),
             PlanQuery::All => None,
         }
@@ -258,7 +272,7 @@ impl From<PlanQuery> for Query {
 pub enum PlanAnswer {
     /// The answer to `State`: the plan, and its volumes in order.
     State(Box<Plan>, Vec<Member>),
-    /// The answer to `Export`.
+    /// The answer to `Export` and `ExportGap`.
     Page(Page),
     /// The answer to `All` and `OfVolume`.
     All(Vec<PlanId>),

@@ -44,7 +44,9 @@ pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused>
         Query::Snapshots(
             SnapshotQuery::Replication(_)
                 | SnapshotQuery::TwoWay(..)
-                | SnapshotQuery::BackupPlan(PlanQuery::State(_) | PlanQuery::Export { .. })
+                | SnapshotQuery::BackupPlan(
+                    PlanQuery::State(_) | PlanQuery::Export { .. } | PlanQuery::ExportGap { .. }
+                )
         )
     ) {
         return Ok(Right::Granted);

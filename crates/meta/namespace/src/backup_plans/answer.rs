@@ -29,6 +29,10 @@ pub(crate) fn answer(rows: &dyn Rows, query: &PlanQuery) -> Outcome<PlanAnswer> 
             }
             export::page(&Pair::of(rows, from, to)?, cursor, max as usize).map(PlanAnswer::Page)
         }
+        PlanQuery::ExportGap { ref plan, volume, point, gap } => {
+            let pair = Pair::of(rows, None, snapshot(&existing(rows, plan)?, point, volume)?)?;
+            export::page_of_gap(&pair, gap).map(PlanAnswer::Page)
+        }
         PlanQuery::All => Ok(PlanAnswer::All(stored::all(rows)?)),
         PlanQuery::OfVolume(volume) => Ok(PlanAnswer::All(stored::of_volume(rows, volume)?)),
         PlanQuery::IsCovered(volume) => is_covered(rows, volume).map(PlanAnswer::IsCovered),

@@ -104,7 +104,7 @@ pub(crate) fn page(pair: &Pair<'_>, cursor: &[u8], records_max: usize) -> Outcom
 }
 
 /// The data that the later snapshot of a full `pair` has in a range.
-pub(super) fn page_of_gap(pair: &Pair<'_>, gap: Gap) -> Outcome<Page> {
+pub(crate) fn page_of_gap(pair: &Pair<'_>, gap: Gap) -> Outcome<Page> {
     let mut page = Builder::new(RECORDS_MAX);
     if let Some(file) = Survivor::read(pair, gap.ino)?.filter(|file| file.new.may_have_map()) {
         let has_data = |(_, data): &Piece| matches!(data, Some(MapData::Extent { .. }));
