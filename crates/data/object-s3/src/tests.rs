@@ -2,6 +2,7 @@
 
 mod fake;
 mod identity;
+mod versions;
 mod wire;
 
 use std::time::Duration;

@@ -54,6 +54,7 @@ pub(super) struct Seen {
     /// The method and the path.
     pub(super) line: String,
     pub(super) authorization: String,
+    pub(super) headers: BTreeMap<String, String>,
     pub(super) body: Vec<u8>,
     pub(super) at: Instant,
 }
@@ -140,7 +141,14 @@ impl Fake {
         }
         let line = format!("{} {}", request.method(), request.uri().trim_start_matches("http://127.0.0.1"));
         let authorization = request.headers().get("authorization").unwrap_or_default().into();
-        self.state().requests.push(Seen { line: line.clone(), authorization, body: body.clone(), at });
+        let headers = request.headers().iter().map(|(name, value)| (name.into(), value.into())).collect();
+        self.state().requests.push(Seen {
+            line: line.clone(),
+            authorization,
+            headers,
+            body: body.clone(),
+            at,
+        });
         match fault {
             Some(Fault::Reset) => {
                 return Err(ConnectorError::io(io::Error::from(io::ErrorKind::ConnectionReset).into()));
