@@ -44,6 +44,7 @@ mod tests;
 mod token;
 mod up;
 mod volume;
+mod volume_backup;
 
 pub use admin::{KubeArgs, ServerArg, StatusArgs, SyncArgs, TopArgs, TopColumn};
 pub use bench::{BenchArgs, BenchCommitsArgs, BenchFloorArgs};
@@ -76,6 +77,10 @@ pub use snapshot::{SnapshotArgs, SnapshotName, SnapshotWhat};
 pub use token::{JoinArgs, TokenArgs, TokenWhat};
 pub use up::{Begin, ClientArgs, ClientWhat, HolderArgs, MountArg, UpArgs};
 pub use volume::{CloneSource, VolumeArgs, VolumeSize, VolumeTarget, VolumeWhat};
+pub use volume_backup::{
+    AddTargetArgs, BackupFilesArgs, BackupName, BackupRestoreArgs, ClaimArgs, Lock, PlanWhat, SourceArgs,
+    TargetWhat, VolumeBackupArgs, VolumeBackupWhat,
+};
 
 /// Holdfast: a shared POSIX filesystem on your own disks.
 #[derive(Parser, Debug)]
@@ -159,6 +164,11 @@ pub enum Command {
     Volume(VolumeArgs),
     /// Create, list, compare, roll back to and delete snapshots.
     Snapshot(SnapshotArgs),
+    /// Back up volumes to an S3 bucket, and restore volumes or single files.
+    ///
+    /// With --bucket, the commands list, show, ls, extract and verify need no cluster. For backups of the metadata, see
+    /// `holdfast metadata backup`.
+    Backup(Box<VolumeBackupArgs>),
     /// Connect this cluster to other sites, for replication.
     Site(SiteArgs),
     /// Replicate volumes to another site, and fail over to it.

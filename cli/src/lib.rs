@@ -11,6 +11,7 @@
 //! | `sizing` | `--threads` and `--memory` of all servers |
 //! | `gateway` | `holdfast gateway`: its volumes, its stop and restart, and the wiring of each protocol |
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
+//! | `volume_backup` | `holdfast backup` |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
 //! | `links` | the table of links in `holdfast status` |
 //! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
@@ -86,6 +87,7 @@ pub mod top;
 pub mod up;
 pub mod upgrade;
 pub mod volume;
+mod volume_backup;
 
 use std::process::ExitCode;
 
@@ -118,6 +120,7 @@ pub fn run() -> ExitCode {
         Command::Top(args) => top::run(&args),
         Command::Volume(args) => volume::run(&args),
         Command::Snapshot(args) => snapshot::run(&args),
+        Command::Backup(args) => volume_backup::run(&args),
         Command::Site(args) => site::run(&args),
         Command::Replication(args) => replication::run(&args),
         Command::Conflict(args) => conflict::run(&args),

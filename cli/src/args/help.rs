@@ -9,7 +9,10 @@ use super::Args;
 
 /// The groups of `holdfast --help`. The interface test finds commands under headings that end with "commands".
 pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
-    ("Daily commands", &["status", "top", "console", "volume", "snapshot", "policy", "quota", "sync"]),
+    (
+        "Daily commands",
+        &["status", "top", "console", "volume", "snapshot", "backup", "policy", "quota", "sync"],
+    ),
     (
         "Administration commands",
         &[
@@ -36,8 +39,17 @@ pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// The commands that have enough flags to need [`FLAG_GROUPS`], with their subcommands.
-const WITH_FLAG_GROUPS: [&str; 8] =
-    ["up", "agent", "gateway", "replicator", "rebuild", "fsck", "metadata serve", "metadata restore"];
+const WITH_FLAG_GROUPS: [&str; 9] = [
+    "up",
+    "agent",
+    "gateway",
+    "replicator",
+    "backup",
+    "rebuild",
+    "fsck",
+    "metadata serve",
+    "metadata restore",
+];
 
 /// Headings and their flags. A name that ends with a hyphen is a prefix.
 const FLAG_GROUPS: [(&str, &[&str]); 6] = [
@@ -50,7 +62,7 @@ const FLAG_GROUPS: [(&str, &[&str]); 6] = [
     ("Backup options", &["backup-"]),
     (
         "Bucket options",
-        &["bucket", "s3-", "recovery-key", "rpo-seconds", "keep-deleted-days", "bucket-cache"],
+        &["bucket", "s3-", "recovery-key", "backup-key", "rpo-seconds", "keep-deleted-days", "bucket-cache"],
     ),
     ("Process options", &["metrics", "threads", "memory"]),
 ];

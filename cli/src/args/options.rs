@@ -33,6 +33,20 @@ pub struct OfVolume;
 #[derive(Debug)]
 pub struct OfPolicy;
 
+/// `backup restore`: all options, without defaults.
+#[derive(Debug)]
+pub struct OfRestore;
+
+impl OfRestore {
+    pub(super) const HEADING: &str = "Volume options";
+}
+
+impl TakesOptions for OfRestore {
+    fn flag(option: &'static VolumeOption) -> Option<Arg> {
+        Some(with_value(option).help_heading(OfRestore::HEADING))
+    }
+}
+
 impl TakesOptions for OfNewVolume {
     fn flag(option: &'static VolumeOption) -> Option<Arg> {
         Some(match (option.kind, option.default) {

@@ -20,7 +20,13 @@ const VERBS: [(&str, &[&str]); 4] = [
 ];
 
 /// The commands that cannot be undone, or that disrupt applications.
-const CONFIRMED: [&str; 19] = [
+const CONFIRMED: [&str; 25] = [
+    "backup target add",
+    "backup target set",
+    "backup plan set",
+    "backup plan reset",
+    "backup plan delete",
+    "backup delete",
     "volume set",
     "policy set",
     "policy unset",

@@ -18,6 +18,7 @@ pub(super) fn summary(report: &Report) -> String {
     text.extend(report.data.readability.as_ref().map(readability_text));
     text.extend(report.metadata.as_ref().map(metadata_text));
     text.extend(report.bucket.as_ref().map(crate::bucket::status_text));
+    text.extend(report.volume_backups.as_ref().map(crate::volume_backup::summary::status_text));
     text.push_str(&process_text(report));
     text
 }

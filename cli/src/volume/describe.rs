@@ -11,6 +11,7 @@ use crate::server::{Server, print_json};
 use crate::table::Table;
 use crate::text::{escaped, span};
 use crate::top::{TRAFFIC, traffic_cells};
+use crate::volume_backup::summary::coverage_text;
 
 pub(super) async fn run(server: &Server, name: &str, json: bool) -> anyhow::Result<()> {
     let claim = server.claim(name).await?;
@@ -64,6 +65,7 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
         ("reclaimable", size(claim.reclaimable_bytes)),
         ("inodes", volume.inodes.to_string()),
         ("snapshots", snapshots(volume)),
+        ("backups", volume.backups.as_ref().map(coverage_text).unwrap_or_default()),
     ]);
     fields
 }

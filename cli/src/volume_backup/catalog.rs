@@ -1,0 +1,197 @@
+//! The commands about whole backups: `list`, `show`, `verify`, `keep` and `delete`.
+
+use std::collections::BTreeSet;
+
+use anyhow::{bail, ensure};
+use backup_format::SeriesId;
+use status::text::listed;
+use status::volume_backup::{BackupEntry, BackupList, BackupState, Operation, Outcome, Verified};
+use types::ByteSize;
+
+use super::choice::{backups_of, choose, title, titles};
+use super::source::{Filter, Source};
+use super::{print_fields, warn};
+use crate::args::BackupName;
+use crate::confirm::Question;
+use crate::output::{print, print_line};
+use crate::server::{UNEXPECTED, print_json};
+use crate::table::Table;
+use crate::text::{count, escaped, span, time};
+
+/// Returns whether everything could be listed.
+pub(super) async fn list(source: &Source, name: Option<&str>, all: bool, json: bool) -> anyhow::Result<bool> {
+    let BackupList { backups, problems, .. } = backups_of(source, name).await?;
+    let (backups, hidden): (Vec<_>, Vec<_>) =
+        backups.into_iter().partition(|backup| all || backup.state != BackupState::Deleted);
+    if json { print_json(&backups) } else { print(table(&backups)) }?;
+    if !hidden.is_empty() {
+        let hidden = count(hidden.len() as u64, "expired or deleted backup");
+        warn(format_args!("Object Lock still keeps {hidden}; --all lists those too"));
+    }
+    problems.iter().for_each(warn);
+    Ok(problems.is_empty())
+}
+
+pub(super) fn table(backups: &[BackupEntry]) -> Table {
+    let mut table = Table::new(&["BACKUP", "TAKEN", "UPLOADED", "PLAN", "VOLUMES", "DATA", "STATE", "NOTE"]);
+    for backup in backups {
+        let bytes = backup.volumes.iter().fold(0, |sum: u64, volume| sum.saturating_add(volume.used_bytes));
+        let uploaded = match backup.uploaded {
+            Some(at) if at >= backup.taken => format!("{} later", span(at - backup.taken)),
+            Some(at) => format!("{} earlier", span(backup.taken - at)),
+            None => "-".to_owned(),
+        };
+        table.row([
+            backup.id.clone(),
+            time(backup.taken),
+            uploaded,
+            backup.plan.clone(),
+            titles(backup),
+            ByteSize(bytes).to_string(),
+            backup.state.to_string(),
+            retention(backup).unwrap_or("-").to_owned(),
+        ]);
+    }
+    let has_several = BTreeSet::from_iter(backups.iter().map(|backup| &backup.target)).len() > 1;
+    table.led_by("TARGET", backups.iter().map(|backup| has_several.then_some(&backup.target)).collect())
+}
+
+/// Why a backup does not expire, if it does not.
+fn retention(backup: &BackupEntry) -> Option<&'static str> {
+    backup.kept.then_some(if backup.manual { "manual" } else { "kept" })
+}
+
+pub(super) async fn show(source: &Source, name: &BackupName, json: bool) -> anyhow::Result<()> {
+    let backup = choose(source, name).await?.backup;
+    if json {
+        return print_json(&backup);
+    }
+    print_fields([
+        ("backup", backup.id.clone()),
+        ("state", backup.state.to_string()),
+        ("target", backup.target.clone()),
+        ("plan", backup.plan.clone()),
+        ("taken", time(backup.taken)),
+        ("uploaded", backup.uploaded.map(time).unwrap_or_default()),
+        (
+            "kept",
+            retention(&backup).map_or("as the plan's schedule says", |_| "until it is deleted").to_owned(),
+        ),
+    ])?;
+    let mut table = Table::new(&["VOLUME", "SIZE", "USED", "INODES", "OPTIONS"]);
+    for volume in &backup.volumes {
+        let options = Vec::from_iter(volume.options.iter().map(|(name, value)| format!("{name}={value}")));
+        table.row([
+            title(volume),
+            ByteSize(volume.size_bytes).to_string(),
+            ByteSize(volume.used_bytes).to_string(),
+            volume.inodes.to_string(),
+            options.join(" "),
+        ]);
+    }
+    print(format_args!("\n{table}"))
+}
+
+/// Returns whether all backups were checked and none is damaged.
+pub(super) async fn verify(
+    source: &Source,
+    name: Option<&BackupName>,
+    full: bool,
+    json: bool,
+) -> anyhow::Result<bool> {
+    let (target, backup) = match name {
+        None => (source.target(), None),
+        // A backup with a damaged manifest is in no list, but can be verified.
+        Some(BackupName::Id(id)) => (source.target(), Some(id.clone())),
+        Some(latest) => {
+            let BackupEntry { target, id, .. } = choose(source, latest).await?.backup;
+            (Some(target), Some(id))
+        }
+    };
+    let Outcome::Verified(found) =
+        source.run("verifying", Operation::Verify { target, backup, full }).await?
+    else {
+        bail!(UNEXPECTED)
+    };
+    if json { print_json(&found) } else { print(verified_text(&found, full)) }?;
+    found.problems.iter().for_each(warn);
+    // A script must not take an empty or wrong prefix for good backups.
+    ensure!(found.backups > 0 || !found.problems.is_empty(), "there is no backup to verify");
+    Ok(found.damaged_backups.is_empty() && found.problems.is_empty())
+}
+
+pub(super) fn verified_text(found: &Verified, full: bool) -> String {
+    let mut lines = Vec::from_iter(found.damaged_backups.iter().map(|id| format!("damaged backup {id}")));
+    let files = found.damaged_files.iter();
+    lines.extend(files.map(|file| format!("damaged file {} {}:{}", file.backup, file.volume, file.path)));
+    lines.extend(found.truncated.then(|| "more is damaged than is listed here".to_owned()));
+    let verdict = match found.damaged_backups.len() {
+        0 => "no damage found".to_owned(),
+        damaged => format!("{damaged} damaged; restore or extract what remains with --partial"),
+    };
+    lines.push(format!(
+        "checked {} in {}: {verdict}",
+        count(found.backups, "backup"),
+        count(found.packs, "pack")
+    ));
+    let (read, unread) = (ByteSize(found.read_bytes), ByteSize(found.unread_bytes));
+    lines.push(match (found.unread_bytes, full) {
+        (0, _) => format!("read {read}"),
+        (_, true) => format!("read {read}; {unread} could not be read"),
+        (_, false) => format!("read {read}; {unread} was not read, and --full reads it"),
+    });
+    lines.iter().map(|line| escaped(line) + "\n").collect()
+}
+
+pub(super) async fn keep(source: &Source, name: &BackupName, keep: bool) -> anyhow::Result<()> {
+    let BackupEntry { target, id, .. } = choose(source, name).await?.backup;
+    source
+        .run("saving the change", Operation::Keep { target: Some(target), backup: id.clone(), keep })
+        .await?;
+    let outcome = if keep { "kept until it is deleted" } else { "expires as its plan's schedule says" };
+    print_line(format_args!("{}: {outcome}", escaped(&id)))
+}
+
+pub(super) async fn delete(
+    source: &Source,
+    names: &[BackupName],
+    series: Option<SeriesId>,
+    yes: bool,
+) -> anyhow::Result<()> {
+    let mut backups = Vec::new();
+    for name in names {
+        let backup = choose(source, name).await?.backup;
+        if !backups.contains(&backup) {
+            backups.push(backup);
+        }
+    }
+    if let Some(series) = series {
+        let (all, prefix) = (source.backups(Filter::default()).await?, format!("{series}-"));
+        all.problems.iter().for_each(warn);
+        let existing = all.backups.into_iter().filter(|backup| backup.state != BackupState::Deleted);
+        backups.extend(existing.filter(|backup| backup.id.starts_with(&prefix)));
+    }
+    backups.sort_by_key(|backup| backup.taken);
+    let (Some(first), Some(last)) = (backups.first(), backups.last()) else {
+        bail!("that series has no backups; {} shows the backups", source.command("list"))
+    };
+    let question = match (backups.len(), BTreeSet::from_iter(backups.iter().map(titles))) {
+        (1, _) => format!("Delete backup {} of {}, taken {}?", first.id, titles(first), time(first.taken)),
+        (number, volumes) => {
+            let (volumes, from, to) = (listed(volumes), time(first.taken), time(last.taken));
+            format!("Delete {number} backups of {volumes}, taken from {from} to {to}?")
+        }
+    };
+    let question = Question::new(format!("{question} This cannot be undone."));
+    question.naming(&last.plan, series.is_some()).required("delete backups").ask(yes)?;
+    for BackupEntry { target, id, .. } in backups {
+        let operation = Operation::Delete { target: Some(target), backup: id.clone() };
+        let Outcome::Deleted { locked_until } = source.run("deleting", operation).await? else {
+            bail!(UNEXPECTED)
+        };
+        let lock =
+            locked_until.map(|until| format!("; Object Lock keeps it in the bucket until {}", time(until)));
+        print_line(format_args!("{}: deleted{}", escaped(&id), lock.unwrap_or_default()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! Which backup, and which of its volumes, a command means.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail, ensure};
+use status::text::listed;
+use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, BackupState};
+
+use super::source::{Filter, Source};
+use super::warn;
+use crate::args::BackupName;
+use crate::text::time;
+
+/// A backup that a command has named.
+pub(super) struct Chosen {
+    pub backup: BackupEntry,
+    /// The NAME of `NAME@latest`.
+    pub latest_of: Option<String>,
+}
+
+/// The backups of the plan with this name or, if there are none, of the volume or claim. Without a name, all backups.
+pub(super) async fn backups_of(source: &Source, name: Option<&str>) -> anyhow::Result<BackupList> {
+    let of_plan = source.backups(Filter { plan: name, ..Filter::default() }).await?;
+    if name.is_none() || !of_plan.backups.is_empty() {
+        return Ok(of_plan);
+    }
+    source.backups(Filter { volume: name, ..Filter::default() }).await
+}
+
+/// Finds a backup, and says which one `latest` is.
+pub(super) async fn choose(source: &Source, name: &BackupName) -> anyhow::Result<Chosen> {
+    let (found, latest_of) = match name {
+        BackupName::Id(id) => (source.backups(Filter { backup: Some(id), ..Filter::default() }).await?, None),
+        BackupName::Latest(of) => (backups_of(source, of.as_deref()).await?, of.clone()),
+    };
+    let list = source.command("list");
+    if let Some(problem) = found.problems.first() {
+        // A newer backup may be among those that cannot be read, and an older one must not pass for it.
+        if !found.backups.is_empty() && matches!(name, BackupName::Latest(_)) {
+            bail!("cannot tell which backup is the latest: {problem}; give an ID from {list}, or --target");
+        }
+        ensure!(!found.backups.is_empty(), "{problem}");
+    }
+    let backup = match name {
+        BackupName::Id(id) => {
+            let targets = listed(found.backups.iter().map(|backup| &backup.target));
+            ensure!(found.backups.len() <= 1, "backup {id} is in several targets ({targets}); add --target");
+            found
+                .backups
+                .first()
+                .with_context(|| format!("backup {id} does not exist; {list} shows the backups"))?
+        }
+        BackupName::Latest(of) => {
+            let of = of.as_deref();
+            let latest = latest(&found.backups, of)?.with_context(|| {
+                let whose = of.map_or(String::new(), |name| format!(" of a plan or a volume called {name}"));
+                format!("there is no complete backup{whose}; {list} shows the backups")
+            })?;
+            warn(format_args!("using backup {}, taken {}", latest.id, time(latest.taken)));
+            if let Some(newest) = found.backups.last().filter(|newest| newest.id != latest.id) {
+                warn(format_args!("the newer backup {} is {}", newest.id, newest.state));
+            }
+            latest
+        }
+    };
+    Ok(Chosen { backup: backup.clone(), latest_of })
+}
+
+/// The newest complete one of `backups`, which are sorted by time. Without a name, they must be of one plan.
+pub(super) fn latest<'a>(
+    backups: &'a [BackupEntry],
+    of: Option<&str>,
+) -> anyhow::Result<Option<&'a BackupEntry>> {
+    let plans = BTreeSet::from_iter(backups.iter().map(|backup| &backup.plan));
+    ensure!(
+        of.is_some() || plans.len() <= 1,
+        "several plans have backups ({}); name one, as in PLAN@latest",
+        listed(plans)
+    );
+    Ok(backups.iter().rfind(|backup| backup.state == BackupState::Complete))
+}
+
+impl Chosen {
+    /// The volume that `--volume` or `VOLUME@latest` names, or else all volumes.
+    pub(super) fn volumes(&self, flag: Option<&str>) -> anyhow::Result<Vec<&BackedUpVolume>> {
+        match flag.or(self.latest_of.as_deref().filter(|name| *name != self.backup.plan)) {
+            None => Ok(self.backup.volumes.iter().collect()),
+            Some(name) => Ok(vec![self.find(name).with_context(|| {
+                format!("backup {} has no volume {name}; it has {}", self.backup.id, titles(&self.backup))
+            })?]),
+        }
+    }
+
+    /// The same for a command that takes one volume. A volume with the name of its plan counts as named.
+    pub(super) fn volume(&self, flag: Option<&str>) -> anyhow::Result<&BackedUpVolume> {
+        match self.volumes(flag)?[..] {
+            [only] => Ok(only),
+            _ => self.latest_of.as_deref().and_then(|name| self.find(name)).with_context(|| {
+                let (id, titles) = (&self.backup.id, titles(&self.backup));
+                format!("backup {id} has several volumes ({titles}); choose one with --volume")
+            }),
+        }
+    }
+
+    fn find(&self, name: &str) -> Option<&BackedUpVolume> {
+        self.backup.volumes.iter().find(|volume| volume.name == name || title(volume) == name)
+    }
+}
+
+/// `NAMESPACE/CLAIM`, or the volume's name if it had no claim.
+pub(super) fn title(volume: &BackedUpVolume) -> String {
+    let claim = volume.claim.as_ref();
+    claim.map_or_else(|| volume.name.clone(), |claim| format!("{}/{}", claim.namespace, claim.name))
+}
+
+pub(super) fn titles(backup: &BackupEntry) -> String {
+    listed(backup.volumes.iter().map(title))
+}

@@ -1,0 +1,187 @@
+//! `holdfast backup plan`.
+
+use anyhow::bail;
+use status::text::{listed, shell_word};
+use status::volume_backup::{PlanChange, PlanReport, PlanSpec, VolumeBackupAnswer, VolumeBackupRequest};
+use types::{ByteSize, Schedule};
+
+use super::{ask, print_fields, progress_text, report};
+use crate::args::PlanWhat;
+use crate::confirm::Question;
+use crate::output::{print, print_line};
+use crate::server::{Server, UNEXPECTED, print_json};
+use crate::table::Table;
+use crate::text::{escaped, span, time};
+
+pub(super) async fn run(server: &Server, what: &PlanWhat) -> anyhow::Result<()> {
+    let (name, change, outcome) = match what {
+        PlanWhat::Create { name, volumes, target, schedule, json } => {
+            let (name, volumes, schedule) = (name.clone(), volumes.clone(), schedule.clone());
+            let spec = PlanSpec { name, volumes, schedule, ..PlanSpec::default() };
+            return create(server, spec, target.clone(), *json).await;
+        }
+        PlanWhat::List { json } => return list(server, *json).await,
+        PlanWhat::Show { name, json } => {
+            return show(server, &change(server, name, PlanChange::Show).await?, *json).await;
+        }
+        PlanWhat::Set { name, schedule, volumes, yes, json } => {
+            return show(server, &set(server, name, schedule.clone(), volumes, *yes).await?, *json).await;
+        }
+        PlanWhat::Pause { name } => (name, PlanChange::Set { schedule: None, paused: Some(true) }, "paused"),
+        PlanWhat::Resume { name } => {
+            (name, PlanChange::Set { schedule: None, paused: Some(false) }, "resumed")
+        }
+        PlanWhat::Reset { name, yes } => {
+            change(server, name, PlanChange::Show).await?;
+            Question::new(format!("Reset plan {name}? Its next backup uploads all data again.")).ask(*yes)?;
+            (name, PlanChange::Reset, "reset; its next backup uploads all data again")
+        }
+        PlanWhat::Delete { name, yes } => {
+            let volumes = volumes(server, &change(server, name, PlanChange::Show).await?).await?;
+            Question::new(format!("Delete plan {name}, and stop its backups of {volumes}?")).ask(*yes)?;
+            (
+                name,
+                PlanChange::Delete,
+                "deleted; its backups no longer expire, and stay until you delete them",
+            )
+        }
+    };
+    ask(server, VolumeBackupRequest::Plan { name: name.clone(), change }).await?;
+    print_line(format_args!("{}: {outcome}", escaped(name)))
+}
+
+/// Empty `volumes` leave the plan's volumes as they are.
+async fn set(
+    server: &Server,
+    name: &str,
+    schedule: Option<String>,
+    volumes: &[String],
+    yes: bool,
+) -> anyhow::Result<PlanReport> {
+    let old = change(server, name, PlanChange::Show).await?.spec;
+    if let Some(new) = schedule.as_ref().filter(|new| keeps_less(&old.schedule, new)) {
+        let text = format!("Change the schedule of {name} from {} to {new}?", old.schedule);
+        Question::new(format!("{text} The backups that it does not keep will be deleted.")).ask(yes)?;
+    }
+    if volumes.is_empty() {
+        return change(server, name, PlanChange::Set { schedule, paused: None }).await;
+    }
+    let dropped = listed(old.volumes.iter().filter(|volume| !volumes.contains(volume)));
+    if !dropped.is_empty() {
+        Question::new(format!("Take {dropped} out of plan {name}? Its later backups will not have them."))
+            .ask(yes)?;
+    }
+    let spec = PlanSpec { volumes: volumes.to_vec(), schedule: schedule.unwrap_or(old.schedule), ..old };
+    plan_in(ask(server, VolumeBackupRequest::PutPlan { spec, replace: true }).await?)
+}
+
+/// Whether the new schedule may expire backups that the old one keeps. The server explains an invalid one.
+pub(super) fn keeps_less(old: &str, new: &str) -> bool {
+    let (Ok(Schedule(old)), Ok(Schedule(new))) = (old.parse(), new.parse()) else { return false };
+    let is_kept =
+        |(interval, count): &(_, u32)| new.iter().any(|(same, more)| same == interval && more >= count);
+    // Nothing expires without a schedule, so such a plan may have any number of scheduled backups.
+    !new.is_empty() && (old.is_empty() || !old.iter().all(is_kept))
+}
+
+pub(super) async fn change(server: &Server, name: &str, change: PlanChange) -> anyhow::Result<PlanReport> {
+    plan_in(ask(server, VolumeBackupRequest::Plan { name: name.to_owned(), change }).await?)
+}
+
+pub(super) fn plan_in(answer: VolumeBackupAnswer) -> anyhow::Result<PlanReport> {
+    let VolumeBackupAnswer::Plan(plan) = answer else { bail!(UNEXPECTED) };
+    Ok(*plan)
+}
+
+async fn create(
+    server: &Server,
+    mut spec: PlanSpec,
+    target: Option<String>,
+    json: bool,
+) -> anyhow::Result<()> {
+    spec.target = match target {
+        Some(target) => target,
+        None => only_target(server).await?,
+    };
+    let plan = plan_in(ask(server, VolumeBackupRequest::PutPlan { spec, replace: false }).await?)?;
+    if json {
+        return print_json(&plan);
+    }
+    let PlanSpec { name, target, schedule, .. } = &plan.spec;
+    let (volumes, word) = (listed(&plan.spec.volumes), shell_word(name));
+    print_line(escaped(&match plan.interval_seconds {
+        Some(_) => format!(
+            "{name}: backs up {volumes} to {target} on the schedule {schedule}; {} shows its state",
+            server.command(&format!("backup plan show {word}"))
+        ),
+        None => {
+            let now = server.command(&format!("backup now {word}"));
+            format!("{name}: backs up {volumes} to {target} whenever you run {now}")
+        }
+    }))
+}
+
+async fn only_target(server: &Server) -> anyhow::Result<String> {
+    let targets = report(server).await?.targets.into_iter().map(|target| target.spec);
+    match &Vec::from_iter(targets.filter(|spec| !spec.read_only).map(|spec| spec.name))[..] {
+        [only] => Ok(only.clone()),
+        [] => bail!("there is no target that takes backups; add one with `holdfast backup target add`"),
+        several => bail!("there are several targets ({}); choose one with --target", listed(several)),
+    }
+}
+
+/// The plan's volumes or, on Kubernetes, their claims.
+async fn volumes(server: &Server, plan: &PlanReport) -> anyhow::Result<String> {
+    let claims = server.claims().await?;
+    Ok(listed(plan.spec.volumes.iter().map(|volume| claims.get(volume).unwrap_or(volume))))
+}
+
+fn state_text(plan: &PlanReport) -> String {
+    let progress = plan.progress.as_ref().map(progress_text);
+    let flags = [plan.overdue.then_some("overdue"), plan.at_risk.as_ref().map(|_| "at risk")];
+    let parts = progress.as_deref().into_iter().chain(flags.into_iter().flatten());
+    parts.fold(plan.state.to_string(), |text, part| format!("{text}, {part}"))
+}
+
+async fn list(server: &Server, json: bool) -> anyhow::Result<()> {
+    let plans = report(server).await?.plans;
+    if json {
+        return print_json(&plans);
+    }
+    let claims = server.claims().await?;
+    let mut table = Table::new(&["PLAN", "VOLUMES", "TARGET", "SCHEDULE", "LAST BACKUP", "STATE", "NOTE"]);
+    for plan in &plans {
+        table.row([
+            plan.spec.name.clone(),
+            listed(plan.spec.volumes.iter().map(|volume| claims.get(volume).unwrap_or(volume))),
+            plan.spec.target.clone(),
+            plan.spec.schedule.clone(),
+            plan.last_complete.as_ref().map_or("none".to_owned(), |last| time(last.taken)),
+            state_text(plan),
+            plan.message.as_deref().or(plan.at_risk.as_deref()).unwrap_or("-").to_owned(),
+        ]);
+    }
+    print(table)
+}
+
+async fn show(server: &Server, plan: &PlanReport, json: bool) -> anyhow::Result<()> {
+    if json {
+        return print_json(plan);
+    }
+    let last = plan.last_complete.as_ref().map(|last| {
+        let (uploaded, took) = (ByteSize(last.uploaded_bytes), span(last.seconds));
+        format!("{}, taken {}; uploaded {uploaded} in {took}", last.id, time(last.taken))
+    });
+    print_fields([
+        ("plan", plan.spec.name.clone()),
+        ("state", plan.message.iter().fold(state_text(plan), |state, why| format!("{state}: {why}"))),
+        ("volumes", volumes(server, plan).await?),
+        ("target", plan.spec.target.clone()),
+        ("schedule", plan.spec.schedule.clone()),
+        ("last backup", last.unwrap_or("none is complete".to_owned())),
+        ("next backup", plan.next.map(time).unwrap_or_default()),
+        ("at risk", plan.at_risk.clone().unwrap_or_default()),
+        ("note", plan.warning.clone().unwrap_or_default()),
+        ("managed by", plan.spec.owner.clone().unwrap_or_default()),
+    ])
+}

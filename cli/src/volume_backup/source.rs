@@ -1,0 +1,202 @@
+//! Operations on backups. A cluster's worker runs them, or this process if it is given a bucket.
+
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use admin_api::exact;
+use admin_api::routes::V1;
+use anyhow::{Context, bail};
+use clap::error::ErrorKind;
+use codec::RecoveryKey;
+use daemon::admin_client::text_of;
+use hyper::Method;
+use object::BackupStore;
+use status::admin::{AdminAnswer, AdminRequest};
+use status::text::shell_word;
+use status::volume_backup::{
+    BackupList, Operation, Outcome, Progress, VolumeBackupAnswer, VolumeBackupRequest,
+};
+use uuid::Uuid;
+
+use super::{ask, progress_text};
+use crate::args::{ServerArg, SourceArgs};
+use crate::job::Watch;
+use crate::progress::StatusLine;
+use crate::server::{Server, UNEXPECTED};
+
+/// How often the progress of work in this process is shown.
+const REDRAW: Duration = Duration::from_millis(500);
+
+/// Where a command finds backups.
+pub(super) enum Source {
+    /// In one target of a cluster, or in all.
+    Cluster { server: Server, target: Option<String> },
+    /// In a bucket that the flags name.
+    Bucket(Bucket),
+}
+
+/// A prefix with backups that this process reads.
+#[derive(Clone)]
+pub(super) struct Bucket {
+    pub location: String,
+    pub store: Arc<dyn BackupStore>,
+    pub key: RecoveryKey,
+}
+
+/// Selects backups. Each field that is set must match.
+#[derive(Default)]
+pub(super) struct Filter<'a> {
+    pub plan: Option<&'a str>,
+    pub volume: Option<&'a str>,
+    pub backup: Option<&'a str>,
+}
+
+impl Source {
+    /// The source that the flags name. Exits with a usage error if they name both a bucket and a cluster.
+    pub(super) fn of(server: &ServerArg, flags: &SourceArgs) -> anyhow::Result<Source> {
+        let (Some(settings), Some(key_file)) = (crate::bucket::store_spec(&flags.store)?, &flags.backup_key)
+        else {
+            return Ok(Source::Cluster { server: Server::of(server)?, target: flags.target.clone() });
+        };
+        if server.data().is_some() || server.kube.is_given() {
+            let why = "--bucket needs no cluster; omit --data, --kubeconfig, --context and --namespace\n";
+            clap::Error::raw(ErrorKind::ArgumentConflict, why).exit();
+        }
+        let (store, key) = (backup_runner::store(&settings)?, read_key(key_file)?);
+        Ok(Source::Bucket(Bucket { location: settings.bucket, store, key }))
+    }
+
+    /// The target that the user has chosen.
+    pub(super) fn target(&self) -> Option<String> {
+        match self {
+            Source::Cluster { target, .. } => target.clone(),
+            Source::Bucket(_) => None,
+        }
+    }
+
+    /// A subcommand of `backup` to suggest, in backticks.
+    pub(super) fn command(&self, words: &str) -> String {
+        match self {
+            Source::Cluster { server, .. } => server.command(&format!("backup {words}")),
+            Source::Bucket(bucket) => {
+                format!("`holdfast backup {words} --bucket {} ...`", shell_word(&bucket.location))
+            }
+        }
+    }
+
+    /// Runs an operation, and shows `activity` with its progress meanwhile.
+    pub(super) async fn run(&self, activity: &str, operation: Operation) -> anyhow::Result<Outcome> {
+        match self {
+            Source::Cluster { server, .. } => on_worker(server, activity, operation).await,
+            Source::Bucket(Bucket { location, store, key }) => {
+                let progress = backup_format::Progress::default();
+                let work =
+                    backup_runner::inspect(location, store.clone(), key.clone(), &operation, &progress);
+                Ok(with_progress(activity, &progress, work).await?)
+            }
+        }
+    }
+
+    /// All pages of the backups that match, oldest first.
+    pub(super) async fn backups(&self, filter: Filter<'_>) -> anyhow::Result<BackupList> {
+        let [plan, volume, backup] =
+            [filter.plan, filter.volume, filter.backup].map(|text| text.map(String::from));
+        let mut all = BackupList::default();
+        loop {
+            let operation = Operation::List {
+                target: self.target(),
+                plan: plan.clone(),
+                volume: volume.clone(),
+                backup: backup.clone(),
+                cursor: all.next.take(),
+            };
+            let Outcome::Backups(page) = self.run("listing the backups", operation).await? else {
+                bail!(UNEXPECTED)
+            };
+            all.backups.extend(page.backups);
+            all.problems.extend(page.problems);
+            all.next = page.next;
+            if all.next.is_none() {
+                // The sort is stable, so the backups of one second stay in the order of their series.
+                all.backups.sort_by_key(|backup| backup.taken);
+                return Ok(all);
+            }
+        }
+    }
+}
+
+/// Reads a backup key from its file.
+pub(super) fn read_key(path: &Path) -> anyhow::Result<RecoveryKey> {
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("cannot read the backup key in {}", path.display()))?;
+    RecoveryKey::new(&text)
+        .with_context(|| format!("{} is not a backup key: it has fewer than 32 characters", path.display()))
+}
+
+/// Awaits work of this process, and shows its progress.
+pub(super) async fn with_progress<T>(
+    activity: &str,
+    progress: &backup_format::Progress,
+    work: impl Future<Output = T>,
+) -> T {
+    let (line, mut work) = (StatusLine::start(), pin!(work));
+    loop {
+        if let Ok(done) = tokio::time::timeout(REDRAW, &mut work).await {
+            return done;
+        }
+        let total_bytes = Some(progress.total_bytes.load(Relaxed));
+        line.show(&activity_text(
+            activity,
+            &Progress { done_bytes: progress.bytes.load(Relaxed), total_bytes },
+        ));
+    }
+}
+
+fn activity_text(activity: &str, progress: &Progress) -> String {
+    if progress.done_bytes == 0 {
+        activity.to_owned()
+    } else {
+        format!("{activity}: {}", progress_text(progress))
+    }
+}
+
+/// Has the cluster's worker run an operation.
+pub(super) async fn on_worker(
+    server: &Server,
+    activity: &str,
+    operation: Operation,
+) -> anyhow::Result<Outcome> {
+    let request = VolumeBackupRequest::Run { id: Uuid::new_v4(), operation };
+    let watch = Watch::start();
+    watch.line.show(activity);
+    let mut answer = ask(server, request.clone()).await?;
+    while let VolumeBackupAnswer::Pending(progress) = answer {
+        watch.line.show(&activity_text(activity, &progress));
+        answer = watch.poll(async || ask_again(server, request.clone()).await).await??;
+    }
+    match answer {
+        VolumeBackupAnswer::Finished { outcome } => Ok(outcome),
+        _ => bail!(UNEXPECTED),
+    }
+}
+
+/// Asks about work that has begun. The outer error may pass, as during a change of the leader. The inner one is final.
+pub(super) async fn ask_again(
+    server: &Server,
+    request: VolumeBackupRequest,
+) -> anyhow::Result<anyhow::Result<VolumeBackupAnswer>> {
+    let body = exact::to_string(&AdminRequest::VolumeBackup(request))?;
+    let response = server.send(Method::POST, &format!("{V1}admin"), body.into()).await?;
+    let is_final = response.status().is_client_error();
+    match text_of(response).await {
+        Ok(text) => Ok(match serde_json::from_str(&text) {
+            Ok(AdminAnswer::VolumeBackup(answer)) => Ok(answer),
+            _ => Err(anyhow::anyhow!(UNEXPECTED)),
+        }),
+        Err(error) if is_final => Ok(Err(error)),
+        Err(error) => Err(error),
+    }
+}

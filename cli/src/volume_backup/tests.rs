@@ -1,0 +1,166 @@
+use std::ffi::OsString;
+use std::os::unix::fs::PermissionsExt;
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use status::volume_backup::{BackupEntry, PlanReport, Verified};
+
+use super::choice::{Chosen, latest};
+use super::now::Failures;
+use super::{catalog, files, plans, source, summary, targets};
+use crate::args::{Args, BackupName, Command, Lock, TargetWhat, VolumeBackupWhat};
+
+const HOSTILE: &str = "a\x1b[2J\nb";
+
+fn parsed<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).expect("a valid document")
+}
+
+fn backup(id: &str, plan: &str, state: &str) -> BackupEntry {
+    parsed(json!({
+        "id": id, "target": "vault", "plan": plan, "taken": 0, "state": state, "manual": false, "kept": false,
+        "volumes": [{"name": "db"}, {"name": "pvc-1", "claim": {"namespace": "shop", "name": "wal"}}],
+    }))
+}
+
+fn plan(state: &str, done_bytes: u64) -> PlanReport {
+    parsed(json!({"name": HOSTILE, "state": state, "overdue": false, "progress": {"done_bytes": done_bytes}}))
+}
+
+fn command(line: &str) -> Option<VolumeBackupWhat> {
+    match Args::from_words(format!("holdfast backup {line}").split(' ').map(OsString::from).collect())
+        .ok()?
+        .command
+    {
+        Command::Backup(args) => Some(args.what),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_backup_is_named_by_its_id_or_as_the_latest() {
+    let id = "3f9a1c07b2d4e6f8-12";
+    assert_eq!(id.parse(), Ok(BackupName::Id(id.into())));
+    assert_eq!("Latest".parse(), Ok(BackupName::Latest(None)));
+    assert_eq!("shop/db@latest".parse(), Ok(BackupName::Latest(Some("shop/db".into()))));
+    for bad in ["", "db", "@latest", "db@monday", "3f9a1c07b2d4e6f8"] {
+        assert!(bad.parse::<BackupName>().is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn the_latest_backup_is_complete_and_of_a_known_plan() {
+    let states = ["complete", "complete", "damaged", "partial"];
+    let mut all =
+        Vec::from_iter(states.iter().enumerate().map(|(n, state)| backup(&n.to_string(), "db", state)));
+    assert_eq!(latest(&all, None).unwrap().unwrap().id, "1");
+    assert_eq!(latest(&all[2..], None).unwrap(), None);
+    all.push(backup("4", "web", "complete"));
+    assert!(latest(&all, None).is_err());
+    assert_eq!(latest(&all, Some("shop/wal")).unwrap().unwrap().id, "4");
+}
+
+#[test]
+fn a_plan_stands_for_all_its_volumes_and_a_volume_for_itself() {
+    for (latest_of, flag, several, one) in [
+        (None, None, Some("db pvc-1"), None),
+        (Some("db"), None, Some("db pvc-1"), Some("db")),
+        (Some("shop/wal"), None, Some("pvc-1"), Some("pvc-1")),
+        (Some("db"), Some("shop/wal"), Some("pvc-1"), Some("pvc-1")),
+        (Some("db"), Some("other"), None, None),
+    ] {
+        let chosen = Chosen { backup: backup("1", "db", "complete"), latest_of: latest_of.map(String::from) };
+        let names =
+            chosen.volumes(flag).map(|all| Vec::from_iter(all.iter().map(|one| one.name.as_str())).join(" "));
+        assert_eq!(names.ok().as_deref(), several, "{latest_of:?} {flag:?}");
+        assert_eq!(
+            chosen.volume(flag).ok().map(|volume| volume.name.as_str()),
+            one,
+            "{latest_of:?} {flag:?}"
+        );
+    }
+}
+
+#[test]
+fn a_bucket_needs_its_key_and_excludes_a_target() {
+    let bucket = "--bucket s3://b --s3-credentials c";
+    for (line, is_valid) in [
+        ("list".to_owned(), true),
+        (format!("list {bucket} --backup-key k"), true),
+        (format!("list {bucket}"), false),
+        ("list --backup-key k".to_owned(), false),
+        (format!("list {bucket} --backup-key k --target t"), false),
+        ("target add t --backup-key k".to_owned(), false),
+        ("delete".to_owned(), false),
+        ("delete latest --series 3f9a1c07b2d4e6f8".to_owned(), false),
+    ] {
+        assert_eq!(command(&line).is_some(), is_valid, "{line}");
+    }
+}
+
+#[test]
+fn a_bare_number_locks_for_days() {
+    let lock = |text| match command(&format!("target set t --lock {text}"))? {
+        VolumeBackupWhat::Target(TargetWhat::Set { lock, .. }) => lock.map(|Lock(seconds)| seconds),
+        other => panic!("{other:?}"),
+    };
+    let two_weeks = Some(Some(14 * 86_400));
+    let expected = [two_weeks, two_weeks, Some(Some(3_600)), Some(None), None, None];
+    assert_eq!(["14", "2w", "1h", "none", "0", "11y"].map(lock), expected);
+}
+
+#[test]
+fn only_a_schedule_that_may_delete_backups_needs_confirmation() {
+    let new = ["1d:14", "1d:20,1h:2", "none", "1d:13", "1h:1000"];
+    assert_eq!(new.map(|new| plans::keeps_less("1d:14", new)), [false, false, false, true, true]);
+    assert!(plans::keeps_less("none", "1d:14"));
+}
+
+#[test]
+fn waiting_ends_only_after_a_minute_of_failures_without_progress() {
+    let (start, mut failures) = (Instant::now(), Failures::default());
+    for (second, state, done_bytes, gives_up) in [
+        (0, "failing", 0, false),
+        (50, "running", 5, false),
+        (70, "failing", 0, false),
+        (120, "running", 5, false),
+        (129, "failing", 0, false),
+        (130, "failing", 0, true),
+    ] {
+        let now = start + Duration::from_secs(second);
+        assert_eq!(failures.have_lasted(&plan(state, done_bytes), now), gives_up, "at {second} s");
+    }
+}
+
+#[test]
+fn names_from_a_backup_cannot_control_the_terminal() {
+    let file = json!({
+        "name": HOSTILE, "kind": "symlink", "mode": 0o777, "uid": 0, "gid": 0, "size_bytes": 0, "modified": i64::MAX, "link": HOSTILE,
+    });
+    let verified: Verified =
+        parsed(json!({"damaged_backups": ["1"], "damaged_files": [{"volume": HOSTILE, "path": HOSTILE}]}));
+    let forged = BackupEntry { taken: u64::MAX, uploaded: Some(0), ..backup("1", HOSTILE, "complete") };
+    for text in [
+        files::table(&[parsed(file)]).to_string(),
+        catalog::table(&[forged]).to_string(),
+        catalog::verified_text(&verified, true),
+        summary::status_text(&parsed(json!({"plans": [plan("failing", 0)]}))),
+    ] {
+        assert!(text.contains("a\\u{1b}[2J\\nb") && !text.contains('\x1b'), "{text}");
+    }
+}
+
+#[test]
+fn a_new_key_is_private_and_replaces_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
+    let fingerprint = |path| source::read_key(path).unwrap().fingerprint();
+    targets::create_key(&first).unwrap();
+    targets::create_key(&second).unwrap();
+    let before = fingerprint(&first);
+    assert_ne!(before, fingerprint(&second));
+    assert_eq!(first.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(targets::create_key(&first).is_err());
+    assert_eq!(fingerprint(&first), before);
+}
