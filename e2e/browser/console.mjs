@@ -1,6 +1,7 @@
 // The web console in Chromium, through `holdfast console`. e2e/src/system/console.rs starts the server in $SCRATCH.
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
@@ -76,6 +77,70 @@ test("the sites page shows every state, and another site's message stays text", 
   await alterAnswers(page, (field, value) => (field === "report" ? { ...value, replication } : value));
   for (const text of [MARKUP, "2 conflicts", "No recovery point yet", "Resync"]) await sees(page, text);
   await inspect(page, "sites");
+});
+
+test("volume backups are planned, taken and restored, and a bucket is not listed at each refresh", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  await visit(page, "backups");
+  await sees(page, "No volume is backed up");
+  await visit(page, "claims");
+  await sees(page, "No plan");
+
+  // This server has no bucket, so its answers get the state, and it refuses each request after parsing it.
+  const now = Math.floor(Date.now() / 1000);
+  const target = { state: "ready", message: null, problems: [], read_only: false, last_verified: now - 9000 };
+  const plan = { target: "vault", schedule: "1h:24", state: "idle", overdue: false, at_risk: null, message: null };
+  const progress = { done_bytes: 3e8, total_bytes: 1e9 };
+  const restore = { backup: "3f9a1c07b2d4e6f8-1", message: null, damaged: 0, owner: null, started: now - 60, progress };
+  const volume_backups = {
+    worker: "node-1",
+    targets: [{ ...target, name: "vault", store: { bucket: "s3://vault/east" }, lock_seconds: 14 * 86400 }],
+    plans: [
+      { ...plan, name: "hourly", volumes: ["default"], last_complete: { taken: now - 600 } },
+      { ...plan, name: "late", volumes: ["db"], last_complete: null, state: "failing", overdue: true, message: MARKUP },
+    ],
+    restores: [{ ...restore, name: "drill", state: "running" }],
+  };
+  await alterAnswers(page, (field, value) => (field === "report" ? { ...value, volume_backups } : value));
+  const volumes = [{ name: "default", claim: null, used_bytes: 1e9 }];
+  const backup = { target: "vault", plan: MARKUP, taken: now - 600, uploaded: now - 590, kept: false, volumes };
+  const items = ["complete", "damaged"].map((state, n) => ({ ...backup, state, id: `3f9a1c07b2d4e6f8-${2 - n}` }));
+  let listings = 0;
+  await page.route(
+    "**/api/v1/volume-backups?*",
+    (route) => (listings++, route.fulfill({ json: { items, next: null } })),
+  );
+  const send = async (name) => {
+    await button(page, name).click();
+    const line = (await page.innerText("dialog .command")).replace(DATA, `${SCRATCH}/absent`);
+    assert.equal(spawnSync("sh", ["-c", line.replace(/^holdfast/, '"$HOLDFAST_BINARY"')]).status, 1, line);
+    const answered = page.waitForResponse((answer) => answer.request().postData()?.includes("volume-backup"));
+    await page.click("dialog .primary");
+    const answer = await answered;
+    assert.ok([200, 409].includes(answer.status()), await answer.text());
+    await page.keyboard.press("Escape");
+    await closed(page);
+    return answer.request().postDataJSON();
+  };
+
+  await visit(page, "backups");
+  for (const text of [MARKUP, "Overdue", "No plan covers", "14 days"]) await sees(page, text);
+  await inspect(page, "volume-backups");
+  assert.equal((await send("Back up now with plan hourly")).change.type, "now");
+  assert.equal((await send("Cancel the restore of drill")).name, "drill");
+  await visit(page, "backups?name=vault");
+  await sees(page, MARKUP);
+  await inspect(page, "target");
+  for (let turn = 0; turn < 2; turn++) await page.waitForResponse("**/overview");
+  assert.equal(listings, 1);
+  const { name, volume, partial } = await send(`Restore backup ${items[1].id}`);
+  assert.deepEqual([name, volume, partial], ["default-restored", "default", true]);
+  await visit(page, "claims?name=default");
+  await sees(page, items[0].id);
+  await inspect(page, "claim-backups");
+  await visit(page, "claims?name=copy");
+  await sees(page, "No backup plan covers this volume");
+  assert.deepEqual((await send("Create a plan for copy")).spec.volumes, ["copy"]);
 });
 
 test("markup stays text, also in the names that Kubernetes adds", async (t) => {

@@ -5,6 +5,7 @@ use serde_json::json;
 use status::overview::Health;
 use status::problem::{Code, MANUAL, Problem, RENEWAL};
 use status::replication::{ReplicationState, SitesReport};
+use status::volume_backup::{PlanState, VolumeBackupsReport};
 use status::{BadCopyReport, CertificateReport, DiskState, ReplicaState, UpState};
 use uuid::Uuid;
 
@@ -84,6 +85,37 @@ pub const ALL: &[Fault] = &[
     ("space Warning [db web]", "ssh n1 df", |w| w.metadata().replicas[1].short_of_space = true),
     ("space Failure [db web]", "df", |w| {
         (w.report().state, w.report().why) = (UpState::ReadOnly, Some("full".into()))
+    }),
+    ("volume-backups Warning [db]", "describe pod", |w| backups(w).worker = None),
+    ("volume-backups Warning [db]", "backup plan show db", |w| backups(w).plans[0].overdue = true),
+    ("volume-backups Warning [db]", "backup plan show db", |w| {
+        backups(w).plans[0].state = PlanState::Failing
+    }),
+    ("volume-backups Warning [db]", "backup plan resume db", |w| {
+        backups(w).plans[0].state = PlanState::Paused
+    }),
+    ("volume-backups Warning [db]", "describe backupplans.holdfast.io db", |w| {
+        backups(w).plans[0].state = PlanState::Paused;
+        w.kubernetes.unready_backup_plans.push(unready("db", "ClaimNotAllowed"));
+    }),
+    ("volume-backups Failure [db]", "backup now db", |w| {
+        backups(w).plans[0].at_risk = Some("damaged".into())
+    }),
+    ("volume-backups Warning []", "backup target show vault", |w| {
+        backups(w).targets[0].message = Some("denied".into())
+    }),
+    ("volume-backups Warning []", "backup target show vault", |w| {
+        backups(w).targets[0].problems.push(Problem::new(Code::VolumeBackupUnlocked, "no lock"))
+    }),
+    ("volume-backups Warning []", "backup verify --target vault", |w| {
+        backups(w).targets[0].problems.push(Problem::new(Code::VolumeBackupAtRisk, "damaged"))
+    }),
+    ("volume-backups Warning [web]", "backup restores", |w| {
+        backups(w).restores.push(parsed(json!({"name": "web", "state": "failed", "started": 0})))
+    }),
+    ("volume-backups Warning [db]", "explain backupplans", |w| {
+        backups(w).plans.clear();
+        w.volume().backups = Some(Default::default());
     }),
     ("replication Warning []", "site list", |w| sites(w).sites[0].link.message = Some("no answer".into())),
     ("replication Warning []", "replication status shop", |w| sites(w).replications[0].rpo_met = false),
@@ -341,6 +373,15 @@ fn job(world: &mut World, state: &str) {
         "id": 7, "kind": "redundancy", "target": "web", "state": state, "done_bytes": 0, "total_bytes": 0, "message": "no room",
         "history": [],
     })));
+}
+
+/// Adds a healthy backup plan.
+fn backups(world: &mut World) -> &mut VolumeBackupsReport {
+    world.report().volume_backups.insert(parsed(json!({
+        "worker": "n0",
+        "targets": [{"name": "vault", "state": "ready", "damaged_backups": 0}],
+        "plans": [{"name": "db", "target": "vault", "volumes": ["db"], "state": "idle", "overdue": false}],
+    })))
 }
 
 /// Adds a healthy replication.

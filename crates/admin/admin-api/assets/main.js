@@ -20,6 +20,7 @@ import { signInPage } from "./pages/sign-in.js";
 import { sitesPage } from "./pages/sites.js";
 import { snapshotsPage } from "./pages/snapshots.js";
 import { trashPage } from "./pages/trash.js";
+import { targetPage } from "./pages/volume-backups.js";
 import { focusContent, shell } from "./shell.js";
 import { claimNoun, refresh, track, watch } from "./store.js";
 import { heading, pending } from "./widgets.js";
@@ -39,7 +40,7 @@ const pages = () => [
   { id: "sites", title: "Sites", view: sitesPage },
   { id: "sessions", title: "Sessions", view: sessionsPage },
   { id: "gateways", title: "Gateways", view: gatewaysPage },
-  { id: "backups", title: "Backups", view: backupsPage },
+  { id: "backups", title: "Backups", view: backupsPage, detail: targetPage },
   { id: "cluster", title: "Cluster", view: clusterPage },
   { id: "trash", title: "Trash", view: trashPage, parent: "claims" },
 ];

@@ -14,10 +14,14 @@ export function track(draw) {
 }
 
 /** The latest answer of a route, or `undefined` before the first. `body` is for reads that are a POST. */
-export function watch(route, body, isOptional) {
-  const key = JSON.stringify([route, body]);
+export const watch = (route, body, isOptional) => follow(JSON.stringify([route, body]), { route, body, isOptional });
+
+/** Like `watch`, for a route that is costly. Once it has answered, it is loaded again only when `version` changes. */
+export const watchOnce = (route, version) => follow(`${route} ${version}`, { route, isCostly: true });
+
+function follow(key, wanted) {
   let source = watched.get(key) ?? previous.get(key);
-  if (!source) load((source = { route, body, isOptional }));
+  if (!source) load((source = wanted));
   watched.set(key, source);
   return source.value;
 }
@@ -42,7 +46,7 @@ async function fetchInto(source) {
   redraw();
 }
 
-export const refresh = () => watched.forEach(load);
+export const refresh = () => watched.forEach((source) => (source.isCostly && source.value) || load(source));
 
 /** Refreshes after a change, and promises the new overview. A call that began before the change does not count. */
 export function reload() {

@@ -7,7 +7,7 @@ import { icon } from "./icons.js";
 import { claimNoun, errors, findClaim, titleOf, watch } from "./store.js";
 
 const TONES = {
-  good: ["healthy", "ok", "done", "connected", "held", "idle", "ready", "valid", "protected", "current"],
+  good: ["healthy", "ok", "done", "connected", "held", "idle", "ready", "valid", "protected", "current", "complete"],
   warn: [
     "degraded",
     "warning",
@@ -20,8 +20,11 @@ const TONES = {
     "not ready",
     "grace",
     "behind",
+    "overdue",
+    "partial",
+    "stopped",
   ],
-  bad: ["failed", "failure", "split-brain", "expired", "full", "damaged", "refused"],
+  bad: ["failed", "failure", "split-brain", "expired", "full", "damaged", "refused", "failing", "at risk"],
   busy: ["running", "filling", "draining", "syncing", "demoting", "promoting", "counting", "removing"],
 };
 

@@ -8,6 +8,7 @@
 //! | `api` | authorization, the audit trail, and the server's plain routes |
 //! | `v1`, `paging` | the routes under `/api/v1`; their parameters and pages |
 //! | `quotas` | the route that lists and changes quotas |
+//! | `volume_backups` | the routes that list backup targets, plans, restores and backups |
 //! | `rights` | what each request needs, and what a viewer does not see |
 //! | `exact` | integers as strings, for readers that would round them |
 //! | `history` | the last hour, for graphs |
@@ -29,6 +30,7 @@ pub mod stream;
 #[cfg(test)]
 mod tests;
 mod v1;
+mod volume_backups;
 
 pub use api::{Api, Backend, Caller, Installation};
 pub use message::{Call, HttpError, Reply, explanation, json, now, parse, read_body, reply, url_part};

@@ -17,6 +17,7 @@ pub(crate) struct Parameters {
     limit: usize,
     after: String,
     pub(crate) volume: Option<String>,
+    pub(crate) target: Option<String>,
     pub(crate) claims: bool,
     pub(crate) fresh: bool,
 }
@@ -27,6 +28,7 @@ impl Parameters {
             limit: LIMIT_DEFAULT,
             after: String::new(),
             volume: None,
+            target: None,
             claims: true,
             fresh: false,
         };
@@ -44,9 +46,10 @@ impl Parameters {
                 "after" if value.bytes().all(|c| c.is_ascii_hexdigit()) => all.after = value,
                 "after" => return Err(invalid("the `next` of the previous page")),
                 "volume" => all.volume = Some(value),
+                "target" => all.target = Some(value),
                 "claims" => all.claims = value.parse().map_err(|_| invalid("true or false"))?,
                 "fresh" => all.fresh = value.parse().map_err(|_| invalid("true or false"))?,
-                _ => return Err(invalid("limit, after, volume, claims or fresh")),
+                _ => return Err(invalid("limit, after, volume, target, claims or fresh")),
             }
         }
         Ok(all)

@@ -39,6 +39,9 @@ impl Backend for Table {
                 json!([{"volume": "a", "file": "/secret", "ino": 2, "kind": "flock", "exclusive": true,
                 "waits": false, "start": 0, "node": "1", "pid": 1}])
             }
+            _ if call.document::<Value>().is_ok_and(|call| call["request"]["type"] == "volume-backup") => {
+                backups(&call.document::<Value>()?["request"]["operation"])
+            }
             _ => {
                 json!({"type": "jobs", "jobs": [{"id": 1, "kind": "redundancy", "target": "a", "state": "done",
                 "done_bytes": 0, "total_bytes": 0, "history": [{"at": 0, "by": "b", "action": "started: /a secret"}]}]})
@@ -57,6 +60,22 @@ impl Backend for Table {
     async fn announce(&self, _: &Caller, what: &str, _: bool) {
         self.announced.lock().push(what.to_owned());
     }
+}
+
+/// Two pages with one backup each, and none from the target `away`.
+fn backups(operation: &Value) -> Value {
+    let (taken, next) = if operation["cursor"].is_null() { (1, Some("more")) } else { (2, None) };
+    let backup = json!({
+        "id": taken.to_string(), "target": "vault", "plan": "p", "taken": taken, "state": "complete", "manual": false,
+        "kept": false, "volumes": [{"name": operation["volume"]}],
+    });
+    let outcome = match operation["target"] == "away" {
+        true => {
+            json!({"type": "backups", "problems": [{"code": "volume-backup-failing", "message": "no answer"}]})
+        }
+        false => json!({"type": "backups", "backups": [backup], "next": next}),
+    };
+    json!({"type": "volume-backup", "answer": "finished", "outcome": outcome})
 }
 
 async fn ask(api: &Arc<Api<Table>>, access: Access, call: Call) -> Result<Value, HttpError> {
@@ -104,6 +123,16 @@ async fn a_viewer_reaches_the_server_with_no_change_and_no_question_about_files(
     }
     let unlisted = ask(&api, Access::Admin, Call::post("/disks/fail/1", &())).await;
     assert_eq!(unlisted.unwrap_err().status, StatusCode::NOT_FOUND);
+}
+
+#[tokio::test]
+async fn the_backups_of_a_claim_are_gathered_from_all_pages_and_an_outage_is_no_empty_list() {
+    let api = Api::new(Table::default());
+    let list = ask(&api, Access::Viewer, get("volume-backups", "volume=shop%2Fdb")).await.unwrap();
+    assert_eq!([&list["items"][0]["id"], &list["items"][1]["id"]], ["2", "1"]);
+    assert_eq!(list["items"][0]["volumes"][0]["name"], "shop/db");
+    let away = ask(&api, Access::Viewer, get("volume-backups", "target=away")).await.unwrap_err();
+    assert_eq!(away.status, StatusCode::SERVICE_UNAVAILABLE);
 }
 
 #[tokio::test]

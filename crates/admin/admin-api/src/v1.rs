@@ -90,6 +90,9 @@ impl<B: Backend> Api<B> {
 
     async fn read(&self, caller: &Caller, route: &str, call: &Call) -> Result<Reply, HttpError> {
         let asked = Parameters::parse(&call.query)?;
+        if route == "volume-backups" {
+            return self.volume_backups(caller, &asked).await;
+        }
         let volume = match &asked.volume {
             Some(name) => Some(self.volume(name).await?),
             None => None,
@@ -169,6 +172,17 @@ impl<B: Backend> Api<B> {
             "backups" => {
                 let backups: Vec<BackupFile> = self.fetch(BACKUPS).await?;
                 asked.page(&backups, |backup| format!("{:020}", u64::MAX - backup.created))
+            }
+            "backup-targets" => {
+                asked.page(&self.backup_report(caller).await?.targets, |one| one.spec.name.clone())
+            }
+            "backup-plans" => {
+                let mut plans = self.backup_report(caller).await?.plans;
+                plans.retain(|plan| volume.as_ref().is_none_or(|volume| plan.spec.volumes.contains(volume)));
+                asked.page(&plans, |plan| plan.spec.name.clone())
+            }
+            "restores" => {
+                asked.page(&self.backup_report(caller).await?.restores, |one| one.spec.name.clone())
             }
             "storage-classes" => asked.page(&self.backend().storage_classes().await?, |one| one.name.clone()),
             "gateways" => asked.page(&self.backend().gateways().await?, |one| one.name.clone()),

@@ -6,6 +6,7 @@
 //! | `data` | copies, disks, space, corruption |
 //! | `readability` | files and snapshots that cannot be read; data below its policy |
 //! | `background` | the scrub, jobs, the bucket |
+//! | `volume_backups` | backup targets, plans and restores; volumes without a plan |
 //! | `replication` | other sites, recovery points, conflicts |
 //! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, certificates, versions, clocks, kernels |
@@ -24,6 +25,7 @@ mod metadata;
 mod nodes;
 mod readability;
 mod replication;
+mod volume_backups;
 mod workloads;
 
 use std::cmp::Reverse;
@@ -73,6 +75,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("full-claims", claims::full),
     everywhere("certificates", nodes::certificates),
     everywhere("backup", metadata::backup),
+    everywhere("volume-backups", volume_backups::volume_backups),
     everywhere("bucket", background::bucket),
     everywhere("replication", replication::replication),
     everywhere("scrub", background::scrub),

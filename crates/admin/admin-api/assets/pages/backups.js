@@ -1,4 +1,4 @@
-// The backups of the metadata, and the copy in the bucket.
+// The backups of volumes and of the metadata, and the copy in the bucket.
 
 import { action } from "../actions.js";
 import { h } from "../dom.js";
@@ -6,23 +6,25 @@ import { bytes, count, duration, plural } from "../format.js";
 import { watch, watchIfServed } from "../store.js";
 import { numberColumn, table } from "../table.js";
 import { badge, card, claimLink, facts, heading, moment, notice, prose, some, tile } from "../widgets.js";
+import { volumeBackups } from "./volume-backups.js";
 
 const ago = (seconds) => (seconds === null ? "None" : `${duration(seconds)} ago`);
 
-export function backupsPage({ report }) {
+export function backupsPage({ report, claims }) {
   if (!report?.placement) return [heading("Backups"), h("p.empty", "Not available without the metadata leader")];
   const { metadata, bucket } = report;
   const { backup_interval_seconds: interval, backup_error: error, backup_protection: protection } = metadata;
   const scheduled = interval ? watchIfServed("backups") : null;
   return [
-    heading("Backups", "Without the metadata, the data on the disks cannot be read", backUp()),
-    error && notice("warn", h("strong", "The last scheduled backup failed: "), prose(error)),
+    heading("Backups", "A volume backup has all files. A metadata backup needs the disks.", backUp()),
+    volumeBackups(claims),
+    error && notice("warn", h("strong", "The last scheduled metadata backup failed: "), prose(error)),
     protection?.rewrites_paused && notice("warn", "Backups hold so much space that their data is not compacted."),
     h(
       ".grid.tiles",
-      tile("Last backup", ago(metadata.backup_age_seconds), "Of the metadata"),
+      tile("Metadata backup", ago(metadata.backup_age_seconds), "The last one"),
       tile(
-        "Schedule",
+        "Its schedule",
         interval ? `Every ${duration(interval)}` : "None",
         interval && plural(metadata.backup_failures, "failure"),
       ),
@@ -33,10 +35,10 @@ export function backupsPage({ report }) {
         bucket ? "In the bucket" : "No bucket",
       ),
     ),
-    scheduled !== null && card("Scheduled backups", null, scheduledTable(scheduled)),
+    scheduled !== null && card("Scheduled metadata backups", null, scheduledTable(scheduled)),
     protection &&
       card(
-        scheduled === null ? "Protected backups" : "Other protected backups",
+        scheduled === null ? "Protected metadata backups" : "Other protected metadata backups",
         null,
         protectedTable(others(scheduled)),
       ),
@@ -52,8 +54,7 @@ const others = (scheduled) =>
 
 const backUp = () =>
   action({
-    label: "Back up",
-    subject: "the metadata",
+    label: "Back up the metadata",
     about: "A backup contains the names and the small files of all volumes, so it never passes through the browser.",
     words: ["metadata", "backup", "holdfast.meta"],
   });

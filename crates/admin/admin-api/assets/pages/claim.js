@@ -1,4 +1,4 @@
-// One claim: its findings, sizes, traffic, mounts, settings, snapshots and quotas.
+// One claim: its findings, sizes, traffic, mounts, settings, snapshots, backups and quotas.
 
 import { LATENCY, OPERATIONS, THROUGHPUT, chart } from "../chart.js";
 import { h } from "../dom.js";
@@ -29,6 +29,7 @@ import {
 import { SIZES, sizeOf } from "./claims.js";
 import { pathPolicies, quotas } from "./limits.js";
 import { snapshotTable } from "./snapshots.js";
+import { claimBackups } from "./volume-backups.js";
 
 export function claimPage(name) {
   const claim = findClaim(name);
@@ -70,6 +71,7 @@ export function claimPage(name) {
       isWritable && [options && changeOptions(claim, "Set the schedule", "schedule"), takeSnapshot(claim)],
       snapshotTable(watch(`snapshots${query}`), claim),
     ),
+    claimBackups(claim),
     isWritable && [quotas(claim), options && pathPolicies(claim, options)],
     command(commandLine("volume", "describe", title)),
   ];

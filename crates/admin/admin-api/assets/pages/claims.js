@@ -5,7 +5,8 @@ import { NONE, bytes, capital, percent, plural, rate, share } from "../format.js
 import { create } from "../forms/volumes.js";
 import { claimNoun, titleOf } from "../store.js";
 import { table } from "../table.js";
-import { badge, claimLink, empty, heading, meter, some } from "../widgets.js";
+import { badge, claimLink, empty, heading, meter, moment, some } from "../widgets.js";
+import { isUncovered } from "./volume-backups.js";
 
 /** The four sizes of a claim. */
 export const SIZES = [
@@ -41,6 +42,7 @@ export function claimsPage({ claims, totals, errors }) {
       sort: (claim) => share(claim.used_bytes, claim.requested_bytes),
     },
     ...sizes,
+    { title: "Backup", kind: "number", cell: lastBackup, sort: (claim) => claim.details?.backups?.last_complete ?? 0 },
     {
       title: "Traffic",
       kind: "number",
@@ -71,6 +73,13 @@ export function claimsPage({ claims, totals, errors }) {
 
 const fullness = ({ details, used_bytes, requested_bytes }) =>
   details && [h("small", percent(used_bytes, requested_bytes)), meter(used_bytes, requested_bytes)];
+
+function lastBackup(claim) {
+  const backups = claim.details?.backups;
+  if (!backups) return null;
+  if (isUncovered(claim)) return h("span.nowrap", "No plan");
+  return backups.overdue ? badge("overdue") : backups.last_complete ? moment(backups.last_complete) : "None yet";
+}
 
 function users(claim) {
   if (claim.pods.length) return some(claim.pods, 1);

@@ -21,6 +21,7 @@ static FILES: &[(&str, &str)] = embed![
     "dom.js",
     "fields.js",
     "format.js",
+    "forms/backups.js",
     "forms/claims.js",
     "forms/inputs.js",
     "forms/options.js",
@@ -46,6 +47,7 @@ static FILES: &[(&str, &str)] = embed![
     "pages/sites.js",
     "pages/snapshots.js",
     "pages/trash.js",
+    "pages/volume-backups.js",
     "parse.js",
     "shell.js",
     "store.js",
@@ -89,8 +91,8 @@ mod tests {
     }
 
     #[test]
-    fn the_files_are_smaller_than_150_kib() {
+    fn the_files_are_smaller_than_170_kib() {
         let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes < 150 << 10, "{bytes} bytes");
+        assert!(bytes < 170 << 10, "{bytes} bytes");
     }
 }
