@@ -19,17 +19,23 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A replication as it was read.
-pub(crate) struct Group {
+pub struct Group {
     name: String,
-    pub(crate) state: Replication,
-    pub(crate) members: Vec<Member>,
+    /// Its state.
+    pub state: Replication,
+    /// Its volumes, in order.
+    pub members: Vec<Member>,
 }
 
 /// The outer error says that there is no answer, and the inner one is a refusal.
-pub(crate) type Ran = Result<Result<Reply, Errno>, Error>;
+pub type Ran = Result<Result<Reply, Errno>, Error>;
 
 impl Group {
-    pub(crate) async fn read(service: &dyn MetaService, name: &str) -> Result<Group, Error> {
+    /// Reads the replication with this name.
+    ///
+    /// # Errors
+    /// It does not exist, or the metadata service does not answer.
+    pub async fn read(service: &dyn MetaService, name: &str) -> Result<Group, Error> {
         match ask(service, ReplicationQuery::State(name.into())).await? {
             ReplicationAnswer::State(state, members) => {
                 Ok(Group { name: name.into(), state: *state, members })
@@ -45,8 +51,8 @@ impl Group {
             .ok_or_else(|| Error::malformed("the replication has no such volume"))
     }
 
-    /// Runs a command, and waits for the background work before and after it.
-    pub(crate) async fn run(&self, service: &dyn MetaService, clock: &dyn Clock, mut action: Action) -> Ran {
+    /// Runs a command, and waits for the background work before and after it. The refusal is `EAGAIN` if that takes long.
+    pub async fn run(&self, service: &dyn MetaService, clock: &dyn Clock, mut action: Action) -> Ran {
         let deadline = clock.elapsed() + PATIENCE;
         while clock.elapsed() < deadline {
             let reply = send(service, &self.name, &self.state.volumes, action.clone()).await?;

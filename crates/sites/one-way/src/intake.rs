@@ -65,6 +65,18 @@ impl Intake {
         })
     }
 
+    /// Stores a placeholder for up to 1 MiB of lost data. It has that length but stores only one byte, and every read of it fails.
+    ///
+    /// # Errors
+    /// As [`Intake::seal`].
+    pub async fn seal_placeholder(&self, plain_len: u32, if_full: &str) -> Result<Vec<ExtentRow>, Error> {
+        let mut rows = self.seal(PathPolicy::INHERIT, &[0], if_full).await?;
+        for row in &mut rows {
+            (row.codec, row.plain_len) = (row.codec.to_placeholder(), plain_len);
+        }
+        Ok(rows)
+    }
+
     /// `None` if these bytes are not to be shared: they are few, or their path has turned deduplication off.
     pub fn fingerprint(&self, policy: PathPolicy, bytes: &[u8]) -> Option<Fingerprint> {
         (bytes.len() >= SHARED_MIN && policy.dedupe != Some(false))

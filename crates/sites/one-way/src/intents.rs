@@ -37,8 +37,11 @@ pub fn decrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Prepares received records for the import.
-pub(crate) fn encrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
+/// Turns each `DecryptedIntent` into an `EncryptedIntent`, for the import.
+///
+/// # Errors
+/// The key is missing, or the feature level is below 2.
+pub fn encrypt(extents: &Extents, records: &mut [Record]) -> Result<(), Error> {
     for record in records {
         if let Record::DecryptedIntent { ino, writes } = record {
             if extents.metadata_features().level < 2 {

@@ -36,8 +36,11 @@ mod verify;
 pub use error::{Error, ErrorKind};
 pub use futures_util::future::BoxFuture;
 pub use gaps::SkippedFiles;
+pub use group::{Group, Ran};
 pub use intake::{Intake, Paths};
-pub use intents::{decrypt as decrypt_intents, has_encrypted as has_encrypted_intents};
+pub use intents::{
+    decrypt as decrypt_intents, encrypt as encrypt_intents, has_encrypted as has_encrypted_intents,
+};
 pub use namespace::replication::{Point, Replication, Role};
 pub use protocol::Peer;
 pub use replicator::{Replicator, Round, Status};

@@ -93,7 +93,7 @@ impl Chunks {
         outcomes.into_iter().collect()
     }
 
-    /// Adds a last chunk for the `Unreadable` records. Its extent has their length, but stores only one byte.
+    /// Adds a last chunk for the `Unreadable` records.
     pub(super) async fn seal_placeholder(
         &mut self,
         records: &[Record],
@@ -113,10 +113,7 @@ impl Chunks {
         if !(1..=PAYLOAD_MAX).contains(&(plain_len as usize)) {
             return Err(Error::malformed("a page exceeds the limits of the stream"));
         }
-        chunk.sealed = intake.seal(PathPolicy::INHERIT, &[0], FULL).await?;
-        for row in &mut chunk.sealed {
-            (row.codec, row.plain_len) = (row.codec.to_placeholder(), plain_len);
-        }
+        chunk.sealed = intake.seal_placeholder(plain_len, FULL).await?;
         self.0.push(chunk);
         Ok(())
     }
