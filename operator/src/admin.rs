@@ -6,7 +6,7 @@
 
 mod claim_plan;
 pub(crate) mod claims;
-mod objects;
+pub(crate) mod objects;
 mod resources;
 pub(crate) mod tokens;
 

@@ -220,6 +220,11 @@ pub fn set(conditions: &mut Vec<Condition>, aspect: &str, is_so: bool, reason: S
     set_condition(conditions, condition);
 }
 
+/// Formats seconds since 1970 as RFC 3339.
+pub fn timestamp(seconds: u64) -> Option<String> {
+    Some(Timestamp::from_second(seconds.try_into().ok()?).ok()?.to_string())
+}
+
 /// Whether the condition of the type `aspect` is true.
 pub fn holds(conditions: &[Condition], aspect: &str) -> bool {
     conditions.iter().any(|one| one.r#type == aspect && one.status == "True")

@@ -49,13 +49,14 @@ enum Scope {
 }
 
 /// The allowed sources: the API group and the resource.
-const KINDS: [(&str, &str, Scope); 20] = [
+const KINDS: [(&str, &str, Scope); 21] = [
     ("apis/holdfast.io/v1alpha1", "clusters", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "volumes", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "snapshots", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "gateways", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "sites", Scope::Namespace),
     ("apis/holdfast.io/v1alpha1", "replications", Scope::Namespace),
+    ("apis/holdfast.io/v1alpha1", "backupplans", Scope::Namespace),
     ("api/v1", "nodes", Scope::All),
     ("api/v1", "pods", Scope::Labeled),
     ("api/v1", "services", Scope::Labeled),

@@ -22,7 +22,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ListParams;
-use kube::runtime::reflector::{Store, store::Writer};
+use kube::runtime::WatchStreamExt as _;
+use kube::runtime::reflector::{self, Store, store::Writer};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::{Mutex, MutexGuard};
@@ -30,10 +31,10 @@ use tokio::sync::broadcast;
 use types::Backoff;
 
 pub use self::trim::Trim;
-use crate::api::{ApiError, with_timeout};
+use crate::api::{ApiError, Object, with_timeout};
 use crate::cluster::GUARDS;
-use crate::connection;
 use crate::diagnosis::OURS;
+use crate::{Operator, connection};
 
 /// The namespace of the Leases that kubelets renew.
 const NODE_LEASES: &str = "kube-node-lease";
@@ -170,6 +171,13 @@ impl<K: Trim> Cache<K> {
             watcher::Config { label_selector: self.labels.map(str::to_owned), ..connection::watch() };
         watcher::watcher(self.api.clone(), config).boxed()
     }
+}
+
+/// A plain store of all resources of a kind in the operator's namespace, and the future that fills it.
+pub fn watch<K: Object + Send + 'static>(operator: &Operator) -> (Store<K>, impl Future<Output = ()>) {
+    let (store, writer) = reflector::store();
+    let events = watcher::watcher(operator.api::<K>(), connection::watch()).default_backoff().reflect(writer);
+    (store, events.for_each(|_| std::future::ready(())))
 }
 
 /// Fills a cache. Dropping it empties the cache.

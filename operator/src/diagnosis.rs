@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use doctor::kubernetes::{FailedMount, Kubernetes, Unready};
 use futures_util::future::join_all;
-use k8s_api::{Cluster, Gateway, Replication, Site};
+use k8s_api::{BackupPlan, Cluster, Gateway, Replication, Site};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::CSINode;
@@ -92,6 +92,7 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         gateways,
         sites,
         groups,
+        plans,
     ) = tokio::join!(
         known(&caches.pods),
         list::<Cluster>(Api::namespaced(client.clone(), namespace), all()),
@@ -105,6 +106,7 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         listed::<Gateway, _>(unready::<Gateway>(client, namespace)),
         listed::<Site, _>(unready::<Site>(client, namespace)),
         listed::<Replication, _>(unready::<Replication>(client, namespace)),
+        listed::<BackupPlan, _>(unready::<BackupPlan>(client, namespace)),
     );
     let errors: &mut Vec<ListError> = &mut Vec::new();
     let (pods, clusters, drivers) = (noted(pods, errors), noted(clusters, errors), noted(drivers, errors));
@@ -130,8 +132,8 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         .filter_map(|claim| convert::pending(claim, &claim_events))
         .collect();
     facts.failed_mounts = failed_mounts(client, &mount_events, &bound, errors).await;
-    [facts.unready_gateways, facts.unready_sites, facts.unready_replications] =
-        [gateways, sites, groups].map(|all| noted(all, errors).unwrap_or_default());
+    [facts.unready_gateways, facts.unready_sites, facts.unready_replications, facts.unready_backup_plans] =
+        [gateways, sites, groups, plans].map(|all| noted(all, errors).unwrap_or_default());
     facts.claims = bound.into_values().collect();
     // An API server that is down fails every request in the same way.
     let mut causes = BTreeSet::new();

@@ -10,7 +10,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use k8s_api::{Gateway, Replication, Site};
+use k8s_api::{BackupPlan, Gateway, Replication, Site};
 use tokio::net::TcpListener;
 
 use crate::Operator;
@@ -34,6 +34,8 @@ pub struct Metrics {
     pub sites: ReadyMetric<Site>,
     /// The readiness of the replications.
     pub replications: ReadyMetric<Replication>,
+    /// The readiness of the backup plans.
+    pub backup_plans: ReadyMetric<BackupPlan>,
 }
 
 impl Metrics {
@@ -54,7 +56,8 @@ impl Metrics {
 
     /// The operator's own metrics in OpenMetrics format, and the line that ends a scrape.
     pub fn text(&self) -> String {
-        let readiness = self.gateways.text() + &self.sites.text() + &self.replications.text();
+        let readiness =
+            self.gateways.text() + &self.sites.text() + &self.replications.text() + &self.backup_plans.text();
         let [reconciled, failed, failovers] =
             [&self.reconciled, &self.failed, &self.failovers].map(|count| count.load(Ordering::Relaxed));
         format!(

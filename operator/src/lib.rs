@@ -6,10 +6,12 @@
 //! | module | has |
 //! |---|---|
 //! | `cluster` | the `Cluster` controller: validation, pods, rollouts, drain protection, status, erasure |
-//! | `volume` | the `Volume` controller: creation, cloning, expansion, settings, rollback, deletion and recovery |
+//! | `volume` | the `Volume` controller: creation, cloning, expansion, settings, rollback, deletion, recovery and restore |
 //! | `snapshot`, `handle` | the `Snapshot` controller; the handles of volumes and snapshots |
 //! | `gateway` | the `Gateway` controller: S3, NFS, pNFS and SMB |
 //! | `replication` | the controller of `Site` and `Replication`, and the replicator |
+//! | `volume_backup` | the controller of `BackupPlan` and of the backup targets |
+//! | `restore` | what `holdfast backup restore` creates: claims, and Volumes with `spec.restoreFrom` |
 //! | `workload`, `claim` | the pods and Services of gateways and the replicator; the consent of the claims that they use |
 //! | `trash` | records of the claims whose volumes are in the trash |
 //! | `redundancy`, `progress` | changes of a volume's redundancy; the progress of jobs |
@@ -26,7 +28,7 @@
 //! | `idle` | the control loop of Volumes and Snapshots, which leaves settled ones alone |
 //! | `connection` | the client for the API server, and its timeouts |
 //! | `api`, `events` | server-side apply, owner references, status conditions; Kubernetes Events |
-//! | `readiness` | the readiness of Gateways, Sites and Replications, for metrics and `doctor` |
+//! | `readiness` | the readiness of Gateways, Sites, Replications and BackupPlans, for metrics and `doctor` |
 //! | `volume_info` | the metric that names the claim of each volume |
 //! | `http`, `settings` | /metrics, /healthz and /readyz; environment variables |
 
@@ -59,6 +61,7 @@ pub mod provisioner;
 mod readiness;
 mod redundancy;
 mod replication;
+pub mod restore;
 mod settings;
 mod snapshot;
 mod standby;
@@ -67,6 +70,7 @@ mod trash;
 mod tunnel;
 pub mod uninstall_check;
 mod volume;
+mod volume_backup;
 mod volume_info;
 mod workload;
 
@@ -211,6 +215,7 @@ async fn lead(operator: &Arc<Operator>) {
         () = idle::run(&operator.caches.snapshots, operator) => {}
         () = gateway::reconcile_all(Arc::clone(operator)) => {}
         () = replication::reconcile_all(Arc::clone(operator)) => {}
+        () = volume_backup::reconcile_all(Arc::clone(operator)) => {}
         () = trash::prune(Arc::clone(operator)) => {}
         () = failover::run(operator) => {}
     }

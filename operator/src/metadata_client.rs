@@ -227,6 +227,14 @@ impl MetadataClient {
 
     /// Sends an administrative request to the leader. A refusal is returned as an error.
     pub async fn admin(&self, request: AdminRequest) -> Result<AdminAnswer, AdminError> {
+        match self.ask(request).await? {
+            AdminAnswer::Refused { why, .. } => Err(AdminError::Refused(why)),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Like [`Self::admin`], but the leader's refusal is returned as an answer, with its code.
+    pub async fn ask(&self, request: AdminRequest) -> Result<AdminAnswer, AdminError> {
         let call = AdminCall { by: MANAGER.to_owned(), request };
         let document = serde_json::to_vec(&call).expect("requests serialize to JSON");
         let reply = self.call(message_kinds::ADMIN, document).await.map_err(|error| match error {
@@ -239,10 +247,7 @@ impl MetadataClient {
             }
             error => AdminError::Unavailable(error.to_string()),
         })?;
-        match serde_json::from_slice(&reply).map_err(|error| AdminError::Unavailable(error.to_string()))? {
-            AdminAnswer::Refused { why, .. } => Err(AdminError::Refused(why)),
-            answer => Ok(answer),
-        }
+        serde_json::from_slice(&reply).map_err(|error| AdminError::Unavailable(error.to_string()))
     }
 
     /// Changes options of the volume with this name. The answer is `Job` or `Done`.

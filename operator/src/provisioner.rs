@@ -309,7 +309,7 @@ fn is_of_claim(volume: &Volume, claim: Option<&str>) -> bool {
 }
 
 /// The permanent error in the `Ready` condition, if it refers to the current generation of the spec.
-fn refused(volume: &Volume) -> Option<Refusal> {
+pub(crate) fn refused(volume: &Volume) -> Option<Refusal> {
     let status =
         volume.status.as_ref().filter(|status| status.observed_generation == volume.metadata.generation)?;
     refusal_in(&status.conditions, "Ready")
@@ -347,7 +347,8 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
     }
 }
 
-fn outdated() -> Refusal {
+/// The error for a Volume CRD that lacks a field.
+pub(crate) fn outdated() -> Refusal {
     let why = "the installed Volume CRD is outdated; run: kubectl apply --server-side --force-conflicts --filename manifests/crds.yaml";
     Refusal::new(ErrorCode::Later, why)
 }

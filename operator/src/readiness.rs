@@ -1,11 +1,11 @@
-//! The condition `Ready` of Gateways, Sites and Replications, as a metric and as a fact for `holdfast doctor`.
+//! The condition `Ready` of Gateways, Sites, Replications and BackupPlans, as a metric and as a fact for `holdfast doctor`.
 //!
 //! Only the operator can report it: the metadata leader never hears of a resource that cannot be put into effect.
 
 use std::sync::{Arc, Weak};
 
 use doctor::kubernetes::Unready;
-use k8s_api::{Condition, Gateway, Replication, Site};
+use k8s_api::{BackupPlan, Condition, Gateway, Replication, Site};
 use kube::ResourceExt;
 use kube::runtime::reflector::Store;
 use parking_lot::Mutex;
@@ -71,6 +71,19 @@ impl Reported for Replication {
     }
 }
 
+impl Reported for BackupPlan {
+    const LABEL: &str = "plan";
+    const HELP: &str = "1 if the spec of a BackupPlan is in effect, and nothing obstructs its backups.";
+
+    fn conditions(&self) -> &[Condition] {
+        self.status.as_ref().map_or(&[], |status| &status.conditions)
+    }
+
+    fn claims(&self) -> Vec<String> {
+        self.spec.volumes.iter().map(|one| format!("{}/{}", one.namespace, one.claim)).collect()
+    }
+}
+
 /// Why a resource is not ready, if that is so.
 pub fn unready(resource: &impl Reported) -> Option<Unready> {
     let (reason, message) = match resource.conditions().iter().find(|one| one.r#type == "Ready") {
@@ -118,7 +131,7 @@ mod tests {
     use crate::diagnosis::gather;
     use crate::mock_api::{MockApi, until};
 
-    /// A resource with the fields of all three kinds. Without `ready`, it has no status.
+    /// A resource with the fields of all kinds. Without `ready`, it has no status.
     fn resource(name: &str, ready: Option<&str>) -> Value {
         let claims = ["a", "b"].map(|claim| json!({"namespace": "apps", "claim": claim}));
         let status = ready.map(|ready| {
@@ -127,7 +140,7 @@ mod tests {
             json!({"conditions": [ready], "exports": [{"name": "a"}, {"name": "b", "problem": "why"}]})
         });
         let spec = json!({
-            "protocol": "NFS", "exports": claims, "site": "west", "role": "Primary", "volumes": claims,
+            "protocol": "NFS", "exports": claims, "site": "west", "role": "Primary", "target": "vault", "volumes": claims,
             "clusterID": "c", "address": "w:1", "caBundle": "",
         });
         json!({"metadata": {"name": name}, "spec": spec, "status": status})
@@ -135,7 +148,7 @@ mod tests {
 
     async fn start() -> (MockApi, Arc<crate::Operator>) {
         let (api, operator) = MockApi::start().await;
-        for kind in ["gateways", "sites", "replications"] {
+        for kind in ["gateways", "sites", "replications", "backupplans"] {
             api.list(
                 kind,
                 json!([
@@ -174,6 +187,7 @@ mod tests {
             (facts.unready_gateways, "apps/b"),
             (facts.unready_sites, ""),
             (facts.unready_replications, "apps/a apps/b"),
+            (facts.unready_backup_plans, "apps/a apps/b"),
         ] {
             let found: Vec<_> = all.iter().map(|one| (&*one.name, &*one.reason)).collect();
             assert_eq!(found, [("bad", "Why"), ("new", "Pending")]);

@@ -16,18 +16,16 @@ use std::time::{Duration, Instant};
 
 use ::status::admin::{AdminAnswer, AdminRequest};
 use ::status::replication::{ReplicationChange, ReplicationRequest, SitesReport};
-use futures_util::StreamExt as _;
 use k8s_api::{Replication, Site};
-use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-use kube::runtime::reflector::{self, Store};
-use kube::runtime::{WatchStreamExt as _, watcher};
+use kube::runtime::reflector::Store;
 
-use crate::api::{ApiError, Object};
+use crate::Operator;
+use crate::api::{ApiError, timestamp};
+use crate::cache::watch;
 use crate::cluster::Installation;
 use crate::metadata_client::{AdminError, MetadataClient};
 use crate::workload::Obstacle;
-use crate::{Operator, connection};
 
 /// How often the cached resources are checked for edits, and the pause between the rounds that follow an edit.
 const TICK: Duration = Duration::from_secs(1);
@@ -42,6 +40,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 struct Resources {
     sites: Vec<Arc<Site>>,
     groups: Vec<Arc<Replication>>,
+    /// Whether the replicator runs only for volume backups. It would still call other sites, so replications are paused.
+    is_backup_only: bool,
 }
 
 impl Resources {
@@ -68,13 +68,6 @@ pub async fn reconcile_all(operator: Arc<Operator>) {
     tokio::join!(watch_sites, watch_groups, run(&operator, &sites, &groups));
 }
 
-/// A cache of all resources of a kind, and the future that fills it.
-fn watch<K: Object + Send + 'static>(operator: &Operator) -> (Store<K>, impl Future<Output = ()>) {
-    let (store, writer) = reflector::store();
-    let events = watcher(operator.api::<K>(), connection::watch()).default_backoff().reflect(writer);
-    (store, events.for_each(|_| std::future::ready(())))
-}
-
 async fn run(operator: &Operator, sites: &Store<Site>, groups: &Store<Replication>) {
     // An incomplete cache would make replications look abandoned.
     if sites.wait_until_ready().await.is_err() || groups.wait_until_ready().await.is_err() {
@@ -85,8 +78,12 @@ async fn run(operator: &Operator, sites: &Store<Site>, groups: &Store<Replicatio
     loop {
         tokio::time::sleep(TICK).await;
         let Some((installation, service)) = operator.running_cluster() else { continue };
-        let resources = Resources { sites: sites.state(), groups: groups.state() };
-        if seen.replace((resources.generations(), installation.cluster.spec.replicator.clone())) != seen {
+        let spec = &installation.cluster.spec;
+        let is_backup_only = replicator::settings(&installation).is_none() && !spec.backup_targets.is_empty();
+        let resources = Resources { sites: sites.state(), groups: groups.state(), is_backup_only };
+        if seen.replace((resources.generations(), spec.replicator.clone(), spec.backup_targets.clone()))
+            != seen
+        {
             edited = Instant::now();
         }
         if edited.elapsed() < ATTENTION || synced.elapsed() >= RESYNC_INTERVAL {
@@ -157,9 +154,4 @@ async fn ask(service: &MetadataClient, request: ReplicationRequest) -> Result<Si
         Err(AdminError::Refused(why)) => Err(Obstacle::new("Refused", why)),
         Err(error) => Err(Obstacle::new("ClusterUnavailable", error)),
     }
-}
-
-/// Formats seconds since 1970 as RFC 3339.
-fn timestamp(seconds: u64) -> Option<String> {
-    Some(Timestamp::from_second(seconds.try_into().ok()?).ok()?.to_string())
 }

@@ -18,7 +18,7 @@ use crate::api::quantities;
 use crate::provisioner::references::{claim_of, handle_of};
 
 /// The chart's StorageClass. Kubernetes expands only claims that have a class; its parameters do not matter here.
-const DEFAULT_CLASS: &str = "holdfast";
+pub(crate) const DEFAULT_CLASS: &str = "holdfast";
 
 /// A claim, written as `NAMESPACE/NAME`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,18 +42,21 @@ impl FromStr for ClaimName {
     type Err = InvalidClaimName;
 
     fn from_str(text: &str) -> Result<ClaimName, InvalidClaimName> {
-        let is_label = |label: &str| {
-            !label.is_empty()
-                && label.trim_matches('-') == label
-                && label.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-        };
         let (namespace, name) = text.split_once('/').ok_or(InvalidClaimName)?;
-        let is_valid = namespace.len() <= 63
-            && is_label(namespace)
-            && name.len() <= 253
-            && name.split('.').all(is_label);
+        let is_valid = namespace.len() <= 63 && is_label(namespace) && is_object_name(name);
         is_valid.then(|| ClaimName { namespace: namespace.into(), name: name.into() }).ok_or(InvalidClaimName)
     }
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty()
+        && label.trim_matches('-') == label
+        && label.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+}
+
+/// Whether an object of Kubernetes can have this name.
+pub(crate) fn is_object_name(name: &str) -> bool {
+    name.len() <= 253 && name.split('.').all(is_label)
 }
 
 /// The user's choices.
@@ -95,7 +98,8 @@ pub async fn manifests(
     of(name, &volume, secret, binding(name, &volume, existing.as_ref(), options)?)
 }
 
-fn pv_name(volume: &str) -> String {
+/// The name of the PersistentVolume for the Volume with this name.
+pub(crate) fn pv_name(volume: &str) -> String {
     format!("holdfast-{volume}")
 }
 

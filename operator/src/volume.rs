@@ -1,9 +1,10 @@
-//! The `Volume` controller. It creates, clones, recovers and expands volumes, and deletes a volume when `spec.erase` is set.
+//! The `Volume` controller. It creates, clones, restores, recovers and expands volumes, and deletes a volume when `spec.erase` is set.
 
 pub mod claims;
 mod deletion;
 pub mod options;
 mod partition;
+mod restore;
 mod rollback;
 pub mod settings;
 mod survey;
@@ -146,9 +147,10 @@ async fn provision(
         None => {
             settings::wanted(&volume.spec).check().map_err(|error| invalid(error.to_string()))?;
             let options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
-            match &volume.spec.source {
-                None => create(volume, bytes, options, service, operator).await?,
-                Some(source) => {
+            match (&volume.spec.source, &volume.spec.restore_from) {
+                (None, None) => create(volume, bytes, options, service, operator).await?,
+                (None, Some(source)) => restore::run(volume, source, bytes, service, operator).await?,
+                (Some(source), _) => {
                     let (source, snapshot) = handle::parse(&service.cluster_id(), source)?;
                     let (name, claim, access_modes) = (volume.name_any(), None, Vec::new());
                     let request =
@@ -248,10 +250,12 @@ fn volume_in(answer: Answer) -> Result<volume_api::Volume, MetadataError> {
     }
 }
 
-/// The ID of a resource's volume, if it has one.
+/// The ID of the volume of a resource that is being erased, if it has one. An unfinished restore is canceled.
 async fn id_of(volume: &Volume, service: &MetadataClient) -> Result<Option<u32>, MetadataError> {
+    let may_have_volume = volume.spec.restore_from.is_none() || restore::cancel(volume, service).await?;
     match volume.number().and_then(|id| u32::try_from(id).ok()) {
         Some(id) => Ok(Some(id)),
+        None if !may_have_volume => Ok(None),
         // The operator may have crashed between creating the volume and updating the status.
         None => Ok(find(service, &volume.name_any()).await?.map(|actual| actual.id)),
     }
@@ -354,13 +358,15 @@ fn record_consistency(status: &mut VolumeStatus, volume: &Volume, actual: &volum
     }
 }
 
-/// Shows the source of a clone. An operator of release 0.1 ignores `spec.source` and creates an empty volume.
+/// Shows the source of a clone or a restore. An operator that does not know its field ignores it, and creates an empty volume.
 fn record_source(status: &mut VolumeStatus, volume: &Volume) {
+    let backup = volume.spec.restore_from.as_ref().map(|source| source.backup.clone());
     if is_new(volume) {
-        status.source = volume.spec.source.clone();
-    } else if status.source != volume.spec.source {
+        (status.source, status.restored_from) = (volume.spec.source.clone(), backup);
+    } else if status.source != volume.spec.source || status.restored_from != backup {
+        let field = if backup.is_some() { "restoreFrom" } else { "source" };
         status.message =
-            Some("the volume was created empty, by an operator that does not support spec.source".to_owned());
+            Some(format!("the volume was created empty, by an operator that does not support spec.{field}"));
         status.next_action = Some("erase this Volume and create it again".to_owned());
     }
 }

@@ -25,10 +25,16 @@ const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 pub(super) const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 
 /// The StorageClasses whose provisioner is Holdfast.
-pub(super) async fn own_classes(operator: &Operator) -> Result<Vec<StorageClass>, HttpError> {
+pub(crate) async fn own_classes(operator: &Operator) -> Result<Vec<StorageClass>, HttpError> {
     let api = Api::<StorageClass>::all(operator.client.clone());
     let all = with_timeout(api.list(&ListParams::default())).await.map_err(unlisted::<StorageClass>)?;
     Ok(all.items.into_iter().filter(|class| class.provisioner == DRIVER).collect())
+}
+
+/// A parameter of a class, under any spelling of its name that the CSI driver accepts.
+pub(crate) fn parameter<'a>(class: &'a StorageClass, name: &str) -> Option<&'a str> {
+    let mut all = class.parameters.iter().flatten();
+    all.find(|(key, _)| types::spelling::is_one_of(key, &[name])).map(|(_, value)| value.as_str())
 }
 
 pub(super) async fn storage_classes(operator: &Operator) -> Result<Vec<StorageClassReport>, HttpError> {

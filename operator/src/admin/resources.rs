@@ -20,12 +20,12 @@ use types::{NewSize, OptionStorage};
 
 use super::claims::{Binding, read_bindings};
 use super::{cluster, leader, unlisted};
-use crate::Operator;
 use crate::api::{ApiError, patch_spec};
 use crate::cache::list;
 use crate::replication::commands;
 use crate::snapshot::label;
 use crate::volume::NUMBER;
+use crate::{Operator, volume_backup};
 
 /// What follows a change that the leader has made.
 enum Edit {
@@ -107,6 +107,11 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, H
         }
         AdminRequest::Replication(request) => {
             commands::check(operator, request).await.map(|()| Edit::Replication(request.clone()))
+        }
+        AdminRequest::VolumeBackup(request) => {
+            volume_backup::commands::check(operator, &cluster(operator).await?, request)
+                .await
+                .map(|()| Edit::Nothing)
         }
         AdminRequest::UndrainDisk { disk } => {
             let drains = cluster(operator).await?.status.unwrap_or_default().disk_drains;

@@ -6,7 +6,7 @@ use k8s_api::{Snapshot, Volume};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ConfigMap, Container, Node, NodeStatus, PersistentVolume,
-    PersistentVolumeSpec, Pod, PodSpec, ResourceRequirements,
+    PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec, ResourceRequirements,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::CSINode;
@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::DRIVER;
 use crate::cluster::CLUSTER_LABEL;
+use crate::volume_backup::claims::is_saved_annotation;
 
 /// The prefix of the annotations that are kept.
 const OWN_ANNOTATIONS: &str = "holdfast.io/";
@@ -31,12 +32,17 @@ pub trait Trim:
         true
     }
 
+    /// Whether an annotation is used.
+    fn uses_annotation(key: &str) -> bool {
+        key.starts_with(OWN_ANNOTATIONS)
+    }
+
     /// Drops all unused fields.
     fn trim(&mut self) {
         let metadata = self.meta_mut();
         (metadata.managed_fields, metadata.finalizers, metadata.owner_references) = (None, None, None);
         metadata.annotations = metadata.annotations.take().and_then(|mut all| {
-            all.retain(|key, _| key.starts_with(OWN_ANNOTATIONS));
+            all.retain(|key, _| Self::uses_annotation(key));
             (!all.is_empty()).then_some(all)
         });
         self.trim_body();
@@ -62,9 +68,18 @@ impl Trim for PersistentVolume {
         self.spec = self.spec.take().map(|spec| PersistentVolumeSpec {
             capacity: spec.capacity,
             claim_ref: spec.claim_ref,
-            csi: spec.csi.map(|CSIPersistentVolumeSource { driver, volume_handle, .. }| {
-                CSIPersistentVolumeSource { driver, volume_handle, ..CSIPersistentVolumeSource::default() }
-            }),
+            csi: spec.csi.map(
+                |CSIPersistentVolumeSource { driver, volume_handle, volume_attributes, .. }| {
+                    let volume_attributes =
+                        volume_attributes.filter(|all| all.contains_key(volume_api::BACKUP_TARGET));
+                    CSIPersistentVolumeSource {
+                        driver,
+                        volume_handle,
+                        volume_attributes,
+                        ..CSIPersistentVolumeSource::default()
+                    }
+                },
+            ),
             host_path: spec.host_path,
             node_affinity: spec.node_affinity,
             persistent_volume_reclaim_policy: spec.persistent_volume_reclaim_policy,
@@ -76,6 +91,23 @@ impl Trim for PersistentVolume {
     fn is_wanted(&self) -> bool {
         let csi = self.spec.as_ref().and_then(|spec| spec.csi.as_ref());
         csi.is_some_and(|csi| csi.driver == DRIVER) || self.labels().contains_key(CLUSTER_LABEL)
+    }
+}
+
+/// What a backup plan checks and saves of a claim.
+impl Trim for PersistentVolumeClaim {
+    fn trim_body(&mut self) {
+        if let Some(spec) = &mut self.spec {
+            (spec.resources, spec.selector, spec.data_source, spec.data_source_ref) =
+                (None, None, None, None);
+        }
+        if let Some(status) = &mut self.status {
+            (status.capacity, status.conditions, status.access_modes) = (None, None, None);
+        }
+    }
+
+    fn uses_annotation(key: &str) -> bool {
+        is_saved_annotation(key)
     }
 }
 

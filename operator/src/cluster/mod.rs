@@ -59,7 +59,7 @@ pub use crate::cluster::report::Report;
 use crate::cluster::status::{Blocked, Observed};
 pub use crate::cluster::{
     advice::next_action,
-    build::{GUARDS, Installation, METRICS_PORT, host_and_port},
+    build::{GUARDS, Installation, METRICS_PORT, add_web_identity_token, host_and_port},
     daemons::ready_seconds,
     metadata_volumes::CLUSTER as CLUSTER_LABEL,
     nodes::is_node_ready,

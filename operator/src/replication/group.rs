@@ -67,6 +67,7 @@ pub async fn reconcile(
     let (site, mut actual) = (&group.spec.site, report.as_ref().ok().and_then(find));
     let (requests, mut obstacle) = match report {
         Err(obstacle) => (Vec::new(), Some(obstacle.clone())),
+        Ok(_) if resources.is_backup_only => plan(group, actual.as_ref(), Err(super::replicator::disabled())),
         Ok(_) if !resources.has_site(site) => plan(
             group,
             actual.as_ref(),

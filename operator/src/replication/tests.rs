@@ -83,7 +83,8 @@ fn deleted_resources_lose_no_state() {
     };
     let (sites, replications) = (vec![site("unused"), site("west")], vec![actual("primary", "idle")]);
     let report = SitesReport { sites, replications, ..SitesReport::default() };
-    let requests = abandoned(&report, &Resources { sites: Vec::new(), groups: Vec::new() });
+    let requests =
+        abandoned(&report, &Resources { sites: Vec::new(), groups: Vec::new(), is_backup_only: false });
     assert_eq!(requests, [request(PAUSE), ReplicationRequest::RemoveSite { name: "unused".into() }]);
 }
 

@@ -130,9 +130,14 @@ pub fn add_flags(pod: &mut PodSpec, flags: impl IntoIterator<Item = String>) {
     pod.containers[0].command.get_or_insert_default().extend(flags);
 }
 
+/// Where [`add_volume`] mounts the volume with this name.
+pub fn volume_dir(name: &str) -> String {
+    format!("/mnt/{name}")
+}
+
 /// Mounts a volume, and returns its directory.
 pub fn add_volume(pod: &mut PodSpec, volume: Volume) -> String {
-    let dir = format!("/mnt/{}", volume.name);
+    let dir = volume_dir(&volume.name);
     let mount = VolumeMount { name: volume.name.clone(), mount_path: dir.clone(), ..VolumeMount::default() };
     pod.containers[0].volume_mounts.get_or_insert_default().push(mount);
     pod.volumes.get_or_insert_default().push(volume);

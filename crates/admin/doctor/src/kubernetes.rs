@@ -31,6 +31,8 @@ pub struct Kubernetes {
     pub unready_sites: Vec<Unready>,
     /// The Replications that are not ready.
     pub unready_replications: Vec<Unready>,
+    /// The BackupPlans that are not ready.
+    pub unready_backup_plans: Vec<Unready>,
 }
 
 impl Kubernetes {

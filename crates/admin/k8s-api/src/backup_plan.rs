@@ -29,8 +29,8 @@ use crate::gateway::DNS_NAME;
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(
-    validation = Rule::new("self.target == oldSelf.target && self.volumes == oldSelf.volumes")
-        .message("target and volumes cannot be changed: create another BackupPlan"),
+    validation = Rule::new("self.target == oldSelf.target")
+        .message("target cannot be changed: create another BackupPlan"),
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupPlanSpec {
@@ -38,7 +38,7 @@ pub struct BackupPlanSpec {
     #[schemars(length(max = 56), regex(pattern = TARGET_NAME))]
     pub target: String,
     /// The claims, which are captured at the same instant. Each needs the label `backup.holdfast.io/NAME=allow`, where NAME is
-    /// this BackupPlan's name. Immutable.
+    /// this BackupPlan's name.
     #[schemars(length(min = 1, max = 256))]
     pub volumes: Vec<PlannedClaim>,
     /// Intervals with the number of backups to keep of each, for example `1h:24,1d:14`; or `none` for manual backups only.

@@ -123,7 +123,7 @@ pub struct RestoreSource {
     /// Set to true to restore what remains of a damaged or partial backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
-    /// Set to true, with `encryption: none`, to restore an encrypted volume without encryption.
+    /// Set to true to restore an encrypted volume without encryption.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_unencrypted: bool,
 }

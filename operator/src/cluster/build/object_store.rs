@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_api::{Cluster, ObjectStore};
+use k8s_api::Cluster;
 use k8s_openapi::api::core::v1::{
     EnvVar, PodSpec, ProjectedVolumeSource, Secret, SecretVolumeSource, ServiceAccountTokenProjection,
     Volume, VolumeMount, VolumeProjection,
@@ -44,11 +44,11 @@ pub fn account_annotations(cluster: &Cluster, component: Component) -> Option<BT
 }
 
 /// Mounts a token for STS, unless that is left to the platform.
-fn add_token(pod: &mut PodSpec, store: &ObjectStore) {
-    if store.role_arn.is_none() && store.token_audience.is_none() {
+pub fn add_web_identity_token(pod: &mut PodSpec, role: Option<&str>, audience: Option<&str>) {
+    if role.is_none() && audience.is_none() {
         return;
     }
-    let audience = store.token_audience.as_deref().unwrap_or("sts.amazonaws.com");
+    let audience = audience.unwrap_or("sts.amazonaws.com");
     let token = ServiceAccountTokenProjection {
         path: "token".into(),
         audience: Some(audience.into()),
@@ -69,7 +69,7 @@ fn add_token(pod: &mut PodSpec, store: &ObjectStore) {
     let variable = |name: &str, value| EnvVar { name: name.into(), value: Some(value), value_from: None };
     let environment = container.env.get_or_insert_default();
     environment.push(variable("AWS_WEB_IDENTITY_TOKEN_FILE", format!("{TOKEN_MOUNT}/token")));
-    environment.extend(store.role_arn.clone().map(|role| variable("AWS_ROLE_ARN", role)));
+    environment.extend(role.map(|role| variable("AWS_ROLE_ARN", role.to_owned())));
 }
 
 /// Gives the bucket to the pod of a metadata replica or an agent. Clients read through the agents, and get no credentials.
@@ -87,7 +87,7 @@ pub fn add(pod: &mut PodSpec, cluster: &Cluster, component: Component) {
     });
     let has_identity = store.web_identity == Some(true);
     if has_identity {
-        add_token(pod, store);
+        add_web_identity_token(pod, store.role_arn.as_deref(), store.token_audience.as_deref());
     }
     let container = &mut pod.containers[0];
     let mount = VolumeMount {

@@ -1,0 +1,224 @@
+//! `kubectl holdfast backup restore`: turns the volumes of a backup into claims, with the user's own permissions.
+//!
+//! For each volume, [`start`] creates a claim that names a PersistentVolume which does not exist yet, and then a Volume with
+//! `spec.restoreFrom`. The operator creates that PersistentVolume when the data is restored. The claim comes first, so that no
+//! StatefulSet takes its name meanwhile. Its annotation lets a repeated command continue.
+//!
+//! A saved claim comes from the bucket and is not trusted: [`objects`] takes only checked names and harmless labels from it.
+
+mod objects;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use k8s_api::Volume;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+use status::volume_backup::{BackedUpVolume, BackupEntry};
+use volume_api::ErrorCode;
+
+use self::objects::{Objects, RESTORED_FROM};
+use crate::api::{ApiError, Object, get};
+use crate::static_pv::ClaimName;
+use crate::{claim, provisioner};
+
+/// The pause between two looks at a resource.
+const POLL: Duration = Duration::from_secs(1);
+
+/// How long the operator may take to erase a Volume, and Kubernetes to bind a claim.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The user's choices. What is `None` comes from the saved claim.
+#[derive(Clone, Default, Debug)]
+pub struct Choices {
+    /// The new claim, as `NAME` or `NAMESPACE/NAME`.
+    pub name: Option<String>,
+    /// The namespace of the new claims.
+    pub namespace: Option<String>,
+    /// Their StorageClass.
+    pub storage_class: Option<String>,
+    /// Restore what remains of a damaged or partial backup.
+    pub partial: bool,
+    /// Restore encrypted volumes without encryption.
+    pub unencrypted: bool,
+}
+
+/// A restore that has begun.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Started {
+    /// The new claim.
+    pub claim: ClaimName,
+    /// The name of the new volume and of its resource.
+    pub volume: String,
+    /// Whether an earlier command had already finished it. The claim may have been written to since.
+    pub was_done: bool,
+}
+
+/// What is left to do for one volume.
+struct Steps {
+    objects: Objects,
+    started: Started,
+    needs_claim: bool,
+    needs_volume: bool,
+    /// The resource of an earlier attempt that has failed.
+    failed: Option<Volume>,
+}
+
+/// Creates the claims and Volumes that are missing. All are checked first, and no existing claim is changed.
+///
+/// `namespace` is Holdfast's own.
+pub async fn start(
+    client: &Client,
+    namespace: &str,
+    backup: &BackupEntry,
+    volumes: &[&BackedUpVolume],
+    choices: &Choices,
+) -> anyhow::Result<Vec<Started>> {
+    let classes = Api::<StorageClass>::all(client.clone()).list(&ListParams::default()).await;
+    let classes = classes.map_err(|why| ApiError::new::<StorageClass>("list", "objects", why))?.items;
+    let (resources, mut all, mut names) =
+        (Api::namespaced(client.clone(), namespace), Vec::new(), BTreeSet::new());
+    for volume in volumes {
+        let objects = Objects::new(backup, volume, choices, &classes)?;
+        // A metadata replica would adopt a claim with its name.
+        ensure!(
+            objects.name.namespace != namespace,
+            "namespace {namespace} is Holdfast's own; choose that of your application with --to-namespace"
+        );
+        ensure!(
+            names.insert(objects.name.to_string()),
+            "two volumes would get the claim {}; restore them one at a time, with --volume and --as",
+            objects.name
+        );
+        all.push(check(client, &resources, objects).await?);
+    }
+    for Steps { objects, needs_claim, needs_volume, failed, .. } in &all {
+        if *needs_claim {
+            create(&claims(client, &objects.name), &objects.claim, false).await?;
+        }
+        if let Some(failed) = failed {
+            erase(&resources, failed).await?;
+        }
+        if *needs_volume {
+            create(&resources, &objects.volume, false).await?;
+        }
+    }
+    Ok(all.into_iter().map(|steps| steps.started).collect())
+}
+
+/// Finds out what an earlier command has done, and whether the API server accepts the rest.
+async fn check(client: &Client, resources: &Api<Volume>, mut objects: Objects) -> anyhow::Result<Steps> {
+    let (name, claims) = (objects.name.clone(), claims(client, &objects.name));
+    let taken =
+        || format!("claim {name} already exists; delete it, or choose another with --as or --to-namespace");
+    let existing = get(&claims, &name.name).await?;
+    if let Some(existing) = &existing {
+        let is_ours = existing.annotations().get(RESTORED_FROM)
+            == objects.claim.annotations().get(RESTORED_FROM)
+            && existing.metadata.deletion_timestamp.is_none();
+        objects.name_volume(objects::volume_of(existing).filter(|_| is_ours).with_context(taken)?);
+    } else {
+        create(&claims, &objects.claim, true).await?;
+    }
+    let was_done = existing.as_ref().is_some_and(|existing| claim::volume_name(existing).is_some());
+    let started = Started { claim: name.clone(), volume: objects.volume.name_any(), was_done };
+    let mut steps =
+        Steps { objects, started, needs_claim: existing.is_none(), needs_volume: false, failed: None };
+    if was_done {
+        return Ok(steps);
+    }
+    match get(resources, &steps.started.volume).await? {
+        Some(volume) => {
+            // The claim's owner can write any volume's name into it.
+            ensure!(steps.objects.is_same_restore(&volume), taken());
+            steps.needs_volume = failure(&volume).is_some() || volume.spec.erase && volume.number().is_none();
+            steps.failed = steps.needs_volume.then_some(volume);
+        }
+        None => {
+            // An outdated CRD would drop the field, and the volume would be empty.
+            ensure!(
+                create(resources, &steps.objects.volume, true).await?.spec.restore_from.is_some(),
+                provisioner::outdated()
+            );
+            steps.needs_volume = true;
+        }
+    }
+    Ok(steps)
+}
+
+/// Waits until the claim is bound to the restored volume. `show` gets the state about once a second.
+pub async fn wait(
+    client: &Client,
+    namespace: &str,
+    started: &Started,
+    mut show: impl FnMut(&str),
+) -> anyhow::Result<()> {
+    let Started { claim: name, volume, was_done: false } = started else { return Ok(()) };
+    let (resources, claims) = (Api::<Volume>::namespaced(client.clone(), namespace), claims(client, name));
+    let lost = "the restore continues; repeat the command to wait for it";
+    loop {
+        let resource = get(&resources, volume).await.context(lost)?;
+        let resource = resource.with_context(|| format!("Volume {volume} was deleted during the restore"))?;
+        if let Some(why) = failure(&resource) {
+            bail!("cannot restore claim {name}: {why}; to try again, repeat the command");
+        }
+        let status = resource.status.unwrap_or_default();
+        if status.volume_id.is_some() {
+            ensure!(
+                status.restored_from.is_some(),
+                "an older operator has created Volume {volume} empty; erase it"
+            );
+            break;
+        }
+        show(status.message.as_deref().unwrap_or("waiting for the operator"));
+        tokio::time::sleep(POLL).await;
+    }
+    let began = Instant::now();
+    while get(&claims, &name.name).await.context(lost)?.as_ref().and_then(claim::volume_name).is_none() {
+        let ClaimName { namespace, name } = name;
+        ensure!(
+            began.elapsed() < PATIENCE,
+            "Volume {volume} is restored, but its claim is not bound; see `kubectl -n {namespace} describe pvc {name}`"
+        );
+        show("binding the claim");
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// Why a restore has ended without a volume.
+fn failure(volume: &Volume) -> Option<String> {
+    let refusal = provisioner::refused(volume).filter(|_| volume.number().is_none())?;
+    (refusal.kind != ErrorCode::InUse).then_some(refusal.why)
+}
+
+fn claims(client: &Client, name: &ClaimName) -> Api<PersistentVolumeClaim> {
+    Api::namespaced(client.clone(), &name.namespace)
+}
+
+async fn create<K: Object>(api: &Api<K>, object: &K, dry_run: bool) -> Result<K, ApiError> {
+    let params = PostParams { dry_run, field_manager: Some("kubectl-holdfast".to_owned()) };
+    api.create(&params, object).await.map_err(|why| ApiError::new::<K>("create", &object.name_any(), why))
+}
+
+/// Erases a Volume unless it has changed since it was read, and waits until it is gone.
+async fn erase(api: &Api<Volume>, volume: &Volume) -> anyhow::Result<()> {
+    let (name, began) = (volume.name_any(), Instant::now());
+    let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"erase": true}});
+    let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
+    patched.map_err(|why| ApiError::new::<Volume>("erase", &name, why))?;
+    while get(api, &name).await?.is_some() {
+        ensure!(
+            began.elapsed() < PATIENCE,
+            "the operator has not erased Volume {name} of the failed restore; see its status"
+        );
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}

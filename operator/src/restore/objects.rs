@@ -1,0 +1,167 @@
+//! Pure functions that build the claim and the Volume of a restore.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, anyhow, ensure};
+use k8s_api::{AccessMode, OptionFields, Quantity, RestoreSource, Volume, VolumeSpec};
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use kube::api::ObjectMeta;
+use serde_json::json;
+use status::volume_backup::{BackedUpVolume, BackupEntry};
+use types::{Encryption, OptionStorage, VOLUME_OPTIONS, VolumeOptions};
+
+use super::Choices;
+use crate::DRIVER;
+use crate::admin::objects::parameter;
+use crate::admin::quantity;
+use crate::api::quantities;
+use crate::static_pv::{ClaimName, DEFAULT_CLASS, is_object_name, pv_name};
+use crate::volume_backup::claims::{is_saved_annotation, is_saved_label};
+
+/// The annotation of a restored claim that names its source, as `TARGET/BACKUP/VOLUME`.
+pub const RESTORED_FROM: &str = "holdfast.io/restored-from";
+
+/// The prefix of the names of restored volumes. The rest is random, so that a second restore never finds a used volume.
+const PREFIX: &str = "restore-";
+
+/// The objects for one volume of a backup.
+#[derive(Debug)]
+pub struct Objects {
+    pub name: ClaimName,
+    pub claim: PersistentVolumeClaim,
+    pub volume: Volume,
+}
+
+impl Objects {
+    pub fn new(
+        backup: &BackupEntry,
+        source: &BackedUpVolume,
+        choices: &Choices,
+        classes: &[StorageClass],
+    ) -> anyhow::Result<Objects> {
+        let (name, saved) = (claim_name(source, choices)?, source.claim.clone().unwrap_or_default());
+        let class =
+            choices.storage_class.as_deref().or(saved.storage_class.as_deref()).unwrap_or(DEFAULT_CLASS);
+        let class = classes.iter().find(|one| one.provisioner == DRIVER && one.name_any() == class).with_context(|| {
+            format!("Holdfast has no StorageClass {class:?} for claim {name}; create it, or choose one with --storage-class")
+        })?;
+        let mut modes: Vec<AccessMode> =
+            saved.access_modes.iter().filter_map(|mode| serde_json::from_value(json!(mode)).ok()).collect();
+        if modes.is_empty() {
+            modes.push(AccessMode::ReadWriteOnce);
+        }
+        let size = quantity(source.size_bytes);
+        let only = |all: BTreeMap<String, String>, is_saved: fn(&str) -> bool| -> BTreeMap<String, String> {
+            all.into_iter().filter(|(key, _)| is_saved(key)).collect()
+        };
+        let mut annotations = only(saved.annotations, is_saved_annotation);
+        annotations
+            .insert(RESTORED_FROM.to_owned(), format!("{}/{}/{}", backup.target, backup.id, source.name));
+        let metadata = ObjectMeta {
+            name: Some(name.name.clone()),
+            namespace: Some(name.namespace.clone()),
+            labels: Some(only(saved.labels, is_saved_label)),
+            annotations: Some(annotations),
+            ..ObjectMeta::default()
+        };
+        let claim = PersistentVolumeClaimSpec {
+            access_modes: serde_json::from_value(json!(modes))?,
+            storage_class_name: Some(class.name_any()),
+            volume_attributes_class_name: saved.attributes_class.filter(|_| choices.storage_class.is_none()),
+            resources: Some(VolumeResourceRequirements {
+                requests: Some(quantities([("storage", &size)])),
+                limits: None,
+            }),
+            ..PersistentVolumeClaimSpec::default()
+        };
+        let restore_from = RestoreSource {
+            target: backup.target.clone(),
+            backup: backup.id.clone(),
+            volume: Some(source.name.clone()),
+            partial: choices.partial,
+            allow_unencrypted: choices.unencrypted,
+        };
+        let volume = VolumeSpec {
+            capacity: Quantity::Text(size),
+            fields: options(source, class, choices)?,
+            access_modes: modes,
+            claim: Some(name.to_string()),
+            restore_from: Some(restore_from),
+            ..VolumeSpec::default()
+        };
+        let claim = PersistentVolumeClaim { metadata, spec: Some(claim), status: None };
+        let mut objects = Objects { name, claim, volume: Volume::new("", volume) };
+        objects.name_volume(&format!("{PREFIX}{}", uuid::Uuid::new_v4().simple()));
+        Ok(objects)
+    }
+
+    /// Names the Volume, and makes the claim wait for its PersistentVolume.
+    pub fn name_volume(&mut self, name: &str) {
+        self.volume.metadata.name = Some(name.to_owned());
+        self.claim.spec.get_or_insert_default().volume_name = Some(pv_name(name));
+    }
+
+    /// Whether `other` restores the same content for the same claim.
+    pub fn is_same_restore(&self, other: &Volume) -> bool {
+        let identity = |VolumeSpec { claim, restore_from, .. }: &VolumeSpec| {
+            (claim.clone(), restore_from.clone().map(|source| (source.target, source.backup, source.volume)))
+        };
+        identity(&self.volume.spec) == identity(&other.spec)
+    }
+}
+
+/// The name of the restored volume that a claim names, if it does.
+pub fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let name = claim.spec.as_ref()?.volume_name.as_ref()?.strip_prefix(&pv_name(""))?;
+    (name.starts_with(PREFIX) && is_object_name(name)).then_some(name)
+}
+
+fn claim_name(source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<ClaimName> {
+    let (namespace, name) = match choices.name.as_deref().map(|name| name.split_once('/').ok_or(name)) {
+        Some(Ok((namespace, name))) => {
+            ensure!(choices.namespace.is_none(), "both --as and --to-namespace name a namespace; remove one");
+            (Some(namespace), Some(name))
+        }
+        name => (choices.namespace.as_deref(), name.and_then(Result::err)),
+    };
+    let saved = source.claim.as_ref();
+    let both =
+        namespace.or(saved.map(|saved| &*saved.namespace)).zip(name.or(saved.map(|saved| &*saved.name)));
+    let (namespace, name) = both.with_context(|| {
+        format!("volume {:?} had no claim; name the new one with --as NAMESPACE/NAME", source.name)
+    })?;
+    let text = format!("{namespace}/{name}");
+    text.parse().map_err(|error| anyhow!("invalid claim {text:?}: {error}"))
+}
+
+/// The options of the class. A class that the user has chosen also decides the options that it does not set, except for the
+/// encryption: only `--unencrypted` removes that.
+fn options(source: &BackedUpVolume, class: &StorageClass, choices: &Choices) -> anyhow::Result<OptionFields> {
+    let (mut fields, class_name) = (OptionFields::default(), class.name_any());
+    for option in VOLUME_OPTIONS {
+        let resets = choices.storage_class.is_some()
+            && option.storage == OptionStorage::Volume
+            && !option.default.is_empty();
+        if let Some(value) = parameter(class, option.name).or(resets.then_some(option.default)) {
+            let value =
+                option.parse(value).map_err(|error| anyhow!("{error} (in StorageClass {class_name})"))?;
+            fields.set(option.name, Some(&value));
+        }
+    }
+    let (encryption, none) = (VolumeOptions::ENCRYPTION, Encryption::None.as_str());
+    if fields.get(encryption).is_some_and(|cipher| cipher != none) {
+        ensure!(
+            !choices.unencrypted,
+            "StorageClass {class_name} encrypts its claims; with --unencrypted, choose another with --storage-class"
+        );
+    } else {
+        let kept = source.options.get(encryption).filter(|_| !choices.unencrypted);
+        // Without a value, the leader keeps the encryption, whatever the listing has said.
+        fields.set(encryption, kept.map(String::as_str).or(choices.unencrypted.then_some(none)));
+    }
+    Ok(fields)
+}

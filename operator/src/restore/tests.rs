@@ -1,0 +1,161 @@
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::{Value, from_value, json};
+use status::volume_backup::{BackedUpVolume, BackupEntry};
+
+use super::objects::Objects;
+use super::{Choices, Started, start, wait};
+use crate::mock_api::MockApi;
+use crate::{DRIVER, Operator};
+
+const CLAIMS: &str = "namespaces/shop/persistentvolumeclaims";
+
+/// A backup of the encrypted claims `shop/data` and `shop/wal`.
+fn backup() -> BackupEntry {
+    let volume = |name: &str| {
+        let claim = json!({"namespace": "shop", "name": name, "storage_class": "secure", "access_modes": ["ReadWriteMany"]});
+        json!({"name": format!("pvc-{name}"), "size_bytes": 1 << 30, "options": {"encryption": "aes-256-gcm"}, "claim": claim})
+    };
+    let backup = json!({
+        "id": "b1", "target": "vault", "plan": "db", "taken": 0, "state": "complete", "manual": false, "kept": false,
+        "volumes": [volume("data"), volume("wal")],
+    });
+    from_value(backup).expect("a backup")
+}
+
+fn classes() -> Value {
+    json!([
+        {"metadata": {"name": "secure"}, "provisioner": DRIVER, "parameters": {"Encryption": "aes-256-gcm", "backupTarget": "vault"}},
+        {"metadata": {"name": "plain"}, "provisioner": DRIVER, "parameters": {"encryption": "none", "redundancy": "replica:2"}},
+        {"metadata": {"name": "foreign"}, "provisioner": "other"},
+    ])
+}
+
+fn objects(source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<Objects> {
+    Objects::new(&backup(), source, choices, &from_value::<Vec<StorageClass>>(classes()).expect("classes"))
+}
+
+async fn server() -> (MockApi, Operator) {
+    let (api, operator) = MockApi::start().await;
+    api.list("/apis/storage.k8s.io/v1/storageclasses", classes());
+    (api, operator)
+}
+
+async fn restore(operator: &Operator, choices: Choices) -> anyhow::Result<Vec<Started>> {
+    let backup = backup();
+    start(&operator.client, "storage", &backup, &Vec::from_iter(&backup.volumes), &choices).await
+}
+
+#[test]
+fn a_saved_claim_is_not_trusted() {
+    let with = |field: &str, value: Value| {
+        let mut source = json!(backup().volumes[0]);
+        source["claim"][field] = value;
+        objects(&from_value(source).expect("a volume"), &Choices::default())
+            .map(|objects| json!(objects.claim))
+    };
+    for (field, value) in
+        [("namespace", "../x"), ("name", "a/b"), ("name", "a?b"), ("name", ""), ("storage_class", "foreign")]
+    {
+        assert!(with(field, json!(value)).is_err(), "{field}: {value}");
+    }
+    let claim = with("labels", json!({"app": "db", "gateway.holdfast.io/nfs": "allow"})).expect("a claim");
+    assert_eq!(claim["metadata"]["labels"], json!({"app": "db"}));
+    let annotations =
+        json!({"volume.beta.kubernetes.io/storage-class": "x", "holdfast.io/restored-from": "x"});
+    let claim = with("annotations", annotations).expect("a claim");
+    assert_eq!(claim["metadata"]["annotations"], json!({"holdfast.io/restored-from": "vault/b1/pvc-data"}));
+    assert_eq!(
+        with("access_modes", json!(["Any"])).expect("a claim")["spec"]["accessModes"],
+        json!(["ReadWriteOnce"])
+    );
+}
+
+#[test]
+fn the_user_chooses_the_claim() {
+    let name = |has_claim: bool, name: Option<&str>, namespace: Option<&str>| {
+        let mut source = backup().volumes.remove(0);
+        source.claim = source.claim.filter(|_| has_claim);
+        let (name, namespace) = (name.map(Into::into), namespace.map(Into::into));
+        let choices = Choices { name, namespace, storage_class: Some("plain".into()), ..Choices::default() };
+        objects(&source, &choices).map(|objects| objects.name.to_string()).unwrap_or_default()
+    };
+    assert_eq!(name(true, Some("old"), None), "shop/old");
+    assert_eq!(name(true, None, Some("drill")), "drill/data");
+    assert_eq!(name(false, Some("drill/old"), None), "drill/old");
+    assert_eq!(name(false, Some("old"), None), "");
+    assert_eq!(name(true, Some("a/old"), Some("b")), "");
+}
+
+#[test]
+fn only_the_flag_removes_the_encryption() {
+    let spec = |class: Option<&str>, unencrypted| {
+        let choices = Choices { storage_class: class.map(Into::into), unencrypted, ..Choices::default() };
+        let spec = json!(objects(&backup().volumes[0], &choices).ok()?.volume.spec);
+        Some(json!([spec["encryption"], spec["redundancy"], spec["tier"]]))
+    };
+    assert_eq!(spec(None, false), Some(json!(["aes-256-gcm", null, null])));
+    assert_eq!(spec(Some("plain"), false), Some(json!(["aes-256-gcm", "replica:2", "local"])));
+    assert_eq!(spec(Some("plain"), true), Some(json!(["none", "replica:2", "local"])));
+    assert_eq!(spec(None, true), None);
+}
+
+#[tokio::test]
+async fn nothing_is_created_unless_everything_can_be() {
+    let (api, operator) = server().await;
+    let own = Choices { namespace: Some("storage".into()), ..Choices::default() };
+    assert!(restore(&operator, own).await.is_err());
+    assert!(restore(&operator, Choices { name: Some("same".into()), ..Choices::default() }).await.is_err());
+    api.reply(
+        &format!("GET {CLAIMS}/wal"),
+        json!({"metadata": {"name": "wal"}, "spec": {"volumeName": "holdfast-restore-1"}}),
+    );
+    let error = restore(&operator, Choices::default()).await.expect_err("a claim exists").to_string();
+    assert!(error.contains("shop/wal already exists"), "{error}");
+    assert!(api.changes().is_empty());
+
+    let (api, operator) = server().await;
+    api.reply("POST volumes", json!({"metadata": {}, "spec": {"capacity": "1Gi"}}));
+    let error = restore(&operator, Choices::default()).await.expect_err("the field is dropped").to_string();
+    assert!(error.contains("outdated") && api.changes().is_empty(), "{error}");
+}
+
+#[tokio::test]
+async fn an_interrupted_command_is_continued() {
+    let (api, operator) = server().await;
+    let started = restore(&operator, Choices::default()).await.expect("started");
+    let [mut data, _, wal, mut wal_volume] =
+        <[Value; 4]>::try_from(Vec::from_iter(api.changes().into_iter().map(|one| one.body)))
+            .expect("four objects");
+    assert_eq!(data["spec"]["volumeName"], format!("holdfast-{}", started[0].volume));
+    assert_eq!(
+        wal_volume["spec"]["restoreFrom"],
+        json!({"target": "vault", "backup": "b1", "volume": "pvc-wal"})
+    );
+
+    // The first claim is finished, and the second has no Volume yet.
+    data["status"] = json!({"phase": "Bound"});
+    api.reply(&format!("GET {CLAIMS}/data"), data);
+    api.reply(&format!("GET {CLAIMS}/wal"), wal);
+    let again = restore(&operator, Choices::default()).await.expect("continued");
+    assert!(again[0].was_done && again[1] == started[1]);
+    assert_eq!(Vec::from_iter(api.changes().into_iter().map(|one| one.body)), [wal_volume.clone()]);
+
+    let get_volume = format!("GET volumes/{}", started[1].volume);
+    api.reply(&get_volume, wal_volume.clone());
+    restore(&operator, Choices::default()).await.expect("continued");
+    assert!(api.changes().is_empty());
+
+    let failed = json!({"type": "Ready", "status": "False", "reason": "Invalid", "message": "damaged", "lastTransitionTime": ""});
+    wal_volume["status"] = json!({"conditions": [failed]});
+    api.reply(&get_volume, wal_volume.clone());
+    let error = wait(&operator.client, "storage", &started[1], |_| {}).await.expect_err("it has failed");
+    assert!(error.to_string().contains("damaged"), "{error}");
+
+    wal_volume["spec"]["claim"] = json!("neighbor/wal");
+    api.reply(&get_volume, wal_volume);
+    assert!(
+        restore(&operator, Choices::default()).await.is_err(),
+        "the claim names a Volume of another claim"
+    );
+    assert!(api.changes().is_empty());
+}

@@ -1,0 +1,232 @@
+//! Carries out `spec.restoreFrom` of a Volume, and gives the restored volume to the claim that waits for it.
+//!
+//! The metadata leader creates the volume and keeps a record of the restore. Only that record proves that a volume has the content
+//! of the backup, so a volume is never adopted or erased just because it has the resource's name.
+
+#[cfg(test)]
+mod tests;
+
+use k8s_api::{RestoreSource, Volume, VolumeStatus};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, SecretReference};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::PostParams;
+use kube::{Api, Resource as _, ResourceExt};
+use status::admin::{AdminAnswer, AdminRequest};
+use status::volume_backup::{
+    RestoreReport, RestoreSpec, RestoreState, VolumeBackupAnswer, VolumeBackupRequest,
+};
+use types::{Encryption, OptionStorage, Redundancy, VolumeOption, VolumeOptions};
+use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET, ErrorCode, PartitionChoice, Refusal};
+
+use super::{default_copies, find, partition};
+use crate::admin::objects::{own_classes, parameter};
+use crate::api::{ApiError, get, string_map};
+use crate::metadata_client::{MetadataClient, MetadataError, VolumeService as _};
+use crate::provisioner::references::handle_of;
+use crate::static_pv::{self, Binding, ClaimName};
+use crate::volume_backup::service::BackupService;
+use crate::{DRIVER, Operator, events, handle};
+
+/// The annotation without which csi-provisioner does not delete a released PersistentVolume.
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
+fn later(why: impl ToString) -> MetadataError {
+    Refusal::new(ErrorCode::Later, why).into()
+}
+
+/// Starts or follows the restore. Until it is done, the error says how far it has come.
+pub async fn run(
+    volume: &Volume,
+    source: &RestoreSource,
+    bytes: u64,
+    service: &MetadataClient,
+    operator: &Operator,
+) -> Result<volume_api::Volume, MetadataError> {
+    let name = volume.name_any();
+    let report = match record(volume, service).await? {
+        Some(report) => report,
+        None => {
+            if volume.spec.options().is_ok_and(|options| options.is_encrypted()) {
+                key_secret(operator)?;
+            }
+            let mut spec = request(volume, source, bytes, partition::choose(volume, operator).await?);
+            if volume.spec.redundancy().is_none() {
+                // The backup's redundancy may need more nodes than this cluster has.
+                let copies = Redundancy::copies(default_copies(&service.cluster_id(), operator).await?);
+                spec.options.insert(VolumeOptions::REDUNDANCY.to_owned(), copies.to_string());
+            }
+            start(spec, service).await?
+        }
+    };
+    require_done(&report)?;
+    let Some(actual) = find(service, &name).await? else {
+        service.backups(VolumeBackupRequest::CancelRestore { name }).await?;
+        return Err(later("the restored volume was deleted; restoring it again"));
+    };
+    let secret = match service.admin(AdminRequest::Policy { volume: name }).await {
+        Ok(AdminAnswer::Policy(policy)) if policy.encryption == Encryption::None.as_str() => None,
+        Ok(AdminAnswer::Policy(_)) => Some(key_secret(operator)?),
+        Ok(_) => return Err(MetadataError::unexpected()),
+        Err(error) => return Err(later(error)),
+    };
+    bind(volume, handle::format(&service.cluster_id(), actual.id, None), secret, operator).await?;
+    if report.damaged > 0 {
+        let message = format!(
+            "{} files were not restored in full; see `kubectl holdfast backup restores`",
+            report.damaged
+        );
+        events::warn(&operator.client, volume.object_ref(&()), "RestoredPartially", message).await;
+    }
+    Ok(actual)
+}
+
+/// Ends the restore of a Volume that is being erased. Returns whether it was done, so that the volume of this name is its result.
+pub async fn cancel(volume: &Volume, service: &impl BackupService) -> Result<bool, MetadataError> {
+    let Some(report) = record(volume, service).await? else { return Ok(false) };
+    service.backups(VolumeBackupRequest::CancelRestore { name: volume.name_any() }).await?;
+    Ok(report.state == RestoreState::Done)
+}
+
+/// The leader's record of this resource's restore. A restore of other content under the same name does not count.
+async fn record(
+    volume: &Volume,
+    service: &impl BackupService,
+) -> Result<Option<RestoreReport>, MetadataError> {
+    let report = match service.backups(VolumeBackupRequest::ShowRestore { name: volume.name_any() }).await {
+        Ok(VolumeBackupAnswer::Restore(report)) => *report,
+        Ok(_) => return Err(MetadataError::unexpected()),
+        Err(error) if error.kind() == Some(ErrorCode::NotFound) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let is_same = |source: &RestoreSource| {
+        source.backup == report.spec.backup
+            && (source.volume.is_none() || source.volume == report.spec.volume)
+    };
+    Ok(volume.spec.restore_from.as_ref().is_some_and(is_same).then_some(report))
+}
+
+fn request(
+    volume: &Volume,
+    source: &RestoreSource,
+    bytes: u64,
+    partition: Option<PartitionChoice>,
+) -> RestoreSpec {
+    let options = VolumeOption::stored_in(OptionStorage::Volume).filter_map(|option| {
+        Some((option.name.to_owned(), option.parse(volume.spec.fields.get(option.name)?).ok()?))
+    });
+    let mut spec = RestoreSpec {
+        name: volume.name_any(),
+        target: Some(source.target.clone()),
+        backup: source.backup.clone(),
+        volume: source.volume.clone(),
+        bytes: Some(bytes),
+        options: options.collect(),
+        allow_unencrypted: source.allow_unencrypted,
+        partial: source.partial,
+        owner: Some(format!("Volume/{}", volume.name_any())),
+        ..RestoreSpec::default()
+    };
+    match partition {
+        Some(PartitionChoice::Beside(id)) => spec.beside = Some(id),
+        Some(PartitionChoice::Key(key)) => spec.partition_key = Some(key),
+        Some(PartitionChoice::Spread) | None => {}
+    }
+    spec
+}
+
+async fn start(spec: RestoreSpec, service: &impl BackupService) -> Result<RestoreReport, MetadataError> {
+    match service.backups(VolumeBackupRequest::Restore(spec)).await {
+        Ok(VolumeBackupAnswer::Restore(report)) => Ok(*report),
+        Ok(_) => Err(MetadataError::unexpected()),
+        // The target may be about to be added.
+        Err(error) if error.kind() == Some(ErrorCode::NotFound) => Err(later(error)),
+        Err(error) => Err(error),
+    }
+}
+
+fn require_done(report: &RestoreReport) -> Result<(), MetadataError> {
+    // Whole percents, because each change of the status triggers another reconcile.
+    let total = report.progress.total_bytes.filter(|total| *total > 0);
+    let percent = total.map(|total| (report.progress.done_bytes.saturating_mul(100) / total).min(99));
+    match (report.state, &report.message) {
+        (RestoreState::Done, _) => Ok(()),
+        (RestoreState::Failed, why) => {
+            let why =
+                format!("the restore has failed: {}", why.as_deref().unwrap_or("the reason is unknown"));
+            Err(Refusal::new(ErrorCode::Invalid, why).into())
+        }
+        (_, Some(why)) => Err(later(format!("the restore is waiting: {why}"))),
+        (_, None) => Err(later(format!("restoring: {} %", percent.unwrap_or(0)))),
+    }
+}
+
+/// The Secret with the keys that encrypt restored volumes. Mounts need this very one, whichever Secret the claim's class names.
+fn key_secret(operator: &Operator) -> Result<SecretReference, MetadataError> {
+    let installation = operator.installation.borrow();
+    let installation = installation.as_ref().ok_or_else(|| later("waiting for the Cluster"))?;
+    let name = installation.cluster.spec.replicator.as_ref().and_then(|settings| settings.key_secret.clone());
+    let name = name.ok_or_else(|| {
+        later("the volume is encrypted; set the chart value cluster.replicator.keySecret to a Secret with this cluster's keys")
+    })?;
+    Ok(SecretReference { name: Some(name), namespace: Some(operator.settings.namespace.clone()) })
+}
+
+/// Creates the PersistentVolume, if the claim in `spec.claim` waits for it. No other claim can get it.
+async fn bind(
+    volume: &Volume,
+    handle: String,
+    secret: Option<SecretReference>,
+    operator: &Operator,
+) -> Result<(), MetadataError> {
+    let Some(name) = volume.spec.claim.as_ref().and_then(|claim| claim.parse::<ClaimName>().ok()) else {
+        return Ok(());
+    };
+    let pv_name = static_pv::pv_name(&volume.name_any());
+    let claims = Api::<PersistentVolumeClaim>::namespaced(operator.client.clone(), &name.namespace);
+    let waits = |claim: &PersistentVolumeClaim| {
+        claim.spec.as_ref().is_some_and(|spec| spec.volume_name.as_ref() == Some(&pv_name))
+    };
+    let Some(claim) = get(&claims, &name.name).await.map_err(later)?.filter(waits) else { return Ok(()) };
+    let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone()).unwrap_or_default();
+    let classes = own_classes(operator).await.map_err(|error| later(error.why))?;
+    let class = classes.iter().find(|one| one.name_any() == class).ok_or_else(|| {
+        later(format!(
+            "the data is restored, but Holdfast has no StorageClass {class:?} for claim {name}; create it"
+        ))
+    })?;
+    let status = Some(VolumeStatus { volume_handle: Some(handle), ..VolumeStatus::default() });
+    let binding = Binding { claim: name, class: class.name_any() };
+    let (mut pv, _) =
+        static_pv::objects(&volume.name_any(), &Volume { status, ..volume.clone() }, secret, binding)
+            .map_err(later)?;
+    make_dynamic(&mut pv, &claim, class);
+    let api = Api::<PersistentVolume>::all(operator.client.clone());
+    match api.create(&PostParams::default(), &pv).await {
+        Ok(_) => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 409 => {
+            let existing = get(&api, &pv_name).await.map_err(later)?;
+            match existing.as_ref().and_then(handle_of) == handle_of(&pv) {
+                true => Ok(()),
+                false => Err(later(format!("PersistentVolume {pv_name} already exists for other data"))),
+            }
+        }
+        Err(why) => Err(later(ApiError::new::<PersistentVolume>("create", &pv_name, why))),
+    }
+}
+
+/// Makes a PersistentVolume behave as if `class` had provisioned it for `claim`.
+fn make_dynamic(pv: &mut PersistentVolume, claim: &PersistentVolumeClaim, class: &StorageClass) {
+    pv.metadata.annotations = Some(string_map([(PROVISIONED_BY, DRIVER)]));
+    let spec = pv.spec.get_or_insert_default();
+    spec.claim_ref = Some(claim.object_ref(&()));
+    spec.persistent_volume_reclaim_policy =
+        Some(class.reclaim_policy.clone().unwrap_or_else(|| "Delete".into()));
+    spec.mount_options.clone_from(&class.mount_options);
+    spec.volume_attributes_class_name =
+        claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
+    for name in [BACKUP_TARGET, BACKUP_SCHEDULE] {
+        if let Some((csi, value)) = spec.csi.as_mut().zip(parameter(class, name)) {
+            csi.volume_attributes.get_or_insert_default().insert(name.to_owned(), value.to_owned());
+        }
+    }
+}

@@ -1,0 +1,95 @@
+use k8s_api::Volume;
+use k8s_openapi::api::core::v1::SecretReference;
+use serde_json::{Value, from_value, json};
+use status::volume_backup::{RestoreReport, VolumeBackupAnswer, VolumeBackupRequest};
+use volume_api::{ErrorCode, Refusal};
+
+use super::{bind, cancel, require_done};
+use crate::DRIVER;
+use crate::mock_api::MockApi;
+use crate::volume_backup::service::mock::MockLeader;
+
+fn volume() -> Volume {
+    let spec =
+        json!({"capacity": "1Gi", "claim": "shop/data", "restoreFrom": {"target": "vault", "backup": "b1"}});
+    from_value(json!({"metadata": {"name": "a"}, "spec": spec})).expect("a Volume")
+}
+
+fn report(backup: &str, state: &str) -> RestoreReport {
+    let progress = json!({"done_bytes": 1, "total_bytes": 3});
+    from_value(json!({"name": "a", "backup": backup, "state": state, "started": 0, "progress": progress}))
+        .expect("a report")
+}
+
+#[test]
+fn only_a_restore_that_is_done_gives_a_volume() {
+    let outcome = |state| {
+        require_done(&report("b1", state)).err().map(|error| (error.is_temporary(), error.to_string()))
+    };
+    assert_eq!(outcome("done"), None);
+    assert_eq!(outcome("running"), Some((true, "restoring: 33 %".into())));
+    assert!(outcome("failed").is_some_and(|(is_temporary, _)| !is_temporary));
+}
+
+#[tokio::test]
+async fn erasing_touches_only_the_resources_own_restore() {
+    for (record, is_canceled, has_volume) in [
+        (None, false, false),
+        (Some(report("other", "done")), false, false),
+        (Some(report("b1", "running")), true, false),
+        (Some(report("b1", "done")), true, true),
+    ] {
+        let leader = MockLeader::new(|_| match record.clone() {
+            Some(report) => Ok(VolumeBackupAnswer::Restore(Box::new(report))),
+            None => Err(Refusal::new(ErrorCode::NotFound, "no such restore").into()),
+        });
+        assert_eq!(cancel(&volume(), &leader).await.expect("an answer"), has_volume);
+        assert_eq!(
+            leader.requests().contains(&VolumeBackupRequest::CancelRestore { name: "a".into() }),
+            is_canceled
+        );
+    }
+}
+
+#[tokio::test]
+async fn only_the_claim_that_waits_gets_the_restored_volume() {
+    let (api, operator) = MockApi::start().await;
+    let class = json!({
+        "metadata": {"name": "fast"}, "provisioner": DRIVER, "mountOptions": ["noatime"],
+        "parameters": {"backuptarget": "vault", "csi.storage.k8s.io/node-stage-secret-name": "other"},
+    });
+    api.list("/apis/storage.k8s.io/v1/storageclasses", json!([class]));
+    let secret = SecretReference { name: Some("keys".into()), namespace: Some("storage".into()) };
+    let bind_to = async |spec: Value| {
+        let metadata = json!({"namespace": "shop", "name": "data", "uid": "u"});
+        api.reply(
+            "GET namespaces/shop/persistentvolumeclaims/data",
+            json!({"metadata": metadata, "spec": spec}),
+        );
+        (bind(&volume(), "v1.c.7".into(), Some(secret.clone()), &operator).await.is_ok(), api.changes())
+    };
+    let (is_done, changes) = bind_to(json!({"storageClassName": "fast"})).await;
+    assert!(is_done && changes.is_empty());
+    let (is_done, changes) = bind_to(json!({"storageClassName": "gone", "volumeName": "holdfast-a"})).await;
+    assert!(!is_done && changes.is_empty());
+
+    let waiting = json!({"storageClassName": "fast", "volumeName": "holdfast-a"});
+    let pv = bind_to(waiting.clone()).await.1.remove(0).body;
+    let spec = &pv["spec"];
+    assert_eq!(pv["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"], DRIVER);
+    assert_eq!(
+        json!([spec["claimRef"]["uid"], spec["persistentVolumeReclaimPolicy"], spec["mountOptions"]]),
+        json!(["u", "Delete", ["noatime"]])
+    );
+    assert_eq!(spec["csi"]["nodeStageSecretRef"], json!(secret));
+    assert_eq!(spec["csi"]["volumeAttributes"], json!({"backupTarget": "vault"}));
+
+    api.conflict("POST persistentvolumes");
+    for (handle, is_done) in [("v1.c.7", true), ("v1.c.8", false)] {
+        api.reply(
+            "GET persistentvolumes/holdfast-a",
+            json!({"spec": {"csi": {"driver": DRIVER, "volumeHandle": handle}}}),
+        );
+        assert_eq!(bind_to(waiting.clone()).await.0, is_done);
+    }
+}

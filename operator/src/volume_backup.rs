@@ -1,0 +1,197 @@
+//! The controller of volume backups. It passes the Cluster's [`targets`] and the `BackupPlan` resources ([`plan`], [`status`]) to
+//! the metadata leader, and creates a BackupPlan for each claim whose StorageClass asks for one ([`class_plans`]).
+//!
+//! There may be a plan for each of thousands of claims, so a round reads them from watch caches ([`claims`]). Nothing here deletes a
+//! backup. [`commands`] refuses the commands that this controller would undo.
+
+pub mod claims;
+mod class_plans;
+pub mod commands;
+mod plan;
+pub mod service;
+mod status;
+pub mod targets;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ::status::volume_backup::{PlanReport, VolumeBackupsReport};
+use k8s_api::{BackupPlan, Cluster};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::runtime::reflector::Store;
+use kube::{Api, Resource as _, ResourceExt};
+
+use self::claims::Inventory;
+use self::service::BackupService;
+use crate::api::{ApiError, set_status};
+use crate::cache::{Cache, watch};
+use crate::metadata_client::MetadataClient;
+use crate::workload::{Obstacle, SyncError};
+use crate::{Operator, events};
+
+/// How often the cached resources are checked for edits.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The pause between two rounds without an edit.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What one round leaves for the next.
+#[derive(Default)]
+struct Controller {
+    /// Whether the leader is known to have no target and no plan. It is then not asked until a resource names one.
+    is_unused: bool,
+    /// Why targets cannot be used, by name.
+    target_obstacles: BTreeMap<String, Obstacle>,
+    plans: plan::Plans,
+}
+
+/// Runs the controller. While the CRD is missing, it only retries its watch.
+pub async fn reconcile_all(operator: Arc<Operator>) {
+    let (plans, watch_plans) = watch::<BackupPlan>(&operator);
+    let (plans, claims) = (Arc::new(plans), Cache::new(Api::all(operator.client.clone()), None));
+    operator.metrics.backup_plans.follow(&plans);
+    let watch_claims = async {
+        while plans.is_empty() {
+            tokio::time::sleep(TICK).await;
+        }
+        claims.keep().await;
+    };
+    tokio::join!(watch_plans, watch_claims, run(&operator, &plans, &claims));
+}
+
+async fn run(operator: &Operator, plans: &Store<BackupPlan>, claims: &Cache<PersistentVolumeClaim>) {
+    // An incomplete cache would make plans look abandoned.
+    if plans.wait_until_ready().await.is_err() {
+        return;
+    }
+    let (mut controller, mut seen, mut synced) = (Controller::default(), None, Instant::now());
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some((installation, service)) = operator.running_cluster() else { continue };
+        let (cluster, plans) = (installation.cluster, plans.state());
+        let generations: BTreeSet<_> = plans.iter().map(|one| (one.uid(), one.metadata.generation)).collect();
+        let is_edited = seen.replace((generations, cluster.spec.backup_targets.clone())) != seen;
+        if is_edited || synced.elapsed() >= RESYNC_INTERVAL {
+            noted(operator, controller.round(operator, &cluster, &service, &plans, claims).await);
+            synced = Instant::now();
+        }
+    }
+}
+
+impl Controller {
+    async fn round(
+        &mut self,
+        operator: &Operator,
+        cluster: &Cluster,
+        service: &MetadataClient,
+        plans: &[Arc<BackupPlan>],
+        claims: &Cache<PersistentVolumeClaim>,
+    ) -> Result<(), SyncError> {
+        let pvs = operator.caches.persistent_volumes.cached();
+        if let Some(pvs) = &pvs {
+            class_plans::sync(operator, pvs, plans).await;
+        }
+        if self.is_unused && plans.is_empty() && cluster.spec.backup_targets.is_empty() {
+            return Ok(());
+        }
+        let report = match service.report_backups().await {
+            Ok(report) => report,
+            Err(error) => {
+                // The leader may return from a metadata backup, with older claims in its plans.
+                self.plans.forget_sent();
+                // Other statuses stay as they are, or each election would rewrite all of them twice.
+                for plan in plans.iter().filter(|plan| status::is_outdated(plan)) {
+                    let obstacle = Obstacle::new("ClusterUnavailable", &error);
+                    noted(operator, publish(operator, plan, None, Some(obstacle)).await);
+                }
+                return Ok(());
+            }
+        };
+        self.is_unused =
+            report.targets.is_empty() && report.plans.is_empty() && cluster.spec.backup_targets.is_empty();
+        let obstacles = targets::sync(operator, cluster, service, &report).await?;
+        targets::announce(operator, cluster, &self.target_obstacles, &obstacles).await;
+        self.target_obstacles = obstacles;
+        self.plans.end_abandoned(service, &report, plans, Instant::now()).await;
+        if plans.is_empty() {
+            return Ok(());
+        }
+        let pvs: Vec<Arc<PersistentVolume>> = match pvs {
+            Some(pvs) => pvs,
+            None => operator.caches.persistent_volumes.read_all().await?,
+        };
+        let inventory = Inventory::read(operator, cluster, service, claims.all().await?, pvs).await?;
+        self.reconcile_plans(operator, cluster, service, plans, &report, &inventory).await;
+        Ok(())
+    }
+
+    async fn reconcile_plans(
+        &mut self,
+        operator: &Operator,
+        cluster: &Cluster,
+        service: &impl BackupService,
+        plans: &[Arc<BackupPlan>],
+        report: &VolumeBackupsReport,
+        inventory: &Inventory,
+    ) {
+        operator.metrics.reconciled();
+        let reported: BTreeMap<&str, &PlanReport> =
+            report.plans.iter().map(|one| (one.spec.name.as_str(), one)).collect();
+        for plan in plans {
+            let members = targets::require(cluster, &plan.spec.target).and_then(|()| inventory.members(plan));
+            let is_allowed = members.is_ok();
+            let before = reported.get(plan.name_any().as_str()).copied();
+            let (actual, obstacle) = self.plans.sync(service, plan, before, members).await;
+            // The target's problem is the cause of whatever else goes wrong with an allowed plan.
+            let of_target = self.target_obstacles.get(&plan.spec.target).filter(|_| is_allowed).cloned();
+            let obstacle = of_target.or(obstacle).or_else(|| no_worker(operator, cluster, report));
+            noted(operator, publish(operator, plan, actual.as_ref(), obstacle).await);
+        }
+    }
+}
+
+fn no_worker(operator: &Operator, cluster: &Cluster, report: &VolumeBackupsReport) -> Option<Obstacle> {
+    let (namespace, name) = (&operator.settings.namespace, cluster.name_any());
+    let message = format!(
+        "the replicator is not running; see `kubectl -n {namespace} describe pod {name}-replicator-0`"
+    );
+    report.worker.is_none().then(|| Obstacle::new("NoWorker", message))
+}
+
+/// Updates the status of a plan, and creates events for what has changed.
+async fn publish(
+    operator: &Operator,
+    plan: &BackupPlan,
+    actual: Option<&PlanReport>,
+    obstacle: Option<Obstacle>,
+) -> Result<(), ApiError> {
+    let status = status::of(plan, actual, obstacle);
+    if plan.status.as_ref() == Some(&status) {
+        return Ok(());
+    }
+    set_status(&operator.api(), plan, &operator.known_status("BackupPlan", &status).await).await?;
+    for (reason, message) in status::warnings(plan, &status) {
+        events::warn(&operator.client, plan.object_ref(&()), &reason, message).await;
+    }
+    if let Some(id) = status::new_backup(plan, &status) {
+        events::inform(
+            &operator.client,
+            plan.object_ref(&()),
+            "BackedUp",
+            format!("backup {id} is complete"),
+        )
+        .await;
+    }
+    Ok(())
+}
+
+/// Logs and counts a failure. The next round retries.
+fn noted(operator: &Operator, result: Result<(), impl std::fmt::Display>) {
+    if let Err(error) = result {
+        operator.metrics.failed();
+        tracing::warn!(%error, "cannot reconcile volume backups; will retry");
+    }
+}

@@ -1,0 +1,57 @@
+//! The BackupPlans that StorageClasses ask for.
+//!
+//! The CSI driver copies the class's parameters into the attributes of the PersistentVolume (PV). While such a PV is bound, it has a
+//! BackupPlan of the same name. An existing plan is not edited, so an administrator can change its schedule or pause it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_api::{BackupPlan, BackupPlanSpec, PlannedClaim};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+use kube::api::PostParams;
+use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET};
+
+use crate::Operator;
+use crate::api::{ApiError, delete_observed, string_map};
+use crate::gateway::samba::is_alias;
+use crate::provisioner::references::is_bound;
+
+/// The label of the BackupPlans that this module has created, and may delete.
+const FROM_CLASS: &str = "holdfast.io/from-storage-class";
+
+/// The plan that a PV asks for, if any.
+pub fn wanted(pv: &PersistentVolume) -> Option<BackupPlanSpec> {
+    let spec = pv.spec.as_ref().filter(|_| is_bound(pv) && !is_alias(pv))?;
+    let (attributes, claim) = (spec.csi.as_ref()?.volume_attributes.as_ref()?, spec.claim_ref.as_ref()?);
+    Some(BackupPlanSpec {
+        target: attributes.get(BACKUP_TARGET)?.clone(),
+        volumes: vec![PlannedClaim { namespace: claim.namespace.clone()?, claim: claim.name.clone()? }],
+        schedule: attributes.get(BACKUP_SCHEDULE).cloned(),
+        paused: false,
+    })
+}
+
+/// Creates the plans that are missing, and deletes those whose PV has lost its claim. `pvs` must be complete.
+pub async fn sync(operator: &Operator, pvs: &[Arc<PersistentVolume>], plans: &[Arc<BackupPlan>]) {
+    let api = operator.api::<BackupPlan>();
+    let mut missing: BTreeMap<String, BackupPlanSpec> =
+        pvs.iter().filter_map(|pv| wanted(pv).map(|spec| (pv.name_any(), spec))).collect();
+    for plan in plans {
+        let is_current =
+            missing.remove(&plan.name_any()).is_some_and(|spec| spec.volumes == plan.spec.volumes);
+        if !is_current && plan.labels().contains_key(FROM_CLASS) {
+            super::noted(operator, delete_observed(&api, plan.as_ref()).await);
+        }
+    }
+    for (name, spec) in missing {
+        let mut plan = BackupPlan::new(&name, spec);
+        plan.metadata.labels = Some(string_map([(FROM_CLASS, "true")]));
+        let created = match api.create(&PostParams::default(), &plan).await {
+            // The cache does not show the plan yet.
+            Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+            created => created.map(drop).map_err(|why| ApiError::new::<BackupPlan>("create", &name, why)),
+        };
+        super::noted(operator, created);
+    }
+}
