@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 use backup_format::SeriesId;
+use status::problem::Problem;
 use status::text::listed;
 use status::volume_backup::{BackupEntry, BackupList, BackupState, Operation, Outcome, Verified};
 use types::ByteSize;
 
-use super::choice::{backups_of, choose, title, titles};
+use super::choice::{Chosen, backups_of, choose, title, titles};
 use super::source::{Filter, Source};
 use super::{print_fields, warn};
 use crate::args::BackupName;
@@ -160,9 +161,18 @@ pub(super) async fn delete(
 ) -> anyhow::Result<()> {
     let mut backups = Vec::new();
     for name in names {
-        let backup = choose(source, name).await?.backup;
-        if !backups.contains(&backup) {
-            backups.push(backup);
+        match (choose(source, name).await, names) {
+            (Ok(Chosen { backup, .. }), _) if !backups.contains(&backup) => backups.push(backup),
+            (Ok(_), _) => {}
+            // A backup with a damaged manifest is in no list, but can be deleted.
+            (Err(error), [BackupName::Id(id)]) if error.is::<Problem>() => {
+                warn(error);
+                let question =
+                    Question::new(format!("Delete backup {id} all the same? This cannot be undone."));
+                question.required("delete it all the same").ask(yes)?;
+                return delete_one(source, source.target(), id).await;
+            }
+            (Err(error), _) => return Err(error),
         }
     }
     if let Some(series) = series {
@@ -185,13 +195,17 @@ pub(super) async fn delete(
     let question = Question::new(format!("{question} This cannot be undone."));
     question.naming(&last.plan, series.is_some()).required("delete backups").ask(yes)?;
     for BackupEntry { target, id, .. } in backups {
-        let operation = Operation::Delete { target: Some(target), backup: id.clone() };
-        let Outcome::Deleted { locked_until } = source.run("deleting", operation).await? else {
-            bail!(UNEXPECTED)
-        };
-        let lock =
-            locked_until.map(|until| format!("; Object Lock keeps it in the bucket until {}", time(until)));
-        print_line(format_args!("{}: deleted{}", escaped(&id), lock.unwrap_or_default()))?;
+        delete_one(source, Some(target), &id).await?;
     }
     Ok(())
+}
+
+async fn delete_one(source: &Source, target: Option<String>, id: &str) -> anyhow::Result<()> {
+    let operation = Operation::Delete { target, backup: id.to_owned() };
+    let Outcome::Deleted { locked_until } = source.run("deleting", operation).await? else {
+        bail!(UNEXPECTED)
+    };
+    let lock =
+        locked_until.map(|until| format!("; Object Lock keeps it in the bucket until {}", time(until)));
+    print_line(format_args!("{}: deleted{}", escaped(id), lock.unwrap_or_default()))
 }

@@ -39,7 +39,7 @@ pub(super) async fn choose(source: &Source, name: &BackupName) -> anyhow::Result
         if !found.backups.is_empty() && matches!(name, BackupName::Latest(_)) {
             bail!("cannot tell which backup is the latest: {problem}; give an ID from {list}, or --target");
         }
-        ensure!(!found.backups.is_empty(), "{problem}");
+        ensure!(!found.backups.is_empty(), problem.clone());
     }
     let backup = match name {
         BackupName::Id(id) => {

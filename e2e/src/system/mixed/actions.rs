@@ -141,6 +141,7 @@ const EXCLUDED: &[(&str, &[&str])] = &[
     ("it acts on a mount, and not on stored data", &["client", "sync", "bench"]),
     ("it needs several metadata replicas; the stage `nodes` tests it", &["metadata remove"]),
     ("it needs a second cluster; the stage `sites` tests it", &["site", "replication", "conflict"]),
+    ("it needs a replicator and a store with listings; the stage `volume-backups` tests it", &["backup"]),
     ("it needs a refused bucket; the stage `bucket` tests it", &["bucket take-over", "bucket change-key"]),
     ("it replaces the whole cluster; the stage `bucket` tests it", &["rebuild"]),
 ];
