@@ -28,14 +28,14 @@ pub(super) async fn delete(server: &Server, target: &VolumeTarget, yes: bool) ->
     question(&volume, name, volume.trash_retention_seconds == 0).ask(yes)?;
     change(server, target, VolumeChange::Delete { id: volume.id, purge: false }).await?;
     let deleted = find(server, &format!("{name}~{}", volume.id)).await?;
-    match deleted.and_then(|deleted| Some((deleted.trash_seconds_left?, deleted.early_purge))) {
+    match deleted.as_ref().and_then(|deleted| Some((deleted.trash_seconds_left?, deleted.early_purge))) {
         Some((left, early_purge)) => print_line(format_args!(
             "{name}: moved to the trash {}; {} recovers it{}",
             stay(left, early_purge),
             server.command(&format!("volume undelete {name}")),
             if early_purge.is_some() { " until then" } else { "" }
         )),
-        None => print_gone(&volume),
+        None => print_gone(&volume.name, deleted.as_ref()),
     }
 }
 
@@ -68,15 +68,16 @@ pub(super) async fn purge(server: &Server, target: &VolumeTarget, yes: bool) -> 
     // No claim and no resource refers to a volume in the trash.
     let target = VolumeTarget { name: volume.name.clone(), bypass_kubernetes: true };
     change(server, &target, VolumeChange::Delete { id: volume.id, purge: true }).await?;
-    print_gone(&volume)
+    print_gone(&volume.name, find(server, &volume.name).await?.as_ref())
 }
 
-fn print_gone(volume: &VolumeReport) -> anyhow::Result<()> {
-    let kept = match volume.snapshots {
+/// `rest` is what remains of the volume. The snapshots of its backup plans have gone with it.
+fn print_gone(name: &str, rest: Option<&VolumeReport>) -> anyhow::Result<()> {
+    let kept = match rest.map_or(0, |rest| rest.snapshots) {
         0 => String::new(),
         number => format!(", except for the data of its {}", count(number, "snapshot")),
     };
-    print_line(format_args!("{}: deleted; its space is being freed in the background{kept}", volume.name))
+    print_line(format_args!("{name}: deleted; its space is being freed in the background{kept}"))
 }
 
 fn former_name(volume: &VolumeReport) -> &str {

@@ -130,13 +130,22 @@ impl Entry {
     }
 }
 
-/// Whether a snapshot is named `replication-ID`, `two-way-TURN` or `backup-ID`, as replications and backup plans name theirs.
+/// Whether a snapshot is named `replication-ID` or `two-way-TURN`, as replications name theirs, or belongs to a backup plan.
 fn is_held(name: &[u8]) -> bool {
-    let is_point = |id: &[u8]| id.len() == 16 && id.iter().all(u8::is_ascii_hexdigit);
     let turn = name.strip_prefix(namespace::two_way::SNAPSHOT_PREFIX.as_bytes());
-    name.strip_prefix(b"replication-").is_some_and(is_point)
-        || name.strip_prefix(namespace::backup_plans::SNAPSHOT_PREFIX.as_bytes()).is_some_and(is_point)
+    is_point(name, "replication-")
+        || is_of_plan(name)
         || turn.and_then(<[u8]>::first).is_some_and(u8::is_ascii_digit)
+}
+
+/// Whether a snapshot is named `backup-ID`, as backup plans name theirs.
+pub(super) fn is_of_plan(name: &[u8]) -> bool {
+    is_point(name, namespace::backup_plans::SNAPSHOT_PREFIX)
+}
+
+fn is_point(name: &[u8], prefix: &str) -> bool {
+    name.strip_prefix(prefix.as_bytes())
+        .is_some_and(|id| id.len() == 16 && id.iter().all(u8::is_ascii_hexdigit))
 }
 
 /// The volumes whose data may still be read, by name.

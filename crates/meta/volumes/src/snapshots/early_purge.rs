@@ -16,7 +16,7 @@ use store::Space;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use types::{Tier, VolumeId};
 
-use super::catalog::Entry;
+use super::catalog::{Entry, is_of_plan};
 use super::tended::Tended;
 use super::{AUTOMATIC, run};
 
@@ -180,8 +180,10 @@ impl Trash {
 /// `false` if snapshots are known to keep all data of a volume after its purge.
 async fn frees_space(service: &dyn MetaService, entries: &BTreeMap<VolumeId, Entry>, entry: &Entry) -> bool {
     let (volume, catalog) = (entry.volume.id, &entry.catalog);
-    let goes_with_volume =
-        |snapshot: &SnapshotInfo| snapshot.clones == 0 && snapshot.name.starts_with(AUTOMATIC.as_bytes());
+    let goes_with_volume = |snapshot: &SnapshotInfo| {
+        snapshot.clones == 0
+            && (snapshot.name.starts_with(AUTOMATIC.as_bytes()) || is_of_plan(&snapshot.name))
+    };
     if catalog.snapshots.iter().any(goes_with_volume) {
         return true;
     }

@@ -327,6 +327,26 @@ async fn a_volume_whose_purge_would_free_nothing_stays_in_the_trash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_snapshot_of_a_backup_plan_cannot_be_deleted_but_goes_with_its_volume() {
+    use namespace::backup_plans::{Action, PlanChange, PlanId};
+
+    let world = World::new();
+    world.rows.run(Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
+    let volume = world.used_volume("planned").await;
+    let plan = PlanId { home: VolumeId(volume), name: b"p".into() };
+    for action in [Action::Set(vec![plan.home]), Action::Snapshot { point: 1, is_flushed: true }] {
+        assert_eq!(world.rows.run(PlanChange { plan: plan.clone(), action }.into()), Reply::Done);
+    }
+    world.refuses(Request::DeleteSnapshot { volume, number: 1 }, ErrorCode::InUse, "backup plan").await;
+    assert_eq!(world.ask(Request::Delete { volume }).await, Ok(Answer::Done));
+    assert!(world.is_trashed(volume).await);
+    let _keeper = world.keeper(&Arc::new(AtomicU64::new(0)));
+    sleep(Duration::from_secs(60)).await;
+    assert!(!world.is_trashed(volume).await, "the disks are full");
+    assert!(world.entry(volume).await.is_none_or(|entry| entry.snapshots().count() == 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_list_says_whether_a_volume_would_get_its_time_in_the_trash() {
     use status::admin::AdminAnswer;
     use status::volume::{EarlyPurge, VolumeRequest};
@@ -431,7 +451,12 @@ async fn volumes_are_listed_in_pages_past_deleted_ones() {
 
 #[tokio::test]
 async fn only_the_snapshots_of_users_count_toward_the_limit() {
-    for (holder, is_taken) in [("replication-0123456789abcdef", true), ("replication-test", false)] {
+    for (holder, is_taken) in [
+        ("replication-0123456789abcdef", true),
+        ("backup-0123456789abcdef", true),
+        ("backup-old", false),
+        ("replication-test", false),
+    ] {
         let (world, cred) = (World::new(), Cred { uid: 0, gid: 0 });
         world.rows.run(Command::AddDisk { disk: [1; 16], bytes: 1 << 40 });
         world.rows.run(Command::AddGroup { disks: vec![[1; 16]] });
