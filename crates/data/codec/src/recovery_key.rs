@@ -1,4 +1,4 @@
-//! The key that protects the metadata in the bucket.
+//! The key that protects the metadata in the bucket, or volume backups.
 
 use std::fmt;
 
@@ -59,9 +59,18 @@ impl RecoveryKey {
 
     /// The content of an object; `None` if it is damaged, or has another key or name.
     pub fn open(&self, name: &str, mut stored: Vec<u8>) -> Option<Vec<u8>> {
+        zstd::stream::decode_all(self.decrypt(name, &mut stored)?).ok()
+    }
+
+    /// As [`RecoveryKey::open`], but also `None` if the content has more than `max` bytes. It never allocates more.
+    pub fn open_within(&self, name: &str, mut stored: Vec<u8>, max: usize) -> Option<Vec<u8>> {
+        zstd::bulk::decompress(self.decrypt(name, &mut stored)?, max).ok()
+    }
+
+    fn decrypt<'a>(&self, name: &str, stored: &'a mut [u8]) -> Option<&'a [u8]> {
         let (head, body) = stored.split_at_mut_checked(MAGIC.len() + SALT)?;
         let key = derive(self.0.as_bytes(), head.strip_prefix(MAGIC)?, PURPOSE);
-        zstd::stream::decode_all(&*key.open_in_place(nonce(0), Aad::from(name), body).ok()?).ok()
+        Some(key.open_in_place(nonce(0), Aad::from(name), body).ok()?)
     }
 }
 
@@ -78,6 +87,8 @@ mod tests {
             (key("b").open("root", stored.clone()), key("a").open("other", stored.clone())),
             (None, None)
         );
+        let within = |max| key("a").open_within("root", stored.clone(), max).map(|content| content.len());
+        assert_eq!((within(14), within(13)), (Some(14), None));
         for at in 0..stored.len() {
             let mut flipped = stored.clone();
             flipped[at] ^= 1;

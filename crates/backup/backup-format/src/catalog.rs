@@ -1,0 +1,118 @@
+//! Lists the backups of a repository, and finds one by its ID.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use object::Version;
+use tokio::task::JoinSet;
+use types::{Nanos, calendar};
+
+use crate::error::joined;
+use crate::names::MANIFESTS;
+use crate::{BackupId, Error, Manifest, ManifestName, Repository, SeriesId};
+
+/// The most manifests that are fetched at once.
+const PARALLEL: usize = 32;
+
+/// A manifest that a listing shows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Listed {
+    /// Its name.
+    pub name: ManifestName,
+    /// When the store received its oldest version. A forger can choose the time in the name, but not this one.
+    pub uploaded: Nanos,
+    /// How many of its two copies are listed.
+    pub copies: u8,
+    pub(crate) versions: Vec<Version>,
+}
+
+impl Repository {
+    /// Lists the manifests of one series or of all, by series and number. It reads none of them.
+    pub async fn manifests(&self, series: Option<SeriesId>) -> Result<Vec<Listed>, Error> {
+        self.manifests_under(&series.map_or(MANIFESTS.to_owned(), SeriesId::manifests_prefix)).await
+    }
+
+    /// Lists and reads the manifests. An inner error means that this one is damaged or has a newer format.
+    pub async fn catalog(
+        &self,
+        series: Option<SeriesId>,
+    ) -> Result<Vec<(Listed, Result<Manifest, Error>)>, Error> {
+        self.read_listed(self.manifests(series).await?).await
+    }
+
+    /// The backup with this ID, or with this full name of its manifest.
+    pub async fn find(&self, text: &str) -> Result<(ManifestName, Manifest), Error> {
+        let location = self.store().location();
+        let absent = || {
+            Error::NotFound(format!("there is no backup {text} at {location}; see `holdfast backup list`"))
+        };
+        if let Ok(name) = text.parse::<ManifestName>() {
+            return match self.manifest(&name).await {
+                Err(Error::Missing { .. }) => Err(absent()),
+                result => Ok((name, result?)),
+            };
+        }
+        let id: BackupId = text.parse()?;
+        let mut found = self.read_listed(self.manifests_under(&id.prefix()).await?).await?;
+        // An object that was added without the key must not hide the backup.
+        if found.iter().any(|(_, manifest)| manifest.is_ok()) {
+            found.retain(|(_, manifest)| manifest.is_ok());
+        } else {
+            found.truncate(1);
+        }
+        if found.len() > 1 {
+            let choices: Vec<String> = found.iter().take(10).map(|(listed, _)| describe(listed)).collect();
+            return Err(Error::Invalid(format!(
+                "{} backups have the ID {id}, so a second writer or a forger has made some; \
+                 give the full name of one: {}",
+                found.len(),
+                choices.join(", ")
+            )));
+        }
+        let (listed, manifest) = found.pop().ok_or_else(absent)?;
+        Ok((listed.name, manifest?))
+    }
+
+    async fn manifests_under(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
+        let mut by_name: BTreeMap<ManifestName, Vec<Version>> = BTreeMap::new();
+        for version in self.versions(prefix).await? {
+            if let Some(name) = ManifestName::of_object(&version.name) {
+                by_name.entry(name).or_default().push(version);
+            }
+        }
+        let listed = by_name.into_iter().map(|(name, versions)| {
+            let uploaded = versions.iter().map(|version| version.uploaded).min().unwrap_or_default();
+            let copies = versions.iter().map(|version| &version.name).collect::<BTreeSet<_>>().len() as u8;
+            Listed { name, uploaded, copies, versions }
+        });
+        Ok(listed.collect())
+    }
+
+    async fn read_listed(&self, all: Vec<Listed>) -> Result<Vec<(Listed, Result<Manifest, Error>)>, Error> {
+        let (mut waiting, mut tasks, mut read) = (all.into_iter(), JoinSet::new(), Vec::new());
+        loop {
+            while tasks.len() < PARALLEL
+                && let Some(listed) = waiting.next()
+            {
+                let repository = self.clone();
+                tasks.spawn(async move {
+                    let sealed = repository.sealed_manifest(&listed.name, &listed.versions).await;
+                    (listed, sealed.and_then(|sealed| sealed.open(repository.key())))
+                });
+            }
+            let Some(done) = tasks.join_next().await else { break };
+            match joined(done)? {
+                (_, Err(error @ Error::Store(_))) => return Err(error),
+                // It has expired since the listing.
+                (_, Err(Error::Missing { .. })) => {}
+                other => read.push(other),
+            }
+        }
+        read.sort_by_key(|(listed, _)| listed.name);
+        Ok(read)
+    }
+}
+
+fn describe(listed: &Listed) -> String {
+    let [year, month, day, hour, minute, second] = calendar(listed.uploaded.secs().max(0) as u64);
+    format!("{} (uploaded {year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC)", listed.name)
+}

@@ -1,0 +1,78 @@
+//! The objects of volume backups, and everything that reads them without a cluster. docs/FORMATS/volume-backup.md specifies the
+//! bytes.
+//!
+//! A manifest's name contains its hash, and the manifest, each index node and each file range name their children by hash. So every
+//! byte that a reader returns is verified, whichever copy or version of an object it came from.
+//!
+//! Uploads and prefetching run as tasks, so the caller needs a tokio runtime.
+//!
+//! | module | has |
+//! |---|---|
+//! | `error` | why an operation failed |
+//! | `names`, `bytes` | the IDs and names of objects; the parsing of binary fields |
+//! | `repository`, `marker` | the prefix of a bucket with its key, and the versions of its objects; what marks it as ours |
+//! | `manifest`, `catalog` | the description of one backup; listing and finding backups |
+//! | `chunk`, `pack_list` | references to chunks; the packs that a backup needs |
+//! | `writer`, `reader`, `cache` | filling and uploading packs; fetching chunks; the chunks that a reader keeps |
+//! | `entry`, `key` | the entries of the index, and their order |
+//! | `index`, `changes` | the copy-on-write B-tree; a batch of changes to it |
+//! | `browse` | paths and directory listings |
+//! | `extract` | copying files to a local directory |
+//! | `verify` | finding damage, and the files that it affects |
+
+mod browse;
+mod bytes;
+mod cache;
+mod catalog;
+mod changes;
+mod chunk;
+mod entry;
+mod error;
+mod extract;
+mod index;
+mod key;
+mod manifest;
+mod marker;
+mod names;
+mod pack_list;
+mod reader;
+mod repository;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod writer;
+
+use std::sync::atomic::AtomicU64;
+
+pub use browse::{Listing, ls};
+pub use catalog::Listed;
+pub use changes::Changes;
+pub use chunk::{CHUNK_MAX, ChunkRef, Slice};
+pub use entry::{Content, Entry};
+pub use error::Error;
+pub use extract::{ExtractOptions, Extracted, extract};
+pub use index::{Contents, Index, Loaded, Scan};
+pub use key::{Key, Keys};
+pub use manifest::{Manifest, SealedManifest, VolumeManifest};
+pub use marker::MARKER;
+pub use names::{BackupId, ManifestName, PackId, PackKind, SeriesId};
+pub use pack_list::{PackInfo, PackList};
+pub use reader::Reader;
+pub use repository::Repository;
+pub use verify::{DamagedFile, DamagedPack, Depth, Verification, VerifiedBackup, verify};
+pub use writer::{PackWriter, WriteOptions};
+
+/// The format version that this release writes, and the newest that it reads.
+pub const FORMAT: u32 = 1;
+
+/// The most files that a report names. It counts all of them.
+const NAMED_MAX: usize = 100;
+
+/// How far an extraction or a verification has come. Another task may read it meanwhile.
+#[derive(Default, Debug)]
+pub struct Progress {
+    /// The bytes that are done.
+    pub bytes: AtomicU64,
+    /// The bytes that are known to be needed so far.
+    pub total_bytes: AtomicU64,
+}

@@ -1,0 +1,1 @@
+//! Tests of the format against a store in memory.

@@ -1,0 +1,369 @@
+//! Finds damage in backups, and the files that it affects.
+//!
+//! The backups of a series share packs, so each pack is checked once for all of them. An index is read only for a full verification,
+//! or to name the files in a damaged pack.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use crate::error::joined;
+use crate::{
+    BackupId, ChunkRef, Entry, Error, Keys, Manifest, ManifestName, NAMED_MAX, PackId, PackInfo, PackList,
+    Progress, Reader, Repository, Scan, SeriesId,
+};
+
+/// The most packs that are read at once.
+const PARALLEL: usize = 4;
+
+/// The most problems that are listed for one backup.
+const PROBLEMS_MAX: usize = 20;
+
+/// How much a verification reads. At every depth it reads the manifests and pack lists, and checks that all packs are listed with
+/// their size.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Depth {
+    /// Nothing else.
+    Quick,
+    /// One of `of` parts of the packs.
+    Sample {
+        /// Which part, modulo `of`.
+        part: u64,
+        /// The number of parts.
+        of: u64,
+    },
+    /// These packs.
+    Packs(BTreeSet<PackId>),
+    /// All packs and all indexes. Every chunk in use is decrypted.
+    Full,
+}
+
+impl Depth {
+    fn reads(&self, pack: PackId) -> bool {
+        match self {
+            Depth::Quick => false,
+            Depth::Sample { part, of } => pack.random.checked_rem(*of) == part.checked_rem(*of),
+            Depth::Packs(packs) => packs.contains(&pack),
+            Depth::Full => true,
+        }
+    }
+}
+
+/// The result of a verification.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Verification {
+    /// The backups, by series and number.
+    pub backups: Vec<VerifiedBackup>,
+    /// The missing and corrupt packs. One may damage no backup, because it has a copy or its damaged chunks are not in use.
+    pub damaged_packs: Vec<DamagedPack>,
+    /// The number of packs that the backups need.
+    pub packs: u64,
+    /// How many of them were read.
+    pub packs_read: u64,
+    /// Their bytes.
+    pub bytes_read: u64,
+    /// The bytes of the others, which may be corrupt without this verification noticing.
+    pub bytes_not_read: u64,
+}
+
+impl Verification {
+    /// Whether it has found no damaged backup or pack.
+    pub fn is_clean(&self) -> bool {
+        self.damaged_packs.is_empty() && !self.backups.iter().any(|backup| backup.is_damaged)
+    }
+}
+
+/// A missing or corrupt pack.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct DamagedPack {
+    /// Its series.
+    pub series: SeriesId,
+    /// The pack.
+    pub pack: PackId,
+    /// What is wrong, with the name of the object.
+    pub why: String,
+}
+
+/// What a verification has found in one backup.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VerifiedBackup {
+    /// The backup.
+    pub id: BackupId,
+    /// Its manifest.
+    pub name: ManifestName,
+    /// Whether some of what was backed up cannot be restored.
+    pub is_damaged: bool,
+    /// The first problems. Some are no damage, such as a lost second copy.
+    pub problems: Vec<String>,
+    /// The number of files with lost data.
+    pub damaged_files: u64,
+    /// The first 100 of them.
+    pub files: Vec<DamagedFile>,
+}
+
+/// A file with lost data.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct DamagedFile {
+    /// The name of its volume.
+    pub volume: String,
+    /// One of its paths.
+    pub path: String,
+}
+
+impl VerifiedBackup {
+    fn note(&mut self, problem: String) {
+        if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+
+    /// Records an error as damage of this backup, unless the store is at fault.
+    fn absorb<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Ok(value) => Ok(Some(value)),
+            Err(error @ Error::Store(_)) => Err(error),
+            Err(error) => {
+                self.is_damaged = true;
+                self.note(error.to_string());
+                Ok(None)
+            }
+        }
+    }
+
+    /// The next entry that can be read.
+    async fn next_entry(&mut self, scan: &mut Scan) -> Result<Option<Entry>, Error> {
+        loop {
+            if let Some(next) = self.absorb(scan.next().await)? {
+                return Ok(next);
+            }
+        }
+    }
+}
+
+/// Verifies backups. It only reads, and fails only if the store is unavailable.
+pub async fn verify(
+    repository: &Repository,
+    backups: &[ManifestName],
+    depth: Depth,
+    progress: &Progress,
+) -> Result<Verification, Error> {
+    let mut by_series: BTreeMap<SeriesId, BTreeSet<ManifestName>> = BTreeMap::new();
+    for name in backups {
+        by_series.entry(name.id.series).or_default().insert(*name);
+    }
+    let mut result = Verification::default();
+    for (series, names) in by_series {
+        let mut check = Check {
+            repository,
+            reader: repository.reader(series),
+            depth: &depth,
+            packs: BTreeMap::new(),
+            chunks: BTreeMap::new(),
+            damaged: BTreeMap::new(),
+            is_intact: BTreeMap::new(),
+        };
+        let mut opened = Vec::new();
+        for name in names {
+            opened.push(check.open(name).await?);
+        }
+        check.check_packs(&mut result, progress).await?;
+        let mut needed = BTreeSet::new();
+        for (mut backup, manifest) in opened {
+            if let Some(manifest) = manifest.filter(|_| backup.is_damaged || !check.damaged.is_empty()) {
+                needed.extend(check.assess(&mut backup, &manifest).await?);
+            }
+            result.backups.push(backup);
+        }
+        let damaged = check.damaged.iter().filter(|(pack, _)| needed.contains(*pack));
+        result.damaged_packs.extend(damaged.map(|(pack, why)| DamagedPack {
+            series,
+            pack: *pack,
+            why: why.to_string(),
+        }));
+    }
+    Ok(result)
+}
+
+/// The verification of one series.
+struct Check<'a> {
+    repository: &'a Repository,
+    reader: Reader,
+    depth: &'a Depth,
+    /// The packs of all its backups.
+    packs: BTreeMap<PackId, PackInfo>,
+    /// In a full verification, the chunks of file data that are in use.
+    chunks: BTreeMap<PackId, BTreeSet<ChunkRef>>,
+    damaged: BTreeMap<PackId, Error>,
+    /// The chunks of damaged packs that have been tried.
+    is_intact: BTreeMap<ChunkRef, bool>,
+}
+
+impl Check<'_> {
+    /// Reads the manifest of a backup, and notes what it needs.
+    async fn open(&mut self, name: ManifestName) -> Result<(VerifiedBackup, Option<Manifest>), Error> {
+        let (problems, files) = (Vec::new(), Vec::new());
+        let mut backup =
+            VerifiedBackup { id: name.id, name, is_damaged: false, problems, damaged_files: 0, files };
+        let (versions, mut intact) = (self.repository.manifest_versions(&name).await?, None);
+        for object in name.objects() {
+            match self.repository.manifest_copy(&name, &object, &versions).await {
+                Ok(bytes) => intact = Some(crate::SealedManifest { name, bytes }),
+                Err(error) if error.is_damage() => backup.note(error.to_string()),
+                Err(error) => return Err(error),
+            }
+        }
+        backup.is_damaged = intact.is_none();
+        let opened = intact.map(|sealed| sealed.open(self.repository.key())).transpose();
+        let Some(manifest) = backup.absorb(opened)?.flatten() else { return Ok((backup, None)) };
+        if manifest.is_partial() {
+            backup.note("it is partial: the cluster could not read some files".to_owned());
+        }
+        if let Some(list) = backup.absorb(self.reader.pack_list(&manifest.packs).await)? {
+            self.packs.extend(list.iter());
+            if *self.depth == Depth::Full {
+                self.read_indexes(&mut backup, &manifest, &list).await?;
+            }
+        } else {
+            // The packs of the list itself are all that is known.
+            let mut list = PackList::default();
+            manifest.packs.iter().for_each(|segment| list.add_segment(*segment, Vec::new()));
+            self.packs.extend(list.iter());
+        }
+        Ok((backup, Some(manifest)))
+    }
+
+    async fn read_indexes(
+        &mut self,
+        backup: &mut VerifiedBackup,
+        manifest: &Manifest,
+        list: &PackList,
+    ) -> Result<(), Error> {
+        for volume in &manifest.volumes {
+            let (mut scan, mut used) =
+                (self.reader.index(volume.root).scan(vec![Keys::all()]), BTreeSet::new());
+            while let Some(entry) = backup.next_entry(&mut scan).await? {
+                if let Some(slice) = entry.slice() {
+                    used.insert(slice.chunk.pack);
+                    self.chunks.entry(slice.chunk.pack).or_default().insert(slice.chunk);
+                }
+            }
+            for pack in used.union(&scan.packs).filter(|pack| !list.contains(**pack)) {
+                backup.is_damaged = true;
+                backup.note(format!("it needs pack {pack}, which is not in its list and so may expire"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the packs that the depth selects. It also reads those that the listing lacks, because a listing may be incomplete.
+    async fn check_packs(&mut self, result: &mut Verification, progress: &Progress) -> Result<(), Error> {
+        let series = self.reader.series();
+        let versions = self.repository.versions(&series.packs_prefix()).await?;
+        let listed: BTreeSet<(String, u64)> =
+            versions.into_iter().map(|version| (version.name, version.size)).collect();
+        let mut selected = Vec::new();
+        for (&pack, &info) in &self.packs {
+            result.packs += 1;
+            if self.depth.reads(pack) || !listed.contains(&(pack.object(series), info.size)) {
+                progress.total_bytes.fetch_add(info.size, Ordering::Relaxed);
+                selected.push((pack, info));
+            } else {
+                result.bytes_not_read += info.size;
+            }
+        }
+        let (mut waiting, mut tasks) = (selected.into_iter(), JoinSet::new());
+        loop {
+            while tasks.len() < PARALLEL
+                && let Some((pack, info)) = waiting.next()
+            {
+                let (reader, key) = (self.reader.clone(), self.repository.key().clone());
+                let chunks = self.chunks.remove(&pack).unwrap_or_default();
+                tasks.spawn(async move {
+                    let checked = reader.check_pack(pack, info).await.and_then(|bytes| {
+                        if chunks.iter().all(|chunk| chunk.open(&key, 0, &bytes).is_some()) {
+                            Ok(())
+                        } else {
+                            Err(Error::damaged(pack.object(series), "it lacks a chunk that the index names"))
+                        }
+                    });
+                    (pack, info.size, checked)
+                });
+            }
+            let Some(done) = tasks.join_next().await else { return Ok(()) };
+            let (pack, size, checked) = joined(done)?;
+            progress.bytes.fetch_add(size, Ordering::Relaxed);
+            if !matches!(checked, Err(Error::Missing { .. })) {
+                (result.packs_read, result.bytes_read) = (result.packs_read + 1, result.bytes_read + size);
+            }
+            match checked {
+                Ok(()) => {}
+                Err(error) if error.is_damage() => drop(self.damaged.insert(pack, error)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Finds out what the damaged packs mean for a backup, and returns those that it lists.
+    async fn assess(
+        &mut self,
+        backup: &mut VerifiedBackup,
+        manifest: &Manifest,
+    ) -> Result<Vec<PackId>, Error> {
+        match self.repository.manifest(&backup.name).await {
+            Err(Error::Missing { .. }) => {
+                // Expiry deletes a manifest before its packs, so their absence is no damage.
+                backup.is_damaged = false;
+                backup.problems = vec!["it was deleted during the verification".to_owned()];
+                return Ok(Vec::new());
+            }
+            other => backup.absorb(other)?,
+        };
+        let list = backup.absorb(self.reader.pack_list(&manifest.packs).await)?;
+        let mut listed = Vec::new();
+        for (pack, error) in &self.damaged {
+            let is_segment = || manifest.packs.iter().any(|segment| segment.pack.copies().contains(pack));
+            if list.as_ref().map_or_else(is_segment, |list| list.contains(*pack)) {
+                backup.note(error.to_string());
+                listed.push(*pack);
+            }
+        }
+        if listed.is_empty() && list.is_some() {
+            return Ok(listed);
+        }
+        for volume in &manifest.volumes {
+            let index = self.reader.index(volume.root);
+            let (mut scan, mut files) = (index.scan(vec![Keys::all()]), BTreeSet::new());
+            while let Some(entry) = backup.next_entry(&mut scan).await? {
+                if let Some((ino, slice)) = entry.file_data()
+                    && !self.can_read(slice.chunk).await?
+                {
+                    files.insert(ino);
+                }
+            }
+            backup.is_damaged |= !files.is_empty();
+            backup.damaged_files += files.len() as u64;
+            let named = files.into_iter().take(NAMED_MAX - backup.files.len()).collect();
+            let paths = index.paths(&named).await?;
+            backup
+                .files
+                .extend(paths.into_values().map(|path| DamagedFile { volume: volume.name.clone(), path }));
+        }
+        Ok(listed)
+    }
+
+    async fn can_read(&mut self, chunk: ChunkRef) -> Result<bool, Error> {
+        match (self.damaged.get(&chunk.pack), self.is_intact.get(&chunk)) {
+            (None, _) => return Ok(true),
+            (Some(Error::Missing { .. }), _) => return Ok(false),
+            (Some(_), Some(is_intact)) => return Ok(*is_intact),
+            (Some(_), None) => {}
+        }
+        let is_intact = self.reader.read_chunks(&[chunk]).await?.remove(0).is_ok();
+        self.is_intact.insert(chunk, is_intact);
+        Ok(is_intact)
+    }
+}
