@@ -202,6 +202,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),
         exclusive("cluster::monitoring", Full, |_, tally| kubernetes::monitoring(tally)),
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
+        exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
         exclusive("cluster::doctor", Full, |_, tally| kubernetes::full(tally, 3, &["doctor"])),
         exclusive("cluster::restore", Full, |_, tally| kubernetes::full(tally, 3, &["restore"])),
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),

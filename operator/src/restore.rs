@@ -119,6 +119,11 @@ async fn check(client: &Client, resources: &Api<Volume>, mut objects: Objects) -
         || format!("claim {name} already exists; delete it, or choose another with --as or --to-namespace");
     let existing = get(&claims, &name.name).await?;
     if let Some(existing) = &existing {
+        // `NAME@latest` may mean a newer backup by now, so say which one the claim has.
+        let taken = || match existing.annotations().get(RESTORED_FROM) {
+            Some(source) => format!("{}; its source is {source:?}", taken()),
+            None => taken(),
+        };
         let is_ours = existing.annotations().get(RESTORED_FROM)
             == objects.claim.annotations().get(RESTORED_FROM)
             && existing.metadata.deletion_timestamp.is_none();

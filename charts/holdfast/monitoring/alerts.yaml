@@ -399,3 +399,39 @@ groups:
             {{ $labels.replication }} transfers nothing, and applications may be writing at both sites.
             Run `holdfast doctor --data DIR --check replication`.
           runbook_url: docs/operate/runbooks.md#holdfastsplitbrain
+
+      - alert: HoldfastVolumeBackupOverdue
+        expr: max by (job, plan, target) (holdfast_volume_backup_overdue) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A plan has no recent volume backup.
+          description: >-
+            Plan {{ $labels.plan }} has no complete backup from its last two intervals.
+            Run `holdfast doctor --data DIR --check volume-backups`.
+          runbook_url: docs/operate/runbooks.md#holdfastvolumebackupoverdue
+
+      - alert: HoldfastVolumeBackupAtRisk
+        expr: |
+          max by (job, plan, target) (holdfast_volume_backup_at_risk) == 1
+          or max by (job, target) (holdfast_volume_backup_target_at_risk) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Volume backups are damaged, or their locks are lapsing.
+          description: >-
+            {{ with $labels.plan }}The newest backup of plan {{ . }}{{ else }}Backups in target {{ $labels.target }}{{ end }}
+            may not be restorable in full.
+            Run `holdfast doctor --data DIR --check volume-backups`.
+          runbook_url: docs/operate/runbooks.md#holdfastvolumebackupatrisk
+
+      - alert: HoldfastBackupPlanNotReady
+        expr: max by (job, plan) (holdfast_operator_plan_ready) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A BackupPlan is not ready.
+          description: >-
+            The claims of BackupPlan {{ $labels.plan }} are not being backed up.
+            Run `holdfast doctor --data DIR --check volume-backups`.
+          runbook_url: docs/operate/runbooks.md#holdfastbackupplannotready

@@ -36,7 +36,7 @@ pub(super) async fn run(server: &Server, source: &Source, args: &BackupRestoreAr
         None => chosen.volumes(args.volume.as_deref())?,
     };
     if let Some(tunnel) = server.kubernetes() {
-        return kubernetes::restore(tunnel, &chosen.backup, &volumes, args, args.json).await.map(|()| true);
+        return kubernetes::restore(server, tunnel, &chosen.backup, &volumes, args).await;
     }
     let specs = Vec::from_iter(volumes.iter().map(|volume| spec(&chosen.backup, volume, args)));
     let mut restores = Vec::new();

@@ -4,6 +4,7 @@ mod api_away;
 mod api_cut;
 mod apps;
 mod arenas;
+mod backups;
 mod bad_input;
 mod ca_rotation;
 mod ca_secret;
@@ -92,6 +93,7 @@ const LONG: &[(&str, Check)] = &[
     ("plugin", plugin::run),
     ("console", console::run),
     ("rebuild", rebuild::run),
+    ("backups", backups::run),
     ("monitoring", monitoring::run),
     ("doctor", doctor::run),
     ("kills", kills::run),

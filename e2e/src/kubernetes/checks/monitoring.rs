@@ -132,9 +132,11 @@ impl Monitor<'_> {
         let config_map = rendered(self.cluster, "dashboard")?;
         let mut queries =
             dashboard_queries(config_map["data"]["holdfast.json"].as_str().unwrap_or_default())?;
-        // This lab has no other site and no gateway.
+        // This lab has no other site, no gateway and no backup target.
         queries.retain(|query| {
-            !["_replication_", "_site_", "_gateway_"].iter().any(|part| query.contains(part))
+            !["_replication_", "_site_", "_gateway_", "_volume_backup_"]
+                .iter()
+                .any(|part| query.contains(part))
         });
         for query in &queries {
             let query = query.replace("$job", "holdfast-metrics").replace("$__rate_interval", "2m");

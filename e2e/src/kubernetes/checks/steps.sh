@@ -28,7 +28,7 @@ await() {
     until "$@" 2> /dev/null; do
         if ((SECONDS > deadline)); then
             echo "timed out: $*" >&2
-            system get hfg,hfr,hfsite,pods >&2
+            system get hfg,hfr,hfsite,hfb,pods >&2
             return 1
         fi
         sleep 2

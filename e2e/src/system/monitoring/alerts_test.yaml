@@ -499,6 +499,58 @@ tests:
         exp_samples: [{labels: '{alertname="HoldfastSplitBrain"}', value: 1}]
       - {expr: *firing, eval_time: 21m}
 
+  - name: a plan has no backup from two intervals
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_volume_backup_overdue{job="holdfast", instance="m0", plan="db", target="vault"}', values: 0x4 1x14 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="HoldfastVolumeBackupOverdue"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
+  - name: the newest backup of a plan is partial
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_volume_backup_at_risk{job="holdfast", instance="m0", plan="db", target="vault"}', values: 0x4 1x14 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 11m
+        exp_samples: [{labels: '{alertname="HoldfastVolumeBackupAtRisk"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
+  - name: a target without plans has damaged backups
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_volume_backup_target_at_risk{job="holdfast", instance="m0", target="vault"}', values: 0x4 1x14 0x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 11m
+        exp_samples: [{labels: '{alertname="HoldfastVolumeBackupAtRisk"}', value: 1}]
+      - {expr: *firing, eval_time: 21m}
+
+  - name: a BackupPlan never reaches the leader
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_operator_plan_ready{job="holdfast", instance="m0", plan="db"}', values: 0x34 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m}
+      - expr: *firing
+        eval_time: 31m
+        exp_samples: [{labels: '{alertname="HoldfastBackupPlanNotReady"}', value: 1}]
+      - {expr: *firing, eval_time: 36m}
+
   # m0 leads with release 0.1, and m1 takes over. Then twelve agents restart and catch up, for 48 minutes without a gap.
   - name: a rolling upgrade
     interval: 1m

@@ -1,0 +1,35 @@
+//! Backs up encrypted claims by StorageClass and by BackupPlan, deletes their namespace, and restores them into another one.
+
+use std::fs;
+use std::time::Instant;
+
+use anyhow::Context;
+use tooling::tree;
+
+use super::Outcome;
+use super::steps::Steps;
+use crate::harness::s3::{ACCESS_KEY, BUCKET, S3, SECRET_KEY};
+use crate::kubernetes::cluster::Cluster;
+
+const MANUAL: &str = "docs/operate/volume-backups.md";
+
+/// On the nodes' gateway in an IPv4 lab.
+const SERVER: &str = "10.99.0.1:9000";
+
+pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
+    let Some(lab) = cluster.lab() else {
+        return Ok(Outcome::Skipped("the cluster is not a lab on this machine".to_owned()));
+    };
+    let dir = tree::scratch()?.join(format!("backups-{}", std::process::id()));
+    let s3 = S3::start_in(&dir, &lab.network_path()?, SERVER.parse()?, true)?;
+    let steps = Steps::new(&lab, "backups", MANUAL, image)?;
+    steps.run(&format!("add_target s3://{BUCKET}/volumes http://{SERVER} {ACCESS_KEY} {SECRET_KEY}"))?;
+    for step in ["plan", "back_up", "lose_namespace", "restore", "clean_up"] {
+        let began = Instant::now();
+        steps.run(step)?;
+        println!("backups: {step}: {:.1} s", began.elapsed().as_secs_f64());
+    }
+    drop(s3);
+    fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
+    Ok(Outcome::Passed)
+}
