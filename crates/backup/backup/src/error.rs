@@ -70,3 +70,15 @@ impl From<CallError> for Error {
         one_way::Error::from(error).into()
     }
 }
+
+impl From<backup_format::Error> for Error {
+    fn from(error: backup_format::Error) -> Error {
+        use backup_format::Error::{NoBackups, NotFound, Store};
+        match error {
+            Store(error) => error.into(),
+            NotFound(_) | NoBackups { .. } => Error::new(ErrorKind::NotFound, error),
+            _ if error.is_damage() => Error::new(ErrorKind::Damaged, error),
+            _ => Error::new(ErrorKind::Refused, error),
+        }
+    }
+}

@@ -5,8 +5,11 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `take` | taking a backup: checkpoints, the synthetic full, fencing and foreign writers |
 //! | `error` | the errors of all operations |
 
 mod error;
+mod take;
 
 pub use error::{Error, ErrorKind};
+pub use take::{Job, Progress, Taken, Warning, newest, take};
