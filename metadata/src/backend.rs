@@ -11,6 +11,7 @@ mod overview;
 pub(crate) mod replicas;
 pub mod report;
 mod safety;
+mod volume_backups;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -59,6 +60,8 @@ pub struct Backend {
     backups: Arc<Semaphore>,
     /// Keeps backups restorable, once it is started.
     protection: Option<backups::Protection>,
+    /// The leader's part of volume backups, once it is started.
+    volume_backups: Option<volume_backups::VolumeBackups>,
     /// The other partitions, on a cluster's leader.
     partitions: Option<Arc<Coordinator>>,
 }
@@ -94,6 +97,7 @@ impl Backend {
             leases: OnceLock::new(),
             backups: Arc::new(Semaphore::new(1)),
             protection: None,
+            volume_backups: None,
             partitions: None,
         }
     }
@@ -127,6 +131,7 @@ impl Backend {
     pub async fn stop(self) -> anyhow::Result<()> {
         drop(self.bucket);
         drop(self.protection);
+        drop(self.volume_backups);
         self.snapshots.stop();
         self.meter.stop();
         self.readability.stop().await;
@@ -151,6 +156,7 @@ impl Backend {
             meter: self.meter.clone(),
             readability: self.readability.monitor.clone(),
             protector: self.protector(),
+            volume_backups: self.volume_backups(),
             installation,
         }
     }

@@ -39,6 +39,7 @@ use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::partitions::PartitionReport;
 use status::problem::{CAUSE, Code, Problem};
 use status::quota::{Page, QuotaRequest};
+use status::volume_backup::{PlanChange, VolumeBackupRequest};
 use status::{LockReport, MetadataReport, Report, SessionReport};
 use store::DiskId;
 use tokio::sync::RwLock;
@@ -416,6 +417,17 @@ impl StatusSource for MetadataPages {
                 AdminRequest::Replication(request) => self.replication(call.by, request).await,
                 AdminRequest::Partitions { count } => {
                     to_its_end(async move { partitions.handle(&call.by, count).await }).await
+                }
+                AdminRequest::VolumeBackup(VolumeBackupRequest::Plan {
+                    change: PlanChange::Delete, ..
+                }) => {
+                    to_its_end(async move {
+                        let answer = admin.call(call).await;
+                        // Agents remember which volumes the replicator may read.
+                        nodes.access_changes().note(None);
+                        answer
+                    })
+                    .await
                 }
                 _ => admin.call(call).await,
             }

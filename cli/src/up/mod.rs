@@ -5,6 +5,7 @@
 //! client. docs/design/takeover.md explains the design.
 
 mod admin;
+mod backups;
 mod engine;
 mod first;
 mod holding;

@@ -29,6 +29,7 @@ use volumes::{FixedSizes, InstallationInfo, capacity_for, disk_rows, volume_name
 use crate::args::UpArgs;
 use crate::serve::cluster_options;
 use crate::text::count;
+use crate::up::backups::BackupWorker;
 use crate::up::validate::{self, Disks};
 
 /// The default of `--scrub-days`.
@@ -56,6 +57,8 @@ pub struct Parts {
     pub uplink: Option<Arc<remote::Uplink>>,
     /// What gateways connect to, on a standalone machine with `--shared`.
     pub gateways: Option<GatewayServers>,
+    /// The worker of volume backups, on a standalone machine.
+    backup_worker: Option<BackupWorker>,
 }
 
 /// The inputs of startup.
@@ -162,6 +165,9 @@ impl Parts {
     /// Flushes buffered writes, calls `has_stored` if that succeeds, and shuts down. The mounts must already be
     /// unmounted or detached.
     pub async fn stop(self, has_stored: impl FnOnce()) -> anyhow::Result<()> {
+        if let Some(worker) = self.backup_worker {
+            worker.stop().await;
+        }
         let mut flushed = Ok(());
         for one in self.mounts.all() {
             let stopped = one.mount.stop().await;
@@ -249,6 +255,8 @@ impl Start<'_> {
         .with_bucket(bucket.as_ref(), true, false, dir, &clock, &tuning);
         let backend = backend.with_protection(dir.path(), &clock).await;
         let service = backend.lease_to_mounts(backend.service_for_mounts().await?);
+        let backend =
+            backend.with_volume_backups(Arc::clone(&service), Some(FixedSizes::of(dir.path())), &clock);
         for mount in args.mounts.iter().filter(|_| !goes_on) {
             FixedSizes::of(dir.path()).follow_disks(service.as_ref(), &mount.volume, copies).await?;
         }
@@ -265,7 +273,9 @@ impl Start<'_> {
             LocalAccess::of(dir.path()).withdraw();
         }
         let service = gateways.as_ref().map_or(service, |gateways| Arc::clone(&gateways.service));
-        Ok(Parts { gateways, ..self.serve(service, placement, Some(backend), agent, Some(copies)).await? })
+        // After the mounts, which take over the sessions of an engine that has died.
+        let parts = self.serve(service, placement, Some(backend), agent, Some(copies)).await?;
+        Ok(Parts { gateways, backup_worker: BackupWorker::start(&parts, args.key_file.clone()), ..parts })
     }
 
     /// With the metadata and disks of a cluster.
@@ -372,6 +382,7 @@ impl Start<'_> {
             credentials: None,
             uplink: None,
             gateways: None,
+            backup_worker: None,
         })
     }
 }

@@ -60,6 +60,8 @@ fn spec(backup: &BackupEntry, volume: &BackedUpVolume, args: &BackupRestoreArgs)
         backup: backup.id.clone(),
         volume: Some(volume.name.clone()),
         partition: args.partition,
+        beside: None,
+        partition_key: None,
         bytes: args.size.map(|size| size.0),
         options,
         allow_unencrypted: args.unencrypted,
@@ -151,8 +153,8 @@ pub(super) fn outcome(restore: &RestoreReport) -> anyhow::Result<bool> {
     let name = &restore.spec.name;
     restore.message.iter().for_each(warn);
     if !restore.path_policies.is_empty() {
-        let paths = listed(restore.path_policies.iter().map(|rule| &rule.path));
-        warn(format_args!("the policies of these paths in {name} were not restored: {paths}"));
+        let paths = listed(&restore.path_policies);
+        warn(format_args!("these path policies of {name} were not restored: {paths}"));
     }
     restore.damaged_files.iter().for_each(|file| warn(format_args!("incomplete: {name}:{}", file.path)));
     if restore.damaged > 0 {

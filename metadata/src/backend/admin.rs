@@ -25,6 +25,7 @@ pub struct Admin {
     pub(super) meter: Arc<volumes::Meter>,
     pub(super) protector: Option<Arc<crate::protection::Protector>>,
     pub(super) readability: Arc<placement::check::Monitor>,
+    pub(super) volume_backups: Option<Arc<backup_plans::Registry>>,
     pub(super) installation: InstallationInfo,
 }
 
@@ -45,6 +46,10 @@ impl Admin {
             AdminRequest::Scrub(request) => self.scrub.handle(&call.by, request).await,
             AdminRequest::Backups(request) => match &self.protector {
                 Some(protector) => protector.handle(&call.by, request).await,
+                None => AdminAnswer::later("the server is starting; try again"),
+            },
+            AdminRequest::VolumeBackup(request) => match &self.volume_backups {
+                Some(registry) => registry.handle(&call.by, request, self.installation.is_kubernetes).await,
                 None => AdminAnswer::later("the server is starting; try again"),
             },
             AdminRequest::Volume(request) => self.volume(&call.by, request).await,
@@ -89,10 +94,17 @@ impl Admin {
 
     pub(super) async fn volume(&self, by: &str, request: VolumeRequest) -> AdminAnswer {
         let service = self.service().await;
-        match self.volume_admin(service.as_ref()).await {
+        let mut answer = match self.volume_admin(service.as_ref()).await {
             Ok(admin) => admin.handle(by, request).await,
             Err(error) => AdminAnswer::later(format!("{error:#}")),
+        };
+        if let (AdminAnswer::Volumes { volumes }, Some(registry)) = (&mut answer, &self.volume_backups) {
+            let mut coverage = registry.coverage();
+            for volume in volumes {
+                volume.backups = Some(coverage.remove(&volume.id).unwrap_or_default());
+            }
         }
+        answer
     }
 
     async fn modify(&self, by: &str, request: ModifyVolume) -> AdminAnswer {

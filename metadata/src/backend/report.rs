@@ -55,16 +55,19 @@ pub async fn placed(
         None => (UpState::Ready, warning.map(|why| Problem::new(Code::DataAtRisk, why))),
     };
     let (bucket, of_bucket) = backend.bucket_report();
+    let (volume_backups, of_backups) =
+        backend.volume_backups().map(|registry| registry.report()).unwrap_or_default();
     Report {
         state,
         bucket,
+        volume_backups,
         data,
         disks,
         scrub: Some(backend.scrub.report()),
         placement: Some(placement),
         ..process
     }
-    .with_problems(problem.into_iter().chain(of_bucket))
+    .with_problems(problem.into_iter().chain(of_bucket).chain(of_backups))
 }
 
 /// A disk that is not of this process.
@@ -184,7 +187,10 @@ fn data(groups: &[Group], (copies_now, copies): (u64, u64), stats: &placement::P
 pub fn usage(backend: &Backend) -> Vec<VolumeUsage> {
     let volumes = backend.service.volumes().unwrap_or_default();
     let stored = |id| backend.meter.of(id).map(|size| size.stored_bytes);
-    volumes.iter().filter(|one| !one.is_deleted()).map(|one| VolumeUsage::new(one, stored(one.id))).collect()
+    let coverage = backend.volume_backups().map(|registry| registry.coverage()).unwrap_or_default();
+    let plans = |id: u32| coverage.get(&id).map_or(0, |coverage| coverage.plans.len() as u64);
+    let live = volumes.iter().filter(|one| !one.is_deleted());
+    live.map(|one| VolumeUsage::new(one, stored(one.id), plans(one.id.0))).collect()
 }
 
 /// The status of the metadata service, with its replicas if it is replicated.

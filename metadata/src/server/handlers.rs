@@ -104,6 +104,8 @@ pub struct RpcHandlers {
     pub served: MetaRpcService,
     /// Answers replicators, and requests about replication.
     pub sites: Arc<sites::Registry>,
+    /// Answers the worker of volume backups; `None` on one machine, where that is a part of this process.
+    pub volume_backups: Option<Arc<backup_plans::Registry>>,
     /// The replies to operators' calls that are still being fetched.
     pub forwarded: Arc<Forwarded>,
     /// Answers operators.
@@ -164,6 +166,18 @@ impl Metadata for RpcHandlers {
             serde_json::from_slice(document).map_err(|error| format!("invalid check-in: {error}"))?;
         Ok(serde_json::to_vec(&self.sites.check_in(&peer.node, report))
             .expect("an assignment serializes to JSON"))
+    }
+
+    fn backup_worker(&self, peer: &Name, document: &[u8]) -> serde_json::Result<BoxFuture<Vec<u8>>> {
+        let (report, node, registry) =
+            (serde_json::from_slice(document)?, peer.node.clone(), self.volume_backups.clone());
+        Ok(Box::pin(async move {
+            let assignment = match registry {
+                Some(registry) => registry.check_in(&node, report).await,
+                None => backup_plans::protocol::Assignment::default(),
+            };
+            serde_json::to_vec(&assignment).expect("an assignment serializes to JSON")
+        }))
     }
 
     fn report(&self) -> BoxFuture<Vec<u8>> {

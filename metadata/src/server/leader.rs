@@ -130,6 +130,7 @@ impl Leading {
         let changes = Arc::clone(nodes.access_changes());
         let asked = SessionEnds::new(asked, move |volume| changes.note(volume));
         let asked = backend.lease_to_mounts(asked);
+        let backend = backend.with_volume_backups(Arc::clone(&asked), None, clock);
         let names = ClientNames::new(who.name().clone());
         let (heard, recorded) = (Arc::downgrade(&nodes), Arc::clone(&names));
         backend.name_nodes(move |node| heard.upgrade()?.name_of(node).or_else(|| recorded.name_of(node)));
@@ -162,6 +163,7 @@ impl Leading {
         let answers = Arc::new(RpcHandlers {
             served,
             sites,
+            volume_backups: backend.volume_backups(),
             forwarded: Arc::default(),
             volume_handler,
             pages,

@@ -68,7 +68,15 @@ impl GatewayServers {
         let (forwarded, pages, refusals) = Default::default();
         let sites =
             sites::Registry::new(fencing.clone(), backend.driver.clone(), metadata.clone(), clock.clone());
-        let answers = Arc::new(RpcHandlers { served, sites, forwarded, volume_handler, pages, refusals });
+        let answers = Arc::new(RpcHandlers {
+            served,
+            sites,
+            volume_backups: None,
+            forwarded,
+            volume_handler,
+            pages,
+            refusals,
+        });
         let (listener, at) = listen((Ipv4Addr::LOCALHOST, 0).into())?;
         tasks.spawn(rpc::serve(
             listener,

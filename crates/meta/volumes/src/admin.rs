@@ -103,14 +103,15 @@ impl VolumeAdmin<'_> {
         match change {
             VolumeChange::Create { bytes, copies, consistency, options, partition } => {
                 let consistency = consistency.map(|mode| mode.parse()).transpose()?;
-                let mut wanted = VolumeOptions { consistency, ..VolumeOptions::with_copies(copies) };
-                let (settings, options): (BTreeMap<_, _>, _) =
-                    options.into_iter().partition(|(name, _)| Settings::NAMES.contains(&name.as_str()));
-                let settings = Settings::among(&VolumeChanges::parse(&settings)?);
-                options.iter().try_for_each(|(name, value)| wanted.set(name, value))?;
-                ensure!(!wanted.is_read_only, "only a clone can be read-only");
-                ensure!(wanted.paths.generation == 0, "a new volume has no path policies");
-                self.create(name, bytes, wanted, &settings, partition).await?;
+                let wanted = VolumeOptions { consistency, ..VolumeOptions::with_copies(copies) };
+                self.create(
+                    name,
+                    bytes,
+                    wanted,
+                    options,
+                    partition.map_or(Affinity::Any, Affinity::Partition),
+                )
+                .await?;
             }
             VolumeChange::Resize { .. } | VolumeChange::Set { .. } => {
                 let changes = VolumeChanges::parse(&change.changes().unwrap_or_default())?;
@@ -158,14 +159,37 @@ impl VolumeAdmin<'_> {
         Ok(AdminAnswer::Volume(self.report(&self.find(name).await?).await?))
     }
 
+    /// Creates a volume as [`VolumeChange::Create`] does, in the partition that `affinity` selects.
+    pub async fn create_near(
+        &self,
+        name: &str,
+        bytes: u64,
+        options: BTreeMap<String, String>,
+        affinity: Affinity,
+    ) -> AdminAnswer {
+        let created = async {
+            self.create(name, Some(bytes), VolumeOptions::with_copies(None), options, affinity).await?;
+            self.report(&self.find(name).await?).await
+        };
+        created.await.map_or_else(|error| errors::refusal(&error), AdminAnswer::Volume)
+    }
+
+    /// `options` are added to `wanted`.
     async fn create(
         &self,
         name: &str,
         bytes: Option<u64>,
-        wanted: VolumeOptions,
-        settings: &Settings,
-        partition: Option<u8>,
+        mut wanted: VolumeOptions,
+        options: BTreeMap<String, String>,
+        affinity: Affinity,
     ) -> anyhow::Result<()> {
+        let (settings, options): (BTreeMap<_, _>, _) =
+            options.into_iter().partition(|(name, _)| Settings::NAMES.contains(&name.as_str()));
+        let settings = &Settings::among(&VolumeChanges::parse(&settings)?);
+        options.iter().try_for_each(|(name, value)| wanted.set(name, value))?;
+        ensure!(!wanted.is_read_only, "only a clone can be read-only");
+        ensure!(wanted.paths.generation == 0, "a new volume has no path policies");
+        let partition = if let Affinity::Partition(number) = affinity { Some(number) } else { None };
         let bytes = bytes.map(in_blocks).transpose()?;
         let is_new = volume_named(self.service, name).await?.is_none();
         if is_new {
@@ -174,14 +198,7 @@ impl VolumeAdmin<'_> {
             }
             let options = VolumeOptions { redundancy: self.redundancy(wanted.redundancy)?, ..wanted.clone() };
             let size = self.size(bytes, &options).await?;
-            make_volume(
-                self.service,
-                name,
-                size,
-                options,
-                partition.map_or(Affinity::Any, Affinity::Partition),
-            )
-            .await?;
+            make_volume(self.service, name, size, options, affinity).await?;
         }
         // This also catches a volume that another caller has created in the meantime.
         let volume = self.find(name).await?;

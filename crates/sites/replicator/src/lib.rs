@@ -1,4 +1,5 @@
-//! The replicator process (`holdfast replicator`): transfers replicated volumes between this cluster and other sites.
+//! The replicator process (`holdfast replicator`): transfers replicated volumes between this cluster and other sites,
+//! and is the worker of volume backups.
 //!
 //! It keeps no state. Its settings come from the metadata leader (crate `sites`), and the engines (crates `one-way` and
 //! `two-way`) keep their progress in the metadata. docs/FORMATS/sites.md describes the protocols.
@@ -13,7 +14,9 @@
 //! | `worker`, `engine` | when the rounds of one replication run; one interface for both engines |
 //! | `standing` | the reasons and warnings that follow from what both sites say |
 //! | `storage` | this site's extents and keys |
+//! | `backups` | the worker of volume backups, and its call to the leader |
 
+mod backups;
 mod engine;
 mod pages;
 mod peer;
@@ -27,7 +30,7 @@ mod wire;
 mod worker;
 
 pub use server::{Options, run};
-pub use storage::KeySource;
+pub use storage::{KeySource, LocalStorage};
 
 /// A task that ends when this is dropped.
 struct Spawned(tokio::task::JoinHandle<()>);

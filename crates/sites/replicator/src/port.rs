@@ -20,6 +20,8 @@ use crate::worker::Worker;
 #[derive(Default)]
 pub(crate) struct Routes {
     pub(crate) standby_for: Option<String>,
+    /// Whether this replicator is the active one, and the leader has volume backups.
+    pub(crate) runs_backups: bool,
     pub(crate) peers: Vec<Arc<Peer>>,
     /// By name. A paused replication has no worker.
     pub(crate) replications: BTreeMap<String, (Record, Option<Arc<Worker>>)>,

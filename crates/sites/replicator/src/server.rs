@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use clock::SystemClock;
 use daemon::data_dir::{SetupState, admin_socket, socket_path};
 use daemon::member::{ClusterOptions, Member};
 use daemon::registration::register;
@@ -15,8 +14,8 @@ use daemon::startup::{self, bind_metrics, listen, must_have_role, open_data_dir}
 use daemon::stdout::notify;
 use daemon::{http, stats};
 use identity::Role;
-use one_way::Site;
 
+use crate::backups::Backups;
 use crate::pages::ReplicatorPages;
 use crate::port::Port;
 use crate::storage::{KeySource, LocalStorage};
@@ -36,19 +35,23 @@ pub struct Options {
     pub metrics: Option<SocketAddr>,
 }
 
-/// Serves until SIGINT or SIGTERM. Stopping needs no cleanup, because every transfer resumes after a crash.
+/// Serves until SIGINT or SIGTERM. Stopping waits for no transfer, because each of them resumes after a crash.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     startup::run(async {
-        let mut signals = Signals::take()?;
+        let (mut signals, mut backups) = (Signals::take()?, None);
         tokio::select! {
             signal = signals.next() => tracing::info!(signal, "stopping"),
-            failed = serve(options) => failed?,
+            failed = serve(options, &mut backups) => failed?,
+        }
+        if let Some(backups) = backups {
+            backups.stop().await;
         }
         Ok(())
     })
 }
 
-async fn serve(options: &Options) -> anyhow::Result<()> {
+/// Leaves the worker of volume backups in `backups`, so that it can be stopped after this future is dropped.
+async fn serve(options: &Options, backups: &mut Option<Backups>) -> anyhow::Result<()> {
     let since = Instant::now();
     if let Some(read) = &options.keys {
         process::forbid_core_dumps();
@@ -71,23 +74,14 @@ async fn serve(options: &Options) -> anyhow::Result<()> {
     register(&mut dir, service.as_ref()).await?;
     let placement = member.placement().await?;
     let uplink = placement.uplink();
-    let storage = LocalStorage {
-        service: Arc::clone(&service),
-        placement: placement.clone(),
-        keys: options.keys.clone(),
-    };
-    let site = Site {
-        service,
-        storage: Arc::new(storage),
-        clock: Arc::new(SystemClock::new()),
-        node: member.node(),
-        incarnation: dir.identity().starts,
-    };
+    let storage = LocalStorage { service, placement: placement.clone(), keys: options.keys.clone() };
+    let site = storage.into_site(member.node(), dir.identity().starts);
+    let backups = backups.insert(Backups::new(site.clone(), Arc::clone(&port), options.keys.is_some()));
     let mut supervisor = Supervisor::new(site, placement, port, listener.into_std()?);
     supervisor.check_in().await?;
     drop(starting);
     let (node, took) = (&member.name().node, since.elapsed().as_secs_f64());
     notify(&format!("ready: replicator of {node} on {at} (started in {took:.1} s)"));
-    tokio::join!(supervisor.run(), stats::keep_reporting(&uplink, member.credentials()));
+    tokio::join!(supervisor.run(), backups.run(), stats::keep_reporting(&uplink, member.credentials()));
     Ok(())
 }

@@ -3,20 +3,25 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use clock::SystemClock;
 use codec::{MasterKeys, VolumeKey};
 use extents::{Extents, Placement};
 use meta_client::MetaService;
 use namespace::{Answer, Command, Envelope, PolicyChange, Reply, SessionInfo, VolumeInfo};
-use one_way::{BoxFuture, Storage};
+use one_way::{BoxFuture, Site, Storage};
 use types::{Errno, SessionId, VolumeId};
 
 /// Reads the master keys. It is called for each transfer, so a rotation needs no restart.
 pub type KeySource = Arc<dyn Fn() -> anyhow::Result<MasterKeys> + Send + Sync>;
 
-pub(crate) struct LocalStorage {
-    pub(crate) service: Arc<dyn MetaService>,
-    pub(crate) placement: Arc<dyn Placement>,
-    pub(crate) keys: Option<KeySource>,
+/// The disks and the keys of this installation. `holdfast up` uses it too, for volume backups.
+pub struct LocalStorage {
+    /// The metadata service.
+    pub service: Arc<dyn MetaService>,
+    /// The placement groups.
+    pub placement: Arc<dyn Placement>,
+    /// The master keys of encrypted volumes.
+    pub keys: Option<KeySource>,
 }
 
 impl Storage for LocalStorage {
@@ -45,11 +50,18 @@ impl Storage for LocalStorage {
 }
 
 impl LocalStorage {
+    /// This installation, as the process with this node number and incarnation uses it.
+    pub fn into_site(self, node: u64, incarnation: u64) -> Site {
+        let (service, clock) = (Arc::clone(&self.service), Arc::new(SystemClock::new()));
+        Site { service, storage: Arc::new(self), clock, node, incarnation }
+    }
+
     /// A writer creates the key and wraps it with the current master key, because nobody mounts a secondary. A reader gets `None` for
     /// a volume that was never written.
     async fn key(&self, volume: VolumeId, writer: Option<SessionId>) -> anyhow::Result<Option<VolumeKey>> {
-        let master =
-            self.keys.as_ref().context("the replicator has no master key; start it with --key-file")?()?;
+        let master = self.keys.as_ref().context(
+            "there is no master key; start the replicator (on one machine, `holdfast up`) with --key-file",
+        )?()?;
         loop {
             let Answer::Rows(rows) = self.service.read(namespace::row_of_key(volume)).await? else {
                 bail!("cannot read its key");

@@ -73,7 +73,7 @@ impl Supervisor {
         let call = wire::message(REPLICATOR, serde_json::to_vec(&report)?);
         let answer = self.port.metadata.call(call, RetryPolicy::UntilAnswered).await;
         let answer = answer.context("cannot check in with the metadata leader")?;
-        let Assignment { standby_for, sites, tasks } = serde_json::from_slice(&answer.head)?;
+        let Assignment { standby_for, sites, tasks, feature_level } = serde_json::from_slice(&answer.head)?;
         self.connect(&sites)?;
         self.assign(&tasks);
         let peers = self.peers.values().map(|(peer, _)| Arc::clone(peer)).collect();
@@ -83,6 +83,7 @@ impl Supervisor {
         };
         self.port.routes.send_replace(Routes {
             standby_for,
+            runs_backups: feature_level >= namespace::backup_plans::LEVEL,
             peers,
             replications: tasks.into_iter().map(route).collect(),
         });

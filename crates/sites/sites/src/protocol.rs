@@ -60,6 +60,8 @@ pub struct Assignment {
     pub sites: Vec<SiteSpec>,
     /// The replications.
     pub tasks: Vec<Task>,
+    /// The committed feature level; 0 from a leader of release 0.2, and for a replicator that stands by.
+    pub feature_level: u32,
 }
 
 /// A replication, with the requests that wait for the replicator.

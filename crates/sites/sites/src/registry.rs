@@ -88,7 +88,7 @@ impl Registry {
         match live.check_in(node, report, self.clock.elapsed()) {
             Ok(()) => {
                 let tasks = records.into_iter().map(|record| live.task(record)).collect();
-                Assignment { standby_for: None, sites, tasks }
+                Assignment { standby_for: None, sites, tasks, feature_level: self.driver.level() }
             }
             Err(other) => Assignment { standby_for: Some(other), ..Assignment::default() },
         }

@@ -238,7 +238,7 @@ pub struct Verified {
     pub damaged_files: Vec<DamagedFile>,
     /// Whether more is damaged than these lists name.
     pub truncated: bool,
-    /// The targets and backups that could not be checked.
+    /// The targets that could not be checked, and what is wrong with the first objects.
     pub problems: Vec<Problem>,
 }
 

@@ -144,7 +144,7 @@ pub struct RestoreReport {
     pub spec: RestoreSpec,
     /// What it is doing.
     pub state: RestoreState,
-    /// Why it waits or has failed, and what to do.
+    /// Why it waits or has failed, and what to do. When it is done: which options this cluster could not keep.
     pub message: Option<String>,
     /// When it was requested.
     pub started: u64,
@@ -159,7 +159,7 @@ pub struct RestoreReport {
     pub damaged_files: Vec<DamagedFile>,
     /// The first path policies that the volume had. They are not restored.
     #[serde(default)]
-    pub path_policies: Vec<crate::admin::PathRule>,
+    pub path_policies: Vec<String>,
 }
 
 /// The plans that back up a volume.

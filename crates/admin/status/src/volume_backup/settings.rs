@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TargetSpec {
-    /// A DNS label of at most 63 characters.
+    /// Up to 63 lowercase letters, digits and hyphens.
     pub name: String,
     /// How to reach the bucket.
     pub store: StoreSpec,
@@ -28,7 +28,7 @@ pub struct TargetSpec {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlanSpec {
-    /// DNS labels with dots between them, of at most 128 characters in all.
+    /// Up to 63 lowercase letters, digits and hyphens.
     pub name: String,
     /// The target.
     pub target: String,
@@ -79,11 +79,15 @@ pub struct RestoreSpec {
     pub volume: Option<String>,
     /// The metadata partition. By default, the volumes of one backup are restored into the same one.
     pub partition: Option<u8>,
+    /// Without `partition`: the ID of a volume whose partition it is to share.
+    pub beside: Option<u32>,
+    /// Without either: volumes with the same key share a partition.
+    pub partition_key: Option<String>,
     /// The size; `None` for that in the backup.
     pub bytes: Option<u64>,
     /// Options of [`types::VOLUME_OPTIONS`] that replace those in the backup, by name.
     pub options: BTreeMap<String, String>,
-    /// Allow `options` to restore an encrypted volume without encryption.
+    /// Restore an encrypted volume without encryption, unless `options` asks for it.
     pub allow_unencrypted: bool,
     /// Restore what remains of a damaged or partial backup.
     pub partial: bool,

@@ -1,0 +1,270 @@
+//! The requests about plans, and their rows in the partitions of their volumes.
+//!
+//! A row is created before its record, and deleted before it. [`Registry::match_rows`] repairs what an interruption leaves.
+
+use std::collections::BTreeSet;
+
+use namespace::backup_plans::{self, Action, PLANS_PER_VOLUME_MAX, PlanAnswer, PlanId, PlanQuery};
+use namespace::{Command, Envelope, Reply, SnapshotAnswer};
+use status::problem::{Code, Problem};
+use status::volume_backup::{PlanChange, PlanSpec, VolumeBackupAnswer as Answer};
+use types::{Errno, VolumeId};
+
+use super::{Registry, not_found, step};
+use crate::protocol::{Subject, Taken};
+use crate::records::{PlanRecord, SeriesRecord, series_name};
+use crate::state::{State, shortened};
+use crate::validate::{self, PLANNED_VOLUMES_MAX, PLANS_MAX};
+use crate::{require, unavailable};
+
+impl Registry {
+    pub(super) async fn put_plan(&self, by: &str, spec: PlanSpec, replace: bool) -> Result<Answer, Problem> {
+        let spec = validate::plan(spec)?;
+        self.require_level().await?;
+        let volume_ids = step(self.volume_ids(&spec.volumes)).await?;
+        let _turn = self.turn().await?;
+        let (name, target, now) = (spec.name.clone(), self.target(&spec.target)?.spec, self.now().secs());
+        require(!target.read_only, Code::Refused, format!("target {} is read-only", target.name))?;
+        let known = self.get::<PlanRecord>(&name);
+        if known.as_ref().is_some_and(|known| known.spec == spec && known.volume_ids == volume_ids) {
+            return self.show_plan(&name);
+        }
+        require(
+            replace || known.is_none(),
+            Code::Exists,
+            format!("plan {name} already exists with other settings"),
+        )?;
+        check_limits(&self.state.lock(), &name, volume_ids.len())?;
+        let mut plan = known.unwrap_or_else(|| PlanRecord {
+            spec: PlanSpec { name: name.clone(), target: target.name.clone(), ..PlanSpec::default() },
+            home: volume_ids[0],
+            changed: self.number(),
+            ..PlanRecord::default()
+        });
+        let partition = |volume: u32| self.service.partition_of(VolumeId(volume));
+        require(
+            plan.spec.target == target.name && partition(plan.home) == partition(volume_ids[0]),
+            Code::Refused,
+            format!(
+                "plan {name} cannot move to another target or metadata partition; delete it, and create it again"
+            ),
+        )?;
+        if plan.volume_ids != volume_ids {
+            self.change_row(plan.row(), set(&volume_ids)).await?;
+            // The earlier backups lack the new volumes.
+            if volume_ids.iter().any(|volume| !plan.volume_ids.contains(volume)) {
+                (plan.scheduled, plan.last_complete, plan.since) = (None, None, now);
+                self.update(|state| state.restart(&Subject::Plan(name.clone())));
+            }
+        }
+        plan.set_schedule(spec.schedule.clone(), now);
+        self.store_settings(PlanRecord { spec, volume_ids, ..plan }).await?;
+        tracing::info!(by, name, "stored the settings of a backup plan");
+        self.show_plan(&name)
+    }
+
+    /// The IDs of volumes, which must be in one partition.
+    async fn volume_ids(&self, names: &[String]) -> Result<Vec<u32>, Problem> {
+        let mut ids = Vec::<VolumeId>::new();
+        for name in names {
+            let found = volumes::volume_named(self.service.as_ref(), name).await.map_err(unavailable)?;
+            let missing = || {
+                Problem::new(
+                    Code::NotFound,
+                    format!("volume {name} does not exist; see `holdfast volume list`"),
+                )
+            };
+            let id = found.filter(|volume| !volume.is_deleted()).ok_or_else(missing)?.id;
+            require(
+                ids.first()
+                    .is_none_or(|first| self.service.partition_of(*first) == self.service.partition_of(id)),
+                Code::Refused,
+                format!(
+                    "volumes {} and {name} are in different metadata partitions; give each its own plan",
+                    names[0]
+                ),
+            )?;
+            ids.push(id);
+        }
+        Ok(ids.into_iter().map(|id| id.0).collect())
+    }
+
+    pub(super) async fn change_plan(
+        &self,
+        by: &str,
+        name: &str,
+        change: PlanChange,
+    ) -> Result<Answer, Problem> {
+        match change {
+            PlanChange::Show => return self.show_plan(name),
+            PlanChange::Now => {
+                self.plan(name)?;
+                self.require_worker().await?;
+            }
+            _ => {}
+        }
+        let _turn = self.turn().await?;
+        if change == PlanChange::Delete && self.get::<PlanRecord>(name).is_none() {
+            return Ok(Answer::Done);
+        }
+        let (mut plan, subject) = (self.plan(name)?, Subject::Plan(name.to_owned()));
+        match &change {
+            PlanChange::Show => {}
+            PlanChange::Set { schedule, paused } => {
+                if let Some(schedule) = schedule {
+                    plan.set_schedule(validate::schedule(schedule)?, self.now().secs());
+                }
+                plan.spec.paused = paused.unwrap_or(plan.spec.paused);
+                self.store_settings(plan).await?;
+            }
+            PlanChange::Now => {
+                check_can_run(&self.state.lock(), &plan)?;
+                plan.manual.requested = self.number().max(plan.manual.requested + 1);
+                let target = Subject::Target(plan.spec.target.clone());
+                // The caller may just have corrected what made the last attempt fail.
+                let end_pauses =
+                    |state: &mut State| state.retries.retain(|one, _| *one != subject && *one != target);
+                self.put_and(name, plan, end_pauses).await?;
+            }
+            PlanChange::Reset => {
+                self.change_row(plan.row(), Action::Reset).await?;
+                if plan.request().is_some() {
+                    (plan.manual.finished, plan.manual_backup) = (plan.manual.requested, None);
+                }
+                plan.changed = self.number();
+                self.put_and(name, plan, |state| state.restart(&subject)).await?;
+            }
+            PlanChange::Delete => {
+                self.change_row(plan.row(), Action::Delete).await?;
+                self.delete::<PlanRecord>(name).await?;
+            }
+        }
+        tracing::info!(by, name, ?change, "changed a backup plan");
+        if change == PlanChange::Delete { Ok(Answer::Done) } else { self.show_plan(name) }
+    }
+
+    /// Stores a plan. A running task would expire backups by the schedule that it was given, so a change of that restarts it.
+    async fn store_settings(&self, mut plan: PlanRecord) -> Result<(), Problem> {
+        let name = plan.spec.name.clone();
+        let is_same = |old: PlanRecord| {
+            (&old.spec.schedule, old.spec.paused) == (&plan.spec.schedule, plan.spec.paused)
+        };
+        if self.get(&name).is_none_or(is_same) {
+            return self.put(&name, plan).await;
+        }
+        plan.changed = self.number();
+        let series = plan.series.map(|series| Subject::Series(series_name(&plan.spec.target, series)));
+        let subjects = series.into_iter().chain([Subject::Plan(name.clone())]);
+        self.put_and(&name, plan, |state| subjects.for_each(|subject| state.restart(&subject))).await
+    }
+
+    fn plan(&self, name: &str) -> Result<PlanRecord, Problem> {
+        self.get(name).ok_or_else(|| not_found("plan", name, "plan list"))
+    }
+
+    fn show_plan(&self, name: &str) -> Result<Answer, Problem> {
+        let plan = self.plan(name)?;
+        Ok(Answer::Plan(Box::new(self.state.lock().plan_report(&plan, self.now()))))
+    }
+
+    /// Records a backup of the task with this number.
+    pub(super) async fn note_backup(&self, name: &str, taken: &Taken, number: u64) -> Result<(), Problem> {
+        let (mut plan, now) = (self.plan(name)?, self.now().secs());
+        let (lock, series) =
+            (self.target(&plan.spec.target)?.spec.lock_seconds, series_name(&plan.spec.target, taken.series));
+        let is_new = self.get::<SeriesRecord>(&series).is_none();
+        let update = |series: &mut SeriesRecord| {
+            if is_new || lock.is_none() {
+                // All objects of a new series were uploaded after its snapshot.
+                series.locked_until = lock.map(|lock| taken.backup.taken + 2 * lock);
+            }
+            if is_new {
+                series.maintained = now;
+            } else if series.has_damage() {
+                // The damaged backups may have expired.
+                series.maintained = 0;
+            }
+        };
+        self.change_series(&series, update).await?;
+        plan.note(taken, number / 1_000, now);
+        plan.warning = plan.warning.as_deref().map(shortened);
+        self.put(name, plan).await
+    }
+
+    /// Deletes the rows that have no record, and creates those that are missing.
+    pub(super) async fn match_rows(&self) -> Result<(), Problem> {
+        let _turn = self.turn().await?;
+        let answer =
+            step(async { self.service.read(PlanQuery::All.into()).await.map_err(unavailable) }).await?;
+        let namespace::Answer::Snapshots(SnapshotAnswer::BackupPlan(PlanAnswer::All(rows))) = answer else {
+            return Err(unavailable(format!("cannot list the rows of backup plans: {answer:?}")));
+        };
+        let (mut unknown, mut missing) = (BTreeSet::from_iter(rows), Vec::new());
+        {
+            let state = self.state.lock();
+            for plan in state.records.plans.values() {
+                if !unknown.remove(&plan.row()) && !state.is_stopped(plan) {
+                    missing.push((plan.row(), set(&plan.volume_ids)));
+                }
+            }
+        }
+        for (row, action) in unknown.into_iter().map(|row| (row, Action::Delete)).chain(missing) {
+            match self.change_row(row, action).await {
+                Err(problem) if problem.code == Code::Unavailable => return Err(problem),
+                // The plan's backups fail, and say why.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn change_row(&self, plan: PlanId, action: Action) -> Result<(), Problem> {
+        let is_set = matches!(action, Action::Set(_));
+        let envelope =
+            Envelope { slot: None, command: Command::from(backup_plans::PlanChange { plan, action }) };
+        // What frees space must work while the metadata is full.
+        let call = if is_set { self.service.call(envelope) } else { self.service.call_promised(envelope) };
+        match step(async { call.await.map_err(unavailable) }).await? {
+            Reply::Done => Ok(()),
+            Reply::Failed(Errno::ENOENT) if !is_set => Ok(()),
+            Reply::Failed(Errno::ENOENT) => {
+                Err(Problem::new(Code::NotFound, "the plan's volumes were deleted"))
+            }
+            Reply::Failed(Errno::E2BIG) => Err(Problem::new(
+                Code::Refused,
+                format!("a volume can be in at most {PLANS_PER_VOLUME_MAX} plans"),
+            )),
+            Reply::Failed(Errno::EAGAIN) => {
+                Err(unavailable("a volume is being rolled back; try again when that is done"))
+            }
+            other => Err(unavailable(format!("cannot change the plan's row: {other:?}"))),
+        }
+    }
+}
+
+fn set(volume_ids: &[u32]) -> Action {
+    Action::Set(volume_ids.iter().copied().map(VolumeId).collect())
+}
+
+/// Whether there is room for the plan `name` with so many volumes.
+fn check_limits(state: &State, name: &str, volumes: usize) -> Result<(), Problem> {
+    let others = state.records.plans.values().filter(|plan| plan.spec.name != name);
+    let (plans, volumes) =
+        others.fold((1, volumes), |(plans, all), plan| (plans + 1, all + plan.volume_ids.len()));
+    require(
+        plans <= PLANS_MAX && volumes <= PLANNED_VOLUMES_MAX,
+        Code::Refused,
+        format!(
+            "there can be at most {PLANS_MAX} plans with {PLANNED_VOLUMES_MAX} volumes in all; combine or delete some"
+        ),
+    )
+}
+
+fn check_can_run(state: &State, plan: &PlanRecord) -> Result<(), Problem> {
+    require(!state.is_drill, Code::Refused, "this installation is a drill, which takes no backups")?;
+    require(
+        !state.is_stopped(plan),
+        Code::Refused,
+        format!("the volumes of plan {} are deleted", plan.spec.name),
+    )
+}

@@ -1,0 +1,284 @@
+//! The status of targets, plans and restores.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use status::problem::{Code, Problem};
+use status::text::{count, listed};
+use status::volume_backup::{
+    Coverage, DamagedFile, PlanReport, PlanSpec, PlanState, Progress, RestoreReport, RestoreState,
+    TargetReport, TargetState, VolumeBackupsReport,
+};
+
+use super::{Running, State, Time};
+use crate::protocol::Subject;
+use crate::records::{Phase, PlanRecord, RestoreRecord, TargetRecord};
+
+/// How many restores that have ended are in the status.
+const ENDED_LISTED: usize = 32;
+
+const NO_WORKER: &str = "no process runs volume backups; start `holdfast replicator` of this release";
+const DRILL: &str = "this installation is a drill, which takes no backups";
+const UNWRITABLE: &str = "its credentials allow no uploads, so it can only be used for restores";
+
+impl State {
+    /// The refusal of a request that needs the worker.
+    pub(crate) fn no_worker() -> Problem {
+        Problem::new(Code::NoBackupWorker, NO_WORKER)
+    }
+
+    pub(crate) fn report(&self, now: Time) -> VolumeBackupsReport {
+        let records = &self.records;
+        let mut restores: Vec<&RestoreRecord> = records.restores.values().collect();
+        restores.sort_by_key(|restore| Reverse(restore.ended.unwrap_or(u64::MAX)));
+        restores.truncate(restores.partition_point(|restore| restore.ended.is_none()) + ENDED_LISTED);
+        restores.sort_by_key(|restore| &restore.spec.name);
+        let brief = |restore| RestoreReport {
+            damaged_files: Vec::new(),
+            path_policies: Vec::new(),
+            ..self.restore_report(restore, now)
+        };
+        VolumeBackupsReport {
+            worker: self.active_worker(now).map(|worker| worker.node.clone()),
+            targets: records.targets.values().map(|target| self.target_report(target, now)).collect(),
+            plans: records.plans.values().map(|plan| self.plan_report(plan, now)).collect(),
+            restores: restores.into_iter().map(brief).collect(),
+        }
+    }
+
+    /// What belongs among the problems of the whole installation: one of each kind at most.
+    pub(crate) fn problems(&self, report: &VolumeBackupsReport, now: Time) -> Vec<Problem> {
+        let plans = |is_meant: fn(&PlanReport) -> bool| -> Vec<String> {
+            report
+                .plans
+                .iter()
+                .filter(|plan| is_meant(plan))
+                .map(|plan| format!("plan {}", plan.spec.name))
+                .collect()
+        };
+        let (overdue, mut at_risk) = (plans(|plan| plan.overdue), plans(|plan| plan.at_risk.is_some()));
+        let targets = report.targets.iter().filter(|target| target.is_at_risk());
+        at_risk.extend(targets.map(|target| format!("target {}", target.spec.name)));
+        let is_needed =
+            !report.plans.is_empty() || report.targets.iter().any(|one| one.spec.lock_seconds.is_some());
+        let summary = |code, what: &str, names: Vec<String>| {
+            let message = format!("volume backups are {what} ({}); see `holdfast doctor`", listed(&names));
+            (!names.is_empty()).then(|| Problem::new(code, message))
+        };
+        [
+            (is_needed && !self.is_drill && self.lacks_worker(now)).then(State::no_worker),
+            summary(Code::VolumeBackupOverdue, "overdue", overdue),
+            summary(Code::VolumeBackupAtRisk, "at risk", at_risk),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+
+    pub(crate) fn target_report(&self, target: &TargetRecord, now: Time) -> TargetReport {
+        let (name, is_read_only) = (&target.spec.name, self.is_read_only(target));
+        let series = || self.records.series_of(name);
+        let mut subjects = series().map(|(name, _)| Subject::Series(name.clone()));
+        let failure =
+            self.target_failure(target).or_else(|| subjects.find_map(|subject| self.failure(&subject)));
+        let state = match (&failure, target.surveyed) {
+            (Some(_), _) => TargetState::Failing,
+            (None, Some(_)) => TargetState::Ready,
+            (None, None) => TargetState::Untested,
+        };
+        let damaged_backups =
+            series().map(|(_, series)| series.verification.damaged_backups.len() as u64).sum();
+        let locks = series().filter_map(|(_, series)| series.locked_until).chain(target.locked_until);
+        let locked_until = locks.min().filter(|_| target.spec.lock_seconds.is_some());
+        let mut problems = Vec::new();
+        let mut add = |code, message: String| problems.push(Problem::new(code, message).about(name));
+        if damaged_backups > 0 {
+            let damaged = count(damaged_backups, "damaged backup");
+            add(
+                Code::VolumeBackupAtRisk,
+                format!("target {name} has {damaged}; `holdfast backup verify` names the files"),
+            );
+        }
+        if self.is_lapsing(target, locked_until, now) {
+            let cause = failure.as_deref().unwrap_or(if self.lacks_worker(now) {
+                NO_WORKER
+            } else {
+                "it is under way"
+            });
+            add(
+                Code::VolumeBackupAtRisk,
+                format!("the renewal of the locks in target {name} is late: {cause}"),
+            );
+        }
+        if target.spec.lock_seconds.is_none() && !is_read_only {
+            let message =
+                format!("target {name} has no Object Lock, so stolen credentials can delete its backups");
+            add(Code::VolumeBackupUnlocked, message);
+        }
+        TargetReport {
+            spec: target.spec.clone(),
+            state,
+            message: failure.or_else(|| self.lack_of_worker(now).filter(|_| target.surveyed.is_none())),
+            last_verified: series().filter_map(|(_, series)| series.verified).max(),
+            damaged_backups,
+            locked_until,
+            problems,
+        }
+    }
+
+    /// Why a target has not passed its last test.
+    fn target_failure(&self, target: &TargetRecord) -> Option<String> {
+        let is_unwritable = target.surveyed.is_some() && !target.is_writable && !self.is_read_only(target);
+        let failure = self.failure(&Subject::Target(target.spec.name.clone()));
+        failure.or_else(|| is_unwritable.then(|| UNWRITABLE.to_owned()))
+    }
+
+    /// Whether less remains of a lock than the target promises.
+    fn is_lapsing(&self, target: &TargetRecord, locked_until: Option<u64>, now: Time) -> bool {
+        let lock = target.spec.lock_seconds.filter(|_| !self.is_drill);
+        lock.zip(locked_until).is_some_and(|(lock, until)| until < now.secs() + lock)
+    }
+
+    pub(crate) fn plan_report(&self, plan: &PlanRecord, now: Time) -> PlanReport {
+        let (spec, subject) = (&plan.spec, Subject::Plan(plan.spec.name.clone()));
+        let (running, target) = (self.running_task(&subject, now), self.records.targets.get(&spec.target));
+        let of_target =
+            target.filter(|target| !target.is_writable).and_then(|target| self.target_failure(target));
+        let failure =
+            of_target.map(|why| format!("target {}: {why}", spec.target)).or_else(|| self.failure(&subject));
+        let is_due = self.backup_due_since(plan, now.secs()).is_some();
+        let is_active = !self.is_drill && !self.is_stopped(plan);
+        let (state, message) = match running {
+            _ if self.is_drill => (PlanState::Paused, Some(DRILL.to_owned())),
+            _ if !is_active => {
+                (PlanState::Stopped, Some("its volumes are deleted; its backups stay".to_owned()))
+            }
+            // An attempt that has transferred nothing yet may well end as the last one did.
+            Some(running) if failure.is_none() || running.progress.done_bytes > 0 => {
+                (PlanState::Running, None)
+            }
+            _ if is_due && self.lacks_worker(now) => (PlanState::Waiting, self.lack_of_worker(now)),
+            _ if is_due && failure.is_some() => (PlanState::Failing, failure),
+            _ if is_due => (PlanState::Waiting, None),
+            _ if spec.paused => (PlanState::Paused, None),
+            _ => (PlanState::Idle, None),
+        };
+        let name = |(id, name): (&u32, &String)| {
+            self.volumes.get(id).cloned().flatten().unwrap_or_else(|| name.clone())
+        };
+        let volumes = || plan.volume_ids.iter().zip(&spec.volumes);
+        let deleted: Vec<_> =
+            volumes().filter(|(id, _)| self.is_deleted(**id)).map(|(_, name)| name).collect();
+        let omitted = (is_active && !deleted.is_empty())
+            .then(|| format!("it omits deleted volumes: {}", listed(deleted)));
+        PlanReport {
+            spec: PlanSpec {
+                name: spec.name.clone(),
+                target: spec.target.clone(),
+                volumes: volumes().map(name).collect(),
+                schedule: spec.schedule.clone(),
+                paused: spec.paused,
+                claims: BTreeMap::new(),
+                owner: spec.owner.clone(),
+            },
+            state,
+            message,
+            progress: running.map(|running| running.progress),
+            last_complete: plan.last_complete.clone(),
+            interval_seconds: plan.interval(),
+            next: plan.next(now.secs()).filter(|_| is_active),
+            overdue: self.is_overdue(plan, now),
+            at_risk: self.risk(plan, now),
+            warning: plan.warning.clone().or(omitted),
+            manual: plan.manual,
+            manual_backup: plan.manual_backup.clone(),
+        }
+    }
+
+    fn is_overdue(&self, plan: &PlanRecord, now: Time) -> bool {
+        !self.is_drill && !self.is_stopped(plan) && plan.is_overdue(now.secs())
+    }
+
+    fn risk(&self, plan: &PlanRecord, now: Time) -> Option<String> {
+        let (newest, target) = (plan.newest.as_ref()?, self.records.targets.get(&plan.spec.target)?);
+        let locked_until = self.records.series_of_plan(plan).and_then(|series| series.locked_until);
+        if self.is_newest_damaged(plan) {
+            Some(format!("its newest backup, {}, is damaged", newest.id))
+        } else if newest.unreadable_files > 0 {
+            let files = count(newest.unreadable_files, "file");
+            Some(format!(
+                "its newest backup, {}, lacks {files} that could not be read; see `holdfast fsck`",
+                newest.id
+            ))
+        } else {
+            self.is_lapsing(target, locked_until, now).then(|| "the renewal of its locks is late".to_owned())
+        }
+    }
+
+    pub(crate) fn restore_report(&self, restore: &RestoreRecord, now: Time) -> RestoreReport {
+        let subject = Subject::Restore(restore.spec.name.clone());
+        let (running, failure) = (self.running_task(&subject, now), self.failure(&subject));
+        let (state, message) = match (restore.phase, running) {
+            (Phase::Done, _) => (RestoreState::Done, restore.message.clone()),
+            (Phase::Failed, _) => (RestoreState::Failed, restore.message.clone()),
+            (Phase::Copying, Some(running)) if failure.is_none() || running.progress.done_bytes > 0 => {
+                (RestoreState::Running, running.waiting.clone())
+            }
+            (Phase::Finishing, _) => (RestoreState::Running, failure),
+            (Phase::Locating | Phase::Copying, _) => {
+                (RestoreState::Waiting, self.lack_of_worker(now).or(failure))
+            }
+            _ => (RestoreState::Waiting, failure),
+        };
+        let source = restore.source.as_ref();
+        let total_bytes = source.map(|source| source.used_bytes);
+        let done_bytes =
+            total_bytes.filter(|_| matches!(restore.phase, Phase::Finishing | Phase::Done)).unwrap_or(0);
+        let file = |path: &String| {
+            let source = source?;
+            Some(DamagedFile {
+                backup: source.manifest.id.to_string(),
+                volume: source.volume.clone(),
+                path: path.clone(),
+            })
+        };
+        RestoreReport {
+            spec: restore.spec.clone(),
+            state,
+            message,
+            started: restore.id / 1_000,
+            progress: running.map_or(Progress { done_bytes, total_bytes }, |running| running.progress),
+            damaged: restore.damaged,
+            damaged_files: restore.damaged_paths.iter().filter_map(file).collect(),
+            path_policies: source.map(|source| source.path_policies.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// The plans of each volume that has any, by its ID.
+    pub(crate) fn coverage(&self, now: Time) -> BTreeMap<u32, Coverage> {
+        let mut all = BTreeMap::<u32, Coverage>::new();
+        for plan in self.records.plans.values() {
+            let (taken, is_overdue) =
+                (plan.last_complete.as_ref().map(|last| last.taken), self.is_overdue(plan, now));
+            for volume in &plan.volume_ids {
+                let coverage = all.entry(*volume).or_default();
+                coverage.plans.push(plan.spec.name.clone());
+                coverage.last_complete = coverage.last_complete.max(taken);
+                coverage.overdue |= is_overdue;
+            }
+        }
+        all
+    }
+
+    fn running_task(&self, subject: &Subject, now: Time) -> Option<&Running> {
+        self.active_worker(now).and(self.running.get(subject))
+    }
+
+    fn failure(&self, subject: &Subject) -> Option<String> {
+        self.retries.get(subject).map(|retry| retry.message.clone())
+    }
+
+    fn lack_of_worker(&self, now: Time) -> Option<String> {
+        self.lacks_worker(now).then(|| NO_WORKER.to_owned())
+    }
+}

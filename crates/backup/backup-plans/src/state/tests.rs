@@ -1,0 +1,222 @@
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use backup_format::{BackupId, ManifestName, SeriesId};
+use status::problem::Code;
+use status::volume_backup::{LastBackup, PlanSpec, PlanState, Progress, TargetSpec};
+
+use super::{SILENT, State, Time};
+use crate::protocol::{Assignment, CheckIn, Subject, Taken, TaskId, TaskReport, Work};
+use crate::records::{PlanRecord, SeriesRecord, TargetRecord, series_name};
+
+const HOUR: u64 = 3_600;
+const START: u64 = 2_400 * HOUR;
+const SLOTS: usize = 4;
+
+fn at(seconds: u64) -> Time {
+    Time { millis: (START + seconds) * 1_000, elapsed: Duration::from_secs(seconds) }
+}
+
+/// Tested targets with so many hourly plans each, which are named `TARGET-NUMBER`.
+fn cluster(targets: &[(&str, u32)]) -> State {
+    let mut state = State::default();
+    for (target, plans) in targets {
+        let spec = TargetSpec { name: (*target).into(), ..TargetSpec::default() };
+        let record =
+            TargetRecord { spec, surveyed: Some(START), is_writable: true, ..TargetRecord::default() };
+        state.records.targets.insert((*target).into(), record);
+        for number in 0..*plans {
+            let spec = PlanSpec {
+                name: format!("{target}-{number}"),
+                target: (*target).into(),
+                volumes: vec![format!("v{number}")],
+                schedule: "1h:2".into(),
+                ..PlanSpec::default()
+            };
+            let plan = PlanRecord { spec, volume_ids: vec![number], since: START, ..PlanRecord::default() };
+            state.records.plans.insert(plan.spec.name.clone(), plan);
+        }
+    }
+    state
+}
+
+fn check_in(state: &mut State, node: &str, tasks: &[TaskId], now: Time) -> Assignment {
+    let report = |id: &TaskId| TaskReport {
+        id: id.clone(),
+        progress: Progress::default(),
+        waiting: None,
+        result: None,
+    };
+    state.check_in(
+        node,
+        CheckIn { slots: SLOTS, tasks: tasks.iter().map(report).collect(), ..CheckIn::default() },
+        now,
+    );
+    state.assign(node, tasks, now)
+}
+
+fn ids(assignment: Assignment) -> Vec<TaskId> {
+    assignment.keep.into_iter().chain(assignment.start.into_iter().map(|task| task.id)).collect()
+}
+
+fn plan<'a>(state: &'a mut State, name: &str) -> &'a mut PlanRecord {
+    state.records.plans.get_mut(name).expect("the plan")
+}
+
+/// Records a complete backup, and returns its name.
+fn complete(state: &mut State, name: &str, now: Time) -> ManifestName {
+    let id = BackupId { series: SeriesId(7), number: now.secs() };
+    let backup = LastBackup { id: id.to_string(), taken: now.secs(), ..LastBackup::default() };
+    let taken = Taken {
+        backup,
+        series: id.series,
+        is_manual: false,
+        is_resumed: false,
+        request: None,
+        warning: None,
+    };
+    plan(state, name).note(&taken, now.secs(), now.secs());
+    state.restart(&Subject::Plan(name.into()));
+    ManifestName { id, time: now.secs(), hash: [0; 32] }
+}
+
+fn codes(state: &State, now: Time) -> Vec<Code> {
+    state.problems(&state.report(now), now).iter().map(|problem| problem.code).collect()
+}
+
+#[test]
+fn targets_whose_tasks_hang_or_fail_delay_no_other_and_the_tasks_stay_bounded() {
+    // More unreachable targets than there are slots. The tasks of the first never end, and those of the others fail.
+    let dead: Vec<String> = (0..10).map(|number| format!("dead{number}")).collect();
+    let targets: Vec<_> = dead.iter().map(|name| (name.as_str(), 5)).chain([("good", 40)]).collect();
+    let (mut state, mut tasks, mut taken) = (cluster(&targets), Vec::new(), BTreeMap::<String, u32>::new());
+    for now in (0..100).map(at) {
+        tasks = ids(check_in(&mut state, "a", &tasks, now));
+        assert!(tasks.len() <= 2 * SLOTS, "{tasks:?}");
+        for TaskId { subject, .. } in &tasks {
+            let Subject::Plan(name) = subject else { panic!("{subject:?}") };
+            if name.starts_with("good") {
+                complete(&mut state, name, now);
+                *taken.entry(name.clone()).or_default() += 1;
+            } else if !name.starts_with("dead0") {
+                state.running.remove(subject);
+                state.fail(subject.clone(), "timed out", now);
+            }
+        }
+    }
+    assert_eq!(taken.into_values().collect::<Vec<_>>(), [1; 40]);
+}
+
+#[test]
+fn a_manual_backup_starts_although_scheduled_ones_fill_the_slots() {
+    let mut state = cluster(&[("t", 9)]);
+    let tasks = ids(check_in(&mut state, "a", &[], at(0)));
+    assert_eq!(tasks.len(), SLOTS);
+    let manual = plan(&mut state, "t-8");
+    (manual.spec.paused, manual.manual.requested) = (true, 5);
+    let Assignment { keep, start, .. } = check_in(&mut state, "a", &tasks, at(1));
+    assert_eq!((keep, start.len()), (tasks, 1));
+    assert!(matches!(&start[0].work, Work::Backup { plan, request: Some(5), .. } if plan.schedule == "none"));
+}
+
+#[test]
+fn a_failed_backup_is_repeated_after_growing_pauses() {
+    let (mut state, mut attempts) = (cluster(&[("t", 1)]), Vec::new());
+    for second in 0..20 {
+        for TaskId { subject, .. } in ids(check_in(&mut state, "a", &[], at(second))) {
+            attempts.push(second);
+            state.running.remove(&subject);
+            state.fail(subject, "no\nroom", at(second));
+        }
+    }
+    assert_eq!(attempts, [0, 1, 3, 7, 15]);
+    let plan = state.report(at(20)).plans.remove(0);
+    assert_eq!((plan.state, plan.message.as_deref()), (PlanState::Failing, Some("no room")));
+}
+
+#[test]
+fn a_restarted_worker_gets_its_tasks_again_and_a_second_one_waits_for_silence() {
+    let mut state = cluster(&[("t", 2)]);
+    let tasks = ids(check_in(&mut state, "a", &[], at(0)));
+    assert_eq!(ids(check_in(&mut state, "a", &[], at(1))), tasks);
+    assert_eq!(ids(check_in(&mut state, "b", &[], at(2))), []);
+    let later = at(1 + SILENT.as_secs());
+    assert_eq!(check_in(&mut state, "b", &[], later).start.len(), 2);
+    assert_eq!(ids(check_in(&mut state, "a", &tasks, later)), []);
+}
+
+#[test]
+fn a_new_leader_lets_tasks_continue_unless_their_settings_have_changed() {
+    let mut old = cluster(&[("t", 3), ("u", 1)]);
+    let tasks = ids(check_in(&mut old, "a", &[], at(0)));
+    old.records.plans.remove("t-1");
+    plan(&mut old, "t-2").changed = at(1).millis;
+    old.records.targets.get_mut("u").expect("the target").changed = at(1).millis;
+    let Assignment { keep, start, .. } = check_in(&mut State::new(old.records, false), "a", &tasks, at(2));
+    let started: Vec<_> = start.into_iter().map(|task| task.id.subject).collect();
+    assert_eq!(keep, tasks[..1]);
+    assert_eq!(started, ["t-2", "u-0"].map(|name| Subject::Plan(name.into())));
+}
+
+#[test]
+fn the_leader_reports_an_overdue_plan_without_a_worker_until_its_volume_is_deleted() {
+    let mut state = cluster(&[("t", 1)]);
+    complete(&mut state, "t-0", at(0));
+    assert_eq!(
+        codes(&state, at(1)),
+        [],
+        "a new leader waits for the worker, and a missing lock is only a warning"
+    );
+    assert_eq!(state.report(at(1)).targets[0].problems[0].code, Code::VolumeBackupUnlocked);
+    assert_eq!(codes(&state, at(2 * HOUR)), [Code::NoBackupWorker]);
+    let late = at(2 * HOUR + 1);
+    assert_eq!(codes(&state, late), [Code::NoBackupWorker, Code::VolumeBackupOverdue]);
+    assert!(state.coverage(late)[&0].overdue);
+    state.volumes.insert(0, None);
+    assert_eq!(ids(check_in(&mut state, "a", &[], late)), []);
+    assert_eq!((codes(&state, late), state.report(late).plans[0].state), (vec![], PlanState::Stopped));
+}
+
+#[test]
+fn a_damaged_newest_backup_is_replaced_at_once_and_the_target_stays_at_risk() {
+    let mut state = cluster(&[("t", 1)]);
+    let damaged = complete(&mut state, "t-0", at(0));
+    let mut series = SeriesRecord { maintained: START, ..SeriesRecord::default() };
+    series.verification.damaged_backups.push(damaged);
+    state.records.series.insert(series_name("t", damaged.id.series), series);
+    assert!(state.report(at(1)).plans[0].at_risk.is_some());
+    assert_eq!(check_in(&mut state, "a", &[], at(1)).start.len(), 1);
+    complete(&mut state, "t-0", at(2));
+    assert_eq!(ids(check_in(&mut state, "a", &[], at(3))), []);
+    assert_eq!(
+        (state.report(at(3)).plans.remove(0).at_risk, codes(&state, at(3))),
+        (None, vec![Code::VolumeBackupAtRisk])
+    );
+}
+
+#[test]
+fn the_locks_of_an_abandoned_series_are_renewed_before_they_count_as_lapsing() {
+    let mut state = cluster(&[("t", 0)]);
+    let target = state.records.targets.get_mut("t").expect("the target");
+    (target.spec.lock_seconds, target.locked_until) = (Some(HOUR), Some(2 * START));
+    let series =
+        SeriesRecord { maintained: START, locked_until: Some(START + 2 * HOUR), ..SeriesRecord::default() };
+    state.records.series.insert(series_name("t", SeriesId(7)), series);
+    assert_eq!(ids(check_in(&mut state, "a", &[], at(1))), []);
+    let start = check_in(&mut state, "a", &[], at(HOUR)).start;
+    assert!(matches!(start[0].work, Work::Maintain { plan: None, renews: true, is_daily: false, .. }));
+    assert_eq!(
+        (codes(&state, at(HOUR)), codes(&state, at(HOUR + 1))),
+        (vec![], vec![Code::VolumeBackupAtRisk])
+    );
+}
+
+#[test]
+fn a_drill_only_reads_the_targets() {
+    let mut state = State::new(cluster(&[("t", 1)]).records, true);
+    state.records.series.insert(series_name("t", SeriesId(7)), SeriesRecord::default());
+    let later = at(48 * HOUR);
+    let start = check_in(&mut state, "a", &[], later).start;
+    assert!(matches!(&start[..], [task] if matches!(task.work, Work::Survey) && task.targets[0].read_only));
+    assert_eq!(codes(&state, later), []);
+}
