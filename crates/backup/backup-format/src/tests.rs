@@ -1,1 +1,10 @@
 //! Tests of the format against a store in memory.
+
+mod costs;
+mod extraction;
+mod fixture;
+mod parsers;
+mod repository;
+mod sample;
+mod tree;
+mod verification;

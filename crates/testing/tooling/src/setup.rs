@@ -34,6 +34,8 @@ const PACKAGES: &[Package] = &[
     ("zstd", &["/usr/bin/zstd"]),
     ("time", &["/usr/bin/time"]),
     ("python3", &["/usr/bin/python3"]),
+    ("python3-cryptography", &["/usr/lib/python3/dist-packages/cryptography"]),
+    ("python3-zstandard", &["/usr/lib/python3/dist-packages/zstandard"]),
     ("libacl1-dev", &["/usr/include/sys/acl.h"]),
     ("librdmacm-dev", &["/usr/include/rdma/rdma_cma.h"]),
 ];
