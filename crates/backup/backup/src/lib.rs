@@ -10,6 +10,8 @@
 
 mod error;
 mod take;
+#[cfg(test)]
+mod tests;
 
 pub use error::{Error, ErrorKind};
 pub use take::{Job, Progress, Taken, Warning, newest, take};

@@ -19,7 +19,7 @@ use namespace::{
 use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 use store::DiskId;
-use types::{Nanos, SessionId, VolumeId, VolumeOptions};
+use types::{Ino, Nanos, SessionId, VolumeId, VolumeOptions};
 
 use crate::Faults;
 
@@ -226,6 +226,15 @@ impl Cluster {
             extents.unlock(VolumeKey::from_bytes(&self.key).unwrap());
         }
         extents
+    }
+
+    /// Flips a byte in the extent that starts at an offset of a file. A second call repairs it.
+    pub fn flip(&self, volume: VolumeId, ino: Ino, offset: u64) {
+        let answer = self.metadata().ask(Query::Map { volume, ino, start: 0, end: 1 << 40, max: 1_000 });
+        let Answer::Map { segments, .. } = answer else { panic!("{answer:?}") };
+        let (row, _) = segments.into_iter().find(|one| one.start == offset).unwrap().data.unwrap();
+        let group = self.groups().into_iter().find(|one| one.id == row.group).unwrap();
+        self.disk.rot(group.fragment(row.id, row.layout, 0), 5);
     }
 
     fn apply(&self, envelope: Envelope) -> Result<Reply, String> {

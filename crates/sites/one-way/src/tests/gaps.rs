@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use namespace::replication::{Action, KEPT_PREFIX};
-use namespace::{Answer, Command, ExtentRow, MapSegment, NAMESPACE_TABLE, NewKind, Query, Rows};
+use namespace::{Answer, Command, MapSegment, NAMESPACE_TABLE, NewKind, Query, Rows};
 use random::content;
 use site_fixture::{Cluster, ROOT};
 use types::{Encryption, Ino, SessionId, VolumeId, VolumeOptions};
@@ -35,13 +35,7 @@ async fn read(cluster: &Cluster, volume: VolumeId, ino: Ino) -> Vec<Option<Vec<u
 impl World {
     /// Flips a byte in the extent at an offset of a file. A second call repairs it.
     fn flip(&self, site: usize, ino: Ino, offset: u64) {
-        let cluster = &self.clusters[site];
-        let segment =
-            segments(cluster, self.volumes[site][0], ino).into_iter().find(|one| one.start == offset);
-        let (ExtentRow { id, group, layout, .. }, _) = segment.unwrap().data.unwrap();
-        cluster
-            .disk
-            .rot(cluster.groups().iter().find(|one| one.id == group).unwrap().fragment(id, layout, 0), 5);
+        self.clusters[site].flip(self.volumes[site][0], ino, offset);
     }
 
     async fn read(&self, site: usize, ino: Ino) -> Vec<Option<Vec<u8>>> {
