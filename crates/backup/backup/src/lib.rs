@@ -6,9 +6,11 @@
 //! | module | has |
 //! |---|---|
 //! | `take` | taking a backup: checkpoints, the synthetic full, fencing and foreign writers |
+//! | [`restore`] | restoring one volume of a backup as a new volume |
 //! | `error` | the errors of all operations |
 
 mod error;
+pub mod restore;
 mod take;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 //!
 //! The new volume is the secondary of a replication that has no peer and a reserved name. It is created under a
 //! temporary name, and gets its real one only when it can no longer be mounted. So no mount ever sees it empty, and a
-//! cancelled restore cannot delete a volume that somebody else has created.
+//! canceled restore cannot delete a volume that somebody else has created.
 
 use alloc::format;
 use alloc::string::String;
