@@ -124,7 +124,7 @@ fn log(world: &World, ino: Ino, number: u64) {
 }
 
 #[tokio::test]
-async fn a_restore_resumes_after_a_crash_at_every_step_and_is_unmountable_until_it_ends() {
+async fn a_restore_resumes_after_crashes_and_is_unmountable_until_it_ends() {
     let mut world = World::simple().await;
     world.work(&mut Random::new(1), 40).await;
     // Pages end inside these ranges, and between attributes whose keys have a long common prefix.
@@ -144,7 +144,7 @@ async fn a_restore_resumes_after_a_crash_at_every_step_and_is_unmountable_until_
     for is_encrypted in [false, true] {
         let (target, seen) = (Target::create(options(is_encrypted)), Mutex::new(Vec::new()));
         let mut is_imported = false;
-        // Each attempt gets one step further than the last, so every step is the first to fail in one of them.
+        // Each attempt may take one step more than the last, until that is enough for the rest.
         for step in 0.. {
             target.faults.arm(step, true);
             let attempt = async {
@@ -262,9 +262,7 @@ async fn a_canceled_restore_leaves_nothing_and_spares_the_volume_that_has_its_na
 
         let mut metadata = target.cluster.metadata();
         metadata.settle();
-        if let Answer::Extents(dead) =
-            metadata.ask(Query::DeadExtents { volume: target.volume, after: None, max: 99 })
-        {
+        if let Answer::Extents(dead) = metadata.ask(Query::DeadExtents { volume: target.volume, max: 99 }) {
             metadata.send(None, Command::DropExtents { ids: dead.iter().map(|row| row.id).collect() });
         }
         metadata.fsck();
