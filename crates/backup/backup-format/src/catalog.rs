@@ -87,7 +87,11 @@ impl Repository {
         Ok(listed.collect())
     }
 
-    async fn read_listed(&self, all: Vec<Listed>) -> Result<Vec<(Listed, Result<Manifest, Error>)>, Error> {
+    /// Reads listed manifests, as [`Repository::catalog`] does. Those that are gone by now are left out.
+    pub async fn read_listed(
+        &self,
+        all: Vec<Listed>,
+    ) -> Result<Vec<(Listed, Result<Manifest, Error>)>, Error> {
         let (mut waiting, mut tasks, mut read) = (all.into_iter(), JoinSet::new(), Vec::new());
         loop {
             while tasks.len() < PARALLEL

@@ -12,6 +12,7 @@
 //! | `names`, `bytes` | the IDs and names of objects; the parsing of binary fields |
 //! | `repository`, `marker` | the prefix of a bucket with its key, and the versions of its objects; what marks it as ours |
 //! | `manifest`, `catalog` | the description of one backup; listing and finding backups |
+//! | `marks` | which backups are kept, deleted, expired or being restored |
 //! | `chunk`, `pack_list` | references to chunks; the packs that a backup needs |
 //! | `writer`, `reader`, `cache` | filling and uploading packs; fetching chunks; the chunks that a reader keeps |
 //! | `entry`, `key` | the entries of the index, and their order |
@@ -33,6 +34,7 @@ mod index;
 mod key;
 mod manifest;
 mod marker;
+mod marks;
 mod names;
 mod pack_list;
 mod reader;
@@ -55,6 +57,7 @@ pub use index::{Contents, Index, Loaded, Scan};
 pub use key::{Key, Keys};
 pub use manifest::{Manifest, SealedManifest, VolumeManifest};
 pub use marker::MARKER;
+pub use marks::{HOLD_SECONDS, Mark, Marks, Standing, hold_object};
 pub use names::{BackupId, ManifestName, PackId, PackKind, SeriesId};
 pub use pack_list::{PackInfo, PackList};
 pub use reader::Reader;

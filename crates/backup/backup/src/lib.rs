@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `take` | taking a backup: checkpoints, the synthetic full, fencing and foreign writers |
 //! | [`restore`] | restoring one volume of a backup as a new volume |
+//! | `upkeep` | the test of a target; expiry, keeping and deleting; the renewal of locks; the daily verification |
 //! | `error` | the errors of all operations |
 
 mod error;
@@ -14,6 +15,7 @@ pub mod restore;
 mod take;
 #[cfg(test)]
 mod tests;
+pub mod upkeep;
 
 pub use error::{Error, ErrorKind};
 pub use take::{Job, Progress, Taken, Warning, newest, take};

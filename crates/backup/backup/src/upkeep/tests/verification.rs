@@ -1,0 +1,64 @@
+//! The daily verification.
+
+use backup_format::PackId;
+use memory_store::Kind;
+
+use super::rig::{Rig, SERIES};
+use crate::upkeep::Verification;
+
+/// The data pack of this backup.
+fn data_pack(rig: &Rig, number: u64) -> PackId {
+    let names = rig.store.names().into_iter().filter(|name| name.ends_with(".data"));
+    names.map(|name| PackId::of_object(&name).unwrap().1).find(|pack| pack.number == number).unwrap()
+}
+
+async fn verify(rig: &Rig, last: &Verification) -> Verification {
+    rig.upkeep.verify(SERIES, Some(&rig.live()), Some(last)).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_missing_pack_is_found_at_once_and_marks_the_backups_that_use_it() {
+    let rig = Rig::with_backups(Kind::Plain, "none", 5).await;
+    let pack = data_pack(&rig, 2);
+    rig.store.lose(&pack.object(SERIES));
+    let found = verify(&rig, &Verification::default()).await;
+    assert_eq!(Vec::from_iter(found.damaged_packs), [pack]);
+    assert_eq!(found.damaged_backups, rig.taken[1..4]);
+}
+
+#[tokio::test]
+async fn every_pack_is_read_once_in_a_hundred_days_and_damage_is_remembered() {
+    let rig = Rig::with_backups(Kind::Plain, "none", 2).await;
+    let (mut found, mut read) = (Verification::default(), 0);
+    for _ in 0..100 {
+        found = verify(&rig, &found).await;
+        read += found.packs_read;
+    }
+    assert_eq!(read, found.packs);
+
+    let (pack, store) = (data_pack(&rig, 2), rig.store.shared());
+    let intact = store.get(&pack.object(SERIES), None).await.unwrap();
+    rig.store.flip(&pack.object(SERIES), 50);
+    found.round = pack.random - 2;
+    for damaged in [&[][..], &rig.taken[1..], &rig.taken[1..]] {
+        found = verify(&rig, &found).await;
+        assert_eq!(found.damaged_backups, damaged);
+    }
+    store.put(&pack.object(SERIES), intact).await.unwrap();
+    assert!(verify(&rig, &found).await.damaged_packs.is_empty());
+}
+
+#[tokio::test]
+async fn only_the_writing_cluster_replaces_a_lost_copy_of_a_manifest() {
+    let rig = Rig::with_backups(Kind::Plain, "none", 2).await;
+    let ([first, _], [_, second]) = (rig.name(1).objects(), rig.name(2).objects());
+    rig.store.lose(&first);
+    rig.store.flip(&second, 30);
+    rig.store.take_counts();
+    assert_eq!(rig.upkeep.verify(SERIES, None, None).await.unwrap().damaged_backups, []);
+    assert_eq!(rig.store.counts().puts, 0);
+    verify(&rig, &Verification::default()).await;
+    for (number, object) in [(1, first), (2, second)] {
+        assert!(rig.name(number).matches(&rig.store.shared().get(&object, None).await.unwrap()));
+    }
+}
