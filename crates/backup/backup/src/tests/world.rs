@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup_format::{Depth, MARKER, Manifest, ManifestName, Repository, VolumeManifest, verify};
 use clock::SimClock;
@@ -210,9 +211,15 @@ impl World {
         self.volumes.iter().copied().map(count).collect()
     }
 
+    /// Lets so much time pass in the bucket that no series counts as being written.
+    pub(super) fn silence(&self) {
+        self.writer.clock.advance(Duration::from_secs(86_400));
+    }
+
     /// After [`World::back_up`]: deletes the series that the plan has left, and checks that only the kept backups remain.
     pub(super) async fn check_leaks(&mut self) {
         let (upkeep, live) = (self.writer.upkeep(), self.writer.newest().await.unwrap().unwrap().id.series);
+        self.silence();
         for series in upkeep.series().await.unwrap().into_iter().filter(|series| *series != live) {
             assert!(upkeep.delete_series(series).await.unwrap().is_gone);
             self.manual.retain(|name| name.id.series != series);

@@ -105,7 +105,8 @@ async fn a_series_that_is_deleted_during_a_backup_keeps_no_broken_one() {
         if paused.advance(polls).await {
             break;
         }
-        writer.successor().await.upkeep().delete_series(series).await.unwrap();
+        world.silence();
+        assert!(writer.successor().await.upkeep().delete_series(series).await.unwrap().is_gone);
         _ = paused.finish().await;
         assert_ne!(world.back_up().await.manifest.series, series, "after {polls} polls");
         world.check().await;
