@@ -116,7 +116,7 @@ pub enum VolumeBackupWhat {
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
 
-        /// Continue after damage, and keep what remains of each damaged file as NAME.partial.
+        /// Continue after damage, and keep what remains of each damaged file as NAME.NUMBER.partial.
         #[arg(long)]
         partial: bool,
 
