@@ -3,10 +3,10 @@
 use anyhow::anyhow;
 use operator::Tunnel;
 use operator::restore::{Choices, Started};
-use status::volume_backup::{BackedUpVolume, BackupEntry};
+use status::volume_backup::{BackedUpVolume, BackupEntry, RestoreReport, VolumeBackupRequest};
 
-use super::restore::outcome;
-use super::{report, warn};
+use super::restore::{outcome, restore_in};
+use super::{ask, report, warn};
 use crate::args::BackupRestoreArgs;
 use crate::job::Watch;
 use crate::output::print_line;
@@ -39,8 +39,14 @@ pub(super) async fn restore(
         operator::restore::wait(&client, namespace, started, show).await.map_err(printable)?;
     }
 
-    let mut restores = report(server).await?.restores;
-    restores.retain(|restore| all.iter().any(|started| started.volume == restore.spec.name));
+    // The leader has no record of a restore that has not begun, or that ended long ago.
+    let mut restores = Vec::new();
+    for RestoreReport { spec, .. } in report(server).await?.restores {
+        if all.iter().any(|started| started.volume == spec.name) {
+            restores
+                .push(restore_in(ask(server, VolumeBackupRequest::ShowRestore { name: spec.name }).await?)?);
+        }
+    }
     for Started { claim, volume, was_done } in &all {
         let line = match (was_done, args.no_wait) {
             (true, _) => {

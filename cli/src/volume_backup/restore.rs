@@ -101,7 +101,7 @@ async fn requests(server: &Server, specs: Vec<RestoreSpec>) -> anyhow::Result<Ve
     Ok(requests)
 }
 
-fn restore_in(answer: VolumeBackupAnswer) -> anyhow::Result<RestoreReport> {
+pub(super) fn restore_in(answer: VolumeBackupAnswer) -> anyhow::Result<RestoreReport> {
     let VolumeBackupAnswer::Restore(restore) = answer else { bail!(UNEXPECTED) };
     Ok(*restore)
 }

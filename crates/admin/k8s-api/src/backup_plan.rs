@@ -21,6 +21,7 @@ use crate::gateway::DNS_NAME;
     derive = "PartialEq",
     doc = "Scheduled volume backups of a group of claims. Holdfast creates one for each claim whose StorageClass has the parameter `backupTarget`. Deleting the resource deletes no backup.",
     validation = Rule::new("self.metadata.name.size() <= 63").message("the name of a BackupPlan must be at most 63 characters long"),
+    validation = Rule::new("!self.metadata.name.contains('.')").message("the name of a BackupPlan must not contain a dot"),
     printcolumn(name = "Target", type_ = "string", json_path = ".spec.target"),
     printcolumn(name = "Claims", type_ = "string", json_path = ".status.claims"),
     printcolumn(name = "State", type_ = "string", json_path = ".status.state"),
