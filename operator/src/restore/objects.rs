@@ -54,7 +54,7 @@ impl Objects {
         if modes.is_empty() {
             modes.push(AccessMode::ReadWriteOnce);
         }
-        let size = quantity(source.size_bytes);
+        let size = quantity(source.size_bytes.max(source.used_bytes));
         let only = |all: BTreeMap<String, String>, is_saved: fn(&str) -> bool| -> BTreeMap<String, String> {
             all.into_iter().filter(|(key, _)| is_saved(key)).collect()
         };

@@ -51,7 +51,7 @@ pub async fn run(
             }
             let mut spec = request(volume, source, bytes, partition::choose(volume, operator).await?);
             if volume.spec.redundancy().is_none() {
-                // The backup's redundancy may need more nodes than this cluster has.
+                // If this cluster has too few nodes for the backup's redundancy, the leader would fall back to one copy.
                 let copies = Redundancy::copies(default_copies(&service.cluster_id(), operator).await?);
                 spec.options.insert(VolumeOptions::REDUNDANCY.to_owned(), copies.to_string());
             }
@@ -155,8 +155,8 @@ fn require_done(report: &RestoreReport) -> Result<(), MetadataError> {
                 format!("the restore has failed: {}", why.as_deref().unwrap_or("the reason is unknown"));
             Err(Refusal::new(ErrorCode::Invalid, why).into())
         }
-        (_, Some(why)) => Err(later(format!("the restore is waiting: {why}"))),
-        (_, None) => Err(later(format!("restoring: {} %", percent.unwrap_or(0)))),
+        (RestoreState::Waiting, Some(why)) => Err(later(format!("the restore is waiting: {why}"))),
+        _ => Err(later(format!("restoring: {} %", percent.unwrap_or(0)))),
     }
 }
 

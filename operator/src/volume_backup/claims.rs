@@ -16,7 +16,7 @@ use crate::{Operator, claim, static_pv};
 /// The most bytes of labels and annotations that are saved of one claim, and of all claims of a plan. Tenants choose them, and
 /// the leader limits the size of a plan.
 const CLAIM_TEXT_MAX: usize = 1536;
-const PLAN_TEXT_MAX: usize = 8 << 10;
+const PLAN_TEXT_MAX: usize = 16 << 10;
 
 /// A volume's name, and its claim.
 pub(super) type Member = (String, SavedClaim);
