@@ -31,8 +31,8 @@ impl BackupWorker {
             placement: Arc::clone(&parts.placement),
             keys,
         };
-        let mut runner =
-            Runner::new(storage.into_site(identity.node, identity.starts), SLOTS, has_master_key);
+        let site = storage.into_site(identity.node, identity.starts);
+        let mut runner = Runner::new(site, identity.cluster.to_string(), SLOTS, has_master_key);
         let check_in = move |report| {
             let registry = Arc::clone(&registry);
             async move { Some(registry.check_in(Survey::THIS_MACHINE, report).await) }

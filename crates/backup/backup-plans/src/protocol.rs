@@ -95,18 +95,7 @@ pub enum Work {
     /// Tests a target, renews the lock of its marker, and lists its series: [`Finished::Surveyed`].
     Survey,
     /// Renews the locks of a series, or does its daily work, or both: [`Finished::Maintained`].
-    Maintain {
-        /// The series.
-        series: SeriesId,
-        /// The plan that writes it.
-        plan: Option<PlanRef>,
-        /// Whether to renew its locks.
-        renews: bool,
-        /// Whether to delete what has expired, and to verify the rest.
-        is_daily: bool,
-        /// The result of its last verification.
-        verification: Verification,
-    },
+    Maintain(Maintenance),
     /// Takes a backup, and then deletes those that have expired: [`Finished::BackedUp`].
     Backup {
         /// The plan.
@@ -143,6 +132,23 @@ pub enum Work {
         /// For a deletion: the plan that writes the backup's series.
         plan: Option<PlanRef>,
     },
+}
+
+/// What to do with a series.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Maintenance {
+    /// The series.
+    pub series: SeriesId,
+    /// The plan that writes it.
+    pub plan: Option<PlanRef>,
+    /// Whether to renew its locks.
+    pub renews: bool,
+    /// Whether to delete what has expired, and to verify the rest.
+    pub is_daily: bool,
+    /// Whether the daily work deletes the series if it has no backup.
+    pub is_discarded: bool,
+    /// The result of its last verification.
+    pub verification: Verification,
 }
 
 /// What the worker needs to know of a plan.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use backup::upkeep::Verification;
-use backup_format::SeriesId;
+use backup_format::{BackupId, ManifestName, SeriesId};
 use namespace::backup_plans::PlanId;
 use placement::Driver;
 use serde::de::DeserializeOwned;
@@ -78,6 +78,16 @@ impl Records {
     }
 }
 
+/// The backup that a user has named by its ID, or by the full name of its manifest.
+pub(crate) fn backup_id(text: &str) -> Option<BackupId> {
+    text.parse().ok().or_else(|| Some(text.parse::<ManifestName>().ok()?.id))
+}
+
+/// Whether a user's text names this backup.
+pub(crate) fn is_named(name: &ManifestName, text: &str) -> bool {
+    text.parse() == Ok(name.id) || text.parse() == Ok(*name)
+}
+
 /// The name of a series' record.
 pub(crate) fn series_name(target: &str, series: SeriesId) -> String {
     format!("{target}/{series}")
@@ -114,6 +124,8 @@ pub(crate) struct SeriesRecord {
     /// When it was last verified.
     pub(crate) verified: Option<u64>,
     pub(crate) verification: Verification,
+    /// Its plan was deleted before its first backup, so that nobody will use its packs.
+    pub(crate) is_discarded: bool,
 }
 
 impl SeriesRecord {
@@ -122,7 +134,7 @@ impl SeriesRecord {
     }
 
     pub(crate) fn is_damaged(&self, backup: &str) -> bool {
-        self.verification.damaged_backups.iter().any(|name| name.id.to_string() == backup)
+        self.verification.damaged_backups.iter().any(|name| is_named(name, backup))
     }
 }
 
@@ -134,7 +146,7 @@ pub(crate) struct PlanRecord {
     pub(crate) volume_ids: Vec<u32>,
     /// The volume that selects the partition of its row.
     pub(crate) home: u32,
-    /// The number of its creation, or of its last reset. Older tasks are obsolete.
+    /// The number of its creation, its last reset, or the last change of its schedule. Older tasks are obsolete.
     pub(crate) changed: u64,
     /// Since when its schedule has demanded backups this often.
     pub(crate) since: u64,

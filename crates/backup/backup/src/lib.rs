@@ -18,4 +18,4 @@ mod tests;
 pub mod upkeep;
 
 pub use error::{Error, ErrorKind};
-pub use take::{Job, Progress, Taken, Warning, newest, take};
+pub use take::{Job, Progress, Taken, Warning, newest, take, unfinished_series};

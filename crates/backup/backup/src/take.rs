@@ -195,6 +195,14 @@ pub async fn newest(service: &dyn MetaService, plan: &PlanId) -> Result<Option<M
     Ok(row::read_note(service, plan).await?.newest.map(|backup| backup.name))
 }
 
+/// The current series of a plan, unless it has a backup.
+///
+/// # Errors
+/// The plan does not exist, or the metadata service does not answer.
+pub async fn unfinished_series(service: &dyn MetaService, plan: &PlanId) -> Result<Option<SeriesId>, Error> {
+    row::read_unfinished_series(service, plan).await
+}
+
 /// One call of [`take`].
 #[derive(Clone, Copy)]
 pub(crate) struct Worker<'a> {

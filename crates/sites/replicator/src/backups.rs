@@ -25,7 +25,10 @@ pub(crate) struct Backups {
 
 impl Backups {
     pub(crate) fn new(site: Site, port: Arc<Port>, has_master_key: bool) -> Backups {
-        Backups { runner: Runner::new(site, SLOTS, has_master_key), port }
+        Backups {
+            runner: Runner::new(site, port.who.name().cluster.to_string(), SLOTS, has_master_key),
+            port,
+        }
     }
 
     /// Never returns.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use backup_format::BackupId;
 use status::problem::{Code, Problem};
 use status::volume_backup::{BackupState, Operation, Outcome, VolumeBackupAnswer as Answer};
 use tokio::time::{Instant, timeout_at};
@@ -10,7 +9,7 @@ use uuid::Uuid;
 
 use super::Registry;
 use crate::protocol::{Finding, Subject};
-use crate::records::{SeriesRecord, series_name};
+use crate::records::{SeriesRecord, backup_id, is_named, series_name};
 use crate::state::{Call, State, Time, target_of};
 use crate::{require, validate};
 
@@ -85,8 +84,7 @@ impl Registry {
             (_, Outcome::Backups(list)) => {
                 let state = self.state.lock();
                 for entry in list.backups.iter_mut().filter(|entry| entry.state != BackupState::Deleted) {
-                    let name =
-                        entry.id.parse::<BackupId>().ok().map(|id| series_name(&entry.target, id.series));
+                    let name = backup_id(&entry.id).map(|id| series_name(&entry.target, id.series));
                     let series = name.and_then(|name| state.records.series.get(&name));
                     if series.is_some_and(|series| series.is_damaged(&entry.id)) {
                         entry.state = BackupState::Damaged;
@@ -94,30 +92,21 @@ impl Registry {
                 }
                 Ok(())
             }
-            // The locks of a backup that had expired are no longer renewed.
-            (Some(Operation::Keep { backup, keep: true, .. }), _) => {
-                self.change_series_of(&backup, |series| series.locked_until = None).await
-            }
-            (Some(Operation::Delete { backup, .. }), _) => {
-                let forget = |series: &mut SeriesRecord| {
-                    series.verification.damaged_backups.retain(|name| name.id.to_string() != backup);
-                };
-                self.change_series_of(&backup, forget).await
-            }
+            (Some(Operation::Delete { backup, .. }), _) => self.forget_damage(&backup).await,
             _ => Ok(()),
         }
     }
 
-    async fn change_series_of(
-        &self,
-        backup: &str,
-        change: impl Fn(&mut SeriesRecord),
-    ) -> Result<(), Problem> {
-        let Ok(id) = backup.parse::<BackupId>() else { return Ok(()) };
-        let names: Vec<_> =
-            self.state.lock().records.targets.keys().map(|target| series_name(target, id.series)).collect();
-        for name in names.iter().filter(|name| self.get::<SeriesRecord>(name).is_some()) {
-            self.change_series(name, &change).await?;
+    /// A damaged backup that is deleted no longer puts its target at risk.
+    async fn forget_damage(&self, backup: &str) -> Result<(), Problem> {
+        let has_it =
+            |(name, series): (&String, &SeriesRecord)| series.is_damaged(backup).then(|| name.clone());
+        let names: Vec<_> = self.state.lock().records.series.iter().filter_map(has_it).collect();
+        for name in names {
+            self.change_series(&name, |series| {
+                series.verification.damaged_backups.retain(|one| !is_named(one, backup))
+            })
+            .await?;
         }
         Ok(())
     }

@@ -134,13 +134,23 @@ impl Registry {
                 plan.changed = self.number();
                 self.put_and(name, plan, |state| state.restart(&subject)).await?;
             }
-            PlanChange::Delete => {
-                self.change_row(plan.row(), Action::Delete).await?;
-                self.delete::<PlanRecord>(name).await?;
-            }
+            PlanChange::Delete => self.delete_plan(&plan).await?,
         }
         tracing::info!(by, name, ?change, "changed a backup plan");
         if change == PlanChange::Delete { Ok(Answer::Done) } else { self.show_plan(name) }
+    }
+
+    async fn delete_plan(&self, plan: &PlanRecord) -> Result<(), Problem> {
+        // No listing shows a series without a backup, so nobody else could delete its packs. The row may be gone already.
+        let row = plan.row();
+        let unfinished =
+            step(async { Ok(backup::unfinished_series(self.service.as_ref(), &row).await.ok().flatten()) })
+                .await?;
+        self.change_row(row, Action::Delete).await?;
+        self.delete::<PlanRecord>(&plan.spec.name).await?;
+        let Some(series) = unfinished else { return Ok(()) };
+        let discard = |series: &mut SeriesRecord| (series.is_discarded, series.maintained) = (true, 0);
+        self.change_series(&series_name(&plan.spec.target, series), discard).await
     }
 
     /// Stores a plan. A running task would expire backups by the schedule that it was given, so a change of that restarts it.

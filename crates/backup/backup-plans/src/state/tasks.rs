@@ -1,11 +1,10 @@
 //! What the worker is told about a task. It is taken from the records as they are when the task is sent.
 
-use backup_format::BackupId;
 use status::volume_backup::{Operation, TargetSpec};
 
 use super::{State, Time};
-use crate::protocol::{PlanRef, Subject, Task, TaskId, Work};
-use crate::records::{Phase, PlanRecord, split_series_name};
+use crate::protocol::{Maintenance, PlanRef, Subject, Task, TaskId, Work};
+use crate::records::{Phase, PlanRecord, backup_id, split_series_name};
 
 impl State {
     /// `None` if the subject needs no task any more.
@@ -32,14 +31,16 @@ impl State {
             Subject::Series(name) => {
                 let ((_, series), (renews, is_daily)) =
                     (split_series_name(name)?, self.series_work(name, now));
-                Work::Maintain {
+                let record = records.series.get(name)?;
+                Work::Maintain(Maintenance {
                     series,
                     plan: records.writer_of(series).map(reference),
                     renews,
                     // A renewal has its own slots, and must not occupy them with a verification.
                     is_daily: is_daily && !renews,
-                    verification: records.series.get(name)?.verification.clone(),
-                }
+                    is_discarded: record.is_discarded,
+                    verification: record.verification.clone(),
+                })
             }
             Subject::Plan(name) => {
                 let plan = records
@@ -78,7 +79,7 @@ impl State {
             Subject::Operation(id) => {
                 let operation = self.operations.get(id)?.operation.clone()?;
                 let deleted = match &operation {
-                    Operation::Delete { backup, .. } => backup.parse::<BackupId>().ok(),
+                    Operation::Delete { backup, .. } => backup_id(backup),
                     _ => None,
                 };
                 let plan = deleted.and_then(|backup| records.writer_of(backup.series));

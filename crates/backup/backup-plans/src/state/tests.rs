@@ -6,7 +6,7 @@ use status::problem::Code;
 use status::volume_backup::{LastBackup, PlanSpec, PlanState, Progress, TargetSpec};
 
 use super::{SILENT, State, Time};
-use crate::protocol::{Assignment, CheckIn, Subject, Taken, TaskId, TaskReport, Work};
+use crate::protocol::{Assignment, CheckIn, Maintenance, Subject, Taken, TaskId, TaskReport, Work};
 use crate::records::{PlanRecord, SeriesRecord, TargetRecord, series_name};
 
 const HOUR: u64 = 3_600;
@@ -204,7 +204,10 @@ fn the_locks_of_an_abandoned_series_are_renewed_before_they_count_as_lapsing() {
     state.records.series.insert(series_name("t", SeriesId(7)), series);
     assert_eq!(ids(check_in(&mut state, "a", &[], at(1))), []);
     let start = check_in(&mut state, "a", &[], at(HOUR)).start;
-    assert!(matches!(start[0].work, Work::Maintain { plan: None, renews: true, is_daily: false, .. }));
+    assert!(matches!(
+        start[0].work,
+        Work::Maintain(Maintenance { plan: None, renews: true, is_daily: false, .. })
+    ));
     assert_eq!(
         (codes(&state, at(HOUR)), codes(&state, at(HOUR + 1))),
         (vec![], vec![Code::VolumeBackupAtRisk])

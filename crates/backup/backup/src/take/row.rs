@@ -251,3 +251,12 @@ fn explain(errno: Errno) -> Error {
         }
     }
 }
+
+pub(super) async fn read_unfinished_series(
+    service: &dyn MetaService,
+    id: &PlanId,
+) -> Result<Option<SeriesId>, Error> {
+    let (plan, _) = state(service, id).await?;
+    let has_backup = decode::<Note>(&plan.manifest)?.is_some_and(|note| note.newest.is_some());
+    Ok(decode::<Series>(&plan.series)?.map(|series| series.id).filter(|_| !has_backup))
+}

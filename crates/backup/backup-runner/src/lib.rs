@@ -1,0 +1,49 @@
+//! The worker of volume backups, which runs in the replicator, or in `holdfast up` on one machine.
+//!
+//! It keeps no state, and decides nothing: the metadata leader (crate `backup-plans`) says which tasks run, records their results,
+//! and repeats those that fail. Only the worker reads the credentials and the keys of targets.
+//!
+//! | module | has |
+//! |---|---|
+//! | `runner` | the check-in with the leader, which starts and cancels tasks |
+//! | `targets` | opening a target, with the present content of its files |
+//! | `series` | the tasks that write or maintain a series: backups, expiry, renewal and the daily verification |
+//! | `restore` | the tasks of a restore |
+//! | `operations` | what callers wait for, over one target or all |
+//! | `listing`, `verification` | the operations that only read a bucket, and so need no cluster |
+//! | `problems` | the problem codes of errors |
+
+mod listing;
+mod operations;
+mod problems;
+mod restore;
+mod runner;
+mod series;
+mod targets;
+mod verification;
+
+pub use operations::inspect;
+pub use runner::Runner;
+pub use targets::store;
+
+/// The length of a value as JSON.
+fn json_len(value: &impl serde::Serialize) -> usize {
+    serde_json::to_vec(value).map_or(0, |bytes| bytes.len())
+}
+
+/// Keeps the first items that fit `bytes` as JSON. Returns whether that removed any.
+fn truncate<T: serde::Serialize>(items: &mut Vec<T>, bytes: usize) -> bool {
+    let (mut total, before) = (0, items.len());
+    items.retain(|item| {
+        if total <= bytes {
+            total += json_len(item) + 1;
+        }
+        total <= bytes
+    });
+    items.len() < before
+}
+
+/// Seconds since 1970.
+fn seconds(time: types::Nanos) -> u64 {
+    time.secs().max(0).unsigned_abs()
+}

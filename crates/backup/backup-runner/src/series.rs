@@ -1,0 +1,183 @@
+//! The tasks that write or maintain a series: backups, expiry, the renewal of locks, and the daily verification.
+//!
+//! Whatever deletes objects of a plan's series holds that plan's lock. Renewal and verification do not, because a backup may run for
+//! days.
+
+use std::time::Duration;
+
+use backup::upkeep::{self, Live, Verification};
+use backup::{ErrorKind, Job};
+use backup_format::{ManifestName, SeriesId};
+use backup_plans::protocol::{Finished, Maintenance, PlanRef, Taken};
+use namespace::backup_plans::PlanId;
+use status::problem::Problem;
+use status::volume_backup::{LastBackup, Probed, SavedClaim, TargetSpec};
+use types::{Schedule, VolumeId};
+
+use crate::problems::of_backup;
+use crate::runner::{Context, Meter};
+use crate::targets::Target;
+use crate::{seconds, verification};
+
+/// The most series of one target that are maintained.
+const SERIES_MAX: usize = 32_768;
+
+impl Context {
+    /// Tests a target. Returns what a user is told, and whether the target can be changed.
+    pub(crate) async fn probe(&self, spec: &TargetSpec) -> Result<(Probed, bool), Problem> {
+        let ((store, key), lock) =
+            (self.stores.access(spec).await?, spec.lock_seconds.map(Duration::from_secs));
+        let probed = upkeep::probe(store, key, lock, spec.read_only, self.site.clock.now()).await;
+        let upkeep::Probed { existed, is_read_only, warnings } = probed.map_err(of_backup)?;
+        Ok((Probed { existed, warnings }, !is_read_only))
+    }
+
+    pub(crate) async fn survey(&self, spec: &TargetSpec) -> Result<Finished, Problem> {
+        let (probed, is_writable) = self.probe(spec).await?;
+        if !is_writable {
+            return Ok(Finished::Surveyed { is_writable, locked_until: None, series: Vec::new() });
+        }
+        probed.warnings.iter().for_each(|warning| tracing::info!(target = spec.name, "{warning}"));
+        let upkeep = self.stores.open(spec, &self.site).await?.upkeep;
+        let locked_until = upkeep.renew_marker().await.map_err(of_backup)?.map(seconds);
+        let mut series = upkeep.series().await.map_err(of_backup)?;
+        if series.len() > SERIES_MAX {
+            tracing::warn!(
+                target = spec.name,
+                "only {SERIES_MAX} series are verified and kept locked; delete old backups"
+            );
+            series.truncate(SERIES_MAX);
+        }
+        Ok(Finished::Surveyed { is_writable, locked_until, series })
+    }
+
+    pub(crate) async fn back_up(
+        &self,
+        target: &Target,
+        plan: &PlanRef,
+        request: Option<u64>,
+        claims: Vec<(u32, SavedClaim)>,
+        verification: &Verification,
+        meter: &Meter,
+    ) -> Result<Finished, Problem> {
+        let _lock = self.plan_lock(&plan.name).lock_owned().await;
+        let claim =
+            |(volume, claim)| Some((VolumeId(volume), serde_json::to_value::<SavedClaim>(claim).ok()?));
+        let job = Job {
+            plan: row(plan),
+            cluster: self.cluster.clone(),
+            is_manual: request.is_some(),
+            claims: claims.into_iter().filter_map(claim).collect(),
+            damaged_packs: verification.damaged_packs.clone(),
+        };
+        let report =
+            |progress: backup::Progress| meter.set(progress.read_bytes, progress.total_bytes.unwrap_or(0));
+        let began = self.site.clock.elapsed();
+        let taken = backup::take(&self.site, &target.repository, &job, &report).await;
+        let seconds = self.site.clock.elapsed().saturating_sub(began).as_secs();
+        // Expiry also makes room in a target that is full.
+        let expired = match &taken {
+            Err(error) if error.kind != ErrorKind::TargetFull => Ok(()),
+            _ => self.expire(target, plan, &verification.damaged_backups).await,
+        };
+        let backup::Taken { name, manifest, is_resumed, uploaded_bytes, warnings } =
+            taken.map_err(of_backup)?;
+        let warnings = warnings.iter().map(ToString::to_string);
+        let warnings: Vec<_> = warnings
+            .chain(expired.err().map(|why| format!("cannot delete expired backups: {why}")))
+            .collect();
+        let warning = Some(warnings.join("; ")).filter(|text| !text.is_empty());
+        let unreadable_files = manifest.volumes.iter().map(|volume| volume.unreadable_files).sum();
+        tracing::info!(plan = plan.name, id = %name.id, seconds, uploaded_bytes, unreadable_files, warning, "took a volume backup");
+        let backup = LastBackup {
+            id: name.id.to_string(),
+            taken: name.time,
+            seconds,
+            uploaded_bytes,
+            unreadable_files,
+        };
+        let (series, is_manual) = (name.id.series, manifest.is_manual);
+        Ok(Finished::BackedUp(Taken { backup, series, is_manual, is_resumed, request, warning }))
+    }
+
+    /// Deletes the expired backups of a plan. The caller holds its lock.
+    async fn expire(&self, target: &Target, plan: &PlanRef, damaged: &[ManifestName]) -> Result<(), Problem> {
+        let Some(newest) = self.newest(plan).await? else { return Ok(()) };
+        let (schedule, in_use) = (schedule(plan), self.in_use.lock().clone());
+        let live = Live { newest: &newest, schedule: &schedule, in_use: &in_use, damaged };
+        target.upkeep.expire(&live).await.map(drop).map_err(of_backup)
+    }
+
+    pub(crate) async fn maintain(&self, target: &Target, work: &Maintenance) -> Result<Finished, Problem> {
+        let Maintenance { series, renews, is_daily, is_discarded, verification: ref last, .. } = *work;
+        let (mut locked_until, mut verification, mut problem) = (None, None, None);
+        let (plan, damaged) = (work.plan.as_ref(), &last.damaged_backups);
+        let newest = self.newest_in(series, plan).await?;
+        let (schedule, in_use) = (plan.map(schedule).unwrap_or_default(), self.in_use.lock().clone());
+        let live =
+            newest.as_ref().map(|newest| Live { newest, schedule: &schedule, in_use: &in_use, damaged });
+        if renews {
+            locked_until = target.upkeep.renew(series, live.as_ref()).await.map_err(of_backup)?.map(seconds);
+        }
+        if is_daily {
+            let swept = match plan.filter(|_| newest.is_some()) {
+                // A running backup ends with its own expiry.
+                Some(plan) => match self.plan_lock(&plan.name).try_lock_owned() {
+                    Ok(_lock) => self.expire(target, plan, damaged).await,
+                    Err(_) => Ok(()),
+                },
+                None => tidy(target, series, is_discarded).await.map_err(of_backup),
+            };
+            problem = swept.err();
+            let mut found =
+                target.upkeep.verify(series, live.as_ref(), Some(last)).await.map_err(of_backup)?;
+            if !found.damaged_backups.is_empty() {
+                let kept = verification::kept(&target.repository, Some(series)).await?;
+                let newest = self.newest_in(series, plan).await?;
+                // The others have expired meanwhile.
+                found.damaged_backups.retain(|name| kept.contains(name) || Some(*name) == newest);
+            }
+            verification = Some(found);
+        }
+        Ok(Finished::Maintained { locked_until, verification, problem })
+    }
+
+    async fn newest(&self, plan: &PlanRef) -> Result<Option<ManifestName>, Problem> {
+        match backup::newest(self.site.service.as_ref(), &row(plan)).await {
+            // The row goes with the plan's last volume.
+            Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+            newest => newest.map_err(of_backup),
+        }
+    }
+
+    /// The newest backup of a plan, if it still writes this series.
+    pub(crate) async fn newest_in(
+        &self,
+        series: SeriesId,
+        plan: Option<&PlanRef>,
+    ) -> Result<Option<ManifestName>, Problem> {
+        let Some(plan) = plan else { return Ok(None) };
+        Ok(self.newest(plan).await?.filter(|newest| newest.id.series == series))
+    }
+}
+
+/// Finishes the deletions in a series that no plan of this cluster writes.
+async fn tidy(target: &Target, series: SeriesId, is_discarded: bool) -> Result<(), backup::Error> {
+    // Its first backup may have been completed while its plan was being deleted.
+    if is_discarded && target.repository.manifests(Some(series)).await?.is_empty() {
+        return match target.upkeep.delete_series(series).await {
+            Err(error) if error.kind != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        };
+    }
+    target.upkeep.tidy(series).await.map(drop)
+}
+
+fn row(plan: &PlanRef) -> PlanId {
+    PlanId { home: VolumeId(plan.home), name: plan.name.clone().into_bytes() }
+}
+
+/// A schedule that cannot be parsed expires nothing.
+fn schedule(plan: &PlanRef) -> Schedule {
+    plan.schedule.parse().unwrap_or_default()
+}
