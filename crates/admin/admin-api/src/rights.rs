@@ -110,6 +110,7 @@ pub(crate) fn hide_file_names(document: &mut Value) {
                     ("file" | "dir" | "path" | "old_path" | "new_path", Value::String(text)) if !is_disk => {
                         HIDDEN.clone_into(text);
                     }
+                    ("path_policies", Value::Array(policies)) => policies.fill(HIDDEN.into()),
                     // A job's history mentions paths. A path may contain spaces, so the rest of the sentence goes too.
                     ("action", Value::String(text)) => {
                         if let Some(at) = text.find('/') {

@@ -1,6 +1,6 @@
 //! The tasks of a restore. The leader gives a restore up after any error other than [`Code::Unavailable`].
 
-use backup::restore::{self, Job};
+use backup::restore::{self, Job, RestoreError};
 use backup_format::ManifestName;
 use backup_plans::protocol::{Finished, Source};
 use status::problem::{Code, Problem};
@@ -59,6 +59,12 @@ impl Context {
         };
         let copied = if target.is_read_only { copy.await } else { target.upkeep.holding(name, copy).await };
         let restore::Outcome { damaged_files, damaged: mut paths } = copied.map_err(|error| {
+            // The message appears in the status, where viewers must not see file names.
+            let error = if let RestoreError::Incomplete(_) = error {
+                RestoreError::Incomplete("some files".into())
+            } else {
+                error
+            };
             Problem::new(
                 if error.is_transient() { Code::Unavailable } else { Code::RestoreFailed },
                 error.to_string(),
