@@ -59,7 +59,8 @@ pub(super) fn table(backups: &[BackupEntry]) -> Table {
 
 /// Why a backup does not expire, if it does not.
 fn retention(backup: &BackupEntry) -> Option<&'static str> {
-    backup.kept.then_some(if backup.manual { "manual" } else { "kept" })
+    let stays = (backup.manual || backup.kept) && backup.state != BackupState::Deleted;
+    stays.then_some(if backup.manual { "manual" } else { "kept" })
 }
 
 pub(super) async fn show(source: &Source, name: &BackupName, json: bool) -> anyhow::Result<()> {
@@ -145,7 +146,8 @@ pub(super) fn verified_text(found: &Verified, full: bool) -> String {
 }
 
 pub(super) async fn keep(source: &Source, name: &BackupName, keep: bool) -> anyhow::Result<()> {
-    let BackupEntry { target, id, .. } = choose(source, name).await?.backup;
+    let BackupEntry { target, id, manual, .. } = choose(source, name).await?.backup;
+    ensure!(keep || !manual, "backup {id} was taken on request, so it never expires; delete it instead");
     source
         .run("saving the change", Operation::Keep { target: Some(target), backup: id.clone(), keep })
         .await?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
+use backup_format::BackupId;
 use status::text::listed;
 use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, BackupState};
 
@@ -34,17 +35,23 @@ pub(super) async fn choose(source: &Source, name: &BackupName) -> anyhow::Result
         BackupName::Latest(of) => (backups_of(source, of.as_deref()).await?, of.clone()),
     };
     let list = source.command("list");
-    if let Some(problem) = found.problems.first() {
-        // A newer backup may be among those that cannot be read, and an older one must not pass for it.
-        if !found.backups.is_empty() && matches!(name, BackupName::Latest(_)) {
+    for problem in &found.problems {
+        ensure!(!found.backups.is_empty(), problem.clone());
+        // `latest` passes over a damaged backup, but not over a whole target that may have newer ones.
+        let is_one_backup = problem.subject.as_ref().is_some_and(|id| id.parse::<BackupId>().is_ok());
+        if !is_one_backup && matches!(name, BackupName::Latest(_)) {
             bail!("cannot tell which backup is the latest: {problem}; give an ID from {list}, or --target");
         }
-        ensure!(!found.backups.is_empty(), problem.clone());
+        warn(problem);
     }
     let backup = match name {
         BackupName::Id(id) => {
-            let targets = listed(found.backups.iter().map(|backup| &backup.target));
-            ensure!(found.backups.len() <= 1, "backup {id} is in several targets ({targets}); add --target");
+            let all =
+                listed(found.backups.iter().map(|backup| format!("{} in {}", backup.id, backup.target)));
+            ensure!(
+                found.backups.len() <= 1,
+                "several backups have this ID ({all}); give the full ID, or --target"
+            );
             found
                 .backups
                 .first()
