@@ -133,6 +133,12 @@ pub(crate) async fn copies(volume: &Volume<'_>) -> Result<BTreeSet<Ino>> {
     Ok(copies)
 }
 
+/// Whether the last try to send this file has found it damaged.
+pub(crate) async fn is_damaged(volume: &Volume<'_>, ino: Ino) -> Result<bool> {
+    let file = if volume.has_skipped { volume.get(&SKIPPED, ino.0).await? } else { None };
+    Ok(file.is_some_and(|file| file.cause == Cause::Damaged))
+}
+
 /// Names a file, and says what is wrong with it. `None` if it was deleted.
 pub(crate) async fn explain(volume: &Volume<'_>, ino: Ino, cause: Cause) -> Result<Option<String>> {
     let Answer::Bytes(path) =

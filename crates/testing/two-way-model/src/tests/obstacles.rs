@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, ExtentRow, PlacementChange, Query, Reply};
 use parking_lot::{Mutex, MutexGuard};
+use two_way::algorithm::conflicts::{self, Keep};
 use two_way::algorithm::protocol::{Request, Response};
 use two_way::algorithm::{Error, Io, Limits, Metadata, Peer, Site, SiteNames, Storage};
 use types::{ExtentId, VolumeId};
@@ -281,6 +282,24 @@ fn the_peer_keeps_its_version_of_a_damaged_file_whatever_either_site_does_to_it(
         sites.trouble(EAST).damaged.clear();
         sites.check_recovers().with_context(|| format!("{site} {call}"))?;
     }
+    Ok(())
+}
+
+#[test]
+fn a_damaged_loser_does_not_replace_the_winner() -> anyhow::Result<()> {
+    let (_turn, sites) = (with_bug(None), Sites::new()?);
+    sites.damage("east write g 0 9000")?;
+    sites.check_skips("g")?;
+    sites.wait_an_hour();
+    sites.world.script("west write g 50 8")?;
+    ensure!(sites.run().or(sites.run()).is_none());
+    let id = sites.world.conflicts(EAST)?.pop().context("no conflict")?.id;
+    let keep_loser = || finish(conflicts::resolve(&Port(&sites, EAST), id, Keep::Loser));
+    ensure!(matches!(keep_loser(), Err(Error::Refused(_))));
+
+    sites.trouble(EAST).damaged.clear();
+    ensure!(sites.run().or(sites.run()).is_none());
+    keep_loser()?;
     Ok(())
 }
 

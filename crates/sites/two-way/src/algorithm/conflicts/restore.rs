@@ -9,6 +9,7 @@ use super::gates::{self, Gate};
 use super::{Conflict, locate};
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::report::{Change, Fingerprint, LOSER, Report, Rule, printable};
+use crate::algorithm::skipped;
 use crate::algorithm::volume::{Volume, unexpected};
 
 const GONE: &str = "no longer exists";
@@ -90,6 +91,9 @@ impl Restore<'_> {
     async fn replace(&self, loser: Ino, winner: Ino) -> Result<Vec<Step>> {
         let (loser, winner) = (self.volume.existing(loser).await?, self.volume.existing(winner).await?);
         self.check_winner(Fingerprint::of_node(&winner))?;
+        if skipped::is_damaged(self.volume, loser.ino).await? {
+            return Err(self.refusal("would be replaced by a damaged version"));
+        }
         // The guard also catches writes that a mount has buffered.
         let mut steps = vec![
             Step::ExpectUnchanged(winner.ino, winner.change),
