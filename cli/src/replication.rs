@@ -118,9 +118,18 @@ impl Target<'_> {
     }
 
     async fn demote(&self) -> anyhow::Result<String> {
+        // A secondary reports only what it lacks itself, so the other site's incomplete files are read first.
+        let before = self.read().await?;
         self.change(Change::Demote).await?;
         let report = self.wait(|report| report.role == ReplicationRole::Secondary).await?;
-        let (site, warning) = (&report.spec.site, incomplete_warning(&report));
+        let site = &report.spec.site;
+        let warning = before.skipped.or(report.skipped).map_or(String::new(), |files| {
+            format!(
+                "\nwarning: some files were incomplete before the final round: {}. Check `replication status` at site \
+                 {site} before you promote it",
+                escaped(&files)
+            )
+        });
         Ok(format!("this site is now a secondary of {}; promote site {site} next{warning}", self.name))
     }
 

@@ -41,6 +41,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let sites = Sites::start(&run.scratch("sites")?, &tree::holdfast(), Options::default())?;
     sites.machines.install("replace", REPLACE)?;
     tally.prerequisite("sites", "other files cross, and both sites name the damaged one", || damage(&sites));
+    tally.test("sites", "a demotion names the incomplete file", || switch_over_and_back(&sites));
     tally.test("sites", "the file is sent once it is repaired", || repair(&sites));
     tally.test("sites", "a promotion names the incomplete file, and a snapshot has its last version", || {
         promote(&sites)
@@ -111,6 +112,18 @@ fn damage(sites: &Sites) -> anyhow::Result<()> {
     }
     east.machine.run("grep -x west /mnt/docs/reply")?;
     west.machine.run("grep -x east /mnt/docs/other; seq 9000 | cmp - /mnt/docs/file").map(drop)
+}
+
+fn switch_over_and_back(sites: &Sites) -> anyhow::Result<()> {
+    let (east, west) = (sites.east(), sites.west());
+    east.unmount("db")?;
+    let said = east.holdfast("replication demote shop")?;
+    for (site, verb) in [(west, "promote"), (west, "demote"), (east, "promote")] {
+        site.holdfast(&format!("replication {verb} shop"))?;
+    }
+    east.mount("db", "")?;
+    ensure!(said.contains("warning") && said.contains("/file is damaged"), "the demotion says {said}");
+    Ok(())
 }
 
 fn repair(sites: &Sites) -> anyhow::Result<()> {
