@@ -231,8 +231,8 @@ impl Transfer<'_> {
             gaps::name(&*self.replicator.site.service, &self.group.member(position)?.volume, ino).await;
         self.abandon().await?;
         Err(Error::malformed(format!(
-            "{file} is damaged; restore or delete it, and run `holdfast fsck`. The secondary needs feature level 2 to \
-             continue without its data"
+            "{file} is damaged; restore or delete it, and run a scrub and then `holdfast fsck`. The secondary needs \
+             feature level 2 to continue without its data"
         )))
     }
 

@@ -74,7 +74,7 @@ impl Site {
         let read = extents.read_following(row, range, current_row).await;
         read.map(Vec::from).map_err(|error| match error.is_permanent() && !is_unconfirmed.load(Relaxed) {
             true => Error::malformed(format!(
-                "{error}; find its file with `holdfast fsck`, and restore or delete it"
+                "{error}; find its file with a scrub and then `holdfast fsck`, and restore or delete it"
             )),
             false => Error::unavailable(error),
         })
