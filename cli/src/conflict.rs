@@ -117,7 +117,8 @@ fn details(conflict: &ConflictReport) -> String {
     let side = |side: &ConflictSide| {
         escaped(&format!("{} {} {} at {}", side.site, side.change, side.path, time(side.time)))
     };
-    let kept = kept.as_deref().unwrap_or("nothing, because the losing change has no content");
+    let kept =
+        kept.as_deref().unwrap_or("nothing at this site; the losing change has no content, or was skipped");
     format!(
         "Volume: {volume}\nKind:   {kind} ({explanation})\nWinner: {}\nLoser:  {}\nKept:   {kept}\n",
         side(winner),
