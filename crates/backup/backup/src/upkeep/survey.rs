@@ -121,6 +121,9 @@ impl Upkeep {
         survey: &Survey,
         live: &Live<'_>,
     ) -> Result<BTreeSet<ManifestName>, Error> {
+        if live.schedule.0.is_empty() {
+            return Ok(BTreeSet::new());
+        }
         let retained = survey.retained();
         // It is the plan's own unconfirmed backup or that of a second writer, whose schedule may differ.
         let other =
@@ -129,22 +132,27 @@ impl Upkeep {
             tracing::info!(backup = %other.id, "no backup expires while the series has one that the plan does not know");
             return Ok(BTreeSet::new());
         }
-        let (retained, mut names, mut scheduled) =
-            (Vec::from_iter(&retained & &survey.lineage), Vec::new(), Vec::new());
+        let (retained, mut names, mut scheduled) = (Vec::from_iter(retained), Vec::new(), Vec::new());
+        let mut expired = BTreeSet::new();
         for batch in retained.chunks(PARALLEL) {
             for (name, manifest) in self.read_manifests(survey, batch).await? {
-                let manifest = manifest.map_err(|error| unreadable(&name, error))?;
-                if !manifest.is_manual {
-                    let is_whole = !manifest.is_partial() && !live.damaged.contains(&name);
-                    names.push(name);
-                    scheduled.push(Scheduled { time: name.time, is_whole });
+                match (manifest, survey.lineage.contains(&name)) {
+                    (Ok(manifest), _) if manifest.is_manual => {}
+                    (Ok(manifest), true) => {
+                        let is_whole = !manifest.is_partial() && !live.damaged.contains(&name);
+                        names.push(name);
+                        scheduled.push(Scheduled { time: name.time, is_whole });
+                    }
+                    // It has arrived too late, from a writer that has died or was replaced. Nobody has confirmed it.
+                    (Ok(_), false) => drop(expired.insert(name)),
+                    (Err(error), false) if error.is_damage() => {}
+                    (Err(error), _) => return Err(unreadable(&name, error)),
                 }
             }
         }
-        let expired = retention::expired(live.schedule, &scheduled).into_iter().map(|at| names[at]);
-        Ok(expired
-            .filter(|name| name != live.newest && survey.marks.standing(name) == Standing::Ordinary)
-            .collect())
+        expired.extend(retention::expired(live.schedule, &scheduled).into_iter().map(|at| names[at]));
+        expired.retain(|name| name != live.newest && survey.marks.standing(name) == Standing::Ordinary);
+        Ok(expired)
     }
 
     async fn read_manifests(

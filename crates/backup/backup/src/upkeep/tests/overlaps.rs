@@ -131,7 +131,7 @@ async fn nothing_expires_beside_a_second_writer_until_that_has_withdrawn() {
 }
 
 #[tokio::test]
-async fn a_broken_backup_of_a_dead_second_writer_does_not_stop_expiry() {
+async fn the_late_and_broken_backup_of_a_dead_second_writer_expires() {
     let mut rig = Rig::with_backups(Kind::Plain, "1h:1", 1).await;
     let mut copy = rig.twin().await;
     let late = copy.upload().await;
@@ -140,7 +140,7 @@ async fn a_broken_backup_of_a_dead_second_writer_does_not_stop_expiry() {
     copy.publish(late).await;
     rig.back_up().await;
     rig.expire().await.unwrap();
-    assert_eq!(rig.listed().await, [copy.name(2), rig.name(3)]);
+    rig.check_only(&[3], "after the next backup").await;
 }
 
 #[tokio::test]
