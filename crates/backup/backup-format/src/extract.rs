@@ -38,7 +38,6 @@ pub struct ExtractOptions {
 
 /// What an extraction has created.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
 pub struct Extracted {
     /// The names of everything but directories.
     pub files: u64,

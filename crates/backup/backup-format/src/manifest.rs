@@ -14,7 +14,7 @@ const MANIFEST_MAX: usize = 16 << 20;
 
 /// One backup of a group of volumes.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(default)]
 pub struct Manifest {
     /// Its series.
     pub series: SeriesId,
@@ -42,7 +42,7 @@ pub struct Manifest {
 
 /// One volume of a backup.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(default)]
 pub struct VolumeManifest {
     /// Its name at the time.
     pub name: String,

@@ -53,7 +53,6 @@ impl Depth {
 
 /// The result of a verification.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
 pub struct Verification {
     /// The backups, by series and number.
     pub backups: Vec<VerifiedBackup>,
@@ -89,7 +88,6 @@ pub struct DamagedPack {
 
 /// What a verification has found in one backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
 pub struct VerifiedBackup {
     /// The backup.
     pub id: BackupId,
