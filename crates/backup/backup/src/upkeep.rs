@@ -55,7 +55,7 @@ pub struct Live<'a> {
     pub damaged: &'a [ManifestName],
 }
 
-/// The upkeep of one target. Do not run it on a series beside a backup of the same cluster.
+/// The upkeep of one target.
 #[derive(Clone)]
 pub struct Upkeep {
     repository: Repository,
