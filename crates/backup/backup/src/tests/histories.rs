@@ -298,8 +298,8 @@ async fn a_backup_and_its_expiry_survive_a_fault_at_each_request() {
 
 /// Fails one step of a round in the way that `variant` selects. Returns `false` if the round has fewer steps.
 async fn survives(mut world: World, is_in_bucket: bool, step: u64, variant: u64) -> bool {
-    let (writer, is_final) = (world.writer.clone(), variant % 3 > 0);
-    let fault = if variant % 2 == 0 { Fault::After } else { Fault::Before };
+    let (writer, is_final) = (world.writer.clone(), !variant.is_multiple_of(3));
+    let fault = if variant.is_multiple_of(2) { Fault::After } else { Fault::Before };
     let is_conflict = writer.is_publishing();
     writer.store.take_counts();
     match (is_in_bucket, is_final) {
