@@ -257,8 +257,7 @@ fn settings(
         if source.is_encrypted && !spec.allow_unencrypted { Encryption::Aes256Gcm } else { Encryption::None };
     options.insert(VolumeOptions::ENCRYPTION.to_owned(), saved.to_string());
     options.extend(spec.options.clone());
-    let is_encrypted =
-        options[VolumeOptions::ENCRYPTION].parse::<Encryption>().ok() != Some(Encryption::None);
+    let is_encrypted = Encryption::parse(&options[VolumeOptions::ENCRYPTION]) == Some(Encryption::Aes256Gcm);
     require(
         is_encrypted || !source.is_encrypted || spec.allow_unencrypted,
         Code::Refused,
