@@ -50,7 +50,7 @@ use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
 use self::draft::History;
-use self::row::{Row, Stage};
+use self::row::{Backup, Row, Stage};
 use crate::{Error, ErrorKind};
 
 /// A backup takes three steps, and a new series two or three more. Only a persistent conflict reaches this limit.
@@ -235,8 +235,7 @@ impl Worker<'_> {
                 }
                 _ => {
                     if let Some(backup) = row.unconfirmed() {
-                        row.confirm(backup.point).await?;
-                        return self.taken(backup.name, own_point != Some(backup.point)).await;
+                        return self.confirm(&row, backup, own_point != Some(backup.point)).await;
                     }
                     match self.write(&mut row, series, is_index_damaged).await {
                         Err(error) if error.kind == ErrorKind::Damaged && !is_index_damaged => {
@@ -252,10 +251,16 @@ impl Worker<'_> {
         Err(Error::new(ErrorKind::Unavailable, "the plan or its series keeps changing; try again later"))
     }
 
-    async fn taken(self, name: ManifestName, is_resumed: bool) -> Result<Taken, Error> {
-        checkpoints::remove_all(self.repository, name.id).await;
-        let manifest = self.repository.manifest(&name).await?;
+    /// Makes the backup's point the base. That comes last, so that after an outage the next call still reports this backup.
+    async fn confirm(self, row: &Row<'_>, backup: Backup, is_resumed: bool) -> Result<Taken, Error> {
+        let manifest = match self.repository.manifest(&backup.name).await {
+            Err(backup_format::Error::Store(error)) => return Err(error.into()),
+            read => read,
+        };
+        checkpoints::remove_all(self.repository, backup.name.id).await;
+        row.confirm(backup.point).await?;
+        let manifest = manifest?;
         let History { uploaded_bytes, warnings, .. } = History::of(&manifest).unwrap_or_default();
-        Ok(Taken { name, manifest, is_resumed, uploaded_bytes, warnings })
+        Ok(Taken { name: backup.name, manifest, is_resumed, uploaded_bytes, warnings })
     }
 }

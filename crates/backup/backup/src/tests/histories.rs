@@ -49,7 +49,9 @@ impl History {
         History { world, random, mounts: Vec::new(), events: Vec::new() }
     }
 
-    async fn event(&mut self) {
+    /// Each event has its own seed. Object names are random, so the number of requests in a race differs between runs.
+    async fn event(&mut self, seed: u64) {
+        self.random = Random::new(seed);
         self.work().await;
         let Writer { tuning, job, kept, .. } = &mut self.world.writer;
         tuning.page_records = self.random.pick(&[3, 20, 1_024]);
@@ -155,6 +157,7 @@ impl History {
     /// Copies the cluster, maybe in the middle of a backup. Both write, and then one of them is switched off.
     async fn two_clusters(&mut self) {
         self.mounts.clear();
+        let does_twin_stay = self.random.percent(50);
         if self.random.percent(50) {
             self.fault().await;
         }
@@ -166,7 +169,7 @@ impl History {
             self.world.next_hour_of(&twin.cluster).await;
             self.race(&twin, &[ErrorKind::Damaged]).await;
         }
-        if self.random.percent(50) {
+        if does_twin_stay {
             std::mem::swap(&mut twin, &mut self.world.writer);
         }
         self.back_up().await;
@@ -223,9 +226,9 @@ impl History {
 async fn every_kept_backup_equals_its_snapshot_and_nothing_leaks() {
     let mut counts = BTreeMap::<&str, u32>::new();
     for seed in seeds(4) {
-        let mut history = History::start(seed).await;
+        let (mut history, mut event_seeds) = (History::start(seed).await, Random::new(!seed));
         for _ in 0..EVENTS_PER_HISTORY {
-            history.event().await;
+            history.event(event_seeds.draw()).await;
         }
         history.finish().await.into_iter().for_each(|event| *counts.entry(event).or_default() += 1);
     }
