@@ -37,9 +37,11 @@ pub fn store(spec: &StoreSpec) -> Result<Arc<dyn BackupStore>, Problem> {
 /// The settings of a store, and the times and sizes of its files.
 type Identity = (StoreSpec, Vec<Option<(SystemTime, u64)>>);
 
+type OpenStore = (Identity, Arc<dyn BackupStore>);
+
 /// The stores that are open, the most recently used one last.
 #[derive(Clone, Default)]
-pub(crate) struct Stores(Arc<Mutex<VecDeque<(Identity, Arc<dyn BackupStore>)>>>);
+pub(crate) struct Stores(Arc<Mutex<VecDeque<OpenStore>>>);
 
 impl Stores {
     /// The store and the key of a target.
