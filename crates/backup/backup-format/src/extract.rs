@@ -15,7 +15,6 @@ mod staging;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 
 use namespace::NewKind;
 use serde::Serialize;
@@ -86,7 +85,7 @@ pub async fn extract(
         result: Extracted::default(),
     };
     let level = match last {
-        Some(name) => vec![Name { ino, dir: TOP, name: name.into() }],
+        Some(name) => vec![Name { ino, dir: TOP, name: name.into(), size: 0 }],
         None => extraction.enter_root().await?,
     };
     extraction.walk(level).await?;
@@ -100,6 +99,8 @@ struct Name {
     /// The number that the staging directory has given its parent.
     dir: usize,
     name: Box<[u8]>,
+    /// The size of a regular file, once its attributes are read.
+    size: u64,
 }
 
 struct Extraction<'a> {
@@ -131,14 +132,14 @@ impl Extraction<'_> {
     async fn walk(&mut self, mut level: Vec<Name>) -> Result<(), Error> {
         while !level.is_empty() {
             level.sort_by_key(|name| name.ino);
-            let (mut names, mut next, mut previous) = (level.into_iter(), Vec::new(), None);
+            let (mut names, mut next) = (level.into_iter(), Vec::new());
             while names.len() > 0 {
                 let batch: Vec<Name> = names.by_ref().take(BATCH).collect();
                 let inodes: Vec<Ino> = batch.iter().map(|name| name.ino).collect();
                 let (found, mut created) = (self.read_metadata(&inodes).await?, BTreeMap::new());
                 for name in batch {
-                    let (ino, is_new) = (name.ino, previous.replace(name.ino) != Some(name.ino));
-                    created.extend(self.place(name, found.get(&ino), is_new)?.map(|dir| (ino, dir)));
+                    let ino = name.ino;
+                    created.extend(self.place(name, found.get(&ino))?.map(|dir| (ino, dir)));
                 }
                 next.extend(self.read_names(&created).await?);
             }
@@ -148,22 +149,16 @@ impl Extraction<'_> {
     }
 
     /// Creates a directory and returns its number, or keeps another file for later.
-    fn place(
-        &mut self,
-        name: Name,
-        metadata: Option<&Metadata>,
-        is_new: bool,
-    ) -> Result<Option<usize>, Error> {
+    fn place(&mut self, name: Name, metadata: Option<&Metadata>) -> Result<Option<usize>, Error> {
         if name.dir == TOP {
             self.staging.check_free(&name.name)?;
         }
         let why = match metadata {
             None => dangling(name.ino).to_string(),
             Some(metadata) if metadata.attributes.kind != NewKind::Directory => {
-                if is_new && metadata.attributes.kind == NewKind::File {
-                    self.progress.total_bytes.fetch_add(metadata.attributes.size, Ordering::Relaxed);
-                }
-                self.files.push(name);
+                let size =
+                    if metadata.attributes.kind == NewKind::File { metadata.attributes.size } else { 0 };
+                self.files.push(Name { size, ..name });
                 return Ok(None);
             }
             Some(_) if name.ino == Ino::ROOT || self.directories.contains_key(&name.ino) => {
@@ -209,7 +204,12 @@ impl Extraction<'_> {
             match scan.next().await {
                 Ok(None) => return Ok(names),
                 Ok(Some(Entry::Name { dir, name, ino })) => {
-                    names.extend(dirs.get(&dir).map(|dir| Name { ino, dir: *dir, name: name.into() }));
+                    names.extend(dirs.get(&dir).map(|dir| Name {
+                        ino,
+                        dir: *dir,
+                        name: name.into(),
+                        size: 0,
+                    }));
                 }
                 other => self.note_damage(other.map(drop))?,
             }

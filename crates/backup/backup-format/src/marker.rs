@@ -17,8 +17,8 @@ const HEADING: &str = "Holdfast volume backups, format ";
 
 const MARKER_MAX: usize = 4096;
 
-/// The objects with which a new target is tested. They do not make a prefix foreign.
-const PROBES: &str = "probe/";
+/// The folders of the objects with which the store is tested. They do not make a prefix foreign.
+const PROBES: [&str; 2] = ["probe/", "check/"];
 
 /// How many manifests are tried in place of a lost marker.
 const WITNESSES_MAX: usize = 4;
@@ -138,8 +138,9 @@ impl Repository {
         loop {
             let page = self.store().list_page("", Depth::All, after).await?;
             let found = page.listing.versions.into_iter().find(|version| {
+                let is_probe = PROBES.iter().any(|folder| version.name.starts_with(folder));
                 let is_folder = version.size == 0 && version.name.is_empty();
-                !version.is_delete_marker && !is_folder && !version.name.starts_with(PROBES)
+                !version.is_delete_marker && !is_folder && !is_probe
             });
             if found.is_some() || page.next.is_none() {
                 return Ok(found.map(|version| version.name));

@@ -74,6 +74,8 @@ impl Extraction<'_> {
         let mut names = std::mem::take(&mut self.files);
         names.sort_by_key(|name| name.ino);
         let files: Vec<&[Name]> = names.chunk_by(|a, b| a.ino == b.ino).collect();
+        let total = files.iter().map(|names| names[0].size).fold(0, u64::saturating_add);
+        self.progress.total_bytes.fetch_add(total, Ordering::Relaxed);
         for batch in files.chunks(BATCH) {
             let mut inodes = Cursor::new(self.index, batch, Keys::inode);
             let mut data =

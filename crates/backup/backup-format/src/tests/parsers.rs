@@ -137,6 +137,22 @@ fn a_changed_marker_is_damage_and_a_malformed_manifest_is_an_error() {
     assert!(matches!(open(&b"[".repeat(100_000)), Err(Error::Damaged { .. })));
 }
 
+/// An absent field has a default, so a renamed one would silently lose its value.
+#[test]
+fn a_manifest_keeps_every_field_of_format_1() {
+    let volume = serde_json::json!({
+        "name": "data", "root": CHUNK, "size": 1, "used": 2, "inodes": 3, "next_ino": 4, "is_encrypted": true,
+        "options": { "compression": "lz4" }, "path_policies": ["a"], "claim": "b",
+        "unreadable_files": 5, "unreadable_paths": ["/c"],
+    });
+    let json = serde_json::json!({
+        "series": SERIES, "number": 12, "full": 6, "time": 34, "cluster": "d", "plan": "e", "is_manual": true,
+        "kept": [NAME], "packs": [CHUNK], "volumes": [volume], "writer": 7,
+    });
+    let manifest: crate::Manifest = serde_json::from_value(json.clone()).unwrap();
+    assert_eq!(serde_json::to_value(manifest).unwrap(), json);
+}
+
 #[tokio::test]
 async fn forged_nodes_are_damage() {
     let mut series = Series::new(Kind::Plain, TINY).await;

@@ -23,6 +23,7 @@ async fn each_wrong_prefix_has_its_own_error_and_stays_unchanged() {
     let store = store(Kind::Plain);
     store.set_page_size(1);
     store.put("probe/1", vec![1]).await.unwrap();
+    store.put("check/1", vec![1]).await.unwrap();
     assert!(matches!(Repository::open(store.shared(), key()).await, Err(Error::NoBackups { .. })));
     let refusal = async |object: &str, bytes: Vec<u8>| {
         let store = store.copy();

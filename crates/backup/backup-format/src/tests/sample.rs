@@ -32,6 +32,16 @@ fn quotas() -> [Entry; 2] {
     [Entry::Quota { dir: Ino(2), bytes: 1 << 40, inodes: u64::MAX }, Entry::OwnerQuota { owner, limits }]
 }
 
+/// What only the first backup has, because not every machine can extract it.
+fn unextracted() -> [Entry; 3] {
+    let device = |ino, kind| Entry::Inode {
+        ino: Ino(ino),
+        attributes: Attributes { uid: 0, gid: 0, ..attributes(kind, 0) },
+    };
+    let unreadable = Entry::Range { ino: Ino(11), offset: 1, len: 2, content: Content::Unreadable };
+    [unreadable, device(12, NewKind::CharDevice(0x103)), device(13, NewKind::BlockDevice(0x700))]
+}
+
 /// Two backups with every kind of entry and file.
 async fn write_sample() -> MemoryStore {
     let mut series = Series::new(Kind::Plain, TINY).await;
@@ -64,13 +74,17 @@ async fn write_sample() -> MemoryStore {
     series.inode(1, "fifo", 8, owned(NewKind::Fifo, 0o640, 0));
     series.inode(1, "socket", 9, owned(NewKind::Socket, 0o660, 0));
     series.inode(1, "empty", 10, owned(NewKind::File, 0, 0));
-    series.inode(1, "deleted", 11, owned(NewKind::File, 0o644, 0));
-    quotas().into_iter().for_each(|quota| series.changes.put(quota));
+    series.inode(1, "unreadable", 11, owned(NewKind::File, 0o644, 3));
+    series.name(1, "character", 12);
+    series.name(1, "block", 13);
+    quotas().into_iter().chain(unextracted()).for_each(|entry| series.changes.put(entry));
     series.commit().await;
 
     series.write(5, (1 << 20) + 1000, b"overwritten").await;
-    series.changes.remove(Key::name(Ino::ROOT, b"deleted"));
-    series.changes.remove_inode(Ino(11));
+    for (ino, name) in [(11, "unreadable"), (12, "character"), (13, "block")] {
+        series.changes.remove(Key::name(Ino::ROOT, name.as_bytes()));
+        series.changes.remove_inode(Ino(ino));
+    }
     for (sequence, offset, bytes) in [(1, 8, b"abcd"), (256, 9, b"WXYZ")] {
         let (data, time) = (series.slice(bytes).await, Nanos(MTIME.0 + sequence as i64));
         series.changes.put(Entry::Logged { ino: Ino(6), sequence, offset, time, kill_priv: true, data });
@@ -143,6 +157,11 @@ async fn the_frozen_sample_and_a_new_one_extract_to_the_same_tree() {
         let verified =
             verify(&repository, &[manifest.kept[0], name], Depth::Full, &Progress::default()).await;
         assert!(verified.unwrap().is_clean());
+        let first = repository.manifest(&manifest.kept[0]).await.unwrap();
+        let first = repository.reader(first.series).index(first.volumes[0].root);
+        for entry in unextracted() {
+            assert_eq!(first.get(entry.key()).await, Ok(Some(entry)));
+        }
         let index = repository.reader(manifest.series).index(manifest.volume(None).unwrap().root);
         let mut scan = index.scan(vec![Keys::after(&Key::quota(Ino(0)))]);
         for quota in quotas() {
