@@ -39,9 +39,8 @@ async fn run(rig: &mut Rig, hours: u64) -> u64 {
 async fn check_protected(rig: &Rig, numbers: &[usize]) {
     rig.clock.advance(LOCK);
     delete_all_versions(rig).await;
-    let listed = rig.listed().await;
-    assert!(numbers.iter().all(|number| listed.contains(&rig.name(*number))), "{listed:?}");
-    rig.check("after the attack").await;
+    let backups: Vec<_> = numbers.iter().map(|number| rig.name(*number)).collect();
+    rig.check_backups(&backups, "after the attack").await;
     assert!(rig.store.names().iter().any(|name| name == MARKER));
 }
 

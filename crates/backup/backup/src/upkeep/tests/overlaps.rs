@@ -68,7 +68,8 @@ async fn a_sweep_never_damages_what_another_cluster_writes_meanwhile() {
                     rig.expire().await.map(drop)
                 }
             });
-            let done = advance(sweep.as_mut(), &rig, requests).await;
+            // A deletion covers the backups that exist until it has listed them.
+            let done = advance(sweep.as_mut(), &rig, requests + if is_deletion { 5 } else { 0 }).await;
             writer.publish(manifest).await;
             writer.back_up().await;
             writer.expire().await.unwrap();

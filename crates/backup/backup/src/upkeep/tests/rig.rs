@@ -186,8 +186,12 @@ impl Rig {
 
     /// Checks that every listed backup can be read in full.
     pub(super) async fn check(&self, case: &str) {
-        let (repository, listed, progress) = (self.checker().await, self.listed().await, Progress::default());
-        let found = backup_format::verify(&repository, &listed, Depth::Full, &progress).await.unwrap();
+        self.check_backups(&self.listed().await, case).await;
+    }
+
+    pub(super) async fn check_backups(&self, backups: &[ManifestName], case: &str) {
+        let (repository, progress) = (self.checker().await, Progress::default());
+        let found = backup_format::verify(&repository, backups, Depth::Full, &progress).await.unwrap();
         assert!(found.is_clean(), "{case}: {found:?}");
     }
 
