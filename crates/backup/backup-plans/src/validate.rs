@@ -195,7 +195,7 @@ mod tests {
             |spec| spec.schedule.clear(),
             |spec| spec.schedule = "1d:0".into(),
             |spec| _ = spec.claims.insert("other".into(), SavedClaim::default()),
-            |spec| spec.claims.entry("wal".into()).or_default().name = "x".repeat(50_000),
+            |spec| spec.claims.entry("wal".into()).or_default().name = "x".repeat(60_000),
         ];
         for (index, mistake) in mistakes.into_iter().enumerate() {
             let mut spec = good.clone();
