@@ -11,7 +11,7 @@
 //! | `probe` | a child process that keeps files open and mapped, and makes system calls on request |
 //! | `prometheus` | a real Prometheus server, and its linter |
 //! | `doctor` | an administrator's shell that runs `holdfast doctor` and its suggestions |
-//! | `s3` | an S3 endpoint with fault injection |
+//! | `s3` | an S3 endpoint with counters and fault injection |
 //! | `page` | the commands in a page of the manual |
 //! | `child` | a child process that ends with its owner |
 //! | `scratch` | directories for the files of tests |

@@ -12,7 +12,8 @@ use crate::harness::scratch;
 use crate::harness::watchdog::Watchdog;
 use crate::kubernetes::stage as kubernetes;
 use crate::system::{
-    self, Run, Tally, crash, fsx, nodes, pjdfstest, postgres, real_work, shared, takeover, ways,
+    self, Run, Tally, crash, fsx, nodes, pjdfstest, postgres, real_work, shared, takeover, volume_backups,
+    ways,
 };
 
 /// Without `--long`, a suite that takes longer than this hangs.
@@ -129,6 +130,13 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::stream", Full, system::bucket::stream::run),
         suite("bucket::outage", Full, system::bucket::long_outage),
         suite("bucket::load", Full, system::bucket::load::run),
+        suite("volume-backups::cluster", Full, volume_backups::cluster::run),
+        suite("volume-backups::one-machine", Gate, volume_backups::one_machine::run),
+        suite("volume-backups::faults", Full, volume_backups::faults::run),
+        suite("volume-backups::lock", Full, volume_backups::lock::run),
+        suite("volume-backups::damage", Full, volume_backups::damage::run),
+        suite("volume-backups::manual", Full, volume_backups::manual::run),
+        suite("volume-backups::postgres", Full, postgres::from_backups),
         suite("snapshots::postgres", Full, postgres::from_snapshots),
         suite("volumes::commands", Full, system::volumes::commands::run),
         suite("volumes::cluster", Full, system::volumes::in_cluster),
@@ -176,6 +184,8 @@ fn suites() -> Vec<(Suite, Body)> {
         measuring("sizing::volumes", system::sizing::volumes::run),
         measuring("sizing::files", system::sizing::files::run),
         measuring("sites::speed", system::sites::speed::run),
+        measuring("volume-backups::files", volume_backups::files::run),
+        measuring("volume-backups::overwrites", volume_backups::overwrites::run),
         measuring("export::large", system::export::queries::large),
         measuring("s3::speed", system::s3::speed),
         measuring("intents", system::intents::run),

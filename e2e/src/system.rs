@@ -47,6 +47,7 @@ pub mod snapshots;
 pub mod space;
 pub mod takeover;
 mod tmpfile;
+pub mod volume_backups;
 pub mod volumes;
 pub mod ways;
 

@@ -3,7 +3,9 @@
 //! It answers from files itself, or passes requests on to versitygw, which also checks their signatures and checksums. Either way, an
 //! object is the file of its name, so tests can damage it. That does not hold in front of MinIO.
 
+mod client;
 mod http;
+mod listing;
 mod minio;
 mod versitygw;
 
@@ -12,14 +14,15 @@ use std::io::{BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use parking_lot::Mutex;
 
+pub use self::client::{Client, Version};
 use self::http::{Request, error};
 use self::minio::Minio;
 pub use self::versitygw::Versitygw;
@@ -29,6 +32,8 @@ pub const BUCKET: &str = "tests";
 pub const ACCESS_KEY: &str = "tester";
 pub const SECRET_KEY: &str = "only-for-tests";
 pub const RECOVERY_KEY: &str = "a recovery key that is only for tests";
+
+const KEY_FILE: &str = "recovery.key";
 
 /// What happens to every request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +56,8 @@ pub enum Fault {
     BrokenBlobs,
     /// It gets an internal error if it reads an object with one of these files.
     Broken(&'static [PathBuf]),
+    /// It exceeds the quota if it is a PUT.
+    Full,
     /// It exceeds the quota if it is a PUT, for as long as the object with this file exists.
     FullWhile(&'static Path),
     /// It is denied if it deletes the object with this file.
@@ -60,11 +67,40 @@ pub enum Fault {
 const FLAKY: [Fault; 4] =
     [Fault::Refused(503, "SlowDown"), Fault::Outage, Fault::Refused(500, "InternalError"), Fault::Truncate];
 
+/// What has passed the endpoint, including the requests that met a fault.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Traffic {
+    /// The number of requests.
+    pub requests: u64,
+    /// The bytes of their bodies.
+    pub uploaded: u64,
+    /// The bytes of their answers.
+    pub downloaded: u64,
+}
+
+/// Delays some requests until it is dropped. They then take effect, even if their sender is gone.
+pub struct Hold(Arc<HeldRequests>);
+
+struct HeldRequests {
+    method: &'static str,
+    part: &'static str,
+    is_reached: AtomicBool,
+}
+
+impl Hold {
+    /// Whether a request is waiting.
+    pub fn is_reached(&self) -> bool {
+        self.0.is_reached.load(Relaxed)
+    }
+}
+
 #[derive(Default)]
 struct Shared {
     objects: PathBuf,
     upstream: Option<SocketAddr>,
     fault: Mutex<Option<Fault>>,
+    hold: Mutex<Weak<HeldRequests>>,
+    traffic: Mutex<Traffic>,
 
     requests: AtomicU64,
     gets: AtomicU64,
@@ -79,12 +115,12 @@ pub struct S3 {
     shared: Arc<Shared>,
     /// The server behind it, if there is one.
     pub versitygw: Option<Versitygw>,
-    _minio: Option<Minio>,
+    minio: Option<Minio>,
 }
 
 /// Writes the key files to `dir`. Returns the flags of an agent, and the further flag of a process with metadata.
 pub fn flags(dir: &Path, address: SocketAddr) -> anyhow::Result<(Vec<String>, String)> {
-    let (credentials, key) = (dir.join("credentials"), dir.join("recovery.key"));
+    let (credentials, key) = (dir.join("credentials"), dir.join(KEY_FILE));
     fs::create_dir_all(dir)?;
     if !key.exists() {
         fs::write(
@@ -114,13 +150,17 @@ impl S3 {
 
     /// The same in front of MinIO.
     pub fn before_minio(dir: &Path, network: &Path, address: SocketAddr) -> anyhow::Result<S3> {
+        S3::serve_minio(dir, S3::listen_in(network, address)?)
+    }
+
+    /// Starts one on loopback, in front of MinIO.
+    pub fn on_minio(dir: &Path) -> anyhow::Result<S3> {
+        S3::serve_minio(dir, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?)
+    }
+
+    fn serve_minio(dir: &Path, listener: TcpListener) -> anyhow::Result<S3> {
         fs::create_dir_all(dir.join("objects").join(BUCKET))?;
-        S3::serve_before(
-            dir,
-            S3::listen_in(network, address)?,
-            None,
-            Some(Minio::start(&dir.join("objects"))?),
-        )
+        S3::serve_before(dir, listener, None, Some(Minio::start(&dir.join("objects"))?))
     }
 
     fn listen_in(network: &Path, address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -167,7 +207,7 @@ impl S3 {
                 }
             }
         });
-        Ok(S3 { dir: dir.to_owned(), address, shared, versitygw, _minio: minio })
+        Ok(S3 { dir: dir.to_owned(), address, shared, versitygw, minio })
     }
 
     /// Where it listens.
@@ -178,6 +218,33 @@ impl S3 {
     /// See [`flags`].
     pub fn flags(&self) -> anyhow::Result<(Vec<String>, String)> {
         flags(&self.dir, self.address)
+    }
+
+    /// The file with the key that [`flags`] names.
+    pub fn key_file(&self) -> PathBuf {
+        self.dir.join(KEY_FILE)
+    }
+
+    /// A client for a bucket of the MinIO behind it.
+    pub fn client(&self, bucket: &'static str) -> anyhow::Result<Client> {
+        Ok(Client { server: self.minio.as_ref().context("the server is not MinIO")?.address, bucket })
+    }
+
+    /// Holds the requests that have this method, and `part` in their path.
+    pub fn hold(&self, method: &'static str, part: &'static str) -> Hold {
+        let held = Arc::new(HeldRequests { method, part, is_reached: false.into() });
+        *self.shared.hold.lock() = Arc::downgrade(&held);
+        Hold(held)
+    }
+
+    /// Lets new requests pass. Those that are held keep waiting.
+    pub fn hold_no_more(&self) {
+        *self.shared.hold.lock() = Weak::new();
+    }
+
+    /// The traffic since the last call.
+    pub fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.shared.traffic.lock())
     }
 
     /// Begins a fault, or ends it.
@@ -232,6 +299,25 @@ impl Shared {
         *self.fault.lock()
     }
 
+    fn wait_if_held(&self, request: &Request) {
+        let hold = self.hold.lock().clone();
+        let applies =
+            |held: &Arc<HeldRequests>| request.method == held.method && request.path.contains(held.part);
+        let Some(held) = hold.upgrade().filter(applies) else { return };
+        held.is_reached.store(true, Relaxed);
+        drop(held);
+        while hold.strong_count() > 0 {
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn count(&self, requests: u64, uploaded: &[u8], downloaded: &[u8]) {
+        let mut traffic = self.traffic.lock();
+        traffic.requests += requests;
+        traffic.uploaded += uploaded.len() as u64;
+        traffic.downloaded += downloaded.len() as u64;
+    }
+
     /// Serves one connection.
     fn talk(&self, mut client: TcpStream) -> std::io::Result<()> {
         client.set_nodelay(true)?;
@@ -239,6 +325,8 @@ impl Shared {
         while let Some(request) =
             Request::read(&mut reader, &mut client)?.filter(|_| !self.has_ended.load(Relaxed))
         {
+            self.count(1, &request.body, &[]);
+            self.wait_if_held(&request);
             let number = self.requests.fetch_add(1, Relaxed) as usize;
             let fault = match self.fault() {
                 Some(Fault::EveryTwentieth) => {
@@ -252,6 +340,7 @@ impl Shared {
                 Fault::Broken(files) => {
                     request.method == "GET" && files.iter().any(|file| request.names(file))
                 }
+                Fault::Full => request.method == "PUT",
                 Fault::FullWhile(file) => request.method == "PUT" && file.exists(),
                 Fault::Held(file) => request.method == "DELETE" && request.names(file),
                 _ => true,
@@ -266,12 +355,13 @@ impl Shared {
                 (Some(Fault::Outage | Fault::Hang), _) => break,
                 (Some(Fault::NoBlobs), _) if request.body.starts_with(b"HFBLOB") => break,
                 (Some(Fault::ReadOnly | Fault::Held(_)), _) => error(403, "AccessDenied"),
-                (Some(Fault::FullWhile(_)), _) => error(403, "QuotaExceeded"),
+                (Some(Fault::Full | Fault::FullWhile(_)), _) => error(403, "QuotaExceeded"),
                 (Some(Fault::BrokenBlobs | Fault::Broken(_)), _) => error(500, "InternalError"),
                 (Some(Fault::Refused(status, code)), _) => error(status, code),
                 (_, Some(upstream)) => request.forward(upstream)?,
                 (_, None) => request.answer_from(&self.objects)?,
             };
+            self.count(0, &[], &answer);
             if fault == Some(Fault::Truncate) {
                 return client.write_all(&answer[..answer.len() - 3]);
             }

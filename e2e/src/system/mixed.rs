@@ -9,13 +9,14 @@
 //! | module | has |
 //! |---|---|
 //! | `actions` | the table of actions, where a new feature is added |
-//! | `files`, `volumes`, `placement`, `faults`, `outage` | the actions |
+//! | `files`, `volumes`, `placement`, `faults`, `outage`, `backups` | the actions |
 //! | `world`, `model` | the cluster; what it must contain |
 //! | `audit`, `reports` | reading everything; judging the output of the tools |
 //! | `planted` | false reports that the audit must catch |
 
 mod actions;
 mod audit;
+mod backups;
 mod faults;
 mod files;
 mod model;

@@ -82,7 +82,7 @@ fn scrape_after_traffic(dir: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
-fn scrape(address: SocketAddr) -> anyhow::Result<String> {
+pub(super) fn scrape(address: SocketAddr) -> anyhow::Result<String> {
     let (mut server, mut response) = (TcpStream::connect(address)?, String::new());
     server.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     server.read_to_string(&mut response)?;

@@ -1,6 +1,7 @@
 //! PostgreSQL in a mount: killed together with it, or its disk's power cut, under pgbench; then everything that a
 //! client was told is committed has to be there, and the books have to balance.
 
+mod backups;
 mod clients;
 mod server;
 mod snapshots;
@@ -14,6 +15,7 @@ use anyhow::{Context, ensure};
 use random::Random;
 use tooling::tree;
 
+pub use backups::run as from_backups;
 use clients::Clients;
 use server::Server;
 pub use snapshots::run as from_snapshots;

@@ -13,6 +13,7 @@ pub type Package = (&'static str, &'static [&'static str]);
 const PACKAGES: &[Package] = &[
     ("acl", &["/usr/bin/setfacl"]),
     ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs", "/usr/bin/mkfs.btrfs"]),
+    ("curl", &["/usr/bin/curl"]),
     ("faketime", &["/usr/bin/faketime"]),
     ("fio", &["/usr/bin/fio"]),
     ("fuse3", &["/usr/bin/fusermount3", "/bin/fusermount3"]),
@@ -81,6 +82,9 @@ pub const NFS_BENCH: &[Package] = &[
 /// The clients that test the S3 gateway, and the tool for its certificate.
 pub const S3_CLIENTS: &[Package] =
     &[("awscli", &["/usr/bin/aws"]), ("openssl", &["/usr/bin/openssl"]), ("rclone", &["/usr/bin/rclone"])];
+
+/// The backup program that volume backups are compared with.
+pub const RESTIC: &[Package] = &[("restic", &["/usr/bin/restic"])];
 
 /// What the SMB gateway runs.
 pub const SAMBA: &[Package] = &[

@@ -1,4 +1,4 @@
-//! As much of HTTP/1.1 as the GET, PUT and DELETE of an object need.
+//! As much of HTTP/1.1 as a listing and the GET, PUT and DELETE of an object need.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, Read, Write};
@@ -10,12 +10,15 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 
+use super::listing;
+
 /// Only uploads up to this size are compared with their MD5, which saves processor time.
 const CHECKED_MAX: usize = 4096;
 
 pub(super) struct Request {
     pub(super) method: String,
-    path: String,
+    pub(super) path: String,
+    query: String,
     /// The request line and the headers, each with its line break.
     lines: Vec<String>,
     pub(super) body: Vec<u8>,
@@ -66,7 +69,8 @@ impl Request {
         }
         let mut words = lines.first().into_iter().flat_map(|line| line.split([' ', '?'])).map(str::to_owned);
         let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        let mut request = Request { method, path, lines, body: Vec::new() };
+        let query = words.next().filter(|_| words.next().is_some()).unwrap_or_default();
+        let mut request = Request { method, path, query, lines, body: Vec::new() };
         request.body =
             vec![0; request.header("content-length").and_then(|length| length.parse().ok()).unwrap_or(0)];
         from.read_exact(&mut request.body)?;
@@ -98,6 +102,9 @@ impl Request {
         let is_damaged =
             |md5| self.body.len() <= CHECKED_MAX && BASE64_STANDARD.encode(Md5::digest(&self.body)) != md5;
         Ok(match (self.method.as_str(), File::open(&path)) {
+            ("GET", _) if self.query.contains("list-type=2") => {
+                response(200, listing::answer(&path, &self.query).as_bytes())
+            }
             _ if path.is_dir() => error(501, "NotImplemented"),
             ("PUT", _) if self.header("content-md5").is_some_and(is_damaged) => error(400, "BadDigest"),
             ("PUT", _) => {

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::world::World;
-use super::{audit, faults, files, outage, placement, volumes};
+use super::{audit, backups, faults, files, outage, placement, volumes};
 use crate::system::interface::commands::subcommands;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,6 +84,12 @@ pub const ACTIONS: &[Action] = &[
     row("release the backup", 1, &["metadata release"], faults::release_backup),
     row("restore the metadata", 2, &["metadata restore"], faults::restore),
     row("recover the metadata", 1, &["metadata recover"], faults::recover),
+    row(
+        "back up a volume, and restore it",
+        2,
+        &["backup target", "backup plan", "backup now", "backup verify", "backup restore", "backup delete"],
+        backups::round_trip,
+    ),
     row("crash the client", 2, &["session evict"], faults::crash_client),
     row("crash the metadata service", 1, &[], faults::crash_metadata),
     row("crash an agent", 1, &[], faults::crash_agent),
@@ -133,6 +139,11 @@ const EXCLUDED: &[(&str, &[&str])] = &[
             "metadata export",
             "metadata replicas",
             "metadata verify",
+            "backup list",
+            "backup show",
+            "backup ls",
+            "backup extract",
+            "backup restores",
         ],
     ),
     ("it changes who may connect, and no data", &["cert", "token", "node revoke", "node admit"]),
@@ -141,7 +152,10 @@ const EXCLUDED: &[(&str, &[&str])] = &[
     ("it acts on a mount, and not on stored data", &["client", "sync", "bench"]),
     ("it needs several metadata replicas; the stage `nodes` tests it", &["metadata remove"]),
     ("it needs a second cluster; the stage `sites` tests it", &["site", "replication", "conflict"]),
-    ("it needs a replicator and a store with listings; the stage `volume-backups` tests it", &["backup"]),
+    (
+        "it changes no volume that can be mounted",
+        &["backup create-key", "backup keep", "backup cancel-restore"],
+    ),
     ("it needs a refused bucket; the stage `bucket` tests it", &["bucket take-over", "bucket change-key"]),
     ("it replaces the whole cluster; the stage `bucket` tests it", &["rebuild"]),
 ];

@@ -111,7 +111,7 @@ pub fn rot(world: &mut World) -> Played {
         |world: &World, volume: &Volume| world.weakest[&volume.family] >= world.worst_loss.max(1);
     let targets = world.model.names(|volume| volume.state == State::Live && has_copies(world, volume));
     // With a bucket, their data may have left the disks.
-    if targets.is_empty() || world.bucket.is_some() {
+    if targets.is_empty() || world.has_bucket {
         create_with(world, "ec:2+2", "")?;
     }
     world.unmount()?;

@@ -24,7 +24,7 @@ pub fn tolerated(redundancy: &str) -> anyhow::Result<usize> {
     Ok(redundancy.parse::<Redundancy>().ok().with_context(|| format!("parse {redundancy}"))?.tolerated())
 }
 
-fn has_room(world: &World) -> bool {
+pub fn has_room(world: &World) -> bool {
     world.model.names(|volume| volume.state != State::Purged).len() < VOLUMES_MAX
 }
 
@@ -54,7 +54,7 @@ pub fn create(world: &mut World) -> Played {
     let mut flags = format!(" --compression {}", world.random.pick(&COMPRESSIONS));
     flags.extend(world.random.percent(40).then_some(" --dedupe"));
     flags.extend(world.random.percent(30).then_some(" --encryption aes-256-gcm"));
-    if world.bucket.is_some() {
+    if world.has_bucket {
         flags += &format!(" --tier {}", world.random.pick(&TIERS));
     }
     let redundancy = world.random.pick(&REDUNDANCIES);
@@ -239,7 +239,7 @@ pub fn set_reduction(world: &mut World) -> Played {
 
 pub fn set_tier(world: &mut World) -> Played {
     let name = world.choose_volume(State::Live);
-    let Some(name) = name.filter(|_| world.bucket.is_some()) else { return Ok(Skipped) };
+    let Some(name) = name.filter(|_| world.has_bucket) else { return Ok(Skipped) };
     let tier = world.random.pick(&TIERS);
     // Below feature level 2, only the first metadata partition can use the bucket.
     Ok(world.attempt(&format!("policy set {name} --tier {tier}"))?.map_or(Skipped, |_| Done))

@@ -62,7 +62,10 @@ pub struct World {
     pub worst_loss: usize,
     /// The numbers of the running agents, oldest first. Each is a node with one disk.
     pub agents: Vec<u8>,
-    pub bucket: Option<S3>,
+    /// The store of tiers and volume backups.
+    pub s3: S3,
+    /// Whether the cluster has a bucket for tiers.
+    pub has_bucket: bool,
     /// The choices of the current step.
     pub random: Random,
     /// The seed and the number of the current step, for the output.
@@ -96,10 +99,9 @@ impl World {
         }
         fs::write(dir.join("keys"), format!("1:{}", "k".repeat(32))).context("write the key file")?;
         let lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
-        let start_bucket =
-            || S3::start_in(&dir.join("s3"), &lab.add_outsider(BUCKET_SERVER)?, address, false);
         let world = World {
-            bucket: has_bucket.then(start_bucket).transpose()?,
+            s3: S3::start_in(&dir.join("s3"), &lab.add_outsider(BUCKET_SERVER)?, address, false)?,
+            has_bucket,
             lab,
             dir: dir.to_owned(),
             model: Model::default(),

@@ -164,6 +164,15 @@ impl Lab {
         self.add(&name, &[&["gateway"], args].concat(), &[format!("--metadata={}", self.service())])
     }
 
+    /// Starts `holdfast replicator` with these flags. Faults address it as `client-NUMBER`. If it has run before, it must have been
+    /// removed.
+    pub fn add_replicator(&mut self, number: u8, flags: &[String]) -> anyhow::Result<()> {
+        let name = format!("client-{number}");
+        let data = self.prepare(&name, "replicator", number, 0)?;
+        let (listen, service) = (format!("{}:{PORT}", address("client", number)), self.service());
+        self.add(&name, &["replicator", "--data", &data, "--listen", &listen, "--metadata", &service], flags)
+    }
+
     /// SIGTERM, and no new start.
     pub fn shut_down(&mut self, target: &Target) -> anyhow::Result<()> {
         for at in self.find_parts(target)? {
