@@ -80,6 +80,12 @@ impl<'a> Reuse<'a> {
             _ => None,
         };
         let mut found = look_up(old, page.records.iter().filter_map(data).collect()).await?.into_iter();
+        let inline = |record: &Record| match *record {
+            Record::Inline { ino, .. } => Some(Key::inline(ino)),
+            _ => None,
+        };
+        let keys: Vec<Key> = page.records.iter().filter_map(inline).collect();
+        let mut found_inline = unless_damaged(old.get_all(&keys).await)?.unwrap_or_default().into_iter();
         let mut reused = Vec::new();
         for record in std::mem::take(&mut page.records) {
             match record {
@@ -94,9 +100,8 @@ impl<'a> Reuse<'a> {
                     }
                     pages::push_without(&mut page.records, record, &covered);
                 }
-                Record::Inline { ino, .. } => {
-                    let entry = unless_damaged(old.get(Key::inline(ino)).await)?.flatten();
-                    match entry.and_then(|entry| self.if_worth_keeping(entry)) {
+                Record::Inline { .. } => {
+                    match found_inline.next().flatten().and_then(|entry| self.if_worth_keeping(entry)) {
                         Some(entry) => reused.push(entry),
                         None => page.records.push(record),
                     }

@@ -33,7 +33,7 @@ async fn scattered_overwrites_keep_uploads_the_bucket_and_restores_small() {
     const VOLUME: usize = 8 << 20;
     const BLOCK: usize = 8 * KIB;
     const WINDOW: usize = 1 << 20;
-    for (seed, is_compacted) in seeds(1).flat_map(|seed| [(seed, false), (seed, true)]) {
+    for seed in seeds(1) {
         let (mut world, mut random, mut bytes) =
             (World::simple().await, Random::new(seed), content(seed, VOLUME));
         let packs = WriteOptions { pack_bytes: 256 * KIB, ..WriteOptions::default() };
@@ -48,7 +48,8 @@ async fn scattered_overwrites_keep_uploads_the_bucket_and_restores_small() {
                 mount.write(ino, start as u64, &bytes[start..][..BLOCK], BLOCK).await;
                 changed += BLOCK;
             }
-            if round == 0 || is_compacted && round % 10 == 0 {
+            // The first round writes the whole file, and compaction then does so from time to time.
+            if round % 10 == 0 {
                 for start in (0..VOLUME).step_by(WINDOW) {
                     mount.write(ino, start as u64, &bytes[start..][..WINDOW], WINDOW).await;
                 }

@@ -1,13 +1,16 @@
 //! Damage in the bucket and at the source, and a target without room.
 
+use std::time::Duration;
+
 use backup_format::{Content, Entry, Keys, Manifest, PackId, PackKind};
 use namespace::backup_plans::Action;
-use namespace::{Command, LoggedWrite};
+use namespace::{Command, LoggedWrite, NewKind};
 use random::{Random, content};
 use site_fixture::ROOT;
 use types::{Dseq, Ino, Nanos};
 
 use super::world::World;
+use crate::take::Tuning;
 use crate::{ErrorKind, Taken, Warning};
 
 const EXTENT: usize = 20 << 10;
@@ -167,6 +170,30 @@ async fn an_unreadable_range_makes_backups_partial_until_it_is_repaired_rewritte
 }
 
 #[tokio::test]
+async fn more_unreadable_files_than_a_manifest_remembers_are_all_counted_and_retried() {
+    let mut world = World::simple().await;
+    world.writer.tuning = Tuning::default();
+    let (from, mut mount) = (world.create_file("bad", 1, 5_000).await, world.mount());
+    for name in 0..1_010 {
+        let to = mount.create(Ino::ROOT, &name.to_string(), NewKind::File);
+        mount.call(Command::CopyRange {
+            from,
+            from_offset: 0,
+            to,
+            to_offset: 0,
+            len: 5_000,
+            kill_priv: false,
+        });
+    }
+    world.flip(from, 0);
+    let volume = world.back_up_damaged().await.manifest.volumes.remove(0);
+    assert_eq!((volume.unreadable_files, volume.unreadable_paths.len()), (1_011, 100));
+    world.flip(from, 0);
+    let manifest = world.back_up_damaged().await.manifest;
+    assert!(!manifest.is_partial() && world.gaps(&manifest, Ino(from.0 + 1_010)).await.is_empty());
+}
+
+#[tokio::test]
 async fn repacking_keeps_data_that_the_source_has_lost_since() {
     let mut world = World::simple().await;
     let ino = world.create_file("kept", 1, EXTENT).await;
@@ -219,4 +246,21 @@ async fn a_full_target_loses_nothing_and_failed_attempts_do_not_fill_it() {
     world.back_up().await;
     world.check().await;
     world.check_leaks().await;
+}
+
+#[tokio::test]
+async fn a_full_target_keeps_the_checkpoint_unless_the_volume_has_shrunk() {
+    let mut world = World::simple().await;
+    (world.writer.tuning.page_records, world.writer.tuning.checkpoint_interval) = (1, Duration::ZERO);
+    world.create_file("large", 20, EXTENT).await;
+    world.writer.store.set_quota(Some(10 * EXTENT as u64));
+    world.next_hour().await;
+    assert_eq!(world.writer.take().await.unwrap_err().kind, ErrorKind::TargetFull);
+    let enlarged = world.fork().await.writer;
+    enlarged.store.set_quota(None);
+    assert!(enlarged.take().await.unwrap().is_resumed);
+
+    world.unlink("large");
+    assert_eq!(world.writer.take().await.unwrap_err().kind, ErrorKind::TargetFull);
+    assert_eq!(world.held_snapshots(), [0]);
 }

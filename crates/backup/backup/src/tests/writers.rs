@@ -47,22 +47,22 @@ async fn a_replaced_worker_does_no_harm_wherever_it_was_paused() {
 #[tokio::test]
 async fn a_copied_cluster_leaves_no_broken_backup_wherever_it_was_paused() {
     let (start, mut withdrawn) = (before_second_backup().await, 0);
-    for polls in 0.. {
+    for (polls, kept) in (0..).flat_map(|polls| [(polls, 1), (polls, 3)]) {
         let mut world = start.fork().await;
         let twin = world.writer.twin().await;
         let mut paused = Stepped::new(twin.round());
         if paused.advance(polls).await {
             break;
         }
-        world.back_up().await;
-        let own = world.back_up().await.name;
-        twin.store.take_counts();
+        world.writer.kept = kept;
+        let (own, listed) = (world.back_up().await.name, world.listed().await);
+        let was_publishing = twin.is_publishing();
         let foreign = paused.finish().await.unwrap().name;
         assert_ne!(own.id.series, foreign.id.series, "after {polls} polls");
-        // A new series has one manifest, with two copies.
-        withdrawn += u32::from(foreign.id.number == 1 && twin.store.counts().deletes > 2);
+        withdrawn += u32::from(was_publishing && foreign.id.number == 1);
         world.check().await;
-        assert!(world.listed().await.contains(&foreign));
+        let now = world.listed().await;
+        assert!(now.contains(&foreign) && now.len() <= listed.len() + 1, "after {polls} polls");
     }
     assert!(withdrawn > 0, "no manifest was withdrawn");
 }
