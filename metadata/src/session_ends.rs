@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use meta_client::{MetaFuture, MetaService};
-use namespace::{Answer, Command, Envelope, Query, Reply, SnapshotAnswer, SnapshotQuery};
+use namespace::replication::Action;
+use namespace::{Answer, Command, Envelope, Query, Reply, SnapshotAnswer, SnapshotChange, SnapshotQuery};
 use types::VolumeId;
 
 use crate::partitions::to_its_end;
@@ -30,6 +31,10 @@ impl SessionEnds {
             Command::CloseSession { volume, .. } | Command::FenceSession { volume, .. } => Some(volume),
             // A node that starts again ends the sessions of its last start.
             Command::RegisterNode { .. } => None,
+            // This ends a restore, whose worker may have written to the volume until now.
+            Command::Snapshot(SnapshotChange::Replication(ref change)) if change.action == Action::Delete => {
+                None
+            }
             _ => return send(envelope),
         };
         let (reply, report) = (send(envelope), Arc::clone(&self.report));

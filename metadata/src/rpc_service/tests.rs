@@ -329,3 +329,27 @@ async fn a_service_that_restarts_is_a_pause_for_every_client() {
     assert_eq!(there, [changing, writing], "a volume that no reply has named");
     line.assert_that_much_went_wrong();
 }
+
+#[tokio::test]
+async fn a_backup_plan_lets_the_replicator_read_stored_data_but_not_the_present_files() {
+    use namespace::backup_plans::{Action, PlanChange, PlanId};
+
+    let service = Arc::new(MemoryService::new());
+    service.run(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 2 }));
+    let (volume, served) =
+        (service.create_volume("v", 1 << 30), MetaRpcService::new(service.clone(), || None));
+    let (replicator, plan) =
+        (Caller { role: Role::Replicator, node: 1 }, PlanId { home: volume, name: b"p".into() });
+    let refused = async |query| refusal(&ask(&served, replicator, Request::Read(query)).await).is_some();
+    for (action, is_planned) in
+        [(Action::Delete, false), (Action::Set(vec![volume]), true), (Action::Delete, false)]
+    {
+        assert_eq!(service.run(PlanChange { plan: plan.clone(), action }.into()), Reply::Done);
+        let uses = vec![(volume, 1, super::Use::Replicate), (volume, 1, super::Use::Write)];
+        assert_eq!(served.has_sessions(uses).await, Some(vec![Some(is_planned), Some(false)]));
+        assert_eq!(refused(namespace::row_of_key(volume)).await, !is_planned);
+        assert!(refused(Query::GetAttr { volume, ino: Ino::ROOT }).await);
+        let open = Command::OpenShared { volume, node: 1, incarnation: 1, session: SessionId(1), nonce: 1 };
+        assert_eq!(refusal(&free(&served, replicator, open).await), Some(Refusal::NotYours));
+    }
+}

@@ -137,6 +137,34 @@ async fn from_level_2_on_a_volume_with_a_tier_can_be_in_any_partition() {
 }
 
 #[tokio::test]
+async fn backup_plans_and_the_names_of_restored_volumes_are_seen_across_partitions() {
+    use namespace::backup_plans::{Action, PlanAnswer, PlanChange, PlanId, PlanQuery};
+    use namespace::replication::{self, ReplicationChange, Role, restore_name};
+
+    let cluster = Cluster::at_level(2, true).await;
+    let other = cluster.volume("other", Affinity::Partition(2)).await;
+    let plan = |home| PlanId { home, name: b"p".into() };
+    let set = |home, volume| {
+        cluster.call(PlanChange { plan: plan(home), action: Action::Set(vec![volume]) }.into())
+    };
+    assert_eq!(set(other, cluster.old).await, Ok(Reply::Failed(Errno::EXDEV)));
+    for volume in [cluster.old, other] {
+        assert_eq!(set(volume, volume).await, Ok(Reply::Done));
+    }
+    let all = namespace::SnapshotAnswer::BackupPlan(PlanAnswer::All(vec![plan(cluster.old), plan(other)]));
+    assert_eq!(cluster.router(Access::Fenced).read(PlanQuery::All.into()).await, Ok(Answer::Snapshots(all)));
+
+    for (action, reply) in [
+        (replication::Action::Create(Role::Secondary), Reply::Done),
+        (replication::Action::Rename(b"old".into()), Reply::Failed(Errno::EEXIST)),
+        (replication::Action::Rename(b"new".into()), Reply::Done),
+    ] {
+        let change = ReplicationChange { name: restore_name(1).into(), volumes: vec![other], action };
+        assert_eq!(cluster.call(change.into()).await, Ok(reply));
+    }
+}
+
+#[tokio::test]
 async fn only_its_own_partition_calls_an_extent_garbage() {
     let cluster = Cluster::new(true).await;
     let (live, gone) = (

@@ -290,6 +290,7 @@ async fn a_partial_restore_names_exactly_the_files_that_lack_data_and_their_read
     }
     let original = Tree::of_head(&world.writer.cluster, world.volumes[0]).await;
     let files = [(small, "small"), (large, "large"), (logged, "logged")];
+    let mut lost_logs = 0;
     for pack in entries.iter().map(|(pack, _)| *pack).collect::<BTreeSet<_>>() {
         let damaged = world.fork().await;
         damaged.writer.store.lose(&pack.object(manifest.series));
@@ -320,6 +321,7 @@ async fn a_partial_restore_names_exactly_the_files_that_lack_data_and_their_read
             assert_eq!(target.unreadable(ino).await, lost.iter().filter_map(offset).collect::<Vec<_>>());
         }
         if !is_lost(small) && !is_lost(large) {
+            lost_logs += 1;
             let (copy, logs) = (Tree::of_head(&target.cluster, target.volume).await, |line: &str| {
                 line.matches("logged").count()
             });
@@ -332,6 +334,7 @@ async fn a_partial_restore_names_exactly_the_files_that_lack_data_and_their_read
             );
         }
     }
+    assert_eq!(lost_logs, 2, "each logged write has a pack of its own");
 }
 
 #[tokio::test]
