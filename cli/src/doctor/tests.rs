@@ -218,6 +218,20 @@ fn every_check_has_a_fault_and_a_row_in_the_manual_and_the_runbooks_name_no_othe
 }
 
 #[test]
+fn recent_backups_of_all_volumes_replace_a_backup_of_the_only_metadata() {
+    let mut world = World::healthy();
+    let metadata = world.metadata();
+    (metadata.copies, metadata.backup_interval_seconds, metadata.backup_age_seconds) = (1, None, None);
+    for (days, warns) in [([1, 7], false), ([1, 8], true)] {
+        for (volume, days) in world.overview.claims.iter_mut().flat_map(|claim| &mut claim.details).zip(days)
+        {
+            volume.backups = parsed(json!({"plans": ["p"], "last_complete": NOW - days * 86_400}));
+        }
+        assert_eq!(world.on_kubernetes().iter().any(|finding| finding.check == "backup"), warns, "{days:?}");
+    }
+}
+
+#[test]
 fn many_findings_are_summed_up_without_losing_a_claim() {
     let mut world = World::healthy();
     world.overview.claims = (0..1000).map(|id| claim(id, &format!("c{id}"))).collect();

@@ -25,6 +25,9 @@ pub(super) async fn list(source: &Source, name: Option<&str>, all: bool, json: b
     let (backups, hidden): (Vec<_>, Vec<_>) =
         backups.into_iter().partition(|backup| all || backup.state != BackupState::Deleted);
     if json { print_json(&backups) } else { print(table(&backups)) }?;
+    if let Some(name) = name.filter(|_| backups.is_empty() && hidden.is_empty() && problems.is_empty()) {
+        warn(format_args!("there is no backup of a plan or a volume called {name}"));
+    }
     if !hidden.is_empty() {
         let hidden = count(hidden.len() as u64, "expired or deleted backup");
         warn(format_args!("Object Lock still keeps {hidden}; --all lists those too"));
@@ -68,6 +71,11 @@ pub(super) async fn show(source: &Source, name: &BackupName, json: bool) -> anyh
     if json {
         return print_json(&backup);
     }
+    let kept = match retention(&backup) {
+        Some(_) => "until it is deleted",
+        None if backup.state == BackupState::Deleted => "only until its locks end",
+        None => "as the plan's schedule says",
+    };
     print_fields([
         ("backup", backup.id.clone()),
         ("state", backup.state.to_string()),
@@ -75,10 +83,7 @@ pub(super) async fn show(source: &Source, name: &BackupName, json: bool) -> anyh
         ("plan", backup.plan.clone()),
         ("taken", time(backup.taken)),
         ("uploaded", backup.uploaded.map(time).unwrap_or_default()),
-        (
-            "kept",
-            retention(&backup).map_or("as the plan's schedule says", |_| "until it is deleted").to_owned(),
-        ),
+        ("kept", kept.to_owned()),
     ])?;
     let mut table = Table::new(&["VOLUME", "SIZE", "USED", "INODES", "OPTIONS"]);
     for volume in &backup.volumes {
@@ -134,7 +139,7 @@ pub(super) fn verified_text(found: &Verified, full: bool) -> String {
     lines.push(format!(
         "checked {} in {}: {verdict}",
         count(found.backups, "backup"),
-        count(found.packs, "pack")
+        count(found.packs, "object")
     ));
     let (read, unread) = (ByteSize(found.read_bytes), ByteSize(found.unread_bytes));
     lines.push(match (found.unread_bytes, full) {

@@ -128,9 +128,8 @@ fn print_result(server: &Server, restores: &[RestoreReport], json: bool) -> anyh
             RestoreState::Failed => {
                 let why = restore.message.as_deref().unwrap_or_default();
                 let cancel = server.command(&format!("backup cancel-restore {}", shell_word(name)));
-                warn(format_args!(
-                    "the restore of {name} has failed: {why}; repeat it, or end it with {cancel}"
-                ));
+                warn(format_args!("the restore of {name} has failed: {why}"));
+                warn(format_args!("repeat the command once that is solved, or give up with {cancel}"));
                 is_whole = false;
                 continue;
             }

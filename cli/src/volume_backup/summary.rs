@@ -14,7 +14,7 @@ pub(crate) fn status_text(report: &VolumeBackupsReport) -> String {
     let taken = report.plans.iter().map(|plan| plan.last_complete.as_ref().map(|last| last.taken));
     let age = match (taken.clone().filter(Option::is_none).count(), taken.flatten().min()) {
         (0, None) => String::new(),
-        (0, Some(oldest)) => format!(", all backed up since {}", time(oldest)),
+        (0, Some(oldest)) => format!(", each with a backup from {} or later", time(oldest)),
         (lacking, _) => format!(", {} without a complete backup", count(lacking as u64, "plan")),
     };
     let mut lines = vec![format!("volume backups: {targets}, {plans}{age}; see `holdfast backup plan list`")];

@@ -9,7 +9,6 @@ use anyhow::{Context, bail, ensure};
 use status::volume_backup::{
     Operation, Outcome, TargetReport, TargetSpec, VolumeBackupAnswer, VolumeBackupRequest,
 };
-use types::Period;
 
 use super::source::on_worker;
 use super::{ask, print_fields, report, warn};
@@ -155,7 +154,7 @@ fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
 fn lock_text(spec: &TargetSpec) -> String {
     match spec.lock_seconds {
         _ if spec.read_only => "read-only".to_owned(),
-        Some(seconds) => Period(seconds.try_into().unwrap_or(u32::MAX)).to_string(),
+        Some(seconds) => span(seconds),
         None => "none".to_owned(),
     }
 }

@@ -28,7 +28,11 @@ export function backupsPage({ report, claims }) {
         interval ? `Every ${duration(interval)}` : "None",
         interval && plural(metadata.backup_failures, "failure"),
       ),
-      tile("Held for backups", protection ? bytes(protection.held_bytes) : "None", "Rewritten data that they need"),
+      tile(
+        "Held for metadata backups",
+        protection ? bytes(protection.held_bytes) : "None",
+        "Rewritten data that they need",
+      ),
       tile(
         "Recovery point",
         bucket ? ago(bucket.recovery_point_age_seconds) : "None",

@@ -30,18 +30,20 @@ export function volumeBackups(claims) {
   ];
 }
 
-/** The card on the page of a claim. */
+/** The cards on the page of a claim. */
 export function claimBackups(claim) {
   if (!claim.details?.backups) return null;
   const { worker, targets, plans } = current();
   const own = plans.filter((plan) => plan.volumes.includes(claim.volume));
   const writable = targets.filter((target) => !target.read_only).map((target) => target.name);
-  return card(
-    "Backups",
-    !own.length && !isKubernetes() && writable.length > 0 && createPlan(claim, writable),
-    planTable(own, "its plans", `No backup plan covers this ${claimNoun()}`),
-    targets.length > 0 && worker && backupTable({ volume: titleOf(claim) }, own),
-  );
+  return [
+    card(
+      "Backup plans",
+      !own.length && !isKubernetes() && writable.length > 0 && createPlan(claim, writable),
+      planTable(own, "its plans", `No backup plan covers this ${claimNoun()}`),
+    ),
+    targets.length > 0 && worker && card("Backups", null, backupTable({ volume: titleOf(claim) }, own)),
+  ];
 }
 
 export function targetPage(target) {
@@ -157,6 +159,6 @@ function backupTable(filter, plans) {
       { title: "Actions", kind: "buttons", cell: restore },
     ],
     search: filter.target && ((row) => [row.id, row.plan, row.state, ...row.volumes.map(savedTitle)]),
-    blank: filter.target && empty("backups", "No backups"),
+    blank: empty("backups", "No backups"),
   });
 }

@@ -196,8 +196,10 @@ pub(super) fn backup(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     found.extend(protection.map(|protection| paused_rewrites(facts, protection)));
     let (age, back_up) =
         (metadata.backup_age_seconds, facts.holdfast("metadata backup holdfast-metadata.backup"));
-    let is_only_copy =
-        metadata.copies <= 1 && report.bucket.is_none() && facts.overview.totals.used_bytes > 0;
+    let is_only_copy = metadata.copies <= 1
+        && report.bucket.is_none()
+        && facts.overview.totals.used_bytes > 0
+        && !all_volumes_are_backed_up(facts);
     let repair = "make the backup directory writable and give it room; until then, take backups by hand";
     let (cause, advice, command) = match (&metadata.backup_error, metadata.backup_interval_seconds) {
         (Some(error), _) => (format!("the last scheduled backup failed: {error}"), repair, back_up),
@@ -267,4 +269,15 @@ fn failing_schedule(facts: &Facts<'_>, problem: Problem) -> Draft {
         command: facts.holdfast(words.trim_end()),
         claims: claim.iter().map(|claim| claim.title()).collect(),
     }
+}
+
+/// Whether each volume with data has a recent volume backup, which needs none of the cluster's metadata.
+fn all_volumes_are_backed_up(facts: &Facts<'_>) -> bool {
+    let is_recent = |taken| facts.overview.at.saturating_sub(taken) <= UNSCHEDULED_AGE_MAX;
+    let mut with_data = facts.overview.claims.iter().filter(|claim| claim.used_bytes > 0).peekable();
+    with_data.peek().is_some()
+        && with_data.all(|claim| {
+            let backups = claim.details.as_ref().and_then(|volume| volume.backups.as_ref());
+            backups.and_then(|backups| backups.last_complete).is_some_and(is_recent)
+        })
 }
