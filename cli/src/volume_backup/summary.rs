@@ -18,9 +18,6 @@ pub(crate) fn status_text(report: &VolumeBackupsReport) -> String {
         (lacking, _) => format!(", {} without a complete backup", count(lacking as u64, "plan")),
     };
     let mut lines = vec![format!("volume backups: {targets}, {plans}{age}; see `holdfast backup plan list`")];
-    if report.worker.is_none() {
-        lines.push("no volume backup or restore can run, because no replicator is running".to_owned());
-    }
     for state in [PlanState::Failing, PlanState::Stopped, PlanState::Paused] {
         let names =
             listed(report.plans.iter().filter(|plan| plan.state == state).map(|plan| &plan.spec.name));

@@ -17,6 +17,9 @@ use crate::records::{Phase, PlanRecord, RestoreRecord, TargetRecord};
 /// How many restores that have ended are in the status.
 const ENDED_LISTED: usize = 32;
 
+/// The most seconds for which a change of a target excuses short locks.
+const FIRST_RENEWAL_MAX: u64 = 3_600;
+
 const NO_WORKER: &str = "no process runs volume backups; start `holdfast replicator` of this release";
 const DRILL: &str = "this installation is a drill, which takes no backups";
 const UNWRITABLE: &str = "its credentials allow no uploads, so it can only be used for restores";
@@ -136,7 +139,11 @@ impl State {
     /// Whether less remains of a lock than the target promises.
     fn is_lapsing(&self, target: &TargetRecord, locked_until: Option<u64>, now: Time) -> bool {
         let lock = target.spec.lock_seconds.filter(|_| !self.is_drill);
-        lock.zip(locked_until).is_some_and(|(lock, until)| until < now.secs() + lock)
+        lock.zip(locked_until).is_some_and(|(lock, until)| {
+            // A lock that was just lengthened needs time for its first renewal.
+            let is_new = now.secs().abs_diff(target.changed / 1_000) < (lock / 2).min(FIRST_RENEWAL_MAX);
+            until < now.secs() + if is_new { 0 } else { lock }
+        })
     }
 
     pub(crate) fn plan_report(&self, plan: &PlanRecord, now: Time) -> PlanReport {

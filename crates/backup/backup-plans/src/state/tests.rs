@@ -212,6 +212,10 @@ fn the_locks_of_an_abandoned_series_are_renewed_before_they_count_as_lapsing() {
         (codes(&state, at(HOUR)), codes(&state, at(HOUR + 1))),
         (vec![], vec![Code::VolumeBackupAtRisk])
     );
+    let target = state.records.targets.get_mut("t").expect("the target");
+    (target.spec.lock_seconds, target.changed) = (Some(24 * HOUR), at(HOUR).millis);
+    let is_at_risk = |seconds| state.report(at(seconds)).targets[0].is_at_risk();
+    assert_eq!([HOUR + 1, 2 * HOUR].map(is_at_risk), [false, true], "the lock was lengthened");
 }
 
 #[test]
