@@ -47,6 +47,78 @@ spec:
           spec:
             description: The desired state of a cluster. All fields are optional.
             properties:
+              backupTargets:
+                description: The buckets for volume backups. With at least one, the replicator runs. Removing a target deletes no backup.
+                items:
+                  description: A prefix of an S3 bucket for volume backups.
+                  properties:
+                    bucket:
+                      description: The bucket and a prefix that holds nothing else, for example `s3://backups/volumes`.
+                      maxLength: 512
+                      pattern: ^s3://[A-Za-z0-9_-][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$
+                      type: string
+                    endpoint:
+                      description: 'URL of the S3 server. Default: AWS.'
+                      maxLength: 512
+                      nullable: true
+                      pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
+                      type: string
+                    lock:
+                      description: 'Protect each backup with Object Lock for at least this long, for example `14d`. Default: no lock.'
+                      maxLength: 16
+                      nullable: true
+                      pattern: ^[0-9]+[mhdw]$
+                      type: string
+                    name:
+                      description: The name by which StorageClasses, BackupPlans and restores refer to it.
+                      maxLength: 56
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    privateCA:
+                      description: Set to true to trust the certificates in the Secret's key `ca.crt` instead of the public ones.
+                      type: boolean
+                    proxy:
+                      description: 'URL of an HTTP proxy for the S3 and STS servers, or `env` for the pod''s `HTTPS_PROXY` and `NO_PROXY`. Default: none.'
+                      maxLength: 512
+                      nullable: true
+                      pattern: ^(env|https?://[A-Za-z0-9._:\[\]-]+/?)$
+                      type: string
+                    proxyCredentials:
+                      description: Set to true to log in to `proxy` with the `USER:PASSWORD` in the Secret's key `proxyCredentials`.
+                      type: boolean
+                    readOnly:
+                      description: Set to true to use the target only for restores. Nothing in the bucket is then written, deleted or locked.
+                      type: boolean
+                    region:
+                      description: 'Region of the bucket. Default: `us-east-1`.'
+                      maxLength: 64
+                      nullable: true
+                      pattern: ^[A-Za-z0-9_-]+$
+                      type: string
+                    secretName:
+                      description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `backupKey`. Keep a copy of `backupKey` outside the cluster: no backup can be read without it.'
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      type: string
+                    stsEndpoint:
+                      description: 'URL of the STS server for `webIdentity`. Default: `endpoint`, or AWS STS in `region`.'
+                      maxLength: 512
+                      nullable: true
+                      pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
+                      type: string
+                    virtualHosted:
+                      description: Set to true to put the bucket's name into the host name of `endpoint` instead of the path.
+                      type: boolean
+                    webIdentity:
+                      description: Set to true to use temporary credentials for the replicator's ServiceAccount instead of access keys. See `replicator.roleARN`.
+                      type: boolean
+                  required:
+                  - bucket
+                  - name
+                  - secretName
+                  type: object
+                maxItems: 32
+                type: array
               client:
                 description: Settings of the clients. One client serves all mounts on its node.
                 nullable: true
@@ -380,14 +452,14 @@ spec:
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
                 type: string
               replicator:
-                description: 'Settings of the replicator, which exchanges snapshots with other sites. Default: none runs.'
+                description: Settings of the replicator, which exchanges snapshots with other sites, and takes and restores volume backups.
                 nullable: true
                 properties:
                   enabled:
-                    description: Set to true to run the replicator.
+                    description: Set to true to replicate with other sites. Otherwise the replicator runs only for `backupTargets`, and has no Service.
                     type: boolean
                   keySecret:
-                    description: Name of the Secret with the keys of the encrypted volumes that are replicated, in this namespace.
+                    description: Name of the Secret with the keys of the encrypted volumes that are replicated, backed up or restored, in this namespace.
                     nullable: true
                     type: string
                   nodeSelector:
@@ -411,6 +483,12 @@ spec:
                         description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
+                  roleARN:
+                    description: 'The role for the backup targets with `webIdentity`. Default: the one that the platform gives to the pod.'
+                    maxLength: 2048
+                    nullable: true
+                    pattern: ^arn:[!-~]+$
+                    type: string
                   service:
                     description: 'Settings of the Service through which other sites connect. Default: type `ClusterIP`.'
                     nullable: true
@@ -429,6 +507,12 @@ spec:
                         - LoadBalancer
                         type: string
                     type: object
+                  tokenAudience:
+                    description: 'The audience of the token for those targets. Default: `sts.amazonaws.com` with `roleARN`, and otherwise the platform''s token.'
+                    maxLength: 512
+                    minLength: 1
+                    nullable: true
+                    type: string
                   tolerations:
                     description: 'Tolerations of the replicator''s pod. Default: none.'
                     items:
@@ -587,6 +671,8 @@ spec:
               rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || (isQuantity(string(self.storage.directory.size)) ? quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0'')) : string(self.storage.directory.size).matches(''^ *([1-9][0-9]*([.][0-9]+)?|0[.][1-9][0-9]*) *([MGTP]|(?i:[kmgtp](i|i?b)|b)) *$''))'
             - message: metadata.replicas must be 1, 3 or 5
               rule: '!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]'
+            - message: each of backupTargets needs a name of its own
+              rule: '!has(self.backupTargets) || self.backupTargets.all(a, self.backupTargets.exists_one(b, b.name == a.name))'
           status:
             description: The observed state of a cluster.
             nullable: true

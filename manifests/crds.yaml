@@ -2,6 +2,171 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  name: backupplans.holdfast.io
+spec:
+  group: holdfast.io
+  names:
+    categories:
+    - holdfast
+    kind: BackupPlan
+    plural: backupplans
+    shortNames:
+    - hfb
+    singular: backupplan
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.target
+      name: Target
+      type: string
+    - jsonPath: .status.claims
+      name: Claims
+      type: string
+    - jsonPath: .status.state
+      name: State
+      type: string
+    - jsonPath: .status.lastBackupTime
+      name: Backup
+      type: date
+    - jsonPath: .status.message
+      name: Message
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: Scheduled volume backups of a group of claims. Holdfast creates one for each claim whose StorageClass has the parameter `backupTarget`. Deleting the resource deletes no backup.
+        properties:
+          spec:
+            description: The desired state of a backup plan.
+            properties:
+              paused:
+                description: Set to true to stop scheduled backups and their expiry.
+                type: boolean
+              schedule:
+                description: 'Intervals with the number of backups to keep of each, for example `1h:24,1d:14`; or `none` for manual backups only. Default: 14 daily and 8 weekly backups.'
+                maxLength: 256
+                minLength: 1
+                nullable: true
+                type: string
+              target:
+                description: Name of one of the Cluster's `backupTargets`. Immutable.
+                maxLength: 56
+                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                type: string
+              volumes:
+                description: The claims, which are captured at the same instant. Each needs the label `backup.holdfast.io/NAME=allow`, where NAME is this BackupPlan's name.
+                items:
+                  description: A claim that is backed up.
+                  properties:
+                    claim:
+                      description: Name of the PersistentVolumeClaim.
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      type: string
+                    namespace:
+                      description: Namespace of the PersistentVolumeClaim.
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      type: string
+                  required:
+                  - claim
+                  - namespace
+                  type: object
+                maxItems: 256
+                minItems: 1
+                type: array
+            required:
+            - target
+            - volumes
+            type: object
+            x-kubernetes-validations:
+            - message: 'target cannot be changed: create another BackupPlan'
+              rule: self.target == oldSelf.target
+          status:
+            description: The observed state of a backup plan.
+            nullable: true
+            properties:
+              claims:
+                description: The first claim as `namespace/name`, and the number of the others.
+                nullable: true
+                type: string
+              conditions:
+                description: Conditions for `kubectl wait` and other tools. `Ready` is true while the spec is in effect and nothing obstructs backups. `BackedUp` is true while the newest complete backup is neither overdue nor at risk.
+                items:
+                  properties:
+                    lastTransitionTime:
+                      description: Time when the status last changed.
+                      format: date-time
+                      type: string
+                    message:
+                      description: Human-readable explanation of the status.
+                      type: string
+                    reason:
+                      description: Cause of the status, as a CamelCase identifier.
+                      type: string
+                    status:
+                      description: Whether the condition holds.
+                      enum:
+                      - 'True'
+                      - 'False'
+                      - Unknown
+                      type: string
+                    type:
+                      description: Type of the condition, for example `Ready`.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              lastBackup:
+                description: ID of the newest complete backup, for `kubectl holdfast backup restore`.
+                nullable: true
+                type: string
+              lastBackupTime:
+                description: When the snapshot of that backup was taken, in RFC 3339 format.
+                nullable: true
+                type: string
+              message:
+                description: A problem, and what to do about it. Absent if there is none.
+                nullable: true
+                type: string
+              observedGeneration:
+                description: The `metadata.generation` that this status describes.
+                format: int64
+                nullable: true
+                type: integer
+              state:
+                description: '`idle`, `waiting`, `running`, `paused`, `failing` or `stopped`.'
+                nullable: true
+                type: string
+            type: object
+        required:
+        - spec
+        title: BackupPlan
+        type: object
+        x-kubernetes-validations:
+        - message: the name of a BackupPlan must be at most 63 characters long
+          rule: self.metadata.name.size() <= 63
+        - message: the name of a BackupPlan must not contain a dot
+          rule: '!self.metadata.name.contains(''.'')'
+    served: true
+    storage: true
+    subresources:
+      status: {}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
   name: clusters.holdfast.io
 spec:
   group: holdfast.io
@@ -48,6 +213,78 @@ spec:
           spec:
             description: The desired state of a cluster. All fields are optional.
             properties:
+              backupTargets:
+                description: The buckets for volume backups. With at least one, the replicator runs. Removing a target deletes no backup.
+                items:
+                  description: A prefix of an S3 bucket for volume backups.
+                  properties:
+                    bucket:
+                      description: The bucket and a prefix that holds nothing else, for example `s3://backups/volumes`.
+                      maxLength: 512
+                      pattern: ^s3://[A-Za-z0-9_-][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$
+                      type: string
+                    endpoint:
+                      description: 'URL of the S3 server. Default: AWS.'
+                      maxLength: 512
+                      nullable: true
+                      pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
+                      type: string
+                    lock:
+                      description: 'Protect each backup with Object Lock for at least this long, for example `14d`. Default: no lock.'
+                      maxLength: 16
+                      nullable: true
+                      pattern: ^[0-9]+[mhdw]$
+                      type: string
+                    name:
+                      description: The name by which StorageClasses, BackupPlans and restores refer to it.
+                      maxLength: 56
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    privateCA:
+                      description: Set to true to trust the certificates in the Secret's key `ca.crt` instead of the public ones.
+                      type: boolean
+                    proxy:
+                      description: 'URL of an HTTP proxy for the S3 and STS servers, or `env` for the pod''s `HTTPS_PROXY` and `NO_PROXY`. Default: none.'
+                      maxLength: 512
+                      nullable: true
+                      pattern: ^(env|https?://[A-Za-z0-9._:\[\]-]+/?)$
+                      type: string
+                    proxyCredentials:
+                      description: Set to true to log in to `proxy` with the `USER:PASSWORD` in the Secret's key `proxyCredentials`.
+                      type: boolean
+                    readOnly:
+                      description: Set to true to use the target only for restores. Nothing in the bucket is then written, deleted or locked.
+                      type: boolean
+                    region:
+                      description: 'Region of the bucket. Default: `us-east-1`.'
+                      maxLength: 64
+                      nullable: true
+                      pattern: ^[A-Za-z0-9_-]+$
+                      type: string
+                    secretName:
+                      description: 'Secret in the Cluster''s namespace with the keys `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `backupKey`. Keep a copy of `backupKey` outside the cluster: no backup can be read without it.'
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                      type: string
+                    stsEndpoint:
+                      description: 'URL of the STS server for `webIdentity`. Default: `endpoint`, or AWS STS in `region`.'
+                      maxLength: 512
+                      nullable: true
+                      pattern: ^https?://[A-Za-z0-9._:\[\]-]+/?$
+                      type: string
+                    virtualHosted:
+                      description: Set to true to put the bucket's name into the host name of `endpoint` instead of the path.
+                      type: boolean
+                    webIdentity:
+                      description: Set to true to use temporary credentials for the replicator's ServiceAccount instead of access keys. See `replicator.roleARN`.
+                      type: boolean
+                  required:
+                  - bucket
+                  - name
+                  - secretName
+                  type: object
+                maxItems: 32
+                type: array
               client:
                 description: Settings of the clients. One client serves all mounts on its node.
                 nullable: true
@@ -381,14 +618,14 @@ spec:
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$
                 type: string
               replicator:
-                description: 'Settings of the replicator, which exchanges snapshots with other sites. Default: none runs.'
+                description: Settings of the replicator, which exchanges snapshots with other sites, and takes and restores volume backups.
                 nullable: true
                 properties:
                   enabled:
-                    description: Set to true to run the replicator.
+                    description: Set to true to replicate with other sites. Otherwise the replicator runs only for `backupTargets`, and has no Service.
                     type: boolean
                   keySecret:
-                    description: Name of the Secret with the keys of the encrypted volumes that are replicated, in this namespace.
+                    description: Name of the Secret with the keys of the encrypted volumes that are replicated, backed up or restored, in this namespace.
                     nullable: true
                     type: string
                   nodeSelector:
@@ -412,6 +649,12 @@ spec:
                         description: Resources reserved for the container, for example `cpu` and `memory`.
                         type: object
                     type: object
+                  roleARN:
+                    description: 'The role for the backup targets with `webIdentity`. Default: the one that the platform gives to the pod.'
+                    maxLength: 2048
+                    nullable: true
+                    pattern: ^arn:[!-~]+$
+                    type: string
                   service:
                     description: 'Settings of the Service through which other sites connect. Default: type `ClusterIP`.'
                     nullable: true
@@ -430,6 +673,12 @@ spec:
                         - LoadBalancer
                         type: string
                     type: object
+                  tokenAudience:
+                    description: 'The audience of the token for those targets. Default: `sts.amazonaws.com` with `roleARN`, and otherwise the platform''s token.'
+                    maxLength: 512
+                    minLength: 1
+                    nullable: true
+                    type: string
                   tolerations:
                     description: 'Tolerations of the replicator''s pod. Default: none.'
                     items:
@@ -588,6 +837,8 @@ spec:
               rule: '!has(self.storage) || !has(self.storage.directory) || !has(self.storage.directory.size) || (isQuantity(string(self.storage.directory.size)) ? quantity(string(self.storage.directory.size)).isGreaterThan(quantity(''0'')) : string(self.storage.directory.size).matches(''^ *([1-9][0-9]*([.][0-9]+)?|0[.][1-9][0-9]*) *([MGTP]|(?i:[kmgtp](i|i?b)|b)) *$''))'
             - message: metadata.replicas must be 1, 3 or 5
               rule: '!has(self.metadata) || !has(self.metadata.replicas) || self.metadata.replicas in [1, 3, 5]'
+            - message: each of backupTargets needs a name of its own
+              rule: '!has(self.backupTargets) || self.backupTargets.all(a, self.backupTargets.exists_one(b, b.name == a.name))'
           status:
             description: The observed state of a cluster.
             nullable: true
@@ -1776,6 +2027,36 @@ spec:
                 nullable: true
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$|^ *ec *[:=-]? *[0-9]{1,2} *[+] *[1-7] *$
                 type: string
+              restoreFrom:
+                description: The volume backup whose content the volume starts with. Options that this spec does not set are those in the backup, except for the redundancy. If the claim in `claim` has the `volumeName` `holdfast-NAME`, where NAME is this Volume's name, the operator creates that PersistentVolume when the restore is done. Immutable.
+                nullable: true
+                properties:
+                  allowUnencrypted:
+                    description: Set to true to restore an encrypted volume without encryption.
+                    type: boolean
+                  backup:
+                    description: ID of the backup, as `kubectl holdfast backup list` shows it.
+                    maxLength: 256
+                    minLength: 1
+                    type: string
+                  partial:
+                    description: Set to true to restore what remains of a damaged or partial backup.
+                    type: boolean
+                  target:
+                    description: Name of one of the Cluster's `backupTargets`.
+                    maxLength: 56
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  volume:
+                    description: Name of the volume in the backup. Needed only if the backup has several.
+                    maxLength: 256
+                    minLength: 1
+                    nullable: true
+                    type: string
+                required:
+                - backup
+                - target
+                type: object
               rollbackTo:
                 description: Name or handle of one of the volume's snapshots. Each edit rolls the volume back to it once, if no pod has the volume mounted. The replaced content is kept as a Snapshot. See `status.rollback`.
                 maxLength: 80
@@ -1830,6 +2111,10 @@ spec:
               rule: '!has(self.readOnly) || !self.readOnly || has(self.source)'
             - message: set either source, to create a clone, or volumeID, to adopt a volume
               rule: '!has(self.source) || !has(self.volumeID)'
+            - message: 'restoreFrom cannot be changed: it is chosen when the volume is created'
+              rule: has(self.restoreFrom) == has(oldSelf.restoreFrom) && (!has(self.restoreFrom) || self.restoreFrom == oldSelf.restoreFrom)
+            - message: 'restoreFrom creates a new volume: remove source and volumeID'
+              rule: '!has(self.restoreFrom) || !has(self.source) && !has(self.volumeID)'
             - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: 'quantity(isQuantity(string(self.capacity)) ? string(self.capacity) : string(self.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i'')).compareTo(quantity(isQuantity(string(oldSelf.capacity)) ? string(oldSelf.capacity) : string(oldSelf.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i''))) >= 0'
             - message: capacity must be a size greater than 0, for example 10Gi
@@ -1934,6 +2219,10 @@ spec:
                 type: string
               redundancy:
                 description: Redundancy, as `replica:N` or `ec:K+M`. It keeps the old value until a change has finished.
+                nullable: true
+                type: string
+              restoredFrom:
+                description: ID of the volume backup from which this volume was restored.
                 nullable: true
                 type: string
               rollback:

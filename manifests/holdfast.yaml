@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 14c0c564
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 8b658e69
 ---
 apiVersion: v1
 kind: Namespace
@@ -209,7 +209,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, create, patch, delete]
-  # A claim is exported or replicated only while its label allows that.
+  # A claim is exported, replicated or backed up only while its label allows that.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, watch]
@@ -328,7 +328,7 @@ rules:
     resources: [pods/portforward]
     verbs: [get, create]
   - apiGroups: [holdfast.io]
-    resources: [clusters, volumes, snapshots, gateways, sites, replications]
+    resources: [clusters, volumes, snapshots, gateways, sites, replications, backupplans]
     verbs: [get, list]
 ---
 # Bind this Role to give people admin access through `kubectl holdfast`.
@@ -353,7 +353,7 @@ rules:
     resources: [pods/portforward]
     verbs: [get, create]
   - apiGroups: [holdfast.io]
-    resources: [clusters, volumes, snapshots, gateways, sites, replications]
+    resources: [clusters, volumes, snapshots, gateways, sites, replications, backupplans]
     verbs: [get, list]
 
 ---
@@ -394,11 +394,15 @@ rules:
   - apiGroups: [holdfast.io]
     resources: [replications]
     verbs: [get, list, watch, patch, delete]
+  # A claim whose StorageClass has a backup target gets a BackupPlan.
+  - apiGroups: [holdfast.io]
+    resources: [backupplans]
+    verbs: [get, list, watch, create, delete]
   - apiGroups: [holdfast.io]
     resources: [gateways]
     verbs: [list, watch]
   - apiGroups: [holdfast.io]
-    resources: [clusters/status, volumes/status, snapshots/status, gateways/status, sites/status, replications/status]
+    resources: [clusters/status, volumes/status, snapshots/status, gateways/status, sites/status, replications/status, backupplans/status]
     verbs: [patch]
   # Needed to set owner references if the OwnerReferencesPermissionEnforcement admission plugin is enabled.
   - apiGroups: [holdfast.io]
@@ -888,7 +892,7 @@ spec:
       - apiGroups: [holdfast.io]
         apiVersions: ["*"]
         operations: [CREATE]
-        resources: [clusters, volumes, snapshots, gateways, sites, replications]
+        resources: [clusters, volumes, snapshots, gateways, sites, replications, backupplans]
   validations:
     - expression: object.metadata.namespace == 'holdfast-system'
       message: Holdfast manages resources only in namespace holdfast-system; add --namespace holdfast-system

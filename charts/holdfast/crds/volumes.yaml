@@ -105,6 +105,36 @@ spec:
                 nullable: true
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$|^ *ec *[:=-]? *[0-9]{1,2} *[+] *[1-7] *$
                 type: string
+              restoreFrom:
+                description: The volume backup whose content the volume starts with. Options that this spec does not set are those in the backup, except for the redundancy. If the claim in `claim` has the `volumeName` `holdfast-NAME`, where NAME is this Volume's name, the operator creates that PersistentVolume when the restore is done. Immutable.
+                nullable: true
+                properties:
+                  allowUnencrypted:
+                    description: Set to true to restore an encrypted volume without encryption.
+                    type: boolean
+                  backup:
+                    description: ID of the backup, as `kubectl holdfast backup list` shows it.
+                    maxLength: 256
+                    minLength: 1
+                    type: string
+                  partial:
+                    description: Set to true to restore what remains of a damaged or partial backup.
+                    type: boolean
+                  target:
+                    description: Name of one of the Cluster's `backupTargets`.
+                    maxLength: 56
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  volume:
+                    description: Name of the volume in the backup. Needed only if the backup has several.
+                    maxLength: 256
+                    minLength: 1
+                    nullable: true
+                    type: string
+                required:
+                - backup
+                - target
+                type: object
               rollbackTo:
                 description: Name or handle of one of the volume's snapshots. Each edit rolls the volume back to it once, if no pod has the volume mounted. The replaced content is kept as a Snapshot. See `status.rollback`.
                 maxLength: 80
@@ -159,6 +189,10 @@ spec:
               rule: '!has(self.readOnly) || !self.readOnly || has(self.source)'
             - message: set either source, to create a clone, or volumeID, to adopt a volume
               rule: '!has(self.source) || !has(self.volumeID)'
+            - message: 'restoreFrom cannot be changed: it is chosen when the volume is created'
+              rule: has(self.restoreFrom) == has(oldSelf.restoreFrom) && (!has(self.restoreFrom) || self.restoreFrom == oldSelf.restoreFrom)
+            - message: 'restoreFrom creates a new volume: remove source and volumeID'
+              rule: '!has(self.restoreFrom) || !has(self.source) && !has(self.volumeID)'
             - message: 'capacity cannot be decreased: volumes can only be expanded'
               rule: 'quantity(isQuantity(string(self.capacity)) ? string(self.capacity) : string(self.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i'')).compareTo(quantity(isQuantity(string(oldSelf.capacity)) ? string(oldSelf.capacity) : string(oldSelf.capacity).upperAscii().replace('' '', '''').replace(''KB'', ''k'').replace(''B'', '''').replace(''I'', ''i''))) >= 0'
             - message: capacity must be a size greater than 0, for example 10Gi
@@ -263,6 +297,10 @@ spec:
                 type: string
               redundancy:
                 description: Redundancy, as `replica:N` or `ec:K+M`. It keeps the old value until a change has finished.
+                nullable: true
+                type: string
+              restoredFrom:
+                description: ID of the volume backup from which this volume was restored.
                 nullable: true
                 type: string
               rollback:
