@@ -23,18 +23,15 @@ pub struct Deleted {
     pub locked_until: Option<Nanos>,
 }
 
-/// Removes a manifest on which no backup builds. If that is denied, a later sweep finishes it.
+/// Removes a manifest on which no backup builds, and marks it. Because of the mark, a later sweep removes the manifest if that is
+/// denied now, or if a killed worker's upload of it is still on its way.
 pub async fn withdraw(repository: &Repository, name: &ManifestName) -> Result<(), Error> {
-    let mut is_gone = true;
     for copy in name.objects() {
-        is_gone &= is_allowed(repository.store().purge(&copy).await)?;
+        is_allowed(repository.store().purge(&copy).await)?;
     }
-    if !is_gone {
-        // The time need only exceed those of the other marks.
-        let mut marks = repository.marks(name.id.series).await?;
-        repository.mark(&mut marks, name, Mark::Withdrawn, Nanos::default()).await?;
-    }
-    Ok(())
+    // The time need only exceed those of the other marks.
+    let mut marks = repository.marks(name.id.series).await?;
+    Ok(repository.mark(&mut marks, name, Mark::Withdrawn, Nanos::default()).await?)
 }
 
 fn not_found(what: impl std::fmt::Display) -> Error {

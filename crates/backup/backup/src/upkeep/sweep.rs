@@ -222,7 +222,7 @@ impl Upkeep {
     }
 
     /// Removes the checkpoints of an empty series, the marks of the backups that are gone, and the mark of the series once it
-    /// concerns nothing.
+    /// concerns nothing. A recent withdrawal stays, because a late upload may bring its manifest back.
     async fn remove_rest(&self, survey: &Survey, is_empty: bool) -> Result<(), Error> {
         if is_empty {
             let checkpoints =
@@ -230,7 +230,11 @@ impl Upkeep {
             self.remove_versions(&checkpoints.versions).await?;
         }
         for name in &survey.gone {
-            self.remove_versions(survey.marks.listed(Some(*name))).await?;
+            let withdrawal = survey.marks.version(name, Mark::Withdrawn);
+            let may_arrive = withdrawal.is_some_and(|mark| after(mark.uploaded, WRITER_SILENCE) > survey.now);
+            if is_empty || !may_arrive {
+                self.remove_versions(survey.marks.listed(Some(*name))).await?;
+            }
         }
         // A writer in another cluster may have continued the series.
         let oldest = survey.present.keys().next().map(|oldest| oldest.id.number);

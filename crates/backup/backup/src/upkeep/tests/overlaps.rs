@@ -2,7 +2,7 @@
 
 use std::pin::{Pin, pin};
 
-use backup_format::{Standing, hold_object};
+use backup_format::{Manifest, Standing, hold_object};
 use futures_util::future::poll_immediate;
 use memory_store::Kind;
 
@@ -142,6 +142,23 @@ async fn the_late_and_broken_backup_of_a_dead_second_writer_expires() {
     rig.back_up().await;
     rig.expire().await.unwrap();
     rig.check_only(&[3], "after the next backup").await;
+}
+
+#[tokio::test]
+async fn a_manual_backup_that_arrives_after_its_withdrawal_is_removed() {
+    let mut rig = Rig::with_backups(Kind::Plain, "none", 1).await;
+    let mut copy = rig.twin().await;
+    let late = Manifest { is_manual: true, ..copy.upload().await };
+    rig.back_up().await;
+    let repository = &copy.upkeep.repository;
+    let sealed = repository.seal_manifest(&late);
+    withdraw(repository, &sealed.name).await.unwrap();
+    rig.expire().await.unwrap();
+    repository.put_manifest(&sealed).await.unwrap();
+    assert_eq!(repository.marks(SERIES).await.unwrap().standing(&sealed.name), Standing::Deleted);
+    rig.clock.advance(2 * HOUR);
+    rig.expire().await.unwrap();
+    rig.check_only(&[1, 2], "after the late upload").await;
 }
 
 #[tokio::test]
