@@ -97,7 +97,9 @@ impl World {
         })?;
         self.mount("data")?;
         let vault = Backups::vault(&self.s3)?;
-        self.backups()?.fails(&format!("target add main {}", vault.0.join(" ")), "replicator")?;
+        // A new leader first waits to hear from one.
+        let add = format!("target add main {}", vault.0.join(" "));
+        POLL.until_ok(DEADLINE, || self.backups()?.fails(&add, "replicator"))?;
         self.lab.add_replicator(9, std::slice::from_ref(&self.key))?;
         POLL.until(DEADLINE, "had a worker", || Ok(self.metric("worker_up")? == Some(1)))?;
         self.backups()?.plan("main", &vault, "data")

@@ -90,8 +90,11 @@ fn play(run: &Run) -> anyhow::Result<()> {
     let listed = vault.ids()?;
     listed.iter().try_for_each(|id| vault.verify(id))?;
     for (id, files) in &taken {
-        ensure!(listed.contains(id), "{id} was reported as taken, but only {listed:?} are listed");
-        vault.extracts(id, &dir, files)?;
+        // The list has a longer name while a withdrawn backup with the same ID awaits its removal.
+        let name = listed.iter().find(|name| format!("{name}-").starts_with(&format!("{id}-")));
+        let name =
+            name.with_context(|| format!("{id} was reported as taken, but only {listed:?} are listed"))?;
+        vault.extracts(name, &dir, files)?;
     }
     let series = BTreeSet::from_iter(listed.iter().filter_map(|id| Some(id.split_once('-')?.0))).len();
     println!("{STAGE}: {} backups in {series} series; {} requests have failed", listed.len(), s3.faulted());

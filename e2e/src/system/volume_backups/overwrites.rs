@@ -12,7 +12,6 @@ use crate::harness::s3::{BUCKET, S3};
 use crate::system::{Run, Tally};
 
 const BLOCK: usize = 8 << 10;
-const ROUNDS: usize = 40;
 const KEPT: usize = 3;
 
 /// Runs the test.
@@ -37,9 +36,11 @@ fn overwrite(run: &Run) -> anyhow::Result<()> {
     backups.plan("main", &Backups::vault(&s3)?, "default")?;
     let (mut kept, mut newest_files) = (VecDeque::from([backups.now("main")?]), Vec::new());
 
+    // The shorter run also has a synthetic full.
+    let rounds = run.count(24, 40);
     let mut blocks = Vec::from_iter((0..size as u64).step_by(BLOCK));
     let (changed, mut uploaded, mut most_stored) = (blocks.len() / 20, 0, 0);
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         blocks.sort_by_cached_key(|_| random.draw());
         blocks[..changed].iter().try_for_each(|at| file.write_all_at(&content(random.draw(), BLOCK), *at))?;
         file.sync_all()?;
@@ -58,13 +59,13 @@ fn overwrite(run: &Run) -> anyhow::Result<()> {
             mib(stored)
         );
         (uploaded, most_stored) = (uploaded + traffic.uploaded, most_stored.max(stored));
-        if round >= ROUNDS - KEPT {
+        if round >= rounds - KEPT {
             newest_files.push(Files::of(machine.mount())?);
         }
     }
     drop(file);
     let (uploads, space) =
-        (uploaded as f64 / (ROUNDS * changed * BLOCK) as f64, most_stored as f64 / size as f64);
+        (uploaded as f64 / (rounds * changed * BLOCK) as f64, most_stored as f64 / size as f64);
     println!(
         "{STAGE}: the uploads are {uploads:.2} times the changes, and the bucket at most {space:.2} times the volume"
     );
