@@ -129,6 +129,11 @@ pub(crate) struct SeriesRecord {
 }
 
 impl SeriesRecord {
+    /// Takes note that its target has this lock from `now` on. The locks of new objects may end before those of the old ones.
+    pub(crate) fn change_lock(&mut self, lock: Option<u64>, now: u64) {
+        self.locked_until = self.locked_until.zip(lock).map(|(until, lock)| until.min(now + 2 * lock));
+    }
+
     pub(crate) fn has_damage(&self) -> bool {
         !self.verification.damaged_backups.is_empty()
     }

@@ -46,6 +46,7 @@ impl Registry {
                     }) {
                         self.forget_series(&name, &BTreeSet::new()).await?;
                     }
+                    self.change_locks(&name, spec.lock_seconds).await?;
                     let record = TargetRecord { spec, changed: self.number(), ..TargetRecord::default() };
                     self.put_and(&name, record, |state| restart_tasks(state, &name)).await?;
                 }
@@ -102,6 +103,17 @@ impl Registry {
         }
         let surveyed = Some(self.now().secs());
         self.put(name, TargetRecord { surveyed, is_writable, locked_until, ..self.target(name)? }).await
+    }
+
+    /// Makes the next renewal of each series early enough for the objects that are written with this lock.
+    async fn change_locks(&self, target: &str, lock: Option<u64>) -> Result<(), Problem> {
+        let names: Vec<_> =
+            self.state.lock().records.series_of(target).map(|(name, _)| name.clone()).collect();
+        let now = self.now().secs();
+        for name in &names {
+            self.change_series(name, |series| series.change_lock(lock, now)).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the records of a target's series, except those with these names.

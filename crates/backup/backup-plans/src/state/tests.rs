@@ -227,3 +227,15 @@ fn a_drill_only_reads_the_targets() {
     assert!(matches!(&start[..], [task] if matches!(task.work, Work::Survey) && task.targets[0].read_only));
     assert_eq!(codes(&state, later), []);
 }
+
+#[test]
+fn a_shortened_lock_is_renewed_in_time_for_the_objects_that_are_written_with_it() {
+    let (mut state, name) = (cluster(&[("t", 0)]), series_name("t", SeriesId(7)));
+    state.records.targets.get_mut("t").expect("the target").spec.lock_seconds = Some(HOUR);
+    let mut series = SeriesRecord { locked_until: Some(START + 48 * HOUR), ..SeriesRecord::default() };
+    series.change_lock(Some(HOUR), START);
+    state.records.series.insert(name.clone(), series.clone());
+    assert_eq!([0, HOUR].map(|seconds| state.series_work(&name, at(seconds)).0), [false, true]);
+    series.change_lock(Some(24 * HOUR), START);
+    assert_eq!(series.locked_until, Some(START + 2 * HOUR), "a longer lock extends nothing by itself");
+}
