@@ -112,7 +112,7 @@ impl Upkeep {
         let mut is_full = lacks_room(self.repository.mark(&mut survey.marks, name, mark, survey.now).await)?;
         // The sweep removes only the marks that were listed.
         self.repository.refresh_marks(&mut survey.marks, name).await?;
-        if base.is_none() && survey.retained().is_empty() {
+        if base.is_none() && self.has_only_ended(&mut survey).await? {
             is_full |= self.mark_series(&mut survey).await?;
         }
         self.finish(survey, base, is_full, Some(*name)).await
@@ -126,6 +126,18 @@ impl Upkeep {
         let mut survey = self.survey(series, false).await?;
         let is_full = self.mark_series(&mut survey).await?;
         self.finish(survey, None, is_full, None).await
+    }
+
+    /// Whether all backups of a series have expired or are deleted, including those that the listing has omitted.
+    async fn has_only_ended(&self, survey: &mut Survey) -> Result<bool, Error> {
+        if let Some(newest) = survey.newest().filter(|_| survey.retained().is_empty()) {
+            match self.follow(survey, &newest).await {
+                Err(error) if error.kind == ErrorKind::Unavailable => return Err(error),
+                // A damaged manifest names no backup.
+                _ => {}
+            }
+        }
+        Ok(survey.retained().is_empty())
     }
 
     /// Returns whether the bucket is too full for the mark.

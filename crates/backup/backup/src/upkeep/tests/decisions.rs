@@ -142,3 +142,14 @@ async fn a_full_bucket_allows_deleting_and_read_only_credentials_do_not() {
     assert_eq!(rig.upkeep.delete_series(SERIES).await, Ok(GONE));
     rig.check_only(&[], "the series").await;
 }
+
+#[tokio::test]
+async fn deleting_the_only_listed_backup_spares_those_that_the_listing_omits() {
+    let rig = Rig::with_backups(Kind::Plain, "none", 2).await;
+    let hidden = rig.name(1).objects();
+    rig.store.hide_from_listings(move |name| hidden.iter().any(|object| object == name));
+    assert_eq!(rig.upkeep.delete(&rig.name(2), None).await, Ok(LATER));
+    rig.store.heal();
+    assert_eq!(rig.standing(1).await, Standing::Ordinary);
+    rig.check_backups(&[rig.name(1)], "it was not listed").await;
+}
