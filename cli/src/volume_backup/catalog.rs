@@ -30,7 +30,9 @@ pub(super) async fn list(source: &Source, name: Option<&str>, all: bool, json: b
     }
     if !hidden.is_empty() {
         let hidden = count(hidden.len() as u64, "expired or deleted backup");
-        warn(format_args!("Object Lock still keeps {hidden}; --all lists those too"));
+        warn(format_args!(
+            "the bucket keeps {hidden} for a lock, or as the base of the next one; --all lists those too"
+        ));
     }
     problems.iter().for_each(warn);
     Ok(problems.is_empty())
@@ -73,7 +75,9 @@ pub(super) async fn show(source: &Source, name: &BackupName, json: bool) -> anyh
     }
     let kept = match retention(&backup) {
         Some(_) => "until it is deleted",
-        None if backup.state == BackupState::Deleted => "only until its locks end",
+        None if backup.state == BackupState::Deleted => {
+            "only while it is locked, or the newest of its series"
+        }
         None => "as the plan's schedule says",
     };
     print_fields([
@@ -166,7 +170,7 @@ pub(super) async fn delete(
     series: Option<SeriesId>,
     yes: bool,
 ) -> anyhow::Result<()> {
-    let mut backups = Vec::new();
+    let (mut backups, mut unreadable) = (Vec::new(), Vec::<String>::new());
     for name in names {
         match (choose(source, name).await, names) {
             (Ok(Chosen { backup, .. }), _) if !backups.contains(&backup) => backups.push(backup),
@@ -185,6 +189,8 @@ pub(super) async fn delete(
     if let Some(series) = series {
         let (all, prefix) = (source.backups(Filter::default()).await?, format!("{series}-"));
         all.problems.iter().for_each(warn);
+        let subjects = all.problems.iter().filter_map(|problem| problem.subject.clone());
+        unreadable.extend(subjects.filter(|id| id.starts_with(&prefix)));
         let existing = all.backups.into_iter().filter(|backup| backup.state != BackupState::Deleted);
         backups.extend(existing.filter(|backup| backup.id.starts_with(&prefix)));
     }
@@ -203,6 +209,9 @@ pub(super) async fn delete(
     question.naming(&last.plan, series.is_some()).required("delete backups").ask(yes)?;
     for BackupEntry { target, id, .. } in backups {
         delete_one(source, Some(target), &id).await?;
+    }
+    for id in unreadable {
+        delete_one(source, source.target(), &id).await?;
     }
     Ok(())
 }

@@ -147,6 +147,9 @@ pub struct Maintenance {
     pub is_daily: bool,
     /// Whether the daily work deletes the series if it has no backup.
     pub is_discarded: bool,
+    /// Whether the daily work deletes the series if all its backups are deleted.
+    #[serde(default)]
+    pub is_abandoned: bool,
     /// The result of its last verification.
     pub verification: Verification,
 }

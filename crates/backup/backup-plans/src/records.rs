@@ -126,6 +126,8 @@ pub(crate) struct SeriesRecord {
     pub(crate) verification: Verification,
     /// Its plan was deleted before its first backup, so that nobody will use its packs.
     pub(crate) is_discarded: bool,
+    /// Its plan was deleted after a backup, so that no later one will build on its newest.
+    pub(crate) is_abandoned: bool,
 }
 
 impl SeriesRecord {

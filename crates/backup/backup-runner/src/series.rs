@@ -109,7 +109,7 @@ impl Context {
     }
 
     pub(crate) async fn maintain(&self, target: &Target, work: &Maintenance) -> Result<Finished, Problem> {
-        let Maintenance { series, renews, is_daily, is_discarded, verification: ref last, .. } = *work;
+        let Maintenance { series, renews, is_daily, verification: ref last, .. } = *work;
         let (mut locked_until, mut verification, mut problem) = (None, None, None);
         let (plan, damaged) = (work.plan.as_ref(), &last.damaged_backups);
         let newest = self.newest_in(series, plan).await?;
@@ -126,7 +126,7 @@ impl Context {
                     Ok(_lock) => self.expire(target, plan, damaged).await,
                     Err(_) => Ok(()),
                 },
-                None => tidy(target, series, is_discarded).await.map_err(of_backup),
+                None => tidy(target, work).await.map_err(of_backup),
             };
             problem = swept.err();
             let mut found =
@@ -162,13 +162,17 @@ impl Context {
 }
 
 /// Finishes the deletions in a series that no plan of this cluster writes.
-async fn tidy(target: &Target, series: SeriesId, is_discarded: bool) -> Result<(), backup::Error> {
+async fn tidy(target: &Target, work: &Maintenance) -> Result<(), backup::Error> {
+    let Maintenance { series, is_discarded, is_abandoned, .. } = *work;
     // Its first backup may have been completed while its plan was being deleted.
     if is_discarded && target.repository.manifests(Some(series)).await?.is_empty() {
         return match target.upkeep.delete_series(series).await {
             Err(error) if error.kind != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         };
+    }
+    if is_abandoned {
+        target.upkeep.release_base(series).await?;
     }
     target.upkeep.tidy(series).await.map(drop)
 }

@@ -148,6 +148,13 @@ impl Registry {
                 .await?;
         self.change_row(row, Action::Delete).await?;
         self.delete::<PlanRecord>(&plan.spec.name).await?;
+        if let Some(series) = plan.series {
+            let abandon = |series: &mut SeriesRecord| (series.is_abandoned, series.maintained) = (true, 0);
+            let name = series_name(&plan.spec.target, series);
+            // A running task still has the plan.
+            self.update(|state| state.restart(&Subject::Series(name.clone())));
+            self.change_series(&name, abandon).await?;
+        }
         let Some(series) = unfinished else { return Ok(()) };
         let discard = |series: &mut SeriesRecord| (series.is_discarded, series.maintained) = (true, 0);
         self.change_series(&series_name(&plan.spec.target, series), discard).await

@@ -39,6 +39,7 @@ impl State {
                     // A renewal has its own slots, and must not occupy them with a verification.
                     is_daily: is_daily && !renews,
                     is_discarded: record.is_discarded,
+                    is_abandoned: record.is_abandoned,
                     verification: record.verification.clone(),
                 })
             }

@@ -128,6 +128,18 @@ impl Upkeep {
         self.finish(survey, None, is_full, None).await
     }
 
+    /// Deletes a series whose plan is deleted, if its last backup was deleted before that and has stayed only as the plan's base.
+    /// [`Upkeep::tidy`] then removes it.
+    pub async fn release_base(&self, series: SeriesId) -> Result<(), Error> {
+        let mut survey = self.survey(series, false).await?;
+        let Some(newest) = survey.newest() else { return Ok(()) };
+        if survey.marks.deleted_through() < Some(newest.id.number) && self.has_only_ended(&mut survey).await?
+        {
+            self.mark_series(&mut survey).await?;
+        }
+        Ok(())
+    }
+
     /// Whether all backups of a series have expired or are deleted, including those that the listing has omitted.
     async fn has_only_ended(&self, survey: &mut Survey) -> Result<bool, Error> {
         if let Some(newest) = survey.newest().filter(|_| survey.retained().is_empty()) {

@@ -153,3 +153,14 @@ async fn deleting_the_only_listed_backup_spares_those_that_the_listing_omits() {
     assert_eq!(rig.standing(1).await, Standing::Ordinary);
     rig.check_backups(&[rig.name(1)], "it was not listed").await;
 }
+
+#[tokio::test]
+async fn a_deleted_base_goes_with_its_plan_unless_another_backup_remains() {
+    let rig = Rig::with_backups(Kind::Versioned, "none", 2).await;
+    for (deleted, remaining) in [(2, &[1u64, 2][..]), (1, &[][..])] {
+        rig.upkeep.delete(&rig.name(deleted), rig.taken.last()).await.unwrap();
+        rig.upkeep.release_base(SERIES).await.unwrap();
+        rig.upkeep.tidy(SERIES).await.unwrap();
+        rig.check_only(remaining, "its plan is deleted").await;
+    }
+}
