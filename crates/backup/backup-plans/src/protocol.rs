@@ -204,6 +204,9 @@ pub enum Finished {
         outcome: Outcome,
         /// What a verification has found in each series.
         findings: Vec<Finding>,
+        /// After a deletion in the series of a plan: the newest complete backup that remains there.
+        #[serde(default)]
+        remaining: Option<LastBackup>,
     },
 }
 

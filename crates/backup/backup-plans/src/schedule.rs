@@ -3,6 +3,7 @@
 //! Each interval divides time into *slots*, which begin at its multiples. Retention keeps the first scheduled backup of a slot, so a
 //! backup is due as soon as any interval has begun a new one.
 
+use status::volume_backup::LastBackup;
 use types::Schedule;
 
 use crate::protocol::Taken;
@@ -44,6 +45,15 @@ impl PlanRecord {
         if self.interval().is_some_and(|interval| interval < before) {
             self.since = now;
         }
+    }
+
+    /// If the deleted backup `id` was its last complete one, replaces that by `remaining`, and returns true.
+    pub(crate) fn note_deletion(&mut self, id: &str, remaining: Option<LastBackup>) -> bool {
+        let was_last = self.last_complete.as_ref().is_some_and(|last| last.id == id);
+        if was_last {
+            self.last_complete = remaining;
+        }
+        was_last
     }
 
     /// Records a backup of a task that was started at `started`.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backup_format::{Manifest, ManifestName, Progress, Repository};
+use backup_format::{Manifest, ManifestName, Progress, Repository, SeriesId};
 use backup_plans::protocol::{Finished, PlanRef};
 use codec::RecoveryKey;
 use futures_util::StreamExt;
@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use object::BackupStore;
 use status::problem::{Code, Problem};
-use status::volume_backup::{BackupList, Operation, Outcome, TargetSpec, Verified};
+use status::volume_backup::{BackupList, LastBackup, Operation, Outcome, TargetSpec, Verified};
 
 use crate::listing::{self, Filter};
 use crate::problems::{in_target, of_backup, of_format};
@@ -61,7 +61,7 @@ impl Context {
         plan: Option<&PlanRef>,
         meter: &Meter,
     ) -> Result<Finished, Problem> {
-        let mut findings = Vec::new();
+        let (mut findings, mut remaining) = (Vec::new(), None);
         let outcome = match operation {
             // The task's target has the same settings, but is read-only in a drill.
             Operation::Probe { spec } => {
@@ -125,12 +125,15 @@ impl Context {
                 }
                 let newest = self.newest_in(name.id.series, plan).await?;
                 let deleted = target.upkeep.delete(&name, newest.as_ref()).await.map_err(of_backup)?;
+                if newest.is_some() {
+                    remaining = last_complete(&target.repository, name.id.series).await;
+                }
                 Outcome::Deleted { locked_until: deleted.locked_until.map(seconds) }
             }
         };
         // The daily verification finds what does not fit one message.
         crate::truncate(&mut findings, 1 << 20);
-        Ok(Finished::Answered { outcome, findings })
+        Ok(Finished::Answered { outcome, findings, remaining })
     }
 
     async fn lock_of(&self, plan: Option<&PlanRef>) -> Option<tokio::sync::OwnedMutexGuard<()>> {
@@ -226,6 +229,25 @@ impl Context {
             found => Ok(found),
         }
     }
+}
+
+/// The newest complete backup of a series that is neither expired nor deleted; `None` also if the bucket does not tell.
+async fn last_complete(repository: &Repository, series: SeriesId) -> Option<LastBackup> {
+    let mut kept = verification::kept(repository, Some(series)).await.ok()?;
+    while let Some(name) = kept.pop() {
+        match repository.manifest(&name).await {
+            Ok(manifest) if !manifest.is_partial() => {
+                return Some(LastBackup {
+                    id: name.id.to_string(),
+                    taken: name.time,
+                    ..LastBackup::default()
+                });
+            }
+            Err(backup_format::Error::Store(_)) => return None,
+            _ => {}
+        }
+    }
+    None
 }
 
 /// Why a backup was not found. A target that could not be searched may have it.

@@ -73,8 +73,8 @@ impl Registry {
         match (subject, result) {
             (Subject::Operation(id), result) => {
                 let result = match result {
-                    Ok(Finished::Answered { mut outcome, findings }) => {
-                        if let Err(error) = self.note_outcome(*id, &mut outcome, &findings).await {
+                    Ok(Finished::Answered { mut outcome, findings, remaining }) => {
+                        if let Err(error) = self.note_outcome(*id, &mut outcome, &findings, remaining).await {
                             tracing::warn!(%error, "cannot record what an operation on backups has found");
                         }
                         Ok(outcome)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use status::problem::{Code, Problem};
-use status::volume_backup::{BackupState, Operation, Outcome, VolumeBackupAnswer as Answer};
+use status::volume_backup::{BackupState, LastBackup, Operation, Outcome, VolumeBackupAnswer as Answer};
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
@@ -75,6 +75,7 @@ impl Registry {
         id: Uuid,
         outcome: &mut Outcome,
         findings: &[Finding],
+        remaining: Option<LastBackup>,
     ) -> Result<(), Problem> {
         for finding in findings {
             self.note_finding(finding).await?;
@@ -92,9 +93,24 @@ impl Registry {
                 }
                 Ok(())
             }
-            (Some(Operation::Delete { backup, .. }), _) => self.forget_damage(&backup).await,
+            (Some(Operation::Delete { backup, .. }), _) => {
+                self.forget_backup(&backup, remaining).await?;
+                self.forget_damage(&backup).await
+            }
             _ => Ok(()),
         }
+    }
+
+    /// A deleted backup no longer counts as the last one of its plan.
+    async fn forget_backup(&self, backup: &str, remaining: Option<LastBackup>) -> Result<(), Problem> {
+        let Some(id) = backup_id(backup) else { return Ok(()) };
+        let plan = self.state.lock().records.writer_of(id.series).cloned();
+        let Some(mut plan) = plan else { return Ok(()) };
+        if !plan.note_deletion(&id.to_string(), remaining) {
+            return Ok(());
+        }
+        let name = plan.spec.name.clone();
+        self.put(&name, plan).await
     }
 
     /// A damaged backup that is deleted no longer puts its target at risk.

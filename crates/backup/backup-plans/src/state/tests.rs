@@ -239,3 +239,16 @@ fn a_shortened_lock_is_renewed_in_time_for_the_objects_that_are_written_with_it(
     series.change_lock(Some(24 * HOUR), START);
     assert_eq!(series.locked_until, Some(START + 2 * HOUR), "a longer lock extends nothing by itself");
 }
+
+#[test]
+fn a_deleted_backup_does_not_keep_its_plan_from_being_overdue() {
+    let (mut state, now) = (cluster(&[("t", 1)]), at(3 * HOUR));
+    let old = complete(&mut state, "t-0", at(0));
+    let remaining = plan(&mut state, "t-0").last_complete.clone();
+    let new = complete(&mut state, "t-0", now);
+    assert!(!plan(&mut state, "t-0").note_deletion(&old.id.to_string(), None));
+    assert!(!state.report(now).plans[0].overdue);
+    assert!(plan(&mut state, "t-0").note_deletion(&new.id.to_string(), remaining.clone()));
+    let report = state.report(now).plans.remove(0);
+    assert_eq!((report.overdue, report.last_complete), (true, remaining));
+}
