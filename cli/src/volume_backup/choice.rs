@@ -84,7 +84,32 @@ pub(super) fn latest<'a>(
         "several plans have backups ({}); name one, as in PLAN@latest",
         listed(plans)
     );
-    Ok(backups.iter().rfind(|backup| backup.state == BackupState::Complete))
+    let found = backups.iter().rfind(|backup| backup.state == BackupState::Complete);
+    if let Some((found, rival)) = found.and_then(|found| Some((found, rival(backups, found)?))) {
+        bail!(
+            "several clusters take backups with a plan called {}, such as {} and {}; give the ID of a backup",
+            found.plan,
+            found.id,
+            rival.id
+        );
+    }
+    Ok(found)
+}
+
+fn series(backup: &BackupEntry) -> Option<&str> {
+    backup.id.split('-').next()
+}
+
+/// A backup that another plan of the same name took while the series of `found` was in use. One cluster writes the series of a plan
+/// one after the other.
+fn rival<'a>(backups: &'a [BackupEntry], found: &BackupEntry) -> Option<&'a BackupEntry> {
+    let began = backups.iter().find(|backup| series(backup) == series(found))?.taken;
+    backups.iter().rfind(|other| {
+        other.plan == found.plan
+            && series(other) != series(found)
+            && other.taken > began
+            && other.state != BackupState::Deleted
+    })
 }
 
 impl Chosen {

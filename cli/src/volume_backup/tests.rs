@@ -62,6 +62,17 @@ fn the_latest_backup_is_complete_and_of_a_known_plan() {
 }
 
 #[test]
+fn there_is_no_latest_backup_while_two_clusters_use_the_name_of_a_plan() {
+    let of = |ids: [&str; 3]| {
+        let entry = |(id, taken)| BackupEntry { taken, ..backup(id, "db", "complete") };
+        let all: Vec<_> = ids.into_iter().zip(0u64..).map(entry).collect();
+        latest(&all, Some("db")).ok().flatten().map(|found| found.id.clone())
+    };
+    assert_eq!(of(["a-1", "b-1", "b-2"]).as_deref(), Some("b-2"));
+    assert_eq!(of(["a-1", "b-1", "a-2"]), None);
+}
+
+#[test]
 fn a_plan_stands_for_all_its_volumes_and_a_volume_for_itself() {
     for (latest_of, flag, several, one) in [
         (None, None, Some("db pvc-1"), None),
