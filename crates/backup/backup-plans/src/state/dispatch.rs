@@ -15,8 +15,8 @@ use crate::records::{Phase, PlanRecord, SeriesRecord, TargetRecord};
 
 const DAY: u64 = 86_400;
 
-/// The pause between two tests of a target whose credentials do not allow uploads.
-const UNWRITABLE_AGAIN: u64 = 300;
+/// The pause between two tests of a target whose credentials do not allow uploads, or to which a backup fails.
+const DOUBTFUL_AGAIN: u64 = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
@@ -152,7 +152,12 @@ impl State {
     }
 
     pub(crate) fn needs_survey(&self, target: &TargetRecord, now: u64) -> bool {
-        let pause = if target.is_writable || self.is_read_only(target) { DAY } else { UNWRITABLE_AGAIN };
+        let has_failed = |subject: &Subject| {
+            matches!(subject, Subject::Plan(_))
+                && self.target_name(subject) == Some(target.spec.name.as_str())
+        };
+        let works = self.is_read_only(target) || target.is_writable && !self.retries.keys().any(has_failed);
+        let pause = if works { DAY } else { DOUBTFUL_AGAIN };
         target.surveyed.is_none_or(|surveyed| surveyed.abs_diff(now) >= pause)
             || self.is_writable(&target.spec.name) && needs_renewal(target, target.locked_until, now)
     }

@@ -252,3 +252,11 @@ fn a_deleted_backup_does_not_keep_its_plan_from_being_overdue() {
     let report = state.report(now).plans.remove(0);
     assert_eq!((report.overdue, report.last_complete), (true, remaining));
 }
+
+#[test]
+fn a_target_is_tested_again_soon_while_a_backup_to_it_fails() {
+    let mut state = cluster(&[("t", 1), ("u", 1)]);
+    state.fail(Subject::Plan("t-0".into()), "unreachable", at(0));
+    let is_due = |name: &str, seconds: u64| state.needs_survey(&state.records.targets[name], START + seconds);
+    assert_eq!([is_due("t", 299), is_due("t", 300), is_due("u", 300)], [false, true, false]);
+}
