@@ -8,6 +8,7 @@ use types::Schedule;
 
 use crate::protocol::Taken;
 use crate::records::PlanRecord;
+use crate::state::shortened;
 
 /// The intervals of a stored schedule, shortest first.
 fn intervals(schedule: &str) -> impl Iterator<Item = u64> + use<> {
@@ -54,6 +55,11 @@ impl PlanRecord {
             self.last_complete = remaining;
         }
         was_last
+    }
+
+    /// Whether a backup has a warning that the one before it did not have.
+    pub(crate) fn is_warning_new(&self, taken: &Taken) -> bool {
+        taken.warning.as_deref().is_some_and(|warning| Some(shortened(warning)) != self.warning)
     }
 
     /// Records a backup of a task that was started at `started`.
@@ -119,6 +125,14 @@ mod tests {
         assert_eq!(plan.next(START - 9 * HOUR), Some(START - 9 * HOUR), "the clock was set back");
         plan.spec.paused = true;
         assert_eq!((plan.next(START), self::plan("none").next(START)), (None, None));
+    }
+
+    #[test]
+    fn a_warning_is_new_only_once() {
+        let (mut plan, warned) = (plan("1h:2"), Taken { warning: Some("damaged".into()), ..taken(START) });
+        assert!(plan.is_warning_new(&warned) && !plan.is_warning_new(&taken(START)));
+        plan.note(&warned, START, START);
+        assert!(!plan.is_warning_new(&warned));
     }
 
     #[test]

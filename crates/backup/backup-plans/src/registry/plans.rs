@@ -190,6 +190,7 @@ impl Registry {
         let (lock, series) =
             (self.target(&plan.spec.target)?.spec.lock_seconds, series_name(&plan.spec.target, taken.series));
         let is_new = self.get::<SeriesRecord>(&series).is_none();
+        let has_news = plan.is_warning_new(taken);
         let update = |series: &mut SeriesRecord| {
             if is_new || lock.is_none() {
                 // All objects of a new series were uploaded after its snapshot.
@@ -197,8 +198,8 @@ impl Registry {
             }
             if is_new {
                 series.maintained = now;
-            } else if series.has_damage() {
-                // The damaged backups may have expired.
+            } else if series.has_damage() || has_news {
+                // The damaged backups may have expired, or this backup may have met damage in earlier ones.
                 series.maintained = 0;
             }
         };
