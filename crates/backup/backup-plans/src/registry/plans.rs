@@ -30,6 +30,13 @@ impl Registry {
             return self.show_plan(&name);
         }
         require(
+            replace || known.as_ref().is_none_or(|known| known.spec != spec),
+            Code::Exists,
+            format!(
+                "plan {name} covers an earlier volume of the same name; name its volumes again with `holdfast backup plan set`"
+            ),
+        )?;
+        require(
             replace || known.is_none(),
             Code::Exists,
             format!("plan {name} already exists with other settings"),
