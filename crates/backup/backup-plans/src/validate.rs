@@ -8,7 +8,7 @@ use namespace::{GROUP_VOLUMES_MAX, VOLUME_NAME_MAX, is_volume_name};
 use serde::Serialize;
 use status::problem::{Code, Problem};
 use status::volume_backup::{Operation, PlanSpec, RestoreSpec, StoreSpec, TargetSpec};
-use types::{Schedule, VolumeChanges};
+use types::{OptionError, Schedule, VolumeOption};
 
 use crate::require;
 
@@ -116,8 +116,12 @@ pub(crate) fn restore(spec: &RestoreSpec) -> Result<(), Problem> {
     check_size(spec, SETTINGS_MAX)?;
     check_name(&spec.name)?;
     valid(!spec.backup.is_empty(), "name a backup; `holdfast backup list` shows them")?;
-    let changes = VolumeChanges::parse(&spec.options);
-    changes.map_err(|error| Problem::new(Code::Invalid, error.to_string()))?;
+    // The volume is new, so this includes the options that cannot be changed later.
+    for (name, value) in &spec.options {
+        let option = VolumeOption::named(name).ok_or_else(|| OptionError::Unknown(name.clone()));
+        let parsed = option.and_then(|option| option.parse(value));
+        parsed.map_err(|error| Problem::new(Code::Invalid, error.to_string()))?;
+    }
     check_owner(spec.owner.as_deref())
 }
 
@@ -146,7 +150,7 @@ fn check_size(settings: &impl Serialize, max: usize) -> Result<(), Problem> {
 
 #[cfg(test)]
 mod tests {
-    use status::volume_backup::{PlanSpec, SavedClaim, StoreSpec, TargetSpec};
+    use status::volume_backup::{PlanSpec, RestoreSpec, SavedClaim, StoreSpec, TargetSpec};
 
     fn target() -> TargetSpec {
         let store = StoreSpec { bucket: "s3://b/p".into(), ..StoreSpec::default() };
@@ -175,6 +179,26 @@ mod tests {
                 super::target(&spec).is_err_and(|problem| !problem.message.contains(":secret")),
                 "{spec:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_restore_accepts_the_options_that_only_a_new_volume_can_get() {
+        let cases = [
+            ("encryption", "none", true),
+            ("encryption", "aes-256-gcm", true),
+            ("consistency", "cached", true),
+            ("encryption", "rot13", false),
+            ("color", "red", false),
+        ];
+        for (name, value, is_valid) in cases {
+            let spec = RestoreSpec {
+                name: "drill".into(),
+                backup: "db@latest".into(),
+                options: [(name.to_owned(), value.to_owned())].into(),
+                ..RestoreSpec::default()
+            };
+            assert_eq!(super::restore(&spec).is_ok(), is_valid, "{name} {value}");
         }
     }
 
