@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use namespace::NewKind;
 use namespace::replication::Attributes;
-use types::Ino;
+use types::{Ino, Nanos};
 
 use crate::{Entry, Error, Index, Key, Keys, Scan};
 
@@ -45,6 +45,25 @@ impl Index {
     /// The attributes of an inode that has a name. They do not show its logged writes.
     pub async fn attributes(&self, ino: Ino) -> Result<Attributes, Error> {
         attributes_in(ino, self.get(Key::inode(ino)).await?)
+    }
+
+    /// Gives these files the sizes and modification times that they have after their logged writes.
+    async fn show_logged(&self, files: &mut VecDeque<(Vec<u8>, Ino, Attributes)>) -> Result<(), Error> {
+        let regular = files.iter().filter(|(_, _, attributes)| attributes.kind == NewKind::File);
+        let keys: Vec<Keys> = regular.map(|(_, ino, _)| Keys::logged(*ino)).collect();
+        let (mut scan, mut written) = (self.scan(keys), BTreeMap::<Ino, (u64, Nanos)>::new());
+        while let Some(Entry::Logged { ino, offset, time, data, .. }) = scan.next().await? {
+            let end = offset.saturating_add(data.len.into());
+            let known = written.entry(ino).or_insert((end, time));
+            *known = (end.max(known.0), time.max(known.1));
+        }
+        for (_, ino, attributes) in files.iter_mut() {
+            if let Some(&(end, time)) = written.get(&*ino) {
+                attributes.size = attributes.size.max(end);
+                attributes.mtime = attributes.mtime.max(time);
+            }
+        }
+        Ok(())
     }
 
     /// The inode at a path.
@@ -132,7 +151,8 @@ pub async fn ls(index: &Index, path: &[u8], after: Option<&[u8]>) -> Result<List
         return Ok(index.list(ino, after));
     }
     let name = components(path)?.pop().filter(|name| after < Some(*name));
-    let ready = name.map(|name| (name.to_vec(), ino, attributes)).into_iter().collect();
+    let mut ready: VecDeque<_> = name.map(|name| (name.to_vec(), ino, attributes)).into_iter().collect();
+    index.show_logged(&mut ready).await?;
     Ok(Listing { index: index.clone(), names: index.scan(Vec::new()), ready })
 }
 
@@ -158,6 +178,7 @@ impl Listing {
             for ((name, ino), entry) in names.into_iter().zip(inodes) {
                 self.ready.push_back((name, ino, attributes_in(ino, entry)?));
             }
+            self.index.show_logged(&mut self.ready).await?;
         }
         Ok(self.ready.pop_front())
     }

@@ -7,9 +7,9 @@ use memory_store::{Fault, Kind};
 use namespace::replication::Attributes;
 use namespace::{ACCESS_ACL, NewKind};
 use random::content;
-use types::Ino;
+use types::{Ino, Nanos};
 
-use super::fixture::{Series, TINY, attributes, paths_in};
+use super::fixture::{MTIME, Series, TINY, attributes, paths_in};
 use crate::{Content, Entry, Error, ls};
 
 /// /dir/{a,b,c}, each in its own pack, and /link, which leads to /dir.
@@ -47,6 +47,22 @@ async fn a_listing_has_pages_and_follows_no_link() {
         assert!(matches!(names(path, None).await, Err(Error::NotFound(_))));
     }
     assert!(matches!(names("dir/../link", None).await, Err(Error::Invalid(_))));
+}
+
+#[tokio::test]
+async fn a_listing_shows_the_size_and_the_time_after_the_logged_writes() {
+    let (mut series, time) = (series().await, Nanos(MTIME.0 + 1));
+    for (sequence, offset) in [(1, 5000), (2, 0)] {
+        let data = series.slice(b"synced").await;
+        series.changes.put(Entry::Logged { ino: Ino(3), sequence, offset, time, kill_priv: false, data });
+    }
+    series.commit().await;
+    let index = series.index();
+    for path in ["dir", "dir/a"] {
+        let mut listing = ls(&index, path.as_bytes(), None).await.unwrap();
+        let (_, ino, shown) = listing.next().await.unwrap().unwrap();
+        assert_eq!((ino, shown.size, shown.mtime), (Ino(3), 5006, time), "{path}");
+    }
 }
 
 #[tokio::test]
