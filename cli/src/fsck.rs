@@ -300,14 +300,17 @@ async fn check_extents(
     let (mut lacking, mut out_of_reach) = (BTreeMap::<DiskId, u64>::new(), BTreeMap::<DiskId, u64>::new());
     let open: Vec<DiskId> = agent.disks().iter().map(|disk| disk.store().disk()).collect();
     let mut faults = Faults::of_machine(rows, &open, &[]).context("cannot read the disk list")?;
-    let mut corrupt = BTreeSet::new();
+    let (mut corrupt, mut placeholders) = (BTreeSet::new(), BTreeSet::new());
     for volume in volumes(rows)? {
         let mut progress = Progress::new("extents");
         let mut live: Vec<ExtentRow> = Vec::new();
         namespace::extents(rows, volume, &mut |row, alive| {
             findings.uses_bucket |= alive && row.blob.is_some();
             match alive {
-                true if row.codec.is_placeholder() => faults.note(row.id, 1, 0, 0),
+                true if row.codec.is_placeholder() => {
+                    placeholders.insert(row.id);
+                    faults.note(row.id, 1, 0, 0);
+                }
                 true if row.is_offloaded() => {
                     findings.offloaded_extents += 1;
                     faults.note(row.id, 1, missing.spares(&row).into(), 0);
@@ -351,8 +354,13 @@ async fn check_extents(
             findings.extents += 1;
         }
     }
-    damage::search_disks(&mut faults, agent, |extent| corrupt.contains(&extent));
+    // A placeholder has fragments on the disks, but they do not contain the lost data.
+    let is_useless = |extent: ExtentId| corrupt.contains(&extent) || placeholders.contains(&extent);
+    damage::search_disks(&mut faults, agent, is_useless);
     findings.list_damage(faults, rows)?;
+    if !placeholders.is_empty() && !findings.damaged_files.is_empty() {
+        findings.problems.push("some files lack data that their backup or their primary did not have".into());
+    }
     let lacks =
         |(disk, count): (&DiskId, &u64)| format!("disk {disk} is missing its copies of {count} extents");
     findings.problems.extend(lacking.iter().map(lacks));

@@ -70,6 +70,7 @@ fn lose_pack(run: &Run) -> anyhow::Result<()> {
         }
     }
     served.stop()?;
+    ensure!(machine.up.fsck().is_err(), "fsck calls a volume with incomplete files clean");
     machine.served = machine.up.start()?;
     machine.up.ask("volume delete remains --yes")?;
     machine.up.ask("volume purge remains --yes")?;
