@@ -46,7 +46,8 @@ impl Inner {
         let header = range.as_ref().map(|range| format!("bytes={}-{}", range.start, range.end - 1));
         let request = self.client.get_object().bucket(self.bucket()).key(key).set_range(header);
         let action = if version.is_some() { Action::GetVersion } else { Action::Get };
-        let mut answer = self.answer(action, request.set_version_id(version.map(Into::into)).send()).await?;
+        let request = crate::version::send_for(version, |id| request.clone().set_version_id(id).send());
+        let mut answer = self.answer(action, request).await?;
 
         let wanted = range.as_ref().map(|range| (range.end - range.start) as usize);
         let ignores_range = || Failure::new(Cause::Lasting, format!("{server} ignores the range of a GET"));

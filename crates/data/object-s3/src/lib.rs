@@ -10,7 +10,7 @@
 //! | `network`, `proxy` | connections, their trusted certificates and their proxy |
 //! | `credentials` | access keys from a file or from a web identity |
 //! | `download`, `upload` | GET; PUT and its verification |
-//! | `listing`, `locks` | listings of versions or objects; Object Lock |
+//! | `listing`, `version`, `locks` | listings of versions or objects; requests for one version; Object Lock |
 //! | `retry`, `progress` | which failures are repeated, and when; timeouts on a lack of progress |
 //! | `errors` | what a failed request means, and what to do about it |
 //! | `behavior` | checksums, versioning and lifecycle rules, for `holdfast bucket check` |
@@ -29,6 +29,7 @@ mod retry;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod version;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -101,7 +102,8 @@ impl Inner {
         let action = if version.is_some() { Action::DeleteVersion } else { Action::Delete };
         let attempt = || async {
             let request = self.client.delete_object().bucket(self.bucket()).key(key);
-            self.answer(action, request.set_version_id(version.map(Into::into)).send()).await
+            self.answer(action, version::send_for(version, |id| request.clone().set_version_id(id).send()))
+                .await
         };
         match self.retrying(Repeat::Always, attempt).await {
             Ok(_) | Err(Failure { error: ObjectError::NotFound, .. }) => Ok(()),

@@ -165,3 +165,25 @@ async fn a_locked_version_is_denied_and_a_missing_one_is_deleted() {
     let lines: Vec<_> = fake.take_requests().into_iter().map(|request| request.line).collect();
     assert_eq!(lines, ["DELETE /b/p/a?versionId=v1", "GET /b/p/a?versionId=v1"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_refuses_the_null_version_is_asked_without_it() {
+    let (fake, store) = store();
+    store.put("a", b"abc".to_vec()).await.expect("an upload");
+    fake.take_requests();
+    let names_version =
+        || fake.take_requests().iter().map(|seen| seen.line.contains("versionId")).collect::<Vec<_>>();
+
+    fake.fail([error(400, "InvalidArgument")]);
+    assert_eq!(store.get_version("a", "null", None).await, Ok(b"abc".to_vec()));
+    assert_eq!(names_version(), [true, false]);
+
+    // Without its ID, a real version could be mistaken for the current one.
+    fake.fail([error(400, "InvalidArgument")]);
+    store.delete_version("a", "v1").await.expect_err("the ID is refused");
+    assert_eq!(names_version(), [true]);
+
+    fake.fail([error(400, "InvalidArgument")]);
+    store.delete_version("a", "null").await.expect("a deletion");
+    assert_eq!(names_version(), [true, false]);
+}
