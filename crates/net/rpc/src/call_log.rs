@@ -4,18 +4,18 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use identity::Name;
-use message_kinds::{AGENT_HEARTBEAT, MAP, REPLICA, SITE_CALL, name};
+use message_kinds::{AGENT_HEARTBEAT, BACKUP_WORKER, MAP, REPLICA, SITE_CALL, name};
 use request_id::{RequestId, SLOW, warn_limited};
 
 use crate::lane::Lane;
 use crate::message::{CallError, Message, Refused, RefusedCode};
 
-/// The server holds a request for the map for up to this long on purpose.
+/// The server holds a request for the map, and the check-in of the backup worker, for up to this long on purpose.
 const LONG_POLL: Duration = Duration::from_secs(1);
 
 fn is_slow(kind: u16, took: Duration) -> bool {
     // A transfer between sites is as slow as its link.
-    kind != SITE_CALL && took > if kind == MAP { SLOW + LONG_POLL } else { SLOW }
+    kind != SITE_CALL && took > if matches!(kind, MAP | BACKUP_WORKER) { SLOW + LONG_POLL } else { SLOW }
 }
 
 /// A call in progress, on either side.
@@ -86,5 +86,21 @@ impl Drop for Sent<'_> {
         if !self.has_ended {
             self.write(None, "abandoned");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use message_kinds::{BACKUP_WORKER, MAP, REPLICA};
+
+    use super::is_slow;
+
+    #[test]
+    fn the_time_for_which_a_call_is_held_does_not_make_it_slow() {
+        let slow =
+            |millis| [MAP, BACKUP_WORKER, REPLICA].map(|kind| is_slow(kind, Duration::from_millis(millis)));
+        assert_eq!([slow(1_100), slow(2_100)], [[false, false, true], [true; 3]]);
     }
 }
