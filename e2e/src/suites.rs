@@ -131,7 +131,12 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("bucket::outage", Full, system::bucket::long_outage),
         suite("bucket::load", Full, system::bucket::load::run),
         suite("volume-backups::cluster", Full, volume_backups::cluster::run),
-        suite("volume-backups::one-machine", Gate, volume_backups::one_machine::run),
+        suite("volume-backups::one-machine", Gate, |run, tally| {
+            volume_backups::one_machine::run(run, tally, false)
+        }),
+        suite("volume-backups::versitygw", Full, |run, tally| {
+            volume_backups::one_machine::run(run, tally, true)
+        }),
         suite("volume-backups::faults", Full, volume_backups::faults::run),
         suite("volume-backups::lock", Full, volume_backups::lock::run),
         suite("volume-backups::damage", Full, volume_backups::damage::run),

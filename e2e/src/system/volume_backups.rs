@@ -1,8 +1,8 @@
-//! Stage `volume-backups`: `holdfast backup` against a bucket. Only the gate's suite does without MinIO.
+//! Stage `volume-backups`: `holdfast backup` against a bucket. All modules but the first use MinIO.
 //!
 //! | module | tests |
 //! |---|---|
-//! | `one_machine` | backups, restores and extraction; bad input |
+//! | `one_machine` | backups, restores and extraction; bad input; expiry |
 //! | `files` | the cost of a few changes among many files; one file of a destroyed cluster |
 //! | `overwrites` | uploads, space and restores after scattered overwrites |
 //! | `lock` | Object Lock |

@@ -65,7 +65,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         }
     }
     // A failed suite keeps its logs.
-    if tally.failed() == 0 { world.lab.down() } else { Ok(()) }
+    if tally.failed() == 0 {
+        world.lab.remove_client(1)?;
+        world.lab.down()?;
+    }
+    Ok(())
 }
 
 fn unix_time() -> anyhow::Result<u64> {
@@ -101,8 +105,7 @@ impl World {
         let add = format!("target add main {}", vault.0.join(" "));
         POLL.until_ok(DEADLINE, || self.backups()?.fails(&add, "replicator"))?;
         self.lab.add_replicator(9, std::slice::from_ref(&self.key))?;
-        POLL.until(DEADLINE, "had a worker", || Ok(self.metric("worker_up")? == Some(1)))?;
-        self.backups()?.plan("main", &vault, "data")
+        POLL.until_ok(DEADLINE, || self.backups()?.plan("main", &vault, "data"))
     }
 
     /// The leader's value of a metric that has at most one series.

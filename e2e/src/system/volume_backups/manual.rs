@@ -8,11 +8,12 @@ use anyhow::{Context, ensure};
 use random::content;
 use tooling::{shell, tree};
 
-use super::{Files, Machine, STAGE};
+use super::{Backups, Files, Machine, STAGE, fill};
 use crate::harness::page;
 use crate::harness::s3::{ACCESS_KEY, S3, SECRET_KEY};
+use crate::harness::served::Up;
 use crate::system::snapshots::has;
-use crate::system::{Run, Tally};
+use crate::system::{Run, Tally, make_tree};
 
 const PAGE: &str = "docs/operate/volume-backups.md";
 
@@ -62,7 +63,7 @@ impl Reader {
     }
 }
 
-/// Runs the test.
+/// Runs the tests.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     tally.test(STAGE, "the manual leads from nothing to a tested restore", || {
         let dir = run.scratch(STAGE)?;
@@ -76,5 +77,31 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
         reader.run(&page::commands(&reader.page, "Get files back")?.concat(), &data)?;
         has(&reader.home.join("restored/2026.pdf"), &report)
     });
+    tally.test(STAGE, "without a master key, an encrypted volume is restored only on request", || {
+        unencrypted(run)
+    });
     Ok(())
+}
+
+fn unencrypted(run: &Run) -> anyhow::Result<()> {
+    let dir = run.scratch("unencrypted")?;
+    let (s3, mut up) = (S3::on_minio(&dir.join("s3"))?, Up::in_folder(&dir, "256MiB"));
+    let (vault, backups) = (Backups::vault(&s3)?, Backups::of(&up.data));
+    fs::write(dir.join("keys"), format!("1:{}", "k".repeat(32)))?;
+    up.args.push(format!("--key-file={}", dir.join("keys").display()));
+    let served = up.start()?;
+    up.ask("volume create secret --encryption aes-256-gcm")?;
+    served.stop()?;
+    let (mount, served) = (up.also_mount("secret")?, up.start()?);
+    make_tree(&mount, 30, run.seed)?;
+    let files = fill(&mount, "large", 2, run.seed)?;
+    backups.plan("main", &vault, "secret")?;
+    let id = backups.now("main")?;
+    served.stop()?;
+
+    let new = Machine::start(&dir.join("new"), "256MiB")?;
+    new.backups.run(&format!("target add old --read-only {}", vault.0.join(" ")))?;
+    new.backups.fails(&format!("restore {id}"), "--unencrypted")?;
+    new.backups.run(&format!("restore {id} --unencrypted"))?;
+    new.end_with(&[("secret", &files)])
 }

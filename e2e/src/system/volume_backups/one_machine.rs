@@ -1,12 +1,14 @@
-//! The short form for the gate, on one machine. Its store has no versions and no locks.
+//! The short form on one machine, with stores that have no versions and no locks.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::PathBuf;
+use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use random::content;
 use status::volume_backup::{BackupFile, PlanReport, PlanState, TargetReport};
+use tooling::shell;
 
 use super::{Backups, DEADLINE, Files, MIB, Machine, POLL, STAGE, fill, measure};
 use crate::harness::s3::{BUCKET, Fault, S3};
@@ -21,14 +23,19 @@ struct World {
     taken: Vec<(String, Files)>,
 }
 
-/// Runs the tests on one machine.
-pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
+/// Runs the tests on one machine. `is_real`: against versitygw, and with a test that waits for a schedule.
+pub fn run(run: &Run, tally: &mut Tally, is_real: bool) -> anyhow::Result<()> {
     let dir = run.scratch(STAGE)?;
-    let (s3, machine) = (S3::start(&dir.join("s3"), false)?, Machine::start(&dir.join("old"), "256MiB")?);
+    let (s3, machine) = (S3::start(&dir.join("s3"), is_real)?, Machine::start(&dir.join("old"), "256MiB")?);
     let mut world = World { dir, s3, machine, taken: Vec::new() };
     if tally.prerequisite(STAGE, "a second backup uploads only the changes", || world.back_up(run.seed)) {
         tally.test(STAGE, "a wrong key and a foreign prefix are refused", || world.refuse());
         tally.test(STAGE, "a full target loses nothing, and the backup resumes", || world.fill_target());
+        if is_real {
+            tally.test(STAGE, "a schedule expires backups, and a deleted series leaves nothing", || {
+                world.expire()
+            });
+        }
         tally.test(STAGE, "each backup is extracted and restored after the loss of the machine", || {
             world.recover()
         });
@@ -96,6 +103,23 @@ impl World {
         ensure!(refused?.len() == self.taken.len(), "the backups have changed");
         self.taken.push((backups.finish("main")?, files));
         Ok(())
+    }
+
+    fn expire(&self) -> anyhow::Result<()> {
+        let (backups, vault) = (&self.machine.backups, Backups::at(&self.s3, BUCKET, "brief")?);
+        backups.plan("brief", &vault, "default")?;
+        backups.run("plan set brief --schedule 1m:1 --yes")?;
+        let first = POLL.until_some(DEADLINE, "took a backup", || Ok(vault.ids()?.pop()))?;
+        POLL.until(DEADLINE, "expired the first backup", || Ok(!vault.ids()?.contains(&first)))?;
+        backups.run("plan delete brief --yes")?;
+        vault.extracts("latest", &self.dir, &Files::of(self.machine.mount())?)?;
+        let (series, _) = first.split_once('-').context("the ID has no series")?;
+        backups.run(&format!("delete --series {series} --yes"))?;
+        let mut find = Command::new("find");
+        find.arg(self.s3.prefix().with_file_name("brief")).args(["-type", "f", "-printf", "%P "]);
+        let left = shell::read(&mut find)?;
+        ensure!(left.trim() == "holdfast-backups", "the bucket still has {left}");
+        backups.run("target remove brief").map(drop)
     }
 
     fn recover(self) -> anyhow::Result<()> {
