@@ -59,7 +59,8 @@ pub(super) fn of_query(caller: &Caller, query: &Query) -> Result<Right, Refused>
 }
 
 fn is_needed_for_backups(query: &Query, volume: VolumeId) -> bool {
-    matches!(query, Query::Path { .. })
+    // A remote client asks for a path in parts.
+    matches!(query, Query::Path { .. } | Query::PathEnd { .. })
         || namespace::volume_of_extent_query(query).is_some()
         || [namespace::row_of_key(volume), namespace::row_of_path_policies(volume)].contains(query)
 }

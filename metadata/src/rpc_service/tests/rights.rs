@@ -330,7 +330,7 @@ fn a_replicator_reaches_only_replicated_volumes_and_changes_no_role() {
     }
     for (query, [of_client, ..]) in queries() {
         let expected = match query {
-            Query::Path { .. } => Ok(Right::OfExported(VOLUME)),
+            Query::Path { .. } | Query::PathEnd { .. } => Ok(Right::OfExported(VOLUME)),
             _ if of_client == IF_ITS_VOLUME => Ok(Right::OfReplicated(VOLUME)),
             _ => of_client,
         };
