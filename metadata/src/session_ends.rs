@@ -1,8 +1,9 @@
-//! Reports the commands that can end a session, so that agents stop serving its node.
+//! Reports the commands that can end a session or a right of the replicator, so that agents stop serving its node.
 
 use std::sync::Arc;
 
 use meta_client::{MetaFuture, MetaService};
+use namespace::backup_plans::Action as PlanAction;
 use namespace::replication::Action;
 use namespace::{Answer, Command, Envelope, Query, Reply, SnapshotAnswer, SnapshotChange, SnapshotQuery};
 use types::VolumeId;
@@ -33,6 +34,12 @@ impl SessionEnds {
             Command::RegisterNode { .. } => None,
             // This ends a restore, whose worker may have written to the volume until now.
             Command::Snapshot(SnapshotChange::Replication(ref change)) if change.action == Action::Delete => {
+                None
+            }
+            // The replicator may no longer read a volume that has left its plan.
+            Command::Snapshot(SnapshotChange::BackupPlan(ref change))
+                if matches!(change.action, PlanAction::Set(_) | PlanAction::Delete) =>
+            {
                 None
             }
             _ => return send(envelope),
@@ -70,5 +77,36 @@ impl MetaService for SessionEnds {
 
     fn read(&self, query: Query) -> MetaFuture<Answer> {
         self.service.read(query)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+
+    use meta_client::MetaService;
+    use meta_client::memory::MemoryService;
+    use namespace::backup_plans::{Action, PlanChange, PlanId};
+    use namespace::{Command, Envelope, PlacementChange, Reply};
+
+    use super::SessionEnds;
+
+    #[tokio::test]
+    async fn removing_a_volume_from_a_plan_is_reported() {
+        let (service, (report, reports)) = (Arc::new(MemoryService::new()), mpsc::channel());
+        service.run(Command::Placement(PlacementChange::RaiseLevel { level: 2 }));
+        let [home, other] = ["a", "b"].map(|name| service.create_volume(name, 1 << 30));
+        let change = |action| Command::from(PlanChange { plan: PlanId { home, name: b"p".into() }, action });
+        assert_eq!(service.run(change(Action::Set(vec![home, other]))), Reply::Done);
+        let ends = SessionEnds::new(service, move |volume| report.send(volume).unwrap());
+        for (action, expected) in
+            [(Action::Reset, None), (Action::Set(vec![home]), Some(None)), (Action::Delete, Some(None))]
+        {
+            assert_eq!(
+                ends.call(Envelope { slot: None, command: change(action) }).await.unwrap(),
+                Reply::Done
+            );
+            assert_eq!(reports.try_recv().ok(), expected);
+        }
     }
 }
