@@ -27,6 +27,7 @@ mod tests;
 use std::process::ExitCode;
 
 use anyhow::bail;
+use daemon::admin_client::OldServer;
 use daemon::runtime::on_workers;
 use status::admin::{AdminAnswer, AdminRequest};
 use status::volume_backup::{Progress, VolumeBackupAnswer, VolumeBackupRequest, VolumeBackupsReport};
@@ -79,10 +80,19 @@ async fn dispatch(args: &VolumeBackupArgs) -> anyhow::Result<bool> {
 }
 
 async fn ask(server: &Server, request: VolumeBackupRequest) -> anyhow::Result<VolumeBackupAnswer> {
-    match server.ask(AdminRequest::VolumeBackup(request)).await? {
-        AdminAnswer::VolumeBackup(answer) => Ok(answer),
-        _ => bail!(UNEXPECTED),
+    match server.ask(AdminRequest::VolumeBackup(request)).await {
+        Ok(AdminAnswer::VolumeBackup(answer)) => Ok(answer),
+        Ok(_) => bail!(UNEXPECTED),
+        // An older release refuses a request that it cannot parse without a code, so only its version tells.
+        Err(error) => match server.report().await {
+            Ok(report) if lacks_backups(&report.version) => bail!(OldServer),
+            _ => Err(error),
+        },
     }
+}
+
+fn lacks_backups(version: &str) -> bool {
+    ["0.1.", "0.2."].iter().any(|release| version.starts_with(release))
 }
 
 /// All targets, plans and restores.
@@ -103,6 +113,10 @@ fn progress_text(progress: &Progress) -> String {
 /// Prints a note that may contain text from a bucket or a server.
 fn warn(text: impl ToString) {
     note(escaped(&text.to_string()));
+}
+
+fn warn_unflushed(id: &str) {
+    warn(format_args!("a mount did not respond, so backup {id} lacks the writes that it had not synced"));
 }
 
 /// Prints one line for each field that has a value.

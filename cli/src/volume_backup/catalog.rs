@@ -6,7 +6,9 @@ use anyhow::{bail, ensure};
 use backup_format::SeriesId;
 use status::problem::Problem;
 use status::text::listed;
-use status::volume_backup::{BackupEntry, BackupList, BackupState, Operation, Outcome, Verified};
+use status::volume_backup::{
+    BackupEntry, BackupList, BackupState, Operation, Outcome, UnfinishedSeries, Verified,
+};
 use types::ByteSize;
 
 use super::choice::{Chosen, backups_of, choose, title, titles};
@@ -21,7 +23,7 @@ use crate::text::{count, escaped, span, time};
 
 /// Returns whether everything could be listed.
 pub(super) async fn list(source: &Source, name: Option<&str>, all: bool, json: bool) -> anyhow::Result<bool> {
-    let BackupList { backups, problems, .. } = backups_of(source, name).await?;
+    let BackupList { backups, problems, unfinished, .. } = backups_of(source, name).await?;
     let (backups, hidden): (Vec<_>, Vec<_>) =
         backups.into_iter().partition(|backup| all || backup.state != BackupState::Deleted);
     if json { print_json(&backups) } else { print(table(&backups)) }?;
@@ -32,6 +34,12 @@ pub(super) async fn list(source: &Source, name: Option<&str>, all: bool, json: b
         let hidden = count(hidden.len() as u64, "expired or deleted backup");
         warn(format_args!(
             "the bucket keeps {hidden} for a lock, or as the base of the next one; --all lists those too"
+        ));
+    }
+    for UnfinishedSeries { id, target } in unfinished {
+        warn(format_args!(
+            "series {id} in {target} has data but no backup; unless its first backup is still running, \
+             `holdfast backup delete --series {id}` frees that data"
         ));
     }
     problems.iter().for_each(warn);
@@ -47,6 +55,8 @@ pub(super) fn table(backups: &[BackupEntry]) -> Table {
             Some(at) => format!("{} earlier", span(backup.taken - at)),
             None => "-".to_owned(),
         };
+        let notes = retention(backup).into_iter().chain(backup.unflushed.then_some("only synced writes"));
+        let notes = Vec::from_iter(notes).join(", ");
         table.row([
             backup.id.clone(),
             time(backup.taken),
@@ -55,7 +65,7 @@ pub(super) fn table(backups: &[BackupEntry]) -> Table {
             titles(backup),
             ByteSize(bytes).to_string(),
             backup.state.to_string(),
-            retention(backup).unwrap_or("-").to_owned(),
+            if notes.is_empty() { "-".to_owned() } else { notes },
         ]);
     }
     let has_several = BTreeSet::from_iter(backups.iter().map(|backup| &backup.target)).len() > 1;
@@ -191,8 +201,16 @@ pub(super) async fn delete(
         all.problems.iter().for_each(warn);
         let subjects = all.problems.iter().filter_map(|problem| problem.subject.clone());
         unreadable.extend(subjects.filter(|id| id.starts_with(&prefix)));
-        let existing = all.backups.into_iter().filter(|backup| backup.state != BackupState::Deleted);
-        backups.extend(existing.filter(|backup| backup.id.starts_with(&prefix)));
+        let own = all.backups.into_iter().filter(|backup| backup.id.starts_with(&prefix));
+        let (ended, existing): (Vec<_>, Vec<_>) =
+            own.partition(|backup| backup.state == BackupState::Deleted);
+        backups.extend(existing);
+        let unfinished = all.unfinished.into_iter().filter(|one| one.id == series.to_string());
+        let targets = unfinished.map(|one| one.target).chain(ended.into_iter().map(|one| one.target));
+        let targets = BTreeSet::from_iter(targets);
+        if backups.is_empty() && !(targets.is_empty() && unreadable.is_empty()) {
+            return delete_remains(source, series, &unreadable, targets, yes).await;
+        }
     }
     backups.sort_by_key(|backup| backup.taken);
     let (Some(first), Some(last)) = (backups.first(), backups.last()) else {
@@ -216,8 +234,34 @@ pub(super) async fn delete(
     Ok(())
 }
 
+/// Deletes a series of which the list shows no backup.
+async fn delete_remains(
+    source: &Source,
+    series: SeriesId,
+    unreadable: &[String],
+    targets: BTreeSet<String>,
+    yes: bool,
+) -> anyhow::Result<()> {
+    let question = format!("Delete all that remains of series {series}? This cannot be undone.");
+    Question::new(question).required("delete the series").ask(yes)?;
+    for id in unreadable {
+        delete_one(source, source.target(), id).await?;
+    }
+    // Otherwise the series has gone with its last backup.
+    if unreadable.is_empty() {
+        let id = series.to_string();
+        for target in targets {
+            run_deletion(source, Operation::DeleteSeries { target, series: id.clone() }, &id).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn delete_one(source: &Source, target: Option<String>, id: &str) -> anyhow::Result<()> {
-    let operation = Operation::Delete { target, backup: id.to_owned() };
+    run_deletion(source, Operation::Delete { target, backup: id.to_owned() }, id).await
+}
+
+async fn run_deletion(source: &Source, operation: Operation, id: &str) -> anyhow::Result<()> {
     let Outcome::Deleted { locked_until } = source.run("deleting", operation).await? else {
         bail!(UNEXPECTED)
     };

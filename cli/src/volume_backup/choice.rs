@@ -8,7 +8,7 @@ use status::text::listed;
 use status::volume_backup::{BackedUpVolume, BackupEntry, BackupList, BackupState};
 
 use super::source::{Filter, Source};
-use super::warn;
+use super::{warn, warn_unflushed};
 use crate::args::BackupName;
 use crate::text::time;
 
@@ -30,6 +30,15 @@ pub(super) async fn backups_of(source: &Source, name: Option<&str>) -> anyhow::R
 
 /// Finds a backup, and says which one `latest` is.
 pub(super) async fn choose(source: &Source, name: &BackupName) -> anyhow::Result<Chosen> {
+    choose_with(source, name, None).await
+}
+
+/// The same for a command with the flag `--volume`. `latest` is the newest backup that has this volume.
+pub(super) async fn choose_with(
+    source: &Source,
+    name: &BackupName,
+    volume: Option<&str>,
+) -> anyhow::Result<Chosen> {
     let (found, latest_of) = match name {
         BackupName::Id(id) => (source.backups(Filter { backup: Some(id), ..Filter::default() }).await?, None),
         BackupName::Latest(of) => (backups_of(source, of.as_deref()).await?, of.clone()),
@@ -59,17 +68,23 @@ pub(super) async fn choose(source: &Source, name: &BackupName) -> anyhow::Result
         }
         BackupName::Latest(of) => {
             let of = of.as_deref();
-            let latest = latest(&found.backups, of)?.with_context(|| {
+            let latest = latest_with(&found.backups, of, volume)?.with_context(|| {
                 let whose = of.map_or(String::new(), |name| format!(" of a plan or a volume called {name}"));
                 format!("there is no complete backup{whose}; {list} shows the backups")
             })?;
             warn(format_args!("using backup {}, taken {}", latest.id, time(latest.taken)));
             if let Some(newest) = found.backups.last().filter(|newest| newest.id != latest.id) {
-                warn(format_args!("the newer backup {} is {}", newest.id, newest.state));
+                match volume.filter(|name| find(newest, name).is_none()) {
+                    Some(name) => warn(format_args!("the newer backup {} has no volume {name}", newest.id)),
+                    None => warn(format_args!("the newer backup {} is {}", newest.id, newest.state)),
+                }
             }
             latest
         }
     };
+    if backup.unflushed {
+        warn_unflushed(&backup.id);
+    }
     Ok(Chosen { backup: backup.clone(), latest_of })
 }
 
@@ -96,6 +111,30 @@ pub(super) fn latest<'a>(
     Ok(found)
 }
 
+/// As [`latest`], for a plan whose newest backup may lack a volume that earlier ones have.
+pub(super) fn latest_with<'a>(
+    backups: &'a [BackupEntry],
+    of: Option<&str>,
+    volume: Option<&str>,
+) -> anyhow::Result<Option<&'a BackupEntry>> {
+    let Some(newest) = latest(backups, of)? else { return Ok(None) };
+    let Some(name) = volume.or(of) else { return Ok(Some(newest)) };
+    let has_it =
+        |backup: &&BackupEntry| backup.state == BackupState::Complete && find(backup, name).is_some();
+    let found = backups.iter().rfind(has_it).unwrap_or(newest);
+    ensure!(
+        volume.is_some() || found == newest,
+        "the latest backup of plan {name}, {}, lacks the volume {name}, whose latest is {}; give one of these IDs",
+        newest.id,
+        found.id
+    );
+    Ok(Some(found))
+}
+
+fn find<'a>(backup: &'a BackupEntry, name: &str) -> Option<&'a BackedUpVolume> {
+    backup.volumes.iter().find(|volume| volume.name == name || title(volume) == name)
+}
+
 fn series(backup: &BackupEntry) -> Option<&str> {
     backup.id.split('-').next()
 }
@@ -117,7 +156,7 @@ impl Chosen {
     pub(super) fn volumes(&self, flag: Option<&str>) -> anyhow::Result<Vec<&BackedUpVolume>> {
         match flag.or(self.latest_of.as_deref().filter(|name| *name != self.backup.plan)) {
             None => Ok(self.backup.volumes.iter().collect()),
-            Some(name) => Ok(vec![self.find(name).with_context(|| {
+            Some(name) => Ok(vec![find(&self.backup, name).with_context(|| {
                 format!("backup {} has no volume {name}; it has {}", self.backup.id, titles(&self.backup))
             })?]),
         }
@@ -127,15 +166,11 @@ impl Chosen {
     pub(super) fn volume(&self, flag: Option<&str>) -> anyhow::Result<&BackedUpVolume> {
         match self.volumes(flag)?[..] {
             [only] => Ok(only),
-            _ => self.latest_of.as_deref().and_then(|name| self.find(name)).with_context(|| {
+            _ => self.latest_of.as_deref().and_then(|name| find(&self.backup, name)).with_context(|| {
                 let (id, titles) = (&self.backup.id, titles(&self.backup));
                 format!("backup {id} has several volumes ({titles}); choose one with --volume")
             }),
         }
-    }
-
-    fn find(&self, name: &str) -> Option<&BackedUpVolume> {
-        self.backup.volumes.iter().find(|volume| volume.name == name || title(volume) == name)
     }
 }
 

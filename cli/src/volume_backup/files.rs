@@ -10,7 +10,7 @@ use status::text::shell_word;
 use status::volume_backup::{BackupFile, FileKind, Operation, Outcome};
 use types::ByteSize;
 
-use super::choice::choose;
+use super::choice::choose_with;
 use super::source::{Bucket, Source, read_key, with_progress};
 use super::{targets, warn};
 use crate::args::BackupFilesArgs;
@@ -22,7 +22,7 @@ use crate::text::{count, escaped, time};
 pub(super) async fn list(source: &Source, args: &BackupFilesArgs, json: bool) -> anyhow::Result<()> {
     let path =
         args.path.to_str().context("cannot list a path that is not valid UTF-8; extract it instead")?;
-    let chosen = choose(source, &args.backup).await?;
+    let chosen = choose_with(source, &args.backup, args.volume.as_deref()).await?;
     let volume = chosen.volume(args.volume.as_deref())?;
     let (mut files, mut cursor) = (Vec::new(), None);
     loop {
@@ -73,7 +73,7 @@ pub(super) async fn extract(
     is_partial: bool,
     json: bool,
 ) -> anyhow::Result<bool> {
-    let chosen = choose(source, &args.backup).await?;
+    let chosen = choose_with(source, &args.backup, args.volume.as_deref()).await?;
     let volume = chosen.volume(args.volume.as_deref())?;
     let Bucket { store, key, .. } = match source {
         Source::Bucket(bucket) => bucket.clone(),

@@ -9,7 +9,7 @@ use types::ByteSize;
 
 use super::plans::{change, plan_in};
 use super::source::ask_again;
-use super::{progress_text, report, warn};
+use super::{progress_text, report, warn, warn_unflushed};
 use crate::job::Watch;
 use crate::output::print_line;
 use crate::server::{Server, print_json};
@@ -31,6 +31,9 @@ pub(super) async fn run(server: &Server, name: &str, no_wait: bool, json: bool) 
     let (uploaded, took) = (ByteSize(backup.uploaded_bytes), span(backup.seconds));
     let text = escaped(&format!("{name}: took backup {}; uploaded {uploaded} in {took}", backup.id));
     if json { print_json(&backup) } else { print_line(text) }?;
+    if backup.unflushed {
+        warn_unflushed(&backup.id);
+    }
     if backup.unreadable_files > 0 {
         let (files, fsck) = (count(backup.unreadable_files, "file"), server.command("fsck"));
         warn(format_args!("the backup is partial: {files} could not be read; {fsck} lists damaged files"));

@@ -8,7 +8,7 @@ use status::volume_backup::{
 };
 use types::VolumeOptions;
 
-use super::choice::choose;
+use super::choice::choose_with;
 use super::source::{Source, ask_again};
 use super::{ask, kubernetes, progress_text, report, warn};
 use crate::args::BackupRestoreArgs;
@@ -30,7 +30,7 @@ pub(super) async fn run(server: &Server, source: &Source, args: &BackupRestoreAr
             ensure!(!args.claim.is_given(), "--to-namespace and --storage-class apply only on Kubernetes")
         }
     }
-    let chosen = choose(source, &args.backup).await?;
+    let chosen = choose_with(source, &args.backup, args.volume.as_deref()).await?;
     let volumes = match args.name {
         Some(_) => vec![chosen.volume(args.volume.as_deref())?],
         None => chosen.volumes(args.volume.as_deref())?,

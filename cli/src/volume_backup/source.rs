@@ -118,6 +118,7 @@ impl Source {
             };
             all.backups.extend(page.backups);
             all.problems.extend(page.problems);
+            all.unfinished.extend(page.unfinished);
             all.next = page.next;
             if all.next.is_none() {
                 // The sort is stable, so the backups of one second stay in the order of their series.

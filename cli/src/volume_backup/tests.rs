@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::volume_backup::{BackupEntry, PlanReport, Verified};
 
-use super::choice::{Chosen, latest};
+use super::choice::{Chosen, latest, latest_with};
 use super::now::Failures;
 use super::{catalog, files, plans, source, summary, targets};
 use crate::args::{Args, BackupName, Command, Lock, TargetWhat, VolumeBackupWhat};
@@ -174,4 +174,27 @@ fn a_new_key_is_private_and_replaces_no_file() {
     assert_eq!(first.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert!(targets::create_key(&first).is_err());
     assert_eq!(fingerprint(&first), before);
+}
+
+#[test]
+fn the_latest_backup_does_not_lack_the_volume_that_was_named() {
+    let mut all = ["a-1", "a-2", "b-1"].map(|id| backup(id, "db", "complete"));
+    let id = |all: &[BackupEntry], volume| Some(latest_with(all, Some("db"), volume).ok()??.id.clone());
+    assert_eq!(id(&all, None).as_deref(), Some("b-1"));
+    all[2].volumes.remove(0);
+    for (volume, expected) in [(None, None), (Some("db"), Some("a-2")), (Some("shop/wal"), Some("b-1"))] {
+        assert_eq!(id(&all, volume).as_deref(), expected, "{volume:?}");
+    }
+}
+
+#[test]
+fn the_list_notes_a_backup_without_the_unsynced_writes() {
+    let backup = BackupEntry { unflushed: true, manual: true, ..backup("1", "db", "complete") };
+    assert!(catalog::table(&[backup]).to_string().contains("manual, only synced writes"));
+}
+
+#[test]
+fn only_releases_before_0_3_lack_volume_backups() {
+    let versions = ["0.1.0", "0.2.7", "0.3.0", "0.10.0", "1.1.0", env!("CARGO_PKG_VERSION")];
+    assert_eq!(versions.map(super::lacks_backups), [true, true, false, false, false, false]);
 }

@@ -1,14 +1,14 @@
-//! Lists the backups of a repository, and finds one by its ID.
+//! Lists the backups of a repository, finds one by its ID, and finds those that are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use object::Version;
+use object::{Depth, Version};
 use tokio::task::JoinSet;
 use types::{Nanos, calendar};
 
 use crate::error::joined;
 use crate::names::MANIFESTS;
-use crate::{BackupId, Error, Manifest, ManifestName, Repository, SeriesId};
+use crate::{BackupId, Error, Manifest, ManifestName, NAMED_MAX, Repository, SeriesId};
 
 /// The most manifests that are fetched at once.
 const PARALLEL: usize = 32;
@@ -70,6 +70,73 @@ impl Repository {
         }
         let (listed, manifest) = found.pop().ok_or_else(absent)?;
         Ok((listed.name, manifest?))
+    }
+
+    /// The backups whose manifests are gone, although the newest manifest names them and no mark says that they have ended.
+    pub async fn missing(&self, series: SeriesId) -> Result<Vec<ManifestName>, Error> {
+        let (listed, named) = self.listed_and_named(series).await?;
+        let mut missing = Vec::new();
+        for name in named.difference(&listed) {
+            match self.manifest(name).await {
+                Err(Error::Missing { .. }) => missing.push(*name),
+                Err(error @ Error::Store(_)) => return Err(error),
+                _ => {}
+            }
+        }
+        if missing.is_empty() {
+            return Ok(missing);
+        }
+        // A mark is written before its manifest is removed, so the marks are read after the manifests.
+        let marks = self.marks_trusting(series, &listed).await?;
+        // If a later backup was deleted, the marks of those that it no longer named may be gone.
+        let newest = listed.last().map(|name| name.id.number);
+        let is_outdated = marks
+            .backups()
+            .iter()
+            .any(|name| Some(name.id.number) > newest && marks.standing(name).is_ended());
+        missing.retain(|name| !is_outdated && !marks.standing(name).is_ended());
+        if !missing.is_empty() {
+            // The same is true if a later backup has arrived meanwhile.
+            let (_, named) = self.listed_and_named(series).await?;
+            missing.retain(|name| named.contains(name));
+        }
+        Ok(missing)
+    }
+
+    /// The first series that have packs but none of the `listed` manifests, unless they are deleted.
+    pub async fn unfinished(&self, listed: &[Listed]) -> Result<Vec<SeriesId>, Error> {
+        let finished: BTreeSet<SeriesId> = listed.iter().map(|one| one.name.id.series).collect();
+        let mut unfinished = Vec::new();
+        for folder in self.store().list("packs/", Depth::Folder).await?.folders {
+            let id = folder.strip_prefix("packs/").and_then(|rest| rest.strip_suffix('/')?.parse().ok());
+            if let Some(series) =
+                id.filter(|series| unfinished.len() < NAMED_MAX && !finished.contains(series))
+                && self.marks(series).await?.deleted_through().is_none()
+            {
+                unfinished.push(series);
+            }
+        }
+        Ok(unfinished)
+    }
+
+    /// The one of [`Repository::missing`] that has this ID or full name.
+    pub async fn find_missing(&self, text: &str) -> Result<Option<ManifestName>, Error> {
+        let full = text.parse::<ManifestName>().ok();
+        let id = full.map_or_else(|| text.parse::<BackupId>(), |name| Ok(name.id))?;
+        let mut missing = self.missing(id.series).await?.into_iter();
+        Ok(missing.find(|name| name.id == id && full.is_none_or(|full| full == *name)))
+    }
+
+    /// The listed manifests of a series, and those that the newest of them names. If that is damaged, it names none.
+    async fn listed_and_named(
+        &self,
+        series: SeriesId,
+    ) -> Result<(BTreeSet<ManifestName>, BTreeSet<ManifestName>), Error> {
+        let mut listed = self.manifests(Some(series)).await?;
+        let names = listed.iter().map(|one| one.name).collect();
+        let newest = self.read_listed(Vec::from_iter(listed.pop())).await?.pop();
+        let named = newest.and_then(|(_, manifest)| manifest.ok()).into_iter().flat_map(|newest| newest.kept);
+        Ok((names, named.filter(|name| name.id.series == series).collect()))
     }
 
     async fn manifests_under(&self, prefix: &str) -> Result<Vec<Listed>, Error> {

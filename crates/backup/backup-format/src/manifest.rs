@@ -30,7 +30,9 @@ pub struct Manifest {
     pub plan: String,
     /// Whether a user requested it, and no schedule.
     pub is_manual: bool,
-    /// The earlier backups of the series that were kept when it was written.
+    /// Whether a mount did not respond before its snapshots, so that it lacks the writes that this mount had not synced.
+    pub is_unflushed: bool,
+    /// The earlier backups of the series that existed when it was written, or were missing without a mark.
     pub kept: Vec<ManifestName>,
     /// The segments of its pack list.
     pub packs: Vec<ChunkRef>,

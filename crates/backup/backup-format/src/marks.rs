@@ -54,14 +54,14 @@ pub enum Standing {
     Ordinary,
     /// It stays until it is deleted.
     Kept,
-    /// Its schedule has ended it, and a lock delays its removal.
+    /// Its schedule has ended it.
     Expired,
-    /// It was deleted, and its removal is pending.
+    /// It was deleted.
     Deleted,
 }
 
 impl Standing {
-    /// Whether the backup only waits for its removal.
+    /// Whether the backup may be removed.
     pub fn is_ended(self) -> bool {
         matches!(self, Standing::Expired | Standing::Deleted)
     }

@@ -1,11 +1,13 @@
 //! Pages of the backups in a bucket, and of the files in a backup.
 
-use backup_format::{BackupId, Error, Listed, Manifest, ManifestName, Repository, Standing, VolumeManifest};
+use backup_format::{
+    BackupId, Error, Listed, Manifest, ManifestName, Repository, SeriesId, Standing, VolumeManifest,
+};
 use futures_util::future::{join_all, try_join_all};
 use namespace::NewKind;
-use status::problem::Problem;
+use status::problem::{Code, Problem};
 use status::volume_backup::{
-    BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList,
+    BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList, UnfinishedSeries,
 };
 
 use crate::problems::of_format;
@@ -107,6 +109,22 @@ pub(crate) async fn backups(
             }
         }
     }
+    match filter {
+        Filter { backup: Some(text), .. } if all.is_empty() => {
+            if let Some(ManifestName { id, .. }) = repository.find_missing(text).await.map_err(of_format)? {
+                let why =
+                    format!("backup {id} is missing from the bucket, but has not expired or been deleted");
+                page.problems.push(Problem::new(Code::VolumeBackupAtRisk, why).about(id));
+            }
+        }
+        Filter { plan: None, volume: None, backup: None } => {
+            let unfinished = repository.unfinished(&all).await.map_err(of_format)?;
+            let entry =
+                |series: SeriesId| UnfinishedSeries { id: series.to_string(), target: target.to_owned() };
+            page.unfinished = unfinished.into_iter().map(entry).collect();
+        }
+        _ => {}
+    }
     Ok(page)
 }
 
@@ -131,6 +149,7 @@ fn entry(id: String, target: &str, listed: &Listed, manifest: Manifest, standing
         },
         manual: manifest.is_manual,
         kept: standing == Standing::Kept,
+        unflushed: manifest.is_unflushed,
         plan: manifest.plan,
         volumes: manifest.volumes.into_iter().map(volume).collect(),
     }

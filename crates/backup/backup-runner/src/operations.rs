@@ -130,6 +130,14 @@ impl Context {
                 }
                 Outcome::Deleted { locked_until: deleted.locked_until.map(seconds) }
             }
+            Operation::DeleteSeries { series, .. } => {
+                let spec =
+                    targets.first().ok_or_else(|| Problem::new(Code::NotFound, "the target was removed"))?;
+                let target = changeable(self.stores.open(spec, &self.site).await?)?;
+                let series = series.parse().map_err(of_format)?;
+                let deleted = target.upkeep.delete_remains(series).await.map_err(of_backup)?;
+                Outcome::Deleted { locked_until: deleted.locked_until.map(seconds) }
+            }
         };
         // The daily verification finds what does not fit one message.
         crate::truncate(&mut findings, 1 << 20);
@@ -222,13 +230,16 @@ impl Context {
         targets: &[TargetSpec],
         backup: &str,
     ) -> Result<(Target, ManifestName), Problem> {
-        match self.find_one(targets, backup).await? {
-            (target, _) if target.is_read_only => {
-                Err(Problem::new(Code::Refused, format!("target {} is read-only", target.name)))
-            }
-            found => Ok(found),
-        }
+        let (target, name) = self.find_one(targets, backup).await?;
+        Ok((changeable(target)?, name))
     }
+}
+
+fn changeable(target: Target) -> Result<Target, Problem> {
+    if target.is_read_only {
+        return Err(Problem::new(Code::Refused, format!("target {} is read-only", target.name)));
+    }
+    Ok(target)
 }
 
 /// The newest complete backup of a series that is neither expired nor deleted; `None` also if the bucket does not tell.
@@ -240,6 +251,7 @@ async fn last_complete(repository: &Repository, series: SeriesId) -> Option<Last
                 return Some(LastBackup {
                     id: name.id.to_string(),
                     taken: name.time,
+                    unflushed: manifest.is_unflushed,
                     ..LastBackup::default()
                 });
             }

@@ -37,13 +37,13 @@ impl Context {
         if !is_writable {
             return Ok(Finished::Surveyed { is_writable, locked_until: None, series: Vec::new() });
         }
-        probed.warnings.iter().for_each(|warning| tracing::info!(target = spec.name, "{warning}"));
+        probed.warnings.iter().for_each(|warning| tracing::info!(backup_target = spec.name, "{warning}"));
         let upkeep = self.stores.open(spec, &self.site).await?.upkeep;
         let locked_until = upkeep.renew_marker().await.map_err(of_backup)?.map(seconds);
         let mut series = upkeep.series().await.map_err(of_backup)?;
         if series.len() > SERIES_MAX {
             tracing::warn!(
-                target = spec.name,
+                backup_target = spec.name,
                 "only {SERIES_MAX} series are verified and kept locked; delete old backups"
             );
             series.truncate(SERIES_MAX);
@@ -88,6 +88,10 @@ impl Context {
             .collect();
         let warning = Some(warnings.join("; ")).filter(|text| !text.is_empty());
         let unreadable_files = manifest.volumes.iter().map(|volume| volume.unreadable_files).sum();
+        let unflushed = manifest.is_unflushed;
+        if unflushed {
+            tracing::warn!(plan = plan.name, id = %name.id, "a mount did not respond, so the backup lacks its unsynced writes");
+        }
         tracing::info!(plan = plan.name, id = %name.id, seconds, uploaded_bytes, unreadable_files, warning, "took a volume backup");
         let backup = LastBackup {
             id: name.id.to_string(),
@@ -95,6 +99,7 @@ impl Context {
             seconds,
             uploaded_bytes,
             unreadable_files,
+            unflushed,
         };
         let (series, is_manual) = (name.id.series, manifest.is_manual);
         Ok(Finished::BackedUp(Taken { backup, series, is_manual, is_resumed, request, warning }))

@@ -19,7 +19,7 @@ const PROBLEMS_MAX: usize = 100;
 /// The most damaged backups, and the most damaged packs, of one series that the leader is told about.
 const FINDINGS_MAX: usize = 256;
 
-/// The backups of one series, or of all, that have neither expired nor been deleted.
+/// The backups of one series, or of all, that have neither expired nor been deleted. Their manifests may be missing.
 pub(crate) async fn kept(
     repository: &Repository,
     series: Option<SeriesId>,
@@ -32,7 +32,10 @@ pub(crate) async fn kept(
             listed[listed.partition_point(|one| one.name.id.series < series)..].iter().map(|one| one.name);
         let names = names.take_while(|name| name.id.series == series);
         kept.extend(names.filter(|name| !marks.standing(name).is_ended()));
+        kept.extend(repository.missing(series).await.map_err(of_format)?);
     }
+    kept.sort();
+    kept.dedup();
     Ok(kept)
 }
 
@@ -46,17 +49,16 @@ pub(crate) async fn verify(
     progress: &Progress,
     verified: &mut Verified,
 ) -> Result<Vec<Finding>, Problem> {
-    let names: Vec<ManifestName> = match backup {
+    let mut names: Vec<ManifestName> = match backup {
         Some(text) => {
             listing::named(repository, text).await.map_err(of_format)?.iter().map(|one| one.name).collect()
         }
         None => kept(repository, None).await?,
     };
     if let Some(text) = backup.filter(|_| names.is_empty()) {
-        return Err(Problem::new(
-            Code::NotFound,
-            format!("there is no backup {text} in {target}; see `holdfast backup list`"),
-        ));
+        let why = format!("there is no backup {text} in {target}; see `holdfast backup list`");
+        let missing = repository.find_missing(text).await.map_err(of_format)?;
+        names.push(missing.ok_or_else(|| Problem::new(Code::NotFound, why))?);
     }
     let (mut findings, mut rest) = (Vec::new(), names.as_slice());
     while let Some(first) = rest.first() {

@@ -3,6 +3,7 @@
 mod cost;
 mod damage;
 mod histories;
+mod manifests;
 mod restores;
 pub(crate) mod world;
 mod writer;

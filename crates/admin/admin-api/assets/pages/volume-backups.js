@@ -145,7 +145,9 @@ function backupTable(filter, plans) {
   const version = Math.max(0, ...plans.map((plan) => plan.last_complete?.taken ?? 0));
   const uploaded = ({ taken, uploaded }) => uploaded - taken > 3600 && `uploaded ${duration(uploaded - taken)} later`;
   const remarks = (row) =>
-    [row.plan, row.manual ? "manual" : row.kept && "kept", uploaded(row)].filter(Boolean).join(", ");
+    [row.plan, row.manual ? "manual" : row.kept && "kept", row.unflushed && "only synced writes", uploaded(row)]
+      .filter(Boolean)
+      .join(", ");
   return table({
     name: filter.target ? "backups" : "its backups",
     rows: watchOnce(`volume-backups?${new URLSearchParams(filter)}`, version),

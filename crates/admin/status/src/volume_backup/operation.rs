@@ -68,6 +68,13 @@ pub enum Operation {
         /// The backup's ID.
         backup: String,
     },
+    /// Deletes the data of a series that has no kept backup, and that no plan writes: [`Outcome::Deleted`].
+    DeleteSeries {
+        /// The target.
+        target: String,
+        /// The series' ID.
+        series: String,
+    },
 }
 
 /// The result of an [`Operation`].
@@ -119,8 +126,19 @@ pub struct BackupList {
     pub backups: Vec<BackupEntry>,
     /// The targets and backups that could not be read.
     pub problems: Vec<Problem>,
+    /// The first 100 series of a target that have data but no backup. Only a list without a filter has them.
+    pub unfinished: Vec<UnfinishedSeries>,
     /// The cursor of the next page, if there is one.
     pub next: Option<String>,
+}
+
+/// A series whose first backup is running, or was never finished.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnfinishedSeries {
+    /// Its ID.
+    pub id: String,
+    /// The target's name, or the bucket's location without a cluster.
+    pub target: String,
 }
 
 states! {
@@ -167,6 +185,9 @@ pub struct BackupEntry {
     pub manual: bool,
     /// Whether it stays until it is deleted.
     pub kept: bool,
+    /// Whether it lacks the unsynced writes of a mount that did not respond.
+    #[serde(default)]
+    pub unflushed: bool,
     /// Its volumes.
     pub volumes: Vec<BackedUpVolume>,
 }

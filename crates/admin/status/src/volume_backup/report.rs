@@ -134,6 +134,8 @@ pub struct LastBackup {
     pub uploaded_bytes: u64,
     /// The files that could not be read. It is complete if there are none.
     pub unreadable_files: u64,
+    /// Whether it lacks the unsynced writes of a mount that did not respond.
+    pub unflushed: bool,
 }
 
 /// A restore.

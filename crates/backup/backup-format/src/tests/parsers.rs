@@ -147,7 +147,7 @@ fn a_manifest_keeps_every_field_of_format_1() {
     });
     let json = serde_json::json!({
         "series": SERIES, "number": 12, "full": 6, "time": 34, "cluster": "d", "plan": "e", "is_manual": true,
-        "kept": [NAME], "packs": [CHUNK], "volumes": [volume], "writer": 7,
+        "is_unflushed": true, "kept": [NAME], "packs": [CHUNK], "volumes": [volume], "writer": 7,
     });
     let manifest: crate::Manifest = serde_json::from_value(json.clone()).unwrap();
     assert_eq!(serde_json::to_value(manifest).unwrap(), json);

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use backup_format::SeriesId;
 use status::problem::{Code, Problem};
 use status::volume_backup::{BackupState, LastBackup, Operation, Outcome, VolumeBackupAnswer as Answer};
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
-use super::Registry;
+use super::{Registry, step};
 use crate::protocol::{Finding, Subject};
 use crate::records::{SeriesRecord, backup_id, is_named, series_name};
 use crate::state::{Call, State, Time, target_of};
-use crate::{require, validate};
+use crate::{require, unavailable, validate};
 
 /// How long a request is held before it is answered as pending.
 pub(super) const HOLD: Duration = Duration::from_secs(3);
@@ -32,7 +33,9 @@ impl Registry {
         let is_known = self.state.lock().operations.get(&id).is_some_and(|call| call.operation.is_some());
         if !is_known {
             self.check_operation(&operation).await?;
-            if let Operation::Keep { .. } | Operation::Delete { .. } = operation {
+            if let Operation::Keep { .. } | Operation::Delete { .. } | Operation::DeleteSeries { .. } =
+                operation
+            {
                 tracing::info!(by, ?operation, "changing a volume backup");
             }
         }
@@ -55,7 +58,33 @@ impl Registry {
             Operation::Probe { .. } => self.require_level().await?,
             _ => self.require_targets(target_of(operation))?,
         }
+        if let Operation::DeleteSeries { target, series } = operation {
+            let series =
+                series.parse::<SeriesId>().map_err(|error| Problem::new(Code::Invalid, error.to_string()))?;
+            step(self.require_unwritten(target, series)).await?;
+        }
         self.require_worker().await
+    }
+
+    /// Fails if a plan writes the series. Until its first backup, only the plan's row knows that.
+    async fn require_unwritten(&self, target: &str, series: SeriesId) -> Result<(), Problem> {
+        let plans: Vec<_> = {
+            let state = self.state.lock();
+            let plans = state.records.plans.values().filter(|plan| plan.spec.target == target);
+            plans.map(|plan| (plan.spec.name.clone(), plan.series, plan.row())).collect()
+        };
+        for (name, finished, row) in plans {
+            let unfinished = match backup::unfinished_series(self.service.as_ref(), &row).await {
+                Err(error) if error.kind == backup::ErrorKind::NotFound => None,
+                read => read.map_err(unavailable)?,
+            };
+            require(
+                ![finished, unfinished].contains(&Some(series)),
+                Code::InUse,
+                format!("plan {name} writes series {series}; delete the plan to free that data"),
+            )?;
+        }
+        Ok(())
     }
 
     /// Fails unless this target exists, or any target if none is named.

@@ -148,7 +148,7 @@ impl Registry {
     }
 
     async fn delete_plan(&self, plan: &PlanRecord) -> Result<(), Problem> {
-        // No listing shows a series without a backup, so nobody else could delete its packs. The row may be gone already.
+        // A series without a backup is of no use without its plan. The row may be gone already.
         let row = plan.row();
         let unfinished =
             step(async { Ok(backup::unfinished_series(self.service.as_ref(), &row).await.ok().flatten()) })

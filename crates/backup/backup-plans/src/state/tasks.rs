@@ -105,6 +105,7 @@ impl State {
 pub(crate) fn target_of(operation: &Operation) -> Option<&str> {
     match operation {
         Operation::Probe { spec } => Some(&spec.name),
+        Operation::DeleteSeries { target, .. } => Some(target),
         Operation::List { target, .. }
         | Operation::Files { target, .. }
         | Operation::Verify { target, .. }

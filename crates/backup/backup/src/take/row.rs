@@ -240,7 +240,8 @@ fn explain(errno: Errno) -> Error {
         Errno::ENODATA => Error::new(ErrorKind::NotFound, "all volumes of the plan are in the trash"),
         Errno::EAGAIN | Errno::EBUSY => Error::new(
             ErrorKind::Unavailable,
-            "a volume is being rolled back, restored or replicated to; the backup waits for that",
+            "a volume is being rolled back or restored, or is receiving a replication; the backup waits until that ends; \
+             if the transfers never pause, lengthen the replication's objective, or back up its primary",
         ),
         Errno::EMLINK => Error::new(
             ErrorKind::NoSpace,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use backup_format::{Listed, Manifest, PackId, PackList, Reader, SeriesId, VolumeManifest};
+use backup_format::{Listed, Manifest, ManifestName, PackId, PackList, Reader, SeriesId, VolumeManifest};
 use namespace::{Answer, Query, VolumeInfo};
 use object::Depth;
 use types::VolumeId;
@@ -14,6 +14,9 @@ use super::row::{self, Row, Stage};
 use super::source::Source;
 use super::{Warning, Worker, checkpoints};
 use crate::Error;
+
+/// The most missing backups that a manifest names.
+const MISSING_MAX: usize = 256;
 
 /// The packs of a series that a new backup may refer to, each with its size.
 pub(super) struct Intact(BTreeSet<(PackId, u64)>);
@@ -128,17 +131,11 @@ impl Worker<'_> {
             cluster: self.job.cluster.clone(),
             plan: String::from_utf8_lossy(&self.job.plan.name).into(),
             is_manual: self.job.is_manual,
+            is_unflushed: !pending.is_flushed,
             ..Manifest::default()
         };
         if let Some(previous) = previous {
-            let listed: BTreeSet<_> = listed.iter().map(|one| one.name).collect();
-            for name in &previous.manifest.kept {
-                // Expiry trusts this field, so a short listing must not shorten it.
-                if listed.contains(name) || self.exists(name).await? {
-                    manifest.kept.push(*name);
-                }
-            }
-            manifest.kept.push(previous.name);
+            manifest.kept = self.predecessors(previous, listed).await?;
         }
         let mut volumes = Vec::new();
         for member in &row.members {
@@ -165,6 +162,24 @@ impl Worker<'_> {
         let inherited =
             previous.filter(|_| draft.manifest.full != number).and_then(|previous| previous.packs.clone());
         Ok((draft, inherited.unwrap_or_default()))
+    }
+
+    /// The backups that the next manifest names. Those that are gone without a mark stay, so that a verification reports them.
+    async fn predecessors(self, previous: &Previous, listed: &[Listed]) -> Result<Vec<ManifestName>, Error> {
+        let listed: BTreeSet<_> = listed.iter().map(|one| one.name).collect();
+        let (mut names, mut gone) = (vec![previous.name], Vec::new());
+        for name in &previous.manifest.kept {
+            // Expiry trusts these names, so a short listing must not shorten them.
+            let exists = listed.contains(name) || self.exists(name).await?;
+            if exists { names.push(*name) } else { gone.push(*name) }
+        }
+        if !gone.is_empty() {
+            let marks = self.repository.marks_trusting(previous.name.id.series, &listed).await?;
+            let missing = gone.into_iter().filter(|name| !marks.standing(name).is_ended());
+            names.extend(missing.rev().take(MISSING_MAX));
+        }
+        names.sort();
+        Ok(names)
     }
 
     /// A volume's path policies as text. A restore only lists them.

@@ -264,3 +264,26 @@ async fn a_full_target_keeps_the_checkpoint_unless_the_volume_has_shrunk() {
     assert_eq!(world.writer.take().await.unwrap_err().kind, ErrorKind::TargetFull);
     assert_eq!(world.held_snapshots(), [0]);
 }
+
+#[tokio::test]
+async fn a_backup_whose_manifests_someone_has_deleted_is_reported_until_it_is_deleted() {
+    let mut world = World::simple().await;
+    let mut names = Vec::new();
+    for _ in 0..4 {
+        names.push(world.back_up().await.name);
+    }
+    // The first has expired.
+    let (upkeep, lost) = (world.writer.upkeep(), names[1]);
+    let damaged = async || upkeep.verify(lost.id.series, None, None).await.unwrap().damaged_backups;
+    assert_eq!((world.listed().await, damaged().await), (names[1..].to_vec(), Vec::new()));
+    lost.objects().iter().for_each(|object| world.writer.store.lose(object));
+    for _ in 0..3 {
+        assert_eq!(damaged().await, [lost]);
+        names.push(world.back_up().await.name);
+    }
+    assert_eq!(upkeep.find(&lost.id.to_string()).await, Ok(lost));
+    assert!(upkeep.delete(&lost, names.last()).await.unwrap().is_gone);
+    assert_eq!(damaged().await, []);
+    assert!(!world.back_up().await.manifest.kept.contains(&lost));
+    world.check_leaks().await;
+}

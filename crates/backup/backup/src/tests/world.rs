@@ -220,6 +220,10 @@ impl World {
     pub(super) async fn check_leaks(&mut self) {
         let (upkeep, live) = (self.writer.upkeep(), self.writer.newest().await.unwrap().unwrap().id.series);
         self.silence();
+        // The mark of a withdrawal stays for an hour.
+        if self.writer.store.names().iter().any(|object| object.ends_with(".withdrawn")) {
+            self.writer.expire().await.unwrap();
+        }
         for series in upkeep.series().await.unwrap().into_iter().filter(|series| *series != live) {
             assert!(upkeep.delete_series(series).await.unwrap().is_gone);
             self.manual.retain(|name| name.id.series != series);
@@ -231,8 +235,12 @@ impl World {
             needed.extend(packs.iter().map(|(pack, _)| pack.object(live)).chain(name.objects()));
             scheduled += usize::from(!manifest.is_manual && !self.writer.damaged.contains(&name));
         }
-        let leaked: Vec<String> =
-            self.writer.store.names().into_iter().filter(|name| !needed.contains(name)).collect();
+        let named = self.repository.manifest(self.listed().await.last().unwrap()).await.unwrap().kept;
+        let is_mark =
+            |object: &String| named.iter().any(|name| object.starts_with(&format!("marks/{live}/{name}.")));
+        let mut leaked = self.writer.store.names();
+        leaked.retain(|object| !needed.contains(object) && !is_mark(object));
+        assert_eq!(self.repository.missing(live).await.unwrap(), []);
         assert_eq!(leaked, [""; 0]);
         // The newest backup stays even if an earlier one of its hour is kept.
         assert!(scheduled <= self.writer.kept + 1, "{scheduled} backups are kept");

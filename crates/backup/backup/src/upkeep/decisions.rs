@@ -48,11 +48,15 @@ fn lacks_room(marked: Result<(), backup_format::Error>) -> Result<bool, Error> {
 }
 
 impl Upkeep {
-    /// The manifest with this ID or full name. Unlike [`Repository::find`], it also finds one that is damaged.
+    /// The manifest with this ID or full name. Unlike [`Repository::find`], it also finds one that is damaged or missing.
     pub async fn find(&self, text: &str) -> Result<ManifestName, Error> {
         let error = match self.repository.find(text).await {
             Ok((name, _)) => return Ok(name),
             Err(error) if error.is_damage() => error,
+            Err(error @ backup_format::Error::NotFound(_)) => {
+                let missing = self.repository.find_missing(text).await?;
+                return missing.ok_or_else(|| error.into());
+            }
             Err(error) => return Err(error.into()),
         };
         if let Ok(name) = text.parse() {
@@ -101,7 +105,10 @@ impl Upkeep {
             // An earlier attempt was interrupted.
             Err(backup_format::Error::Missing { .. }) if survey.gone.contains(name) => Mark::Deleted,
             Err(backup_format::Error::Missing { .. }) => {
-                return Err(not_found(format!("backup {}", name.id)));
+                if !self.repository.missing(name.id.series).await?.contains(name) {
+                    return Err(not_found(format!("backup {}", name.id)));
+                }
+                Mark::Deleted
             }
             Err(error) if !error.is_damage() => return Err(error.into()),
             read => {
@@ -110,6 +117,7 @@ impl Upkeep {
             }
         };
         let mut is_full = lacks_room(self.repository.mark(&mut survey.marks, name, mark, survey.now).await)?;
+        survey.unwritten.extend(is_full.then_some((*name, mark)));
         // The sweep removes only the marks that were listed.
         self.repository.refresh_marks(&mut survey.marks, name).await?;
         if base.is_none() && self.has_only_ended(&mut survey).await? {
@@ -126,6 +134,15 @@ impl Upkeep {
         let mut survey = self.survey(series, false).await?;
         let is_full = self.mark_series(&mut survey).await?;
         self.finish(survey, None, is_full, None).await
+    }
+
+    /// As [`Upkeep::delete_series`], but refuses a series with a backup that has neither expired nor been deleted.
+    pub async fn delete_remains(&self, series: SeriesId) -> Result<Deleted, Error> {
+        if !self.has_only_ended(&mut self.survey(series, false).await?).await? {
+            let why = format!("series {series} has backups now; see `holdfast backup list`");
+            return Err(Error::new(ErrorKind::Refused, why));
+        }
+        self.delete_series(series).await
     }
 
     /// Deletes a series whose plan is deleted, if its last backup was deleted before that and has stayed only as the plan's base.

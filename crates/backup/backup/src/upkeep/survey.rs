@@ -23,6 +23,8 @@ pub(super) struct Survey {
     pub(super) marks: Marks,
     /// The backup on which the next one builds, and its ancestors.
     pub(super) lineage: BTreeSet<ManifestName>,
+    /// The marks for which the bucket had no room.
+    pub(super) unwritten: Vec<(ManifestName, Mark)>,
     /// Whether a sweep has removed all of the series.
     pub(super) is_removed: bool,
 }
@@ -70,8 +72,9 @@ impl Upkeep {
         let locked = listed.iter().filter(is_locked).map(|listed| listed.name).collect();
         let marks = self.repository.marks_trusting(series, &locked).await?;
         let present = listed.into_iter().map(|listed| (listed.name, Some(listed))).collect();
-        let (gone, lineage) = (BTreeSet::new(), BTreeSet::new());
-        let mut survey = Survey { series, now, present, gone, locked, marks, lineage, is_removed: false };
+        let (gone, lineage, unwritten) = Default::default();
+        let mut survey =
+            Survey { series, now, present, gone, locked, marks, lineage, unwritten, is_removed: false };
         for name in survey.marks.backups() {
             self.look_up(&mut survey, name).await?;
         }

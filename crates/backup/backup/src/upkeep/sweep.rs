@@ -1,7 +1,9 @@
 //! Removes expired and deleted backups: first their manifests, then the packs that no manifest lists, then their marks.
 //!
-//! Everything is deleted by version, which frees the space in a versioned bucket too. It needs no upload, so it works in a full
-//! bucket. What a lock or a policy denies is left to a later sweep.
+//! A mark stays for as long as the newest manifest names its backup. That tells a removed backup from one that someone else has deleted.
+//!
+//! Everything is deleted by version, which frees the space in a versioned bucket too. No upload has to succeed, so it works in a
+//! full bucket. What a lock or a policy denies is left to a later sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -123,6 +125,12 @@ impl Upkeep {
         packs.retain(|pack, _| !needs.packs.contains_key(pack));
         let is_clean = self.remove_packs(survey, &packs, &mut swept).await?;
         swept.waiting_bytes = unneeded_bytes - swept.bytes;
+        // The bucket may have room now.
+        for (name, mark) in std::mem::take(&mut survey.unwritten) {
+            if !is_empty && survey.gone.contains(&name) {
+                self.try_mark(survey, &name, mark).await?;
+            }
+        }
 
         // In a series without a plan, only the marks make a later sweep come back for the rest.
         if is_clean || orders.base.is_some() {
@@ -147,7 +155,7 @@ impl Upkeep {
         }
     }
 
-    /// Removes a manifest, and returns whether it is gone. If a lock prevents that, it marks the backup, so that nobody renews the lock.
+    /// Marks a backup, removes its manifest, and returns whether that is gone. If a lock keeps it, the mark ends the lock's renewal.
     async fn remove_backup(&self, survey: &mut Survey, name: &ManifestName) -> Result<bool, Error> {
         let mut is_denied = survey.locked.contains(name);
         for copy in name.objects() {
@@ -158,13 +166,13 @@ impl Upkeep {
             if survey.marks.standing(name) == Standing::Kept || survey.marks.is_held(name, survey.now) {
                 return Ok(false);
             }
+            if !survey.is_ended(name) {
+                self.try_mark(survey, name, Mark::Expired).await?;
+            }
             is_denied = !is_allowed(self.store().purge(&copy).await)?;
         }
         if is_denied && !survey.is_ended(name) {
-            match self.repository.mark(&mut survey.marks, name, Mark::Expired, survey.now).await {
-                Err(backup_format::Error::Store(ObjectError::Full(_) | ObjectError::Denied(_))) => {}
-                marked => marked?,
-            }
+            self.try_mark(survey, name, Mark::Expired).await?;
         }
         if is_denied || self.exists(name).await? {
             return Ok(false);
@@ -172,6 +180,16 @@ impl Upkeep {
         survey.present.remove(name);
         survey.gone.insert(*name);
         Ok(true)
+    }
+
+    /// Marks a backup, unless the bucket is full or denies it.
+    async fn try_mark(&self, survey: &mut Survey, name: &ManifestName, mark: Mark) -> Result<(), Error> {
+        match self.repository.mark(&mut survey.marks, name, mark, survey.now).await {
+            Err(backup_format::Error::Store(ObjectError::Full(_))) => survey.unwritten.push((*name, mark)),
+            Err(backup_format::Error::Store(ObjectError::Denied(_))) => {}
+            marked => marked?,
+        }
+        Ok(())
     }
 
     /// Returns the manifests that have arrived since the survey, and removes the delete markers that have outlasted theirs.
@@ -221,23 +239,26 @@ impl Upkeep {
         Ok(is_gone)
     }
 
-    /// Removes the checkpoints of an empty series, the marks of the backups that are gone, and the mark of the series once it
-    /// concerns nothing. A recent withdrawal stays, because a late upload may bring its manifest back.
+    /// Removes the checkpoints of an empty series, the marks that [`backup_format::Repository::missing`] no longer needs, and the mark
+    /// of the series once it concerns nothing. A recent withdrawal stays, because a late upload may bring its manifest back.
     async fn remove_rest(&self, survey: &Survey, is_empty: bool) -> Result<(), Error> {
         if is_empty {
             let checkpoints =
                 self.store().list(&format!("checkpoints/{}/", survey.series), Depth::All).await?;
             self.remove_versions(&checkpoints.versions).await?;
         }
+        let newest = survey.present.keys().next_back();
         for name in &survey.gone {
+            let is_needed = newest
+                .is_some_and(|newest| survey.lineage.contains(name) || name.id.number > newest.id.number);
             let withdrawal = survey.marks.version(name, Mark::Withdrawn);
             let may_arrive = withdrawal.is_some_and(|mark| after(mark.uploaded, WRITER_SILENCE) > survey.now);
-            if is_empty || !may_arrive {
+            if is_empty || !(may_arrive || is_needed) {
                 self.remove_versions(survey.marks.listed(Some(*name))).await?;
             }
         }
         // A writer in another cluster may have continued the series.
-        let oldest = survey.present.keys().next().map(|oldest| oldest.id.number);
+        let oldest = survey.present.keys().chain(&survey.lineage).map(|name| name.id.number).min();
         if is_empty || oldest > survey.marks.deleted_through() {
             self.remove_versions(survey.marks.listed(None)).await?;
         }

@@ -47,6 +47,7 @@ impl Upkeep {
         let survey = self.survey(series, false).await?;
         let mut backups = survey.retained();
         backups.extend(live.map(|live| *live.newest));
+        backups.extend(self.repository.missing(series).await?);
         // Starting from the date, the parts rotate even if no result is ever passed back.
         let round = last.map_or(survey.now.secs().unsigned_abs() / 86_400, |last| last.round.wrapping_add(1));
         let listed = self.packs(series).await?.into_keys();

@@ -164,3 +164,24 @@ async fn a_deleted_base_goes_with_its_plan_unless_another_backup_remains() {
         rig.check_only(remaining, "its plan is deleted").await;
     }
 }
+
+#[tokio::test]
+async fn a_series_without_a_backup_is_listed_and_can_be_deleted() {
+    let mut rig = Rig::new(Kind::Versioned, "none").await;
+    let manifest = rig.upload().await;
+    rig.clock.advance(2 * HOUR);
+    let unfinished = async |rig: &Rig| {
+        let repository = &rig.upkeep.repository;
+        repository.unfinished(&repository.manifests(None).await.unwrap()).await.unwrap()
+    };
+    assert_eq!(unfinished(&rig).await, [SERIES]);
+
+    let mut finished = rig.fork().await;
+    finished.publish(manifest).await;
+    assert_eq!(unfinished(&finished).await, []);
+    assert_eq!(finished.upkeep.delete_remains(SERIES).await.unwrap_err().kind, ErrorKind::Refused);
+    finished.check_only(&[1], "finished").await;
+
+    assert_eq!(rig.upkeep.delete_remains(SERIES).await, Ok(GONE));
+    rig.check_only(&[], "deleted").await;
+}

@@ -45,6 +45,7 @@ async fn a_fault_at_any_request_damages_nothing_and_the_next_expiry_finishes() {
             assert_eq!(expired.unwrap_err().kind, ErrorKind::Unavailable, "{case}");
             rig.check(&case).await;
             rig.store.heal();
+            assert_eq!(rig.upkeep.repository.missing(SERIES).await.unwrap(), [], "{case}");
             rig.expire().await.unwrap();
             rig.check_only(expected, &case).await;
         }

@@ -195,12 +195,21 @@ impl Rig {
         assert!(found.is_clean(), "{case}: {found:?}");
     }
 
-    /// Checks that exactly these backups exist, and that the bucket has no version and no delete marker of anything else.
+    /// Checks that exactly these backups exist, and that the bucket has nothing else but the marks of those that the newest one names.
     pub(super) async fn check_only(&self, numbers: &[u64], case: &str) {
         assert_eq!(self.numbers().await, numbers, "{case}");
         self.check(case).await;
         let (needed, listed) = (self.needed().await, self.listed().await);
-        let is_mark = |object: &String| listed.iter().any(|name| object.contains(&name.to_string()));
+        let mut named = listed.clone();
+        if let Some(newest) = listed.last() {
+            named.extend(self.checker().await.manifest(newest).await.unwrap().kept);
+        }
+        let is_mark = |object: &String| {
+            let is_of_named = named.iter().any(|name| object.contains(&name.to_string()));
+            let is_of_series =
+                object.ends_with("series.deleted") && named.iter().any(|one| !listed.contains(one));
+            object.starts_with("marks/") && (is_of_named || is_of_series)
+        };
         let mut leaked = self.store.names();
         leaked.retain(|object| !needed.contains(object) && !is_mark(object));
         assert!(leaked.is_empty(), "{case}: {leaked:?}");

@@ -3,7 +3,7 @@
 use backup_format::PackId;
 use memory_store::Kind;
 
-use super::rig::{Rig, SERIES};
+use super::rig::{HOUR, Rig, SERIES};
 use crate::upkeep::Verification;
 
 /// The data pack of this backup.
@@ -61,4 +61,33 @@ async fn only_the_writing_cluster_replaces_a_lost_copy_of_a_manifest() {
     for (number, object) in [(1, first), (2, second)] {
         assert!(rig.name(number).matches(&rig.store.shared().get(&object, None).await.unwrap()));
     }
+}
+
+#[tokio::test]
+async fn a_backup_that_is_removed_from_a_full_bucket_is_not_missing() {
+    for is_deleted in [false, true] {
+        let rig = Rig::with_backups(Kind::Plain, "1h:1", 4).await;
+        rig.store.set_quota(Some(rig.store.usage()));
+        if is_deleted {
+            rig.upkeep.delete(&rig.name(1), rig.taken.last()).await.unwrap();
+        } else {
+            rig.expire().await.unwrap();
+        }
+        assert!(!rig.numbers().await.contains(&1));
+        assert_eq!(verify(&rig, &Verification::default()).await.damaged_backups, []);
+    }
+}
+
+#[tokio::test]
+async fn deleting_a_damaged_newest_backup_makes_no_expired_one_missing() {
+    let mut rig = Rig::with_backups(Kind::Plain, "1h:2", 3).await;
+    rig.expire().await.unwrap();
+    rig.back_up().await;
+    rig.expire().await.unwrap();
+    rig.name(4).objects().iter().for_each(|object| rig.store.flip(object, 30));
+    rig.upkeep.delete(&rig.name(4), None).await.unwrap();
+    rig.clock.advance(2 * HOUR);
+    rig.upkeep.tidy(SERIES).await.unwrap();
+    assert_eq!(rig.numbers().await, [3]);
+    assert_eq!(rig.upkeep.verify(SERIES, None, None).await.unwrap().damaged_backups, []);
 }
