@@ -1,6 +1,6 @@
 //! Which backup, and which of its volumes, a command means.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use backup_format::BackupId;
@@ -79,6 +79,13 @@ pub(super) async fn choose_with(
                     None => warn(format_args!("the newer backup {} is {}", newest.id, newest.state)),
                 }
             }
+            if let Some((claim, earlier)) = before_replacement(&found.backups, latest, of) {
+                warn(format_args!(
+                    "claim {claim} was deleted and created again; the last backup from before that is {}, taken {}",
+                    earlier.id,
+                    time(earlier.taken)
+                ));
+            }
             latest
         }
     };
@@ -133,6 +140,24 @@ pub(super) fn latest_with<'a>(
 
 fn find<'a>(backup: &'a BackupEntry, name: &str) -> Option<&'a BackedUpVolume> {
     backup.volumes.iter().find(|volume| volume.name == name || title(volume) == name)
+}
+
+/// A claim of `found` that had another volume before, and the last complete backup of that volume. GitOps and StatefulSets replace a
+/// deleted claim at once with an empty one, whose first backup is then the latest.
+pub(super) fn before_replacement<'a>(
+    backups: &'a [BackupEntry],
+    found: &BackupEntry,
+    of: Option<&str>,
+) -> Option<(String, &'a BackupEntry)> {
+    let mut names: BTreeMap<String, &String> =
+        found.volumes.iter().map(|volume| (title(volume), &volume.name)).collect();
+    if let Some(of) = of.filter(|of| *of != found.plan) {
+        names.retain(|claim, _| claim.as_str() == of);
+    }
+    let is_replaced =
+        |volume: &&BackedUpVolume| names.get(&title(volume)).is_some_and(|name| **name != volume.name);
+    let mut complete = backups.iter().rev().filter(|backup| backup.state == BackupState::Complete);
+    complete.find_map(|backup| Some((title(backup.volumes.iter().find(is_replaced)?), backup)))
 }
 
 fn series(backup: &BackupEntry) -> Option<&str> {

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::volume_backup::{BackupEntry, PlanReport, Verified};
 
-use super::choice::{Chosen, latest, latest_with};
+use super::choice::{Chosen, before_replacement, latest, latest_with};
 use super::now::Failures;
 use super::{catalog, files, plans, source, summary, targets};
 use crate::args::{Args, BackupName, Command, Lock, TargetWhat, VolumeBackupWhat};
@@ -59,6 +59,18 @@ fn the_latest_backup_is_complete_and_of_a_known_plan() {
     all.push(backup("4", "web", "complete"));
     assert!(latest(&all, None).is_err());
     assert_eq!(latest(&all, Some("shop/wal")).unwrap().unwrap().id, "4");
+}
+
+#[test]
+fn a_claim_that_was_created_again_points_to_its_earlier_backup() {
+    let mut all = [("1", "complete"), ("2", "complete"), ("3", "damaged"), ("4", "complete")]
+        .map(|(id, state)| backup(id, "main", state));
+    assert_eq!(before_replacement(&all, &all[3], None), None);
+    all[3].volumes[1].name = "pvc-2".into();
+    for of in [None, Some("main"), Some("shop/wal")] {
+        assert_eq!(before_replacement(&all, &all[3], of), Some(("shop/wal".to_owned(), &all[1])));
+    }
+    assert_eq!(before_replacement(&all, &all[3], Some("db")), None);
 }
 
 #[test]
