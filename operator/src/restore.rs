@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use k8s_api::Volume;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -24,6 +24,7 @@ use status::volume_backup::{BackedUpVolume, BackupEntry};
 use volume_api::ErrorCode;
 
 use self::objects::{Objects, RESTORED_FROM};
+use crate::admin::objects::attributes;
 use crate::api::{ApiError, Object, get};
 use crate::static_pv::ClaimName;
 use crate::{claim, provisioner};
@@ -85,7 +86,11 @@ pub async fn start(
     let (resources, mut all, mut names) =
         (Api::namespaced(client.clone(), namespace), Vec::new(), BTreeSet::new());
     for volume in volumes {
-        let objects = Objects::new(backup, volume, choices, &classes)?;
+        let mut objects = Objects::new(backup, volume, choices, &classes)?;
+        if let Some(class) = objects.attributes_class() {
+            let parameters = attributes(client, &class).await.map_err(|error| anyhow!(error.why))?;
+            objects.set_attributes(&class, &parameters)?;
+        }
         // A metadata replica would adopt a claim with its name.
         ensure!(
             objects.name.namespace != namespace,

@@ -8,7 +8,7 @@ use k8s_api::{Gateway, Quantity};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
-use kube::{Api, ResourceExt};
+use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use status::kubernetes::{ClaimSpec, GatewayReport, StorageClassReport};
 
@@ -116,7 +116,7 @@ pub(super) async fn claim_spec(operator: &Operator, claim: &str) -> Result<Claim
     let (requested_bytes, spec) = (requested_bytes(&claim), claim.spec.unwrap_or_default());
     let attributes_class = spec.volume_attributes_class_name.filter(|name| !name.is_empty());
     let attributes = match &attributes_class {
-        Some(name) => attributes(operator, name).await?,
+        Some(name) => attributes(&operator.client, name).await?,
         None => BTreeMap::new(),
     };
     Ok(ClaimSpec {
@@ -129,10 +129,10 @@ pub(super) async fn claim_spec(operator: &Operator, claim: &str) -> Result<Claim
 }
 
 /// The parameters of a VolumeAttributesClass. The kind is newer than the oldest supported Kubernetes, so it has no type here.
-async fn attributes(operator: &Operator, name: &str) -> Result<BTreeMap<String, String>, HttpError> {
+pub(crate) async fn attributes(client: &Client, name: &str) -> Result<BTreeMap<String, String>, HttpError> {
     let kind = GroupVersionKind::gvk("storage.k8s.io", "v1", "VolumeAttributesClass");
     let resource = ApiResource::from_gvk_with_plural(&kind, "volumeattributesclasses");
-    let api = Api::<DynamicObject>::all_with(operator.client.clone(), &resource);
+    let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
     let class = with_timeout(api.get_opt(name)).await.map_err(|error| {
         HttpError::unavailable(format!("cannot get VolumeAttributesClass {name}: {}", reason(&error)))
     })?;

@@ -12,6 +12,7 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::json;
 use status::volume_backup::{BackedUpVolume, BackupEntry};
+use types::spelling::is_one_of;
 use types::{Encryption, OptionStorage, VOLUME_OPTIONS, VolumeOptions};
 
 use super::Choices;
@@ -71,7 +72,9 @@ impl Objects {
         let claim = PersistentVolumeClaimSpec {
             access_modes: serde_json::from_value(json!(modes))?,
             storage_class_name: Some(class.name_any()),
-            volume_attributes_class_name: saved.attributes_class.filter(|_| choices.storage_class.is_none()),
+            volume_attributes_class_name: saved
+                .attributes_class
+                .filter(|name| choices.storage_class.is_none() && is_object_name(name)),
             resources: Some(VolumeResourceRequirements {
                 requests: Some(quantities([("storage", &size)])),
                 limits: None,
@@ -103,6 +106,29 @@ impl Objects {
     pub fn name_volume(&mut self, name: &str) {
         self.volume.metadata.name = Some(name.to_owned());
         self.claim.spec.get_or_insert_default().volume_name = Some(pv_name(name));
+    }
+
+    /// The claim's VolumeAttributesClass.
+    pub fn attributes_class(&self) -> Option<String> {
+        self.claim.spec.as_ref()?.volume_attributes_class_name.clone()
+    }
+
+    /// Lets the parameters of that class override the StorageClass. Kubernetes never applies them to a PersistentVolume that
+    /// already names the class.
+    pub fn set_attributes(
+        &mut self,
+        class: &str,
+        parameters: &BTreeMap<String, String>,
+    ) -> anyhow::Result<()> {
+        for option in VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()) {
+            if let Some((_, value)) = parameters.iter().find(|(key, _)| is_one_of(key, &[option.name])) {
+                let value = option
+                    .parse(value)
+                    .map_err(|error| anyhow!("{error} (in VolumeAttributesClass {class})"))?;
+                self.volume.spec.fields.set(option.name, Some(&value));
+            }
+        }
+        Ok(())
     }
 
     /// Whether `other` restores the same content for the same claim.

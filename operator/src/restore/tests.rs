@@ -100,6 +100,22 @@ fn only_the_flag_removes_the_encryption() {
 }
 
 #[tokio::test]
+async fn the_attributes_class_overrides_the_storage_class() {
+    let ((api, operator), mut backup) = (server().await, backup());
+    let saved = backup.volumes[0].claim.as_mut().expect("a claim");
+    (saved.storage_class, saved.attributes_class) = (Some("plain".into()), Some("gold".into()));
+    api.reply(
+        "GET /apis/storage.k8s.io/v1/volumeattributesclasses/gold",
+        json!({"metadata": {"name": "gold"}, "parameters": {"Redundancy": "replica:3", "encryption": "none"}}),
+    );
+    start(&operator.client, "storage", &backup, &[&backup.volumes[0]], &Choices::default())
+        .await
+        .expect("started");
+    let spec = api.changes().remove(1).body["spec"].clone();
+    assert_eq!(json!([spec["redundancy"], spec["encryption"]]), json!(["replica:3", "aes-256-gcm"]));
+}
+
+#[tokio::test]
 async fn nothing_is_created_unless_everything_can_be() {
     let (api, operator) = server().await;
     let own = Choices { namespace: Some("storage".into()), ..Choices::default() };
