@@ -11,7 +11,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::json;
-use status::volume_backup::{BackedUpVolume, BackupEntry};
+use status::volume_backup::{BackedUpVolume, BackupEntry, SavedClaim};
 use types::spelling::is_one_of;
 use types::{Encryption, OptionStorage, VOLUME_OPTIONS, VolumeOptions};
 
@@ -25,6 +25,9 @@ use crate::volume_backup::claims::{is_saved_annotation, is_saved_label};
 
 /// The annotation of a restored claim that names its source, as `TARGET/BACKUP/VOLUME`.
 pub const RESTORED_FROM: &str = "holdfast.io/restored-from";
+
+/// The annotation with the namespace of the Helm release that owns an object.
+const RELEASE_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 
 /// The prefix of the names of restored volumes. The rest is random, so that a second restore never finds a used volume.
 const PREFIX: &str = "restore-";
@@ -44,7 +47,8 @@ impl Objects {
         choices: &Choices,
         classes: &[StorageClass],
     ) -> anyhow::Result<Objects> {
-        let (name, saved) = (claim_name(source, choices)?, source.claim.clone().unwrap_or_default());
+        let name = claim_name(source, choices)?;
+        let saved = as_claim(&name, source.claim.clone().unwrap_or_default());
         let class =
             choices.storage_class.as_deref().or(saved.storage_class.as_deref()).unwrap_or(DEFAULT_CLASS);
         let class = classes.iter().find(|one| one.provisioner == DRIVER && one.name_any() == class).with_context(|| {
@@ -162,6 +166,20 @@ fn claim_name(source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<Clai
     })?;
     let text = format!("{namespace}/{name}");
     text.parse().map_err(|error| anyhow!("invalid claim {text:?}: {error}"))
+}
+
+/// Adapts the labels and annotations, which say who owns a claim, to its new name.
+fn as_claim(name: &ClaimName, mut saved: SavedClaim) -> SavedClaim {
+    if saved.name != name.name {
+        // The original's owner would adopt the copy, or prune it.
+        saved.labels.clear();
+        saved.annotations.clear();
+    }
+    // Helm adopts only the objects of a release in the same namespace.
+    if saved.annotations.get(RELEASE_NAMESPACE) == Some(&saved.namespace) {
+        saved.annotations.insert(RELEASE_NAMESPACE.to_owned(), name.namespace.clone());
+    }
+    saved
 }
 
 /// The options of the class. A class that the user has chosen also decides the options that it does not set, except for the

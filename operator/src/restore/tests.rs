@@ -115,6 +115,22 @@ async fn the_attributes_class_overrides_the_storage_class() {
     assert_eq!(json!([spec["redundancy"], spec["encryption"]]), json!(["replica:3", "aes-256-gcm"]));
 }
 
+#[test]
+fn a_claim_belongs_to_its_application_only_under_its_old_name() {
+    let (mut source, key) = (backup().volumes.remove(0), "meta.helm.sh/release-namespace");
+    let saved = source.claim.as_mut().expect("a claim");
+    saved.labels.insert("app".into(), "db".into());
+    saved.annotations.insert(key.into(), "shop".into());
+    let owner = |name: &str| {
+        let choices = Choices { name: Some(name.into()), ..Choices::default() };
+        let metadata = json!(objects(&source, &choices).expect("objects").claim.metadata);
+        json!([metadata["labels"]["app"], metadata["annotations"][key]])
+    };
+    assert_eq!(owner("shop/data"), json!(["db", "shop"]));
+    assert_eq!(owner("drill/data"), json!(["db", "drill"]));
+    assert_eq!(owner("shop/copy"), json!([null, null]));
+}
+
 #[tokio::test]
 async fn nothing_is_created_unless_everything_can_be() {
     let (api, operator) = server().await;
