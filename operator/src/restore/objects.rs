@@ -59,7 +59,7 @@ impl Objects {
         if modes.is_empty() {
             modes.push(AccessMode::ReadWriteOnce);
         }
-        let size = quantity(source.size_bytes.max(source.used_bytes));
+        let bytes = source.size_bytes.max(source.used_bytes);
         let only = |all: BTreeMap<String, String>, is_saved: fn(&str) -> bool| -> BTreeMap<String, String> {
             all.into_iter().filter(|(key, _)| is_saved(key)).collect()
         };
@@ -80,7 +80,7 @@ impl Objects {
                 .attributes_class
                 .filter(|name| choices.storage_class.is_none() && is_object_name(name)),
             resources: Some(VolumeResourceRequirements {
-                requests: Some(quantities([("storage", &size)])),
+                requests: Some(quantities([("storage", &request(bytes))])),
                 limits: None,
             }),
             ..PersistentVolumeClaimSpec::default()
@@ -93,7 +93,7 @@ impl Objects {
             allow_unencrypted: choices.unencrypted,
         };
         let volume = VolumeSpec {
-            capacity: Quantity::Text(size),
+            capacity: Quantity::Text(quantity(bytes)),
             fields: options(source, class, choices)?,
             access_modes: modes,
             claim: Some(name.to_string()),
@@ -166,6 +166,15 @@ fn claim_name(source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<Clai
     })?;
     let text = format!("{namespace}/{name}");
     text.parse().map_err(|error| anyhow!("invalid claim {text:?}: {error}"))
+}
+
+/// The likely request of a claim whose volume has this size. A decimal one such as `10G` was rounded up, and Kubernetes would
+/// refuse the application's manifest for lowering the request.
+fn request(bytes: u64) -> String {
+    let decimal = bytes - bytes % 100_000_000;
+    let was_rounded =
+        decimal > 0 && bytes - decimal < volume_api::SIZE_STEP && !bytes.is_multiple_of(1 << 30);
+    if was_rounded { format!("{}M", decimal / 1_000_000) } else { quantity(bytes) }
 }
 
 /// Adapts the labels and annotations, which say who owns a claim, to its new name.

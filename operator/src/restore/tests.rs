@@ -131,6 +131,19 @@ fn a_claim_belongs_to_its_application_only_under_its_old_name() {
     assert_eq!(owner("shop/copy"), json!([null, null]));
 }
 
+#[test]
+fn a_claim_requests_no_more_than_the_original() {
+    let sizes = |mebibytes: u64| {
+        let source = BackedUpVolume { size_bytes: mebibytes << 20, ..backup().volumes.remove(0) };
+        let Objects { claim, volume, .. } = objects(&source, &Choices::default()).expect("objects");
+        let (claim, volume) = (json!(claim.spec), json!(volume.spec));
+        json!([claim["resources"]["requests"]["storage"], volume["capacity"]])
+    };
+    assert_eq!(sizes(954), json!(["1000M", "954Mi"]));
+    assert_eq!(sizes(1024), json!(["1Gi", "1Gi"]));
+    assert_eq!(sizes(1), json!(["1Mi", "1Mi"]));
+}
+
 #[tokio::test]
 async fn nothing_is_created_unless_everything_can_be() {
     let (api, operator) = server().await;
