@@ -1,6 +1,6 @@
 //! The custom resource `BackupPlan`: scheduled volume backups of a group of claims.
 
-use kube::{CustomResource, KubeSchema};
+use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::condition::{Condition, condition_list};
 use crate::gateway::DNS_NAME;
 
 /// The desired state of a backup plan.
-#[derive(CustomResource, KubeSchema, Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[derive(CustomResource, JsonSchema, Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[kube(
     group = "holdfast.io",
     version = "v1alpha1",
@@ -29,13 +29,9 @@ use crate::gateway::DNS_NAME;
     printcolumn(name = "Message", type_ = "string", json_path = ".status.message"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
-#[x_kube(
-    validation = Rule::new("self.target == oldSelf.target")
-        .message("target cannot be changed: create another BackupPlan"),
-)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupPlanSpec {
-    /// Name of one of the Cluster's `backupTargets`. Immutable.
+    /// Name of one of the Cluster's `backupTargets`. A change starts a new series with a full upload; the old backups stay.
     #[schemars(length(max = 56), regex(pattern = TARGET_NAME))]
     pub target: String,
     /// The claims, which are captured at the same instant. Each needs the label `backup.holdfast.io/NAME=allow`, where NAME is
