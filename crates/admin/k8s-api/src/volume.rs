@@ -85,7 +85,7 @@ pub struct VolumeSpec {
 
     /// The volume backup whose content the volume starts with. Options that this spec does not set are those in the backup,
     /// except for the redundancy. If the claim in `claim` has the `volumeName` `holdfast-NAME`, where NAME is this Volume's name,
-    /// the operator creates that PersistentVolume when the restore is done. Immutable.
+    /// the operator creates that PersistentVolume when the restore is done, so create the claim first. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_from: Option<RestoreSource>,
 
