@@ -12,7 +12,7 @@ use super::model::{Place, State, Tree, Volume, directory_of};
 use super::world::World;
 
 /// Every audit mounts all volumes and snapshots, so there are few of them.
-const VOLUMES_MAX: usize = 5;
+const VOLUMES_MAX: usize = 7;
 const SNAPSHOTS_MAX: usize = 5;
 
 const REDUNDANCIES: [&str; 6] = ["replica:1", "replica:2", "replica:2", "replica:3", "ec:2+1", "ec:2+2"];
