@@ -51,7 +51,7 @@ spec:
                 nullable: true
                 type: string
               target:
-                description: Name of one of the Cluster's `backupTargets`. Immutable.
+                description: Name of one of the Cluster's `backupTargets`. A change starts a new series with a full upload; the old backups stay.
                 maxLength: 56
                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 type: string
@@ -81,9 +81,6 @@ spec:
             - target
             - volumes
             type: object
-            x-kubernetes-validations:
-            - message: 'target cannot be changed: create another BackupPlan'
-              rule: self.target == oldSelf.target
           status:
             description: The observed state of a backup plan.
             nullable: true

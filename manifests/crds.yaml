@@ -52,7 +52,7 @@ spec:
                 nullable: true
                 type: string
               target:
-                description: Name of one of the Cluster's `backupTargets`. Immutable.
+                description: Name of one of the Cluster's `backupTargets`. A change starts a new series with a full upload; the old backups stay.
                 maxLength: 56
                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 type: string
@@ -82,9 +82,6 @@ spec:
             - target
             - volumes
             type: object
-            x-kubernetes-validations:
-            - message: 'target cannot be changed: create another BackupPlan'
-              rule: self.target == oldSelf.target
           status:
             description: The observed state of a backup plan.
             nullable: true
@@ -2028,7 +2025,7 @@ spec:
                 pattern: (?i)^ *replicas? *[:=-]? *[1-8] *$|^ *ec *[:=-]? *[0-9]{1,2} *[+] *[1-7] *$
                 type: string
               restoreFrom:
-                description: The volume backup whose content the volume starts with. Options that this spec does not set are those in the backup, except for the redundancy. If the claim in `claim` has the `volumeName` `holdfast-NAME`, where NAME is this Volume's name, the operator creates that PersistentVolume when the restore is done. Immutable.
+                description: The volume backup whose content the volume starts with. Options that this spec does not set are those in the backup, except for the redundancy. If the claim in `claim` has the `volumeName` `holdfast-NAME`, where NAME is this Volume's name, the operator creates that PersistentVolume when the restore is done, so create the claim first. Immutable.
                 nullable: true
                 properties:
                   allowUnencrypted:

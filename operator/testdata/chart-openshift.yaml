@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum ca313256
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum af2eaba5
 ---
 apiVersion: v1
 kind: Namespace
