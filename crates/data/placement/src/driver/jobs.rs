@@ -121,7 +121,7 @@ impl Driver {
 
     async fn save_event(&self, mut job: Job, by: &str, action: String) -> Result<JobReport, DriverError> {
         let JobReport { id, kind, target, history, .. } = &mut job.report;
-        tracing::info!(job = *id, %kind, target = target.as_str(), by, "job {action}");
+        tracing::info!(job = *id, %kind, subject = target.as_str(), by, "job {action}");
         if history.len() >= HISTORY_MAX {
             history.remove(1);
         }
