@@ -62,13 +62,13 @@ async fn plan_of(server: &Server, name: &str) -> anyhow::Result<String> {
 async fn wait(server: &Server, mut plan: PlanReport, show: &str) -> anyhow::Result<LastBackup> {
     let (requested, old_warning) = (plan.manual.requested, plan.warning.clone());
     let request = VolumeBackupRequest::Plan { name: plan.spec.name.clone(), change: PlanChange::Show };
-    let (mut watch, mut failures) = (Watch::start(), Failures::default());
+    let (mut watch, mut patience) = (Watch::start(), Patience::default());
     while plan.manual.finished < requested {
         let why = plan.message.clone().unwrap_or_default();
         if plan.state == PlanState::Stopped {
             bail!("plan {} takes no backups: {why}", plan.spec.name);
         }
-        if failures.have_lasted(&plan, Instant::now()) {
+        if patience.has_run_out(&plan, Instant::now()) {
             bail!(
                 "the backup keeps failing: {why}; it is retried in the background, and {show} shows its state"
             );
@@ -88,19 +88,19 @@ async fn wait(server: &Server, mut plan: PlanReport, show: &str) -> anyhow::Resu
 
 /// Tells a backup that is stuck from one that advances between failed attempts.
 #[derive(Default)]
-pub(super) struct Failures {
+pub(super) struct Patience {
     /// The most that any attempt has transferred.
     done_bytes: u64,
     /// The first failure since then.
     since: Option<Instant>,
 }
 
-impl Failures {
+impl Patience {
     /// Records the plan's state, and returns whether to give up.
-    pub(super) fn have_lasted(&mut self, plan: &PlanReport, now: Instant) -> bool {
+    pub(super) fn has_run_out(&mut self, plan: &PlanReport, now: Instant) -> bool {
         let done_bytes = plan.progress.map_or(0, |progress| progress.done_bytes);
         if done_bytes > self.done_bytes {
-            *self = Failures { done_bytes, since: None };
+            *self = Patience { done_bytes, since: None };
         }
         plan.state == PlanState::Failing && now - *self.since.get_or_insert(now) >= FAILING_MAX
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use status::volume_backup::{BackupEntry, PlanReport, Verified};
 
 use super::choice::{Chosen, before_replacement, latest, latest_with};
-use super::now::Failures;
+use super::now::Patience;
 use super::{catalog, files, plans, source, summary, targets};
 use crate::args::{Args, BackupName, Command, Lock, TargetWhat, VolumeBackupWhat};
 
@@ -142,7 +142,7 @@ fn only_a_schedule_that_may_delete_backups_needs_confirmation() {
 
 #[test]
 fn waiting_ends_only_after_a_minute_of_failures_without_progress() {
-    let (start, mut failures) = (Instant::now(), Failures::default());
+    let (start, mut patience) = (Instant::now(), Patience::default());
     for (second, state, done_bytes, gives_up) in [
         (0, "failing", 0, false),
         (50, "running", 5, false),
@@ -152,7 +152,7 @@ fn waiting_ends_only_after_a_minute_of_failures_without_progress() {
         (130, "failing", 0, true),
     ] {
         let now = start + Duration::from_secs(second);
-        assert_eq!(failures.have_lasted(&plan(state, done_bytes), now), gives_up, "at {second} s");
+        assert_eq!(patience.has_run_out(&plan(state, done_bytes), now), gives_up, "at {second} s");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Stage `volume-backups`: `holdfast backup` against a bucket. All modules but the first use MinIO.
 //!
-//! | module | tests |
+//! | module | has |
 //! |---|---|
 //! | `one_machine` | backups, restores and extraction; bad input; expiry |
 //! | `files` | the cost of a few changes among many files; one file of a destroyed cluster |

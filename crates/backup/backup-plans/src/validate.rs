@@ -165,7 +165,7 @@ mod tests {
             |spec| spec.name = "a.b".into(),
             |spec| spec.store.bucket = "b/p".into(),
             |spec| spec.store.bucket = "s3://me:secret@b".into(),
-            |spec| spec.store.proxy = Some("http://me:secret@proxy:1".into()),
+            |spec| spec.store.proxy = Some("http://me:secret@gate:1".into()),
             |spec| spec.store.credentials = Some("keys".into()),
             |spec| spec.store.region = Some("x".repeat(9_000)),
             |spec| spec.key_file = "".into(),

@@ -25,6 +25,7 @@ pub const EXCEPTIONS: &[(&str, &str, &str)] = &[
     // Our texts, whatever their words.
     ("crates/admin/doctor/src/checks/metadata.rs", "why", "avoids printing a message twice"),
     ("crates/admin/doctor/src/checks/workloads.rs", "kubectl ", "tells a command line from a sentence"),
+    ("crates/backup/backup-format/src/marker.rs", "HEADING", "the first line of a stored format"),
     ("csi-driver/src/staged.rs", "cause", "avoids printing a message twice"),
     ("metadata/src/backend/overview/nodes.rs", "THIS_MACHINE", "the name of a node"),
 ];

@@ -25,7 +25,7 @@ export function volumeBackups(claims) {
     !worker && notice("warn", "No volume backup or restore can run, because no replicator is running."),
     uncovered.length > 0 && notice("plain", "No plan covers ", some(uncovered, 8, claimLink), "."),
     restores.length > 0 && card("Restores", null, restoreTable(restores)),
-    card("Backup plans", null, planTable(plans, "backup plans")),
+    card("Backup plans", null, planTable(plans, "backup plans", "None yet")),
     card("Backup targets", null, targetTable(targets)),
   ];
 }
@@ -64,7 +64,7 @@ function planState({ state, overdue, at_risk, message, progress }) {
   ];
 }
 
-const planTable = (rows, name, blank = "None yet") =>
+const planTable = (rows, name, blank) =>
   table({
     name,
     rows,
