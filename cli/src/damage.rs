@@ -203,7 +203,9 @@ pub fn search_disks(faults: &mut Faults, agent: &NodeAgent, is_corrupt: impl Fn(
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use namespace::ExtentRow;
     use status::damage::SnapshotRange;
+    use types::{BlobRef, Codec, ExtentId, GroupId, LayoutId, ObjectId, SessionId, VolumeId};
 
     use super::{
         CheckPage, Damage, DamagedBackup, DamagedSnapshot, FaultyFile, FileFault, by_path, by_volume,
@@ -211,6 +213,20 @@ pub(crate) mod tests {
 
     pub(crate) fn file(ino: u64, fault: FileFault) -> FaultyFile {
         FaultyFile { volume: "v".into(), ino, path: Some("/a\nb".into()), fault, bytes: 5, snapshots: None }
+    }
+
+    /// An extent of 4 KiB that stores one byte, on the disks and in the bucket.
+    pub(crate) fn uploaded_extent(codec: Codec) -> ExtentRow {
+        ExtentRow {
+            id: ExtentId { volume: VolumeId(1), session: SessionId(1), counter: 1 },
+            group: GroupId(1),
+            layout: LayoutId(0),
+            codec,
+            plain_len: 4_096,
+            stored_len: 1,
+            content_crc: 0,
+            blob: Some(BlobRef { object: ObjectId(1), offset: 0 }),
+        }
     }
 
     pub(crate) fn page(files: Vec<FaultyFile>) -> CheckPage {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use bucket::{BlobCheck, Bucket, RecoveryPoint};
-use namespace::{Answer, Query, Rows, query};
+use namespace::{Answer, ExtentRow, Query, Rows, query};
 use placement::check::offline::Faults;
 use serde::Serialize;
 use status::admin::{CheckPage, FileFault};
@@ -97,12 +97,8 @@ impl Outcome {
         for volume in all.iter().filter(|volume| volume.holds_data()) {
             let mut lost_bytes = 0;
             namespace::extents(rows, volume.id, &mut |row, is_alive| {
-                if is_alive && row.blob.is_none_or(|blob| blobs.missing.contains(&blob.object)) {
-                    faults.note(row.id, 1, 0, 0);
-                    lost_bytes += u64::from(row.stored_len);
-                } else if is_alive && row.blob.is_some_and(|blob| blobs.unreadable.contains_key(&blob.object))
-                {
-                    faults.note(row.id, 1, 0, 1);
+                if is_alive {
+                    lost_bytes += u64::from(note_extent(&mut faults, &row, &blobs));
                 }
                 true
             })?;
@@ -232,6 +228,23 @@ impl Outcome {
     }
 }
 
+/// Notes a live extent if it cannot be read from the bucket. Returns how many bytes are lost with it.
+fn note_extent(faults: &mut Faults, row: &ExtentRow, blobs: &BlobCheck) -> u32 {
+    // A placeholder is uploaded like any extent, but its blob does not contain the lost data.
+    if row.codec.is_placeholder() {
+        faults.note(row.id, 1, 0, 0);
+        return row.plain_len;
+    }
+    if row.blob.is_none_or(|blob| blobs.missing.contains(&blob.object)) {
+        faults.note(row.id, 1, 0, 0);
+        return row.stored_len;
+    }
+    if row.blob.is_some_and(|blob| blobs.unreadable.contains_key(&blob.object)) {
+        faults.note(row.id, 1, 0, 1);
+    }
+    0
+}
+
 /// Rewords a check in which an unreadable blob has stood in for an unavailable disk.
 fn without_disks(mut page: CheckPage) -> CheckPage {
     let files = page.files.iter_mut().map(|file| &mut file.fault);
@@ -245,7 +258,19 @@ fn without_disks(mut page: CheckPage) -> CheckPage {
 
 #[cfg(test)]
 mod tests {
-    use super::{BTreeMap, Damage, Outcome, Uuid};
+    use types::Codec;
+
+    use super::{BTreeMap, BlobCheck, Damage, Faults, Outcome, Uuid, note_extent};
+    use crate::damage::tests::uploaded_extent;
+
+    #[test]
+    fn a_placeholder_is_lost_although_the_bucket_has_its_blob() {
+        for (codec, lost_bytes) in [(Codec::PLAIN, 0), (Codec::PLAIN.to_placeholder(), 4_096)] {
+            let mut faults = Faults::default();
+            assert_eq!(note_extent(&mut faults, &uploaded_extent(codec), &BlobCheck::default()), lost_bytes);
+            assert_eq!(faults.is_empty(), lost_bytes == 0);
+        }
+    }
 
     #[test]
     fn a_recovery_point_that_lacks_partitions_names_them_and_fails() {
