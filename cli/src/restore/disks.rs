@@ -1,5 +1,7 @@
 //! The disks of one machine, as a restore sees them: the IDs that they have used, and the data that they lack.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
 use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
@@ -10,6 +12,7 @@ use node_agent::{NodeAgent, OpenError, offline};
 use placement::check::offline::Faults;
 use status::admin::FileFault;
 use store::DiskId;
+use types::ExtentId;
 
 use crate::damage::{self, Damage};
 use crate::progress::Progress;
@@ -30,6 +33,8 @@ struct Comparison {
     moved: usize,
     /// The extents that only the bucket can have. Nobody has looked for them there.
     in_bucket: u64,
+    /// The extents that stand for data which this cluster never had.
+    placeholders: BTreeSet<ExtentId>,
 }
 
 impl Disks {
@@ -86,15 +91,12 @@ impl Disks {
         let open: Vec<DiskId> = self.agent.disks().iter().map(|disk| disk.store().disk()).collect();
         let mut faults =
             Faults::of_machine(rows, &open, &self.unavailable).context("cannot read the disk list")?;
-        let (mut progress, mut done, mut in_bucket) = (Progress::new("extents checked"), 0, 0);
+        let (mut progress, mut done) = (Progress::new("extents checked"), 0);
+        let mut comparison = Comparison::default();
         for volume in &volumes {
             namespace::extents(rows, volume.id, &mut |row, is_alive| {
                 if is_alive {
-                    let (needed, found, silent) = self.fragments(&row, &groups);
-                    match row.blob {
-                        Some(_) => in_bucket += u64::from(found < needed),
-                        None => faults.note(row.id, needed, found, silent),
-                    }
+                    comparison.note(&mut faults, &row, self.fragments(&row, &groups));
                 }
                 done += 1;
                 progress.at(done, done);
@@ -102,10 +104,11 @@ impl Disks {
             })
             .context("cannot read the extents")?;
         }
-        damage::search_disks(&mut faults, &self.agent, |_| false);
+        // A placeholder has fragments on the disks, but they do not contain the lost data.
+        damage::search_disks(&mut faults, &self.agent, |extent| comparison.placeholders.contains(&extent));
         let moved = faults.take_moved();
         let damage = faults.list(rows).context("cannot list the damaged files")?.into();
-        Ok(Comparison { damage, moved, in_bucket })
+        Ok(Comparison { damage, moved, ..comparison })
     }
 
     /// How many fragments an extent needs, how many are in the indexes of its disks, and how many of those disks are not open.
@@ -124,8 +127,20 @@ impl Disks {
 }
 
 impl Comparison {
+    /// Notes a live extent, with the counts of its fragments.
+    fn note(&mut self, faults: &mut Faults, row: &ExtentRow, (needed, found, silent): (usize, usize, usize)) {
+        if row.codec.is_placeholder() {
+            self.placeholders.insert(row.id);
+            faults.note(row.id, 1, 0, 0);
+        } else if row.blob.is_some() {
+            self.in_bucket += u64::from(found < needed);
+        } else {
+            faults.note(row.id, needed, found, silent);
+        }
+    }
+
     fn text(&self) -> String {
-        let Comparison { damage, moved, in_bucket } = self;
+        let Comparison { damage, moved, in_bucket, placeholders } = self;
         let mut lines = damage.lines(damage::by_path);
         lines.push("not checked: checksums, which `holdfast fsck` verifies, and any bucket".to_owned());
         if *moved > 0 {
@@ -149,10 +164,12 @@ impl Comparison {
         }
         let faults = [FileFault::Lost, FileFault::Missing, FileFault::Unavailable].into_iter();
         lines.extend(faults.filter_map(|fault| {
-            let state = if fault == FileFault::Lost {
-                "missing; it was freed since the backup"
-            } else {
-                fault.phrase()
+            let state = match fault {
+                FileFault::Lost if placeholders.is_empty() => "missing; it was freed since the backup",
+                FileFault::Lost => {
+                    "missing; a replication or a partial restore had left it out, or it was freed since the backup"
+                }
+                _ => fault.phrase(),
             };
             Some(format!("data of {} is {state}", damage.affected(fault)?))
         }));
@@ -165,7 +182,22 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
-    use super::Comparison;
+    use types::Codec;
+
+    use super::{Comparison, ExtentRow, Faults};
+    use crate::damage::tests::uploaded_extent;
+
+    #[test]
+    fn a_placeholder_is_a_fault_although_its_fragments_are_there() {
+        for (codec, is_intact) in [(Codec::PLAIN, true), (Codec::PLAIN.to_placeholder(), false)] {
+            let uploaded = uploaded_extent(codec);
+            for row in [uploaded, ExtentRow { blob: None, ..uploaded }] {
+                let (mut comparison, mut faults) = (Comparison::default(), Faults::default());
+                comparison.note(&mut faults, &row, (1, 1, 0));
+                assert_eq!((faults.is_empty(), comparison.placeholders.is_empty()), (is_intact, is_intact));
+            }
+        }
+    }
 
     #[test]
     fn no_file_is_called_complete_while_its_data_is_only_in_the_bucket() {
