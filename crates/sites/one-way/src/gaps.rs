@@ -17,7 +17,7 @@ use std::time::Duration;
 use extents::Extents;
 use futures_util::{StreamExt, stream};
 use meta_client::MetaService;
-use namespace::replication::{GAPS_MAX, Gap, Record, ReplicationAnswer, ReplicationQuery, Source};
+use namespace::replication::{GAPS_MAX, Gap, Record, ReplicationAnswer, ReplicationQuery, Role, Source};
 use namespace::wire::{DecodeError, Reader, Wire};
 use namespace::{Answer, Query, VolumeInfo};
 use types::{Ino, VolumeId};
@@ -109,6 +109,15 @@ pub(crate) async fn summary(service: &dyn MetaService, group: &Group) -> Result<
     if !may_have_gaps(service).await? {
         return Ok(files);
     }
+    let advice = match group.state.role {
+        Role::Primary | Role::Demoting => {
+            "because it arrived incomplete before a promotion; switch back if the former primary can read it, or else \
+             restore or delete it"
+        }
+        Role::Secondary | Role::Promoting => {
+            "and its replica is incomplete; restore or delete it at the primary"
+        }
+    };
     for volume in group.members.iter().map(|member| &member.volume) {
         let (mut next, mut inos) = (Some(START), Vec::<Ino>::new());
         for page in 0..PAGES_SEARCHED {
@@ -123,9 +132,7 @@ pub(crate) async fn summary(service: &dyn MetaService, group: &Group) -> Result<
         inos.truncate(SkippedFiles::NAMED_MAX - files.named.len());
         for ino in inos {
             let file = name(service, volume, ino).await;
-            files.named.push(format!(
-                "{file} is damaged, and its replica is incomplete; restore or delete it at the primary"
-            ));
+            files.named.push(format!("{file} is damaged, {advice}"));
         }
     }
     Ok(files)

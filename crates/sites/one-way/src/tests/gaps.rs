@@ -220,6 +220,7 @@ async fn a_promoted_secondary_names_its_incomplete_files_and_replicates_them_as_
     world.change(WEST, Action::Promote(Some(world.state(WEST).await.epoch))).await.unwrap();
     let incomplete = control::incomplete_files(&*world.clusters[WEST], NAME).await.unwrap();
     assert!(incomplete.describe().unwrap().starts_with("in volume v0, /bad is damaged"), "{incomplete:?}");
+    assert!(!incomplete.named[0].contains("at the primary"), "this site is the primary: {incomplete:?}");
 
     // Without a common point, east gets a full copy.
     control::delete(&*world.clusters[EAST], NAME).await.unwrap();
