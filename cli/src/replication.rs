@@ -118,7 +118,7 @@ impl Target<'_> {
     }
 
     async fn demote(&self) -> anyhow::Result<String> {
-        // A secondary reports only what it lacks itself, so the other site's incomplete files are read first.
+        // A site forgets its skipped files when it becomes a secondary, so they are read first.
         let before = self.read().await?;
         self.change(Change::Demote).await?;
         let report = self.wait(|report| report.role == ReplicationRole::Secondary).await?;

@@ -181,6 +181,12 @@ pub(crate) fn first_unreadable(records: &[Record]) -> Option<Ino> {
 }
 
 impl Replicator {
+    /// The files that have arrived at this site without some of their data.
+    pub async fn incomplete_files(&self) -> Result<SkippedFiles, Error> {
+        let group = self.group().await?;
+        summary(&*self.site.service, &group).await
+    }
+
     /// At the secondary: the gaps that the primary is to try in this round, for each volume. Rounds take them in turn.
     pub(crate) async fn gaps_to_retry(&self, group: &Group) -> Result<Vec<Vec<Gap>>, Error> {
         let (service, mut all) = (&*self.site.service, Vec::new());

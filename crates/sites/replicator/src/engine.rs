@@ -115,6 +115,14 @@ impl Engine {
         Standing { is_secondary: role == one_way::Role::Secondary, sizes, ..Standing::default() }
     }
 
+    /// The files that have arrived one way without some of their data. There are none while the metadata cannot be read.
+    pub(crate) async fn incomplete_files(&self) -> SkippedFiles {
+        match self {
+            Engine::OneWay(engine) => engine.incomplete_files().await.unwrap_or_default(),
+            Engine::TwoWay(..) => SkippedFiles::default(),
+        }
+    }
+
     /// Ends the sessions that outlast a step.
     pub(crate) async fn close(&self) {
         if let Engine::TwoWay(engine, _) = self {

@@ -33,6 +33,15 @@ impl Standing {
         Standing { skipped_files: files.count.try_into().unwrap_or(u32::MAX), skipped, ..self }
     }
 
+    /// Names a primary's own `incomplete` files, unless it has skipped more. No round lists a file that has been incomplete since a
+    /// promotion, so the other site would not learn of it otherwise.
+    pub(crate) fn with_incomplete(self, incomplete: &SkippedFiles) -> Standing {
+        if self.is_secondary || incomplete.count <= u64::from(self.skipped_files) {
+            return self;
+        }
+        self.with_skipped(incomplete)
+    }
+
     /// The reasons and the warning of a [`Progress`]. This site's own problem comes first.
     pub(crate) fn combine(&self, theirs: &Standing, spec: &ReplicationSpec) -> Progress {
         let (site, has_no_primary) = (&spec.site, self.is_secondary && theirs.is_secondary);
@@ -131,6 +140,19 @@ mod tests {
             (Some("site west reports: full"), 5)
         );
         assert!(progress.skipped.is_some_and(|all| all.ends_with("skipped at site west: /a; and 2 more")));
+    }
+
+    #[test]
+    fn only_a_primary_tells_the_other_site_of_its_incomplete_files() {
+        let incomplete = SkippedFiles { count: 1, named: vec!["/a".into()] };
+        let progress = seen_from(&half(true, 1), &half(false, 1).with_incomplete(&incomplete));
+        assert_eq!(
+            (progress.skipped_files, progress.skipped.as_deref()),
+            (1, Some("skipped at site west: /a"))
+        );
+        assert_eq!(half(true, 1).with_incomplete(&incomplete).skipped_files, 0);
+        let skipping = half(false, 1).with_skipped(&SkippedFiles { count: 2, named: Vec::new() });
+        assert_eq!(skipping.with_incomplete(&incomplete).skipped_files, 2);
     }
 
     #[test]

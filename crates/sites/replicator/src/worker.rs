@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use extents::Placement;
-use one_way::{Error, ErrorKind, Site};
+use one_way::{Error, ErrorKind, Site, SkippedFiles};
 use parking_lot::{Mutex, MutexGuard};
 use sites::protocol::{Progress, Task};
 use status::replication::Verification;
@@ -31,6 +31,9 @@ const QUIET: Duration = Duration::from_secs(5);
 /// The time between two reads of the role and the sizes.
 const OBSERVED_EVERY: Duration = Duration::from_secs(1);
 
+/// The time between two counts of a primary's incomplete files, each of which may read thousands of rows.
+const COUNTED_EVERY: Duration = Duration::from_secs(5);
+
 pub(crate) struct Worker {
     placement: Arc<dyn Placement>,
     peer: Arc<Peer>,
@@ -56,6 +59,8 @@ struct State {
     baseline: (u64, u64),
     /// The role and the sizes.
     observed: Standing,
+    /// The incomplete files of a primary. They are only for the heartbeat: this site's status reads them from the metadata.
+    incomplete: SkippedFiles,
     /// The requests of the other site that are being answered.
     answering: usize,
     /// The engine's bytes, and since when they have not changed during a transfer.
@@ -121,8 +126,16 @@ impl Worker {
         if matches!(self.engine, Engine::TwoWay(..)) {
             return;
         }
+        let mut counted: Option<Instant> = None;
         loop {
             let observed = self.engine.standing().await;
+            if observed.is_secondary {
+                counted = None;
+            } else if counted.is_none_or(|at| at.elapsed() >= COUNTED_EVERY) {
+                let incomplete = self.engine.incomplete_files().await;
+                self.state().incomplete = incomplete;
+                counted = Some(Instant::now());
+            }
             self.state().observed = observed;
             tokio::time::sleep(OBSERVED_EVERY).await;
         }
@@ -229,6 +242,7 @@ impl Worker {
     /// What the heartbeat tells the other site.
     pub(crate) fn standing(&self) -> Standing {
         let (ours, _) = self.own_view();
+        let ours = ours.with_incomplete(&self.state().incomplete);
         Standing { problem: self.peer.failure().or(ours.problem), ..ours }
     }
 

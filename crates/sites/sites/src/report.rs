@@ -124,8 +124,9 @@ fn combine(
     requested: Requested,
 ) -> ReplicationReport {
     let Requested { syncs, verifications, verification } = requested;
-    // A secondary knows best what it lacks, and still does when it is promoted without a link or a replicator.
-    if stored.role == ReplicationRole::Secondary || stored.incomplete.count > 0 {
+    // A site knows best what it lacks, even without a link or a replicator. One that lacks nothing shows what the replicator
+    // reports: after a promotion, only the new primary has the incomplete files.
+    if stored.incomplete.count > 0 {
         (progress.skipped_files, progress.skipped) = (stored.incomplete.count, stored.incomplete.describe());
     }
     // A resync may have ended the split brain that the replicator saw before the request.
@@ -182,6 +183,15 @@ mod tests {
         let report = combine(Record::default(), stored, progress, Requested::default());
         assert_eq!((report.state, report.rpo_met), (ReplicationState::Degraded, false));
         assert_eq!(report.message.as_deref(), Some("/a"));
+    }
+
+    #[test]
+    fn a_complete_secondary_is_degraded_while_its_primary_has_incomplete_files() {
+        let progress = Progress { skipped_files: 1, skipped: Some("/a".into()), ..Progress::default() };
+        let (role, state) = (ReplicationRole::Secondary, ReplicationState::Idle);
+        let stored = Stored { role, state, lag_seconds: Some(0), ..Stored::UNKNOWN };
+        let report = combine(Record::default(), stored, progress, Requested::default());
+        assert_eq!((report.state, report.rpo_met), (ReplicationState::Degraded, false));
     }
 
     #[test]
