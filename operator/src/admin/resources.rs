@@ -16,6 +16,7 @@ use status::replication::ReplicationRequest;
 use status::scrub::ScrubRequest;
 use status::snapshot::SnapshotRequest;
 use status::volume::{VolumeChange, VolumeRequest};
+use status::volume_backup::VolumeBackupAnswer;
 use types::{NewSize, OptionStorage};
 
 use super::claims::{Binding, read_bindings};
@@ -38,6 +39,8 @@ enum Edit {
     Adopt,
     /// Make the Site or the Replication agree.
     Replication(ReplicationRequest),
+    /// If the answer lists backup targets, compare them with those of this Cluster.
+    BackupTargets(Box<Cluster>),
 }
 
 pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Result<AdminAnswer, HttpError> {
@@ -60,7 +63,11 @@ pub(super) async fn carry_out(operator: &Operator, mut call: AdminCall) -> Resul
         (Edit::Replication(request), AdminAnswer::Sites(report)) => {
             commands::follow(operator, &cluster(operator).await?, request, report).await
         }
-        (Edit::Nothing | Edit::Adopt | Edit::Replication(_), _) => Ok(()),
+        (Edit::BackupTargets(resource), AdminAnswer::VolumeBackup(VolumeBackupAnswer::Status(report))) => {
+            volume_backup::targets::correct_report(operator, &resource, report).await;
+            Ok(())
+        }
+        (Edit::Nothing | Edit::Adopt | Edit::Replication(_) | Edit::BackupTargets(_), _) => Ok(()),
     };
     edited.map(|()| answer).map_err(|error| {
         HttpError::unavailable(format!("the change was made, but its resource does not show it: {error}; repeat the command, or edit the resource"))
@@ -109,9 +116,9 @@ async fn plan(operator: &Operator, request: &mut AdminRequest) -> Result<Edit, H
             commands::check(operator, request).await.map(|()| Edit::Replication(request.clone()))
         }
         AdminRequest::VolumeBackup(request) => {
-            volume_backup::commands::check(operator, &cluster(operator).await?, request)
-                .await
-                .map(|()| Edit::Nothing)
+            let resource = Box::new(cluster(operator).await?);
+            volume_backup::commands::check(operator, &resource, request).await?;
+            Ok(Edit::BackupTargets(resource))
         }
         AdminRequest::UndrainDisk { disk } => {
             let drains = cluster(operator).await?.status.unwrap_or_default().disk_drains;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use k8s_api::{BackupTarget, Cluster, Replicator};
 use k8s_openapi::api::core::v1::{ObjectReference, PodSpec, SecretVolumeSource, Volume};
 use kube::{Resource as _, ResourceExt};
-use status::volume_backup::{StoreSpec, TargetSpec, VolumeBackupRequest, VolumeBackupsReport};
+use status::volume_backup::{StoreSpec, TargetSpec, TargetState, VolumeBackupRequest, VolumeBackupsReport};
 
 use super::service::BackupService;
 use crate::api::ApiError;
@@ -113,6 +113,22 @@ async fn put(
     report: &VolumeBackupsReport,
 ) -> Result<(), SyncError> {
     let spec = spec(cluster, target).map_err(SyncError::Blocked)?;
+    if report.targets.iter().all(|known| known.spec != spec) {
+        let put = service
+            .backups(VolumeBackupRequest::PutTarget { spec: Box::new(spec.clone()), replace: true })
+            .await;
+        put.map_err(|error| SyncError::Blocked(super::plan::refused(&error)))?;
+    }
+    require_secrets(operator, cluster, target, &spec).await
+}
+
+/// Fails unless the Secrets exist that the replicator needs for a target, whose record is `spec`.
+async fn require_secrets(
+    operator: &Operator,
+    cluster: &Cluster,
+    target: &BackupTarget,
+    spec: &TargetSpec,
+) -> Result<(), SyncError> {
     let entries = [
         (KEY, true),
         ("AWS_ACCESS_KEY_ID", spec.store.credentials.is_some()),
@@ -120,11 +136,6 @@ async fn put(
         (CA, spec.store.ca.is_some()),
         (PROXY_CREDENTIALS, spec.store.proxy_credentials.is_some()),
     ];
-    if report.targets.iter().all(|known| known.spec != spec) {
-        let put =
-            service.backups(VolumeBackupRequest::PutTarget { spec: Box::new(spec), replace: true }).await;
-        put.map_err(|error| SyncError::Blocked(super::plan::refused(&error)))?;
-    }
     let entries: Vec<&str> =
         entries.into_iter().filter_map(|(entry, is_needed)| is_needed.then_some(entry)).collect();
     require_secret(operator, &target.secret_name, &entries).await?;
@@ -133,6 +144,36 @@ async fn put(
         Some(secret) => require_secret(operator, secret, &[]).await,
         None => Ok(()),
     }
+}
+
+/// Marks the targets in the leader's report as failing that have a problem which only Kubernetes knows.
+///
+/// Standby operators also relay reports, so this cannot use the controller's results. If a Secret cannot be read, the leader's
+/// verdict stays.
+pub async fn correct_report(operator: &Operator, cluster: &Cluster, report: &mut VolumeBackupsReport) {
+    for known in &mut report.targets {
+        if let Err(SyncError::Blocked(obstacle)) = check(operator, cluster, &known.spec).await {
+            (known.state, known.message) = (TargetState::Failing, Some(obstacle.message));
+        }
+    }
+}
+
+/// Fails unless the leader's record `known` agrees with the Cluster, and its Secrets exist.
+async fn check(operator: &Operator, cluster: &Cluster, known: &TargetSpec) -> Result<(), SyncError> {
+    let Some(target) = cluster.spec.backup_targets.iter().find(|target| target.name == known.name) else {
+        let message = "it is not in the chart value cluster.backupTargets; add it, or end the plans and restores that use it";
+        return Err(SyncError::blocked("NoTarget", message));
+    };
+    let wanted = spec(cluster, target).map_err(SyncError::Blocked)?;
+    if wanted != *known {
+        let namespace = &operator.settings.namespace;
+        let message = format!(
+            "its settings in the chart are not in effect; if that lasts, its BackupPlans or \
+             `kubectl -n {namespace} get events --field-selector reason=BackupTargetUnusable` say why"
+        );
+        return Err(SyncError::blocked("Refused", message));
+    }
+    require_secrets(operator, cluster, target, known).await
 }
 
 /// Creates an event of the Cluster for each obstacle that is new. A target may have no plan that would show it.

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ::status::volume_backup::{
-    PlanChange, PlanReport, PlanSpec, PlanState, SavedClaim, VolumeBackupAnswer as Answer,
+    PlanChange, PlanReport, PlanSpec, PlanState, SavedClaim, TargetState, VolumeBackupAnswer as Answer,
     VolumeBackupRequest as Request, VolumeBackupsReport,
 };
 use k8s_api::{BackupPlan, Cluster};
@@ -245,6 +245,33 @@ async fn the_leader_gets_the_targets_of_the_cluster() {
     report.plans.push(reported(PlanSpec { target: "in-use".into(), ..PlanSpec::default() }));
     assert!(targets::sync(&operator, &cluster, &leader, &report).await.expect("a round").is_empty());
     assert_eq!(leader.requests(), [Request::RemoveTarget { name: "removed".into() }]);
+}
+
+#[tokio::test]
+async fn a_relayed_report_shows_the_problems_that_only_kubernetes_knows() {
+    let ((api, operator), original) = (MockApi::start().await, cluster());
+    let mut target = json!(targets::spec(&original, &original.spec.backup_targets[0]).expect("valid"));
+    (target["state"], target["damaged_backups"]) = (json!("ready"), json!(0));
+    let problem = async |cluster: &Cluster| {
+        let mut report =
+            VolumeBackupsReport { targets: vec![parse(target.clone())], ..VolumeBackupsReport::default() };
+        targets::correct_report(&operator, cluster, &mut report).await;
+        let shown = report.targets.remove(0);
+        assert_eq!(shown.state == TargetState::Failing, shown.message.is_some());
+        shown.message.unwrap_or_default()
+    };
+    assert!(problem(&original).await.contains("Secret s3 does not exist"));
+    api.fail("GET secrets/s3");
+    assert_eq!(problem(&original).await, "");
+    let data = json!({"backupKey": "", "AWS_ACCESS_KEY_ID": "", "AWS_SECRET_ACCESS_KEY": "", "ca.crt": ""});
+    api.reply("GET secrets/s3", json!({"data": data}));
+    assert_eq!(problem(&original).await, "");
+
+    let mut edited = cluster();
+    edited.spec.backup_targets[0].bucket = "s3://other/p".into();
+    assert!(problem(&edited).await.contains("not in effect"));
+    edited.spec.backup_targets.clear();
+    assert!(problem(&edited).await.contains("not in the chart"));
 }
 
 #[tokio::test]
