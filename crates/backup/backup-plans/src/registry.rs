@@ -202,7 +202,7 @@ impl Registry {
         let (mut changes, deadline) = (self.changes.subscribe(), Instant::now() + operations::HOLD);
         while self.state.lock().active_worker(self.now()).is_none() {
             if self.state.lock().lacks_worker(self.now()) {
-                return Err(State::no_worker());
+                return Err(self.state.lock().no_worker());
             }
             if timeout_at(deadline, changes.changed()).await.is_err() {
                 return Err(unavailable(

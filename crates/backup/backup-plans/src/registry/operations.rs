@@ -182,7 +182,7 @@ fn ask(state: &mut State, id: Uuid, operation: Operation, now: Time) -> Result<(
 fn answer(state: &State, id: Uuid, now: Time) -> Result<Answer, Problem> {
     match state.operations.get(&id).and_then(|call| call.result.clone()) {
         Some(result) => result.map(|outcome| Answer::Finished { outcome }),
-        None if now.elapsed > state.last_heard + ABANDONED => Err(State::no_worker()),
+        None if now.elapsed > state.last_heard + ABANDONED => Err(state.no_worker()),
         None => {
             let running = state.running.get(&Subject::Operation(id));
             Ok(Answer::Pending(running.map(|running| running.progress).unwrap_or_default()))

@@ -21,13 +21,21 @@ const ENDED_LISTED: usize = 32;
 const FIRST_RENEWAL_MAX: u64 = 3_600;
 
 const NO_WORKER: &str = "no process runs volume backups; start `holdfast replicator` of this release";
+const NO_WORKER_POD: &str =
+    "no process runs volume backups; run `kubectl describe` on the replicator's pod in Holdfast's namespace";
 const DRILL: &str = "this installation is a drill, which takes no backups";
 const UNWRITABLE: &str = "its credentials allow no uploads, so it can only be used for restores";
 
 impl State {
     /// The refusal of a request that needs the worker.
-    pub(crate) fn no_worker() -> Problem {
-        Problem::new(Code::NoBackupWorker, NO_WORKER)
+    pub(crate) fn no_worker(&self) -> Problem {
+        Problem::new(Code::NoBackupWorker, self.no_worker_message())
+    }
+
+    /// Only the operator gives targets an owner, and it also starts the replicator.
+    fn no_worker_message(&self) -> &'static str {
+        let is_kubernetes = self.records.targets.values().any(|target| target.spec.owner.is_some());
+        if is_kubernetes { NO_WORKER_POD } else { NO_WORKER }
     }
 
     pub(crate) fn report(&self, now: Time) -> VolumeBackupsReport {
@@ -69,7 +77,7 @@ impl State {
             (!names.is_empty()).then(|| Problem::new(code, message))
         };
         [
-            (is_needed && !self.is_drill && self.lacks_worker(now)).then(State::no_worker),
+            (is_needed && !self.is_drill && self.lacks_worker(now)).then(|| self.no_worker()),
             summary(Code::VolumeBackupOverdue, "overdue", overdue),
             summary(Code::VolumeBackupAtRisk, "at risk", at_risk),
         ]
@@ -104,7 +112,7 @@ impl State {
         }
         if self.is_lapsing(target, locked_until, now) {
             let cause = failure.as_deref().unwrap_or(if self.lacks_worker(now) {
-                NO_WORKER
+                self.no_worker_message()
             } else {
                 "it is under way"
             });
@@ -286,6 +294,6 @@ impl State {
     }
 
     fn lack_of_worker(&self, now: Time) -> Option<String> {
-        self.lacks_worker(now).then(|| NO_WORKER.to_owned())
+        self.lacks_worker(now).then(|| self.no_worker_message().to_owned())
     }
 }

@@ -260,3 +260,14 @@ fn a_target_is_tested_again_soon_while_a_backup_to_it_fails() {
     let is_due = |name: &str, seconds: u64| state.needs_survey(&state.records.targets[name], START + seconds);
     assert_eq!([is_due("t", 299), is_due("t", 300), is_due("u", 300)], [false, true, false]);
 }
+
+#[test]
+fn the_advice_without_a_worker_fits_the_installation() {
+    let mut state = cluster(&[("t", 1)]);
+    for (owner, advice) in [(None, "`holdfast replicator`"), (Some("Cluster/holdfast"), "kubectl")] {
+        state.records.targets.get_mut("t").expect("the target").spec.owner = owner.map(str::to_owned);
+        let message = state.no_worker().message;
+        assert!(message.contains(advice), "{message}");
+        assert_eq!(state.report(at(2 * HOUR)).plans[0].message, Some(message));
+    }
+}
