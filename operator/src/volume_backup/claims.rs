@@ -18,6 +18,9 @@ use crate::{Operator, claim, static_pv};
 const CLAIM_TEXT_MAX: usize = 1536;
 const PLAN_TEXT_MAX: usize = 16 << 10;
 
+/// The reason of a class's plan while its PersistentVolume is bound, but its claim is not yet. It needs no warning.
+pub(super) const CLAIM_PENDING: &str = "ClaimPending";
+
 /// A volume's name, and its claim.
 pub(super) type Member = (String, SavedClaim);
 
@@ -82,10 +85,18 @@ impl Inventory {
         let (found, title) =
             (self.claims.get(&(namespace.clone(), name.clone())).map(Arc::as_ref), (&**namespace, &**name));
         // Choosing a StorageClass with a backup target is consent to the one plan that is named after the PersistentVolume.
-        let has_class_plan = |found: &&PersistentVolumeClaim| {
-            claim::volume_name(found) == Some(plan)
-                && self.pvs.get(plan).is_some_and(|pv| class_plans::wanted(pv).is_some())
-        };
+        let class_pv = self.pvs.get(plan).filter(|pv| class_plans::wanted(pv).is_some());
+        let has_class_plan =
+            |found: &&PersistentVolumeClaim| class_pv.is_some() && claim::volume_name(found) == Some(plan);
+        // Kubernetes marks a PersistentVolume as bound before its claim. After a restore, that takes seconds.
+        let reference = class_pv.and_then(|pv| pv.spec.as_ref()?.claim_ref.as_ref());
+        if let Some((found, reference)) = found.zip(reference)
+            && reference.uid == found.uid()
+            && claim::volume_name(found).is_none()
+        {
+            let message = format!("waiting for Kubernetes to bind claim {namespace}/{name}");
+            return Err(Obstacle::new(CLAIM_PENDING, message));
+        }
         let found = match found.filter(has_class_plan) {
             Some(found) => found,
             None => claim::consenting(found, title, &format!("backup.holdfast.io/{plan}"))?,

@@ -3,6 +3,7 @@
 use k8s_api::{BackupPlan, BackupPlanStatus, Condition};
 use status::volume_backup::{PlanReport, PlanState};
 
+use super::claims::CLAIM_PENDING;
 use crate::api::{set, timestamp};
 use crate::workload::{Obstacle, set_readiness};
 
@@ -67,7 +68,10 @@ pub fn warnings(plan: &BackupPlan, new: &BackupPlanStatus) -> Vec<(String, Strin
     let old = plan.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let is_new =
         |one: &&Condition| old.iter().all(|old| old.r#type != one.r#type || old.reason != one.reason);
-    let failed = new.conditions.iter().filter(|one| one.status == "False" && one.reason != NO_BACKUP_YET);
+    let failed = new
+        .conditions
+        .iter()
+        .filter(|one| one.status == "False" && !matches!(one.reason.as_str(), NO_BACKUP_YET | CLAIM_PENDING));
     failed.filter(is_new).map(|one| (one.reason.clone(), one.message.clone())).collect()
 }
 

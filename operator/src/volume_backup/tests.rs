@@ -112,6 +112,23 @@ fn a_claim_is_backed_up_only_with_its_consent_and_only_with_its_own_volume() {
 }
 
 #[test]
+fn the_plan_of_a_class_waits_without_a_warning_until_its_claim_is_bound() {
+    let obstacle = |resource: &BackupPlan, namespace: &str| {
+        let mut unbound = inventory(namespace, json!({}));
+        for claim in unbound.claims.values_mut() {
+            Arc::make_mut(claim).status = None;
+        }
+        unbound.members(resource).expect_err("the claim is not bound")
+    };
+    let resource = plan("pvc-1", "shop");
+    let pending = obstacle(&resource, "shop");
+    assert_eq!(pending.reason, "ClaimPending");
+    assert!(status::warnings(&resource, &status::of(&resource, None, Some(pending))).is_empty());
+    assert_eq!(obstacle(&plan("db", "shop"), "shop").reason, "ClaimNotAllowed");
+    assert_eq!(obstacle(&plan("pvc-1", "neighbor"), "neighbor").reason, "ClaimNotAllowed");
+}
+
+#[test]
 fn a_saved_claim_has_no_consent_no_instructions_and_a_bounded_size() {
     let mut metadata = json!({
         "labels": {"app": "db", "backup.holdfast.io/db": "allow"},
