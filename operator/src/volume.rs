@@ -101,6 +101,9 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     };
     let redundancy = redundancy::actual(&volume, &outcome);
     let mut status = status(&volume, &done, redundancy, cluster.as_ref());
+    if done.is_ok() {
+        restore::show_unbound(&volume, &mut status, &operator).await?;
+    }
     redundancy::record(&mut status, &volume, &outcome);
     let mut is_busy = false;
     if let (Ok(actual), Some(service)) = (&done, service.as_deref()) {

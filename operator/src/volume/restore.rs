@@ -18,9 +18,9 @@ use status::volume_backup::{
 use types::{Encryption, OptionStorage, Redundancy, VolumeOption, VolumeOptions};
 use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET, ErrorCode, PartitionChoice, Refusal};
 
-use super::{default_copies, find, partition};
+use super::{default_copies, find, is_new, partition};
 use crate::admin::objects::{own_classes, parameter};
-use crate::api::{ApiError, get, string_map};
+use crate::api::{ApiError, get, set, string_map};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService as _};
 use crate::provisioner::references::handle_of;
 use crate::static_pv::{self, Binding, ClaimName};
@@ -29,6 +29,9 @@ use crate::{DRIVER, Operator, events, handle};
 
 /// The annotation without which csi-provisioner does not delete a released PersistentVolume.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
+/// The condition that exists, and is false, while a restored volume lacks the PersistentVolume for its claim.
+const BOUND: &str = "Bound";
 
 fn later(why: impl ToString) -> MetadataError {
     Refusal::new(ErrorCode::Later, why).into()
@@ -212,6 +215,39 @@ async fn bind(
         }
         Err(why) => Err(later(ApiError::new::<PersistentVolume>("create", &pv_name, why))),
     }
+}
+
+/// Whether the restore has ended without a claim that waited for it, and no PersistentVolume has been seen since.
+pub fn is_unbound(status: &VolumeStatus) -> bool {
+    status.conditions.iter().any(|condition| condition.r#type == BOUND)
+}
+
+/// Says in the new `status` of a ready volume if its restore has left it without a PersistentVolume, until it gets one.
+pub async fn show_unbound(
+    volume: &Volume,
+    status: &mut VolumeStatus,
+    operator: &Operator,
+) -> Result<(), ApiError> {
+    let has_just_ended = is_new(volume) && status.restored_from.is_some();
+    if !has_just_ended && !is_unbound(status) {
+        return Ok(());
+    }
+    let (name, pvs) = (volume.name_any(), Api::<PersistentVolume>::all(operator.client.clone()));
+    let has_pv = get(&pvs, &static_pv::pv_name(&name)).await?.is_some();
+    let claim = volume.spec.claim.as_ref().and_then(|claim| claim.parse::<ClaimName>().ok());
+    let Some(claim) = claim.filter(|_| !has_pv) else {
+        status.conditions.retain(|condition| condition.r#type != BOUND);
+        return Ok(());
+    };
+    let message = format!(
+        "the volume has no PersistentVolume, because claim {claim} was not waiting for it when the restore ended"
+    );
+    set(&mut status.conditions, BOUND, false, "NoClaim".to_owned(), message.clone());
+    status.message = Some(message);
+    status.next_action = Some(format!(
+        "run `kubectl holdfast operator pv {name} --claim {claim} | kubectl apply --filename -`, or set spec.erase"
+    ));
+    Ok(())
 }
 
 /// Makes a PersistentVolume behave as if `class` had provisioned it for `claim`.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use status::admin::Policy;
 use types::ByteSize;
 
-use super::{CAPACITY_OK, NUMBER, capacity_warning, offloads, options, settings};
+use super::{CAPACITY_OK, NUMBER, capacity_warning, offloads, options, restore, settings};
 use crate::api::holds;
 use crate::metadata_client::{MetadataClient, MetadataError};
 
@@ -41,6 +41,7 @@ pub fn is_settled(volume: &Volume) -> bool {
     status.observed_generation == volume.metadata.generation
         && holds(&status.conditions, "Ready")
         && !volume.spec.erase
+        && !restore::is_unbound(status)
         && status.volume_id.is_some_and(|id| volume.labels().get(NUMBER) == Some(&id.to_string()))
         && status.redundancy.is_some()
         && status.target_redundancy.is_none()
@@ -161,6 +162,7 @@ mod tests {
             ("/status", "redundancy", Value::Null),
             ("/status", "rollback", rollback),
             ("/status/conditions/0", "status", json!("False")),
+            ("/status/conditions/1", "type", json!("Bound")),
         ] {
             assert!(!check(with(volume(), parent, field, value)), "{parent}/{field}");
         }

@@ -1,10 +1,10 @@
-use k8s_api::Volume;
+use k8s_api::{Volume, VolumeStatus};
 use k8s_openapi::api::core::v1::SecretReference;
 use serde_json::{Value, from_value, json};
 use status::volume_backup::{RestoreReport, VolumeBackupAnswer, VolumeBackupRequest};
 use volume_api::{ErrorCode, Refusal};
 
-use super::{bind, cancel, require_done};
+use super::{bind, cancel, is_unbound, require_done, show_unbound};
 use crate::DRIVER;
 use crate::mock_api::MockApi;
 use crate::volume_backup::service::mock::MockLeader;
@@ -91,5 +91,34 @@ async fn only_the_claim_that_waits_gets_the_restored_volume() {
             json!({"spec": {"csi": {"driver": DRIVER, "volumeHandle": handle}}}),
         );
         assert_eq!(bind_to(waiting.clone()).await.0, is_done);
+    }
+}
+
+#[tokio::test]
+async fn a_restored_volume_says_that_it_has_no_persistent_volume_until_it_gets_one() {
+    let (api, operator) = MockApi::start().await;
+    let next = async |old: Option<VolumeStatus>| {
+        let conditions = old.as_ref().map(|old| old.conditions.clone()).unwrap_or_default();
+        let mut status = VolumeStatus {
+            volume_id: Some(7),
+            restored_from: Some("b1".into()),
+            conditions,
+            ..VolumeStatus::default()
+        };
+        show_unbound(&Volume { status: old, ..volume() }, &mut status, &operator).await.expect("a status");
+        status
+    };
+    let first = next(None).await;
+    let second = next(Some(first)).await;
+    assert!(is_unbound(&second));
+    assert!(second.next_action.as_ref().is_some_and(|text| text.contains("operator pv a --claim shop/data")));
+
+    api.reply("GET persistentvolumes/holdfast-a", json!({"metadata": {"name": "holdfast-a"}}));
+    for old in [None, Some(second)] {
+        let status = next(old).await;
+        assert!(!is_unbound(&status) && status.message.is_none());
+        api.reads();
+        next(Some(status)).await;
+        assert!(api.reads().is_empty());
     }
 }
