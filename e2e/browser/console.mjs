@@ -103,7 +103,7 @@ test("volume backups are planned, taken and restored, and a bucket is not listed
   };
   await alterAnswers(page, (field, value) => (field === "report" ? { ...value, volume_backups } : value));
   const volumes = [{ name: "default", claim: null, used_bytes: 1e9 }];
-  const backup = { target: "vault", plan: MARKUP, taken: now - 600, uploaded: now - 590, manual: true, volumes };
+  const backup = { target: "vault", plan: MARKUP, taken: now - 600, uploaded: now - 590, manual: true, unflushed: false, volumes };
   const items = ["complete", "damaged"].map((state, n) => ({ ...backup, state, id: `3f9a1c07b2d4e6f8-${2 - n}` }));
   let listings = 0;
   await page.route(
