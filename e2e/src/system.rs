@@ -29,6 +29,7 @@ pub mod monitoring;
 pub mod nfs;
 pub mod nodes;
 pub mod pjdfstest;
+pub mod placement;
 pub mod points;
 pub mod policies;
 pub mod postgres;
