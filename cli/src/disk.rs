@@ -253,6 +253,7 @@ mod tests {
             uuid: Uuid::from_u128(n),
             path: path.into(),
             device: None,
+            class: None,
             state: DiskState::Ok,
             data_bytes: 0,
             free_bytes: 0,

@@ -145,7 +145,7 @@ async fn set_path(
 
 fn path_table(rules: Vec<PathRule>) -> Table {
     let mut table = Table::new(&["PATH", "REDUNDANCY", "COMPRESSION", "DEDUPE"]);
-    for PathRule { path, redundancy, compression, dedupe } in rules {
+    for PathRule { path, redundancy, compression, dedupe, .. } in rules {
         let options = [redundancy, compression, dedupe.map(|dedupe| dedupe.to_string())];
         let [redundancy, compression, dedupe] =
             options.map(|option| option.unwrap_or_else(|| "inherited".into()));

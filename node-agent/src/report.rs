@@ -19,6 +19,7 @@ fn report(disk: &Disk) -> DiskReport {
         node: None,
         path: status.path,
         device: None,
+        class: None,
         state: if status.failed { DiskState::Failed } else { DiskState::Ok },
         data_bytes: status.bytes,
         free_bytes: status.free,

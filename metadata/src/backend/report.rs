@@ -144,6 +144,7 @@ fn disk(slots: &[&Slot], row: &DiskRow, open: Option<&DiskReport>) -> DiskReport
             node: None,
             path: PathBuf::new(),
             device: None,
+            class: None,
             state,
             data_bytes: row.bytes,
             // With all that a growing file may still take.

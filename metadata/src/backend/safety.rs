@@ -159,6 +159,7 @@ mod tests {
             node: None,
             path: "".into(),
             device: None,
+            class: None,
             state: DiskState::Ok,
             data_bytes: 0,
             free_bytes: 0,

@@ -149,6 +149,7 @@ mod tests {
             node: Some("a".into()),
             path: "/dev/sdb".into(),
             device: None,
+            class: None,
             state: DiskState::Filling,
             data_bytes: 9,
             free_bytes: 4,

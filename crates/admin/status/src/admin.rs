@@ -554,4 +554,7 @@ pub struct PathRule {
     pub compression: Option<String>,
     /// Whether new data is deduplicated.
     pub dedupe: Option<bool>,
+    /// The class of the disks that store the data. Only [`AdminRequest::ModifyVolume`] sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device_class: Option<String>,
 }

@@ -214,4 +214,7 @@ pub struct StoredData {
     pub has_offloaded: bool,
     /// What cannot be read.
     pub damage: Option<VolumeDamage>,
+    /// Where the data is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<crate::location::DataLocation>,
 }

@@ -14,6 +14,7 @@
 //! | `backup` | the protection of metadata backups |
 //! | `volume_backup` | requests about volume backups, their targets, plans and restores, and their state |
 //! | `damage` | what can be read, and with how many copies |
+//! | `location` | where the data of a volume is, and the space of each device class |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
 //! | `network` | the connections of a process, and their transports |
@@ -49,6 +50,7 @@ pub mod damage;
 pub mod finding;
 pub mod kubernetes;
 mod leases;
+pub mod location;
 mod locks;
 pub mod members;
 pub mod modify;

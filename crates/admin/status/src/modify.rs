@@ -80,7 +80,7 @@ impl ModifyVolume {
         };
         let mut requests = Vec::new();
         if let Some(path) = self.path.clone() {
-            let rule = PathRule { path, redundancy, compression, dedupe };
+            let rule = PathRule { path, redundancy, compression, dedupe, device_class: None };
             requests.push(AdminRequest::SetPathPolicy { volume: volume(), rule });
         } else {
             // The changes that the cluster is most likely to refuse come first.

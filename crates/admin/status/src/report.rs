@@ -370,6 +370,9 @@ pub struct DiskReport {
     /// Where its agent last had it. It is not in `path`, because many nodes have a `/dev/sdb`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
+    /// Its device class: `nvme`, `ssd` or `hdd`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
     /// What it lacks.
     pub state: DiskState,
     /// Bytes that fragments may take.

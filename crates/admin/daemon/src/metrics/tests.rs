@@ -107,6 +107,7 @@ fn full() -> Report {
         node: None,
         path: "disk".into(),
         device: None,
+        class: None,
         state: DiskState::Ok,
         data_bytes: 1,
         free_bytes: 1,

@@ -120,6 +120,8 @@ codes! {
     BelowPolicy = "below-policy",
     /// Several copies of some data are on one node or in one zone.
     PoorSpread = "poor-spread",
+    /// Some data is not on the node or the device class that its volume asks for.
+    Misplaced = "misplaced",
     /// Corrupt copies were found.
     Corruption = "corruption",
     /// The scrub is paused or overdue, or has skipped disks.
@@ -138,6 +140,8 @@ codes! {
     DiskUnused = "disk-unused",
     /// The disks are nearly full.
     LowSpace = "low-space",
+    /// The disks to which a volume is confined, by its device class or its node, are nearly full or gone.
+    ClassFull = "class-full",
     /// One disk is nearly full while others are not.
     UnevenDisks = "uneven-disks",
 

@@ -45,6 +45,7 @@ impl Driver {
                 redundancy: policy.redundancy.map(|redundancy| redundancy.to_string()),
                 compression: policy.compression.map(|method| method.to_string()),
                 dedupe: policy.dedupe,
+                device_class: None,
             }));
         }
         rules.sort_by(|a, b| a.path.cmp(&b.path));

@@ -162,6 +162,7 @@ pub(super) async fn check(
             is_below_policy: is_below && !is_converting,
             has_offloaded: used.has_offloaded,
             damage,
+            location: None,
         },
         files: [FileFault::Lost, FileFault::Missing, FileFault::Unavailable]
             .map(|fault| faults.values().filter(|has| **has == fault).count() as u64),
