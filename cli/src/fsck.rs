@@ -81,9 +81,13 @@ impl Findings {
     }
 
     fn list_damage(&mut self, faults: Faults, rows: &dyn Rows) -> anyhow::Result<()> {
+        let has_placeholders = faults.has_placeholders();
         self.damage = faults.list(rows).context("cannot list the damaged files")?.into();
         self.damaged_files = self.damage.lost_files().map(damage::by_path).collect();
         self.lines = self.damage.lines(damage::by_path);
+        if has_placeholders && !self.damaged_files.is_empty() {
+            self.problems.push("some files lack data that their backup or their primary did not have".into());
+        }
         Ok(())
     }
 
@@ -300,17 +304,14 @@ async fn check_extents(
     let (mut lacking, mut out_of_reach) = (BTreeMap::<DiskId, u64>::new(), BTreeMap::<DiskId, u64>::new());
     let open: Vec<DiskId> = agent.disks().iter().map(|disk| disk.store().disk()).collect();
     let mut faults = Faults::of_machine(rows, &open, &[]).context("cannot read the disk list")?;
-    let (mut corrupt, mut placeholders) = (BTreeSet::new(), BTreeSet::new());
+    let mut corrupt = BTreeSet::new();
     for volume in volumes(rows)? {
         let mut progress = Progress::new("extents");
         let mut live: Vec<ExtentRow> = Vec::new();
         namespace::extents(rows, volume, &mut |row, alive| {
             findings.uses_bucket |= alive && row.blob.is_some();
             match alive {
-                true if row.codec.is_placeholder() => {
-                    placeholders.insert(row.id);
-                    faults.note(row.id, 1, 0, 0);
-                }
+                true if faults.note_if_placeholder(&row) => {}
                 true if row.is_offloaded() => {
                     findings.offloaded_extents += 1;
                     faults.note(row.id, 1, missing.spares(&row).into(), 0);
@@ -354,13 +355,8 @@ async fn check_extents(
             findings.extents += 1;
         }
     }
-    // A placeholder has fragments on the disks, but they do not contain the lost data.
-    let is_useless = |extent: ExtentId| corrupt.contains(&extent) || placeholders.contains(&extent);
-    damage::search_disks(&mut faults, agent, is_useless);
+    damage::search_disks(&mut faults, agent, |extent: ExtentId| corrupt.contains(&extent));
     findings.list_damage(faults, rows)?;
-    if !placeholders.is_empty() && !findings.damaged_files.is_empty() {
-        findings.problems.push("some files lack data that their backup or their primary did not have".into());
-    }
     let lacks =
         |(disk, count): (&DiskId, &u64)| format!("disk {disk} is missing its copies of {count} extents");
     findings.problems.extend(lacking.iter().map(lacks));

@@ -62,7 +62,7 @@ pub(super) fn name_files(rows: &dyn Rows, missing: &Missing, findings: &mut Find
     for volume in volumes(rows)? {
         namespace::extents(rows, volume, &mut |row, is_alive| {
             findings.uses_bucket |= is_alive && row.blob.is_some();
-            if is_alive && row.is_offloaded() {
+            if is_alive && !faults.note_if_placeholder(&row) && row.is_offloaded() {
                 findings.offloaded_extents += 1;
                 faults.note(row.id, 1, missing.spares(&row).into(), 0);
             }

@@ -230,9 +230,7 @@ impl Outcome {
 
 /// Notes a live extent if it cannot be read from the bucket. Returns how many bytes are lost with it.
 fn note_extent(faults: &mut Faults, row: &ExtentRow, blobs: &BlobCheck) -> u32 {
-    // A placeholder is uploaded like any extent, but its blob does not contain the lost data.
-    if row.codec.is_placeholder() {
-        faults.note(row.id, 1, 0, 0);
+    if faults.note_if_placeholder(row) {
         return row.plain_len;
     }
     if row.blob.is_none_or(|blob| blobs.missing.contains(&blob.object)) {

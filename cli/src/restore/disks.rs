@@ -1,7 +1,5 @@
 //! The disks of one machine, as a restore sees them: the IDs that they have used, and the data that they lack.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context, bail, ensure};
 use daemon::data_dir::DataDir;
 use daemon::tuning::Tuning;
@@ -12,7 +10,6 @@ use node_agent::{NodeAgent, OpenError, offline};
 use placement::check::offline::Faults;
 use status::admin::FileFault;
 use store::DiskId;
-use types::ExtentId;
 
 use crate::damage::{self, Damage};
 use crate::progress::Progress;
@@ -33,8 +30,8 @@ struct Comparison {
     moved: usize,
     /// The extents that only the bucket can have. Nobody has looked for them there.
     in_bucket: u64,
-    /// The extents that stand for data which this cluster never had.
-    placeholders: BTreeSet<ExtentId>,
+    /// Whether some extents stand for data which this cluster never had.
+    has_placeholders: bool,
 }
 
 impl Disks {
@@ -104,11 +101,10 @@ impl Disks {
             })
             .context("cannot read the extents")?;
         }
-        // A placeholder has fragments on the disks, but they do not contain the lost data.
-        damage::search_disks(&mut faults, &self.agent, |extent| comparison.placeholders.contains(&extent));
-        let moved = faults.take_moved();
+        damage::search_disks(&mut faults, &self.agent, |_| false);
+        let (moved, has_placeholders) = (faults.take_moved(), faults.has_placeholders());
         let damage = faults.list(rows).context("cannot list the damaged files")?.into();
-        Ok(Comparison { damage, moved, ..comparison })
+        Ok(Comparison { damage, moved, has_placeholders, ..comparison })
     }
 
     /// How many fragments an extent needs, how many are in the indexes of its disks, and how many of those disks are not open.
@@ -129,10 +125,10 @@ impl Disks {
 impl Comparison {
     /// Notes a live extent, with the counts of its fragments.
     fn note(&mut self, faults: &mut Faults, row: &ExtentRow, (needed, found, silent): (usize, usize, usize)) {
-        if row.codec.is_placeholder() {
-            self.placeholders.insert(row.id);
-            faults.note(row.id, 1, 0, 0);
-        } else if row.blob.is_some() {
+        if faults.note_if_placeholder(row) {
+            return;
+        }
+        if row.blob.is_some() {
             self.in_bucket += u64::from(found < needed);
         } else {
             faults.note(row.id, needed, found, silent);
@@ -140,7 +136,7 @@ impl Comparison {
     }
 
     fn text(&self) -> String {
-        let Comparison { damage, moved, in_bucket, placeholders } = self;
+        let Comparison { damage, moved, in_bucket, has_placeholders } = self;
         let mut lines = damage.lines(damage::by_path);
         lines.push("not checked: checksums, which `holdfast fsck` verifies, and any bucket".to_owned());
         if *moved > 0 {
@@ -165,7 +161,7 @@ impl Comparison {
         let faults = [FileFault::Lost, FileFault::Missing, FileFault::Unavailable].into_iter();
         lines.extend(faults.filter_map(|fault| {
             let state = match fault {
-                FileFault::Lost if placeholders.is_empty() => "missing; it was freed since the backup",
+                FileFault::Lost if !has_placeholders => "missing; it was freed since the backup",
                 FileFault::Lost => {
                     "missing; a replication or a partial restore had left it out, or it was freed since the backup"
                 }
@@ -194,7 +190,7 @@ mod tests {
             for row in [uploaded, ExtentRow { blob: None, ..uploaded }] {
                 let (mut comparison, mut faults) = (Comparison::default(), Faults::default());
                 comparison.note(&mut faults, &row, (1, 1, 0));
-                assert_eq!((faults.is_empty(), comparison.placeholders.is_empty()), (is_intact, is_intact));
+                assert_eq!((faults.is_empty(), !faults.has_placeholders()), (is_intact, is_intact));
             }
         }
     }

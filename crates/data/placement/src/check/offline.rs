@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{
-    Answer, MapPosition, PlacementAnswer, PlacementQuery, Query, Rows, RowsError, SnapshotAnswer,
+    Answer, ExtentRow, MapPosition, PlacementAnswer, PlacementQuery, Query, Rows, RowsError, SnapshotAnswer,
     SnapshotQuery, VolumeInfo, query,
 };
 use status::admin::{CheckPage, FileFault};
@@ -26,6 +26,8 @@ const MOVED: &str =
 #[derive(Default)]
 pub struct Faults {
     extents: BTreeMap<ExtentId, FileFault>,
+    /// Those of them that stand for data which this cluster never had.
+    placeholders: BTreeSet<ExtentId>,
     may_return: Vec<String>,
     is_bucket_unknown: bool,
     /// The slots of the fragments of those extents that were found on any disk, by location.
@@ -71,6 +73,21 @@ impl Faults {
         }
     }
 
+    /// Notes a live extent as lost if it is a placeholder, and returns whether it is one. A placeholder has fragments and a blob
+    /// like any extent, but they do not contain the lost data, so the caller need not look for them.
+    pub fn note_if_placeholder(&mut self, row: &ExtentRow) -> bool {
+        if row.codec.is_placeholder() {
+            self.placeholders.insert(row.id);
+            self.extents.insert(row.id, FileFault::Lost);
+        }
+        row.codec.is_placeholder()
+    }
+
+    /// Whether any noted extent is a placeholder.
+    pub fn has_placeholders(&self) -> bool {
+        !self.placeholders.is_empty()
+    }
+
     /// Whether the rows were restored, and have not been reconciled with their bucket since.
     pub fn is_bucket_unknown(&self) -> bool {
         self.is_bucket_unknown
@@ -83,7 +100,7 @@ impl Faults {
 
     /// Notes a fragment that some disk has, after all extents were noted.
     pub fn note_fragment(&mut self, fragment: FragmentId) {
-        if self.extents.contains_key(&fragment.extent) {
+        if self.extents.contains_key(&fragment.extent) && !self.placeholders.contains(&fragment.extent) {
             self.elsewhere.entry(FragmentId { index: 0, ..fragment }).or_default().insert(fragment.index);
         }
     }
