@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use namespace::NewKind;
 use namespace::replication::Attributes;
-use types::{Ino, Nanos};
+use types::{Ino, Nanos, printable};
 
 use crate::{Entry, Error, Index, Key, Keys, Scan};
 
@@ -13,15 +13,6 @@ const LISTED_AT_ONCE: usize = 1024;
 
 /// The most components of a reported path. Each one costs a scan of all names.
 const REPORTED_DEPTH_MAX: usize = 64;
-
-/// A name or path as text that is safe to print.
-pub(crate) fn printable(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for c in String::from_utf8_lossy(bytes).chars() {
-        if c.is_control() { text.extend(c.escape_default()) } else { text.push(c) }
-    }
-    text
-}
 
 /// The names in a path, which starts at the volume's root with or without a slash.
 pub(crate) fn components(path: &[u8]) -> Result<Vec<&[u8]>, Error> {

@@ -184,6 +184,6 @@ impl Repository {
 }
 
 fn describe(listed: &Listed) -> String {
-    let [year, month, day, hour, minute, second] = calendar(listed.uploaded.secs().max(0) as u64);
+    let [year, month, day, hour, minute, second] = calendar(listed.uploaded.unix_secs());
     format!("{} (uploaded {year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC)", listed.name)
 }

@@ -42,8 +42,3 @@ fn truncate<T: serde::Serialize>(items: &mut Vec<T>, bytes: usize) -> bool {
     });
     items.len() < before
 }
-
-/// Seconds since 1970.
-fn seconds(time: types::Nanos) -> u64 {
-    time.secs().max(0).unsigned_abs()
-}

@@ -10,8 +10,8 @@ use status::volume_backup::{
     BackedUpVolume, BackupEntry, BackupFile, BackupList, BackupState, FileKind, FileList, UnfinishedSeries,
 };
 
+use crate::json_len;
 use crate::problems::of_format;
-use crate::{json_len, seconds};
 
 /// A page ends when it has this many bytes as JSON.
 const PAGE_BYTES: usize = 512 << 10;
@@ -141,7 +141,7 @@ fn entry(id: String, target: &str, listed: &Listed, manifest: Manifest, standing
         id,
         target: target.to_owned(),
         taken: manifest.time,
-        uploaded: Some(seconds(listed.uploaded)),
+        uploaded: Some(listed.uploaded.unix_secs()),
         state: match standing {
             Standing::Expired | Standing::Deleted => BackupState::Deleted,
             _ if manifest.is_partial() => BackupState::Partial,

@@ -16,7 +16,7 @@ use crate::listing::{self, Filter};
 use crate::problems::{in_target, of_backup, of_format};
 use crate::runner::{Context, Meter};
 use crate::targets::Target;
-use crate::{seconds, verification};
+use crate::verification;
 
 /// Lists backups or files, or verifies backups, in one bucket and without a cluster. It only reads. `name` stands for the target in the
 /// result.
@@ -128,7 +128,7 @@ impl Context {
                 if newest.is_some() {
                     remaining = last_complete(&target.repository, name.id.series).await;
                 }
-                Outcome::Deleted { locked_until: deleted.locked_until.map(seconds) }
+                Outcome::Deleted { locked_until: deleted.locked_until.map(types::Nanos::unix_secs) }
             }
             Operation::DeleteSeries { series, .. } => {
                 let spec =
@@ -136,7 +136,7 @@ impl Context {
                 let target = changeable(self.stores.open(spec, &self.site).await?)?;
                 let series = series.parse().map_err(of_format)?;
                 let deleted = target.upkeep.delete_remains(series).await.map_err(of_backup)?;
-                Outcome::Deleted { locked_until: deleted.locked_until.map(seconds) }
+                Outcome::Deleted { locked_until: deleted.locked_until.map(types::Nanos::unix_secs) }
             }
         };
         // The daily verification finds what does not fit one message.

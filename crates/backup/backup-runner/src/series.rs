@@ -17,7 +17,7 @@ use types::{Schedule, VolumeId};
 use crate::problems::of_backup;
 use crate::runner::{Context, Meter};
 use crate::targets::Target;
-use crate::{seconds, verification};
+use crate::verification;
 
 /// The most series of one target that are maintained.
 const SERIES_MAX: usize = 32_768;
@@ -39,7 +39,7 @@ impl Context {
         }
         probed.warnings.iter().for_each(|warning| tracing::info!(backup_target = spec.name, "{warning}"));
         let upkeep = self.stores.open(spec, &self.site).await?.upkeep;
-        let locked_until = upkeep.renew_marker().await.map_err(of_backup)?.map(seconds);
+        let locked_until = upkeep.renew_marker().await.map_err(of_backup)?.map(types::Nanos::unix_secs);
         let mut series = upkeep.series().await.map_err(of_backup)?;
         if series.len() > SERIES_MAX {
             tracing::warn!(
@@ -122,7 +122,12 @@ impl Context {
         let live =
             newest.as_ref().map(|newest| Live { newest, schedule: &schedule, in_use: &in_use, damaged });
         if renews {
-            locked_until = target.upkeep.renew(series, live.as_ref()).await.map_err(of_backup)?.map(seconds);
+            locked_until = target
+                .upkeep
+                .renew(series, live.as_ref())
+                .await
+                .map_err(of_backup)?
+                .map(types::Nanos::unix_secs);
         }
         if is_daily {
             let swept = match plan.filter(|_| newest.is_some()) {

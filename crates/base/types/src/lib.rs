@@ -16,6 +16,7 @@
 //! | `bucket` | a volume's use of the bucket, and places in it |
 //! | `codec` | how an extent's stored bytes relate to its plaintext |
 //! | `retention` | snapshot schedules and limits, and the time in the trash |
+//! | `printable` | names as text that is safe to print |
 //! | `spelling` | parsers for keywords, booleans and durations |
 
 #![no_std]
@@ -31,6 +32,7 @@ mod ids;
 mod option_kind;
 mod option_table;
 mod path_policy;
+mod printable;
 mod reduction;
 mod redundancy;
 mod retention;
@@ -52,6 +54,7 @@ pub use ids::{
 pub use option_kind::OptionKind;
 pub use option_table::{OptionStorage, VOLUME_OPTIONS, VolumeOption};
 pub use path_policy::{PathPolicy, PathSummary};
+pub use printable::printable;
 pub use reduction::{Compression, Encryption};
 pub use redundancy::{COPIES_MAX, Redundancy, RedundancyError, SHARDS_MAX, copies};
 pub use retention::{Period, RetentionError, Schedule, SnapshotLimit};

@@ -17,6 +17,11 @@ impl Nanos {
         self.0.div_euclid(1_000_000_000)
     }
 
+    /// Whole seconds since 1970, or 0 for an earlier time.
+    pub fn unix_secs(self) -> u64 {
+        self.secs().max(0).unsigned_abs()
+    }
+
     /// The nanoseconds after [`Nanos::secs`], 0 to 999,999,999.
     pub fn subsec_nanos(self) -> u32 {
         self.0.rem_euclid(1_000_000_000) as u32

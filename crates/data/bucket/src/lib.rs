@@ -89,8 +89,3 @@ impl Options {
         Arc::new(LocalMover::new(bucket, Some((data, self.cache_bytes)), clock))
     }
 }
-
-/// Seconds since 1970.
-fn seconds(time: types::Nanos) -> u64 {
-    u64::try_from(time.0 / 1_000_000_000).unwrap_or(0)
-}

@@ -23,9 +23,9 @@ use tokio::sync::{OnceCell, Semaphore};
 use types::{BlobRef, ExtentId, ObjectId};
 
 use self::runs::{Run, Runs};
+use crate::blob;
 use crate::cache::Cache;
 use crate::objects::Bucket;
-use crate::{blob, seconds};
 
 /// The most GETs at a time.
 fn gets_max() -> usize {
@@ -232,7 +232,7 @@ impl Inner {
             Reader::Cluster => self.fetch(&extent, at).await,
             Reader::Application | Reader::InRun { .. } => {
                 let run = self.runs.join(at.object, &blob::entry(&extent, at.offset), reader);
-                let is_repeated = self.seen.lock().note_read(extent.id, seconds(self.clock.now()));
+                let is_repeated = self.seen.lock().note_read(extent.id, self.clock.now().unix_secs());
                 let is_worth_caching = is_repeated || range.len() < STREAMED_MIN;
                 let fetch = || self.cached_or_fetched(&extent, at, run.as_ref(), is_worth_caching);
                 self.flight(&extent, at).get_or_init(fetch).await.clone()

@@ -73,7 +73,7 @@ impl Store {
     }
 
     fn seconds(&self) -> u64 {
-        u64::try_from(self.shared.clock.now().0 / 1_000_000_000).unwrap_or(0)
+        self.shared.clock.now().unix_secs()
     }
 
     /// The cluster that the disk belongs to.

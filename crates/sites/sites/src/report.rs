@@ -95,7 +95,7 @@ impl Registry {
                 epoch: 1,
                 state: ReplicationState::Idle,
                 point: summary.synced,
-                lag_seconds: summary.synced.map(|at| seconds(now).saturating_sub(seconds(at))),
+                lag_seconds: summary.synced.map(|at| now.unix_secs().saturating_sub(at.unix_secs())),
                 conflicts: summary.open_conflicts,
                 incomplete: SkippedFiles::default(),
             });
@@ -148,7 +148,7 @@ fn combine(
         epoch: stored.epoch,
         state,
         message,
-        last_sync: stored.point.map(seconds),
+        last_sync: stored.point.map(Nanos::unix_secs),
         lag_seconds: stored.lag_seconds,
         rpo_met: state != ReplicationState::SplitBrain
             && progress.skipped_files == 0
@@ -164,10 +164,6 @@ fn combine(
         verification,
         spec,
     }
-}
-
-fn seconds(time: Nanos) -> u64 {
-    time.secs().try_into().unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ mod volume;
 pub use error::Error;
 pub use io::{Io, Limits, Metadata, Peer, Site, SiteNames, Storage};
 pub use protocol::Side;
-pub use report::{CONFLICTS_DIRECTORY, Change, LOSER, Party, Report, Rule, printable};
+pub use report::{CONFLICTS_DIRECTORY, Change, LOSER, Party, Report, Rule};
 pub use send::answer;
 pub use skipped::skipped_files;
 pub use turn::{Round, take_turn};

@@ -6,9 +6,10 @@ use status::admin::AdminAnswer;
 use status::conflict::{
     ConflictAction, ConflictCursor, ConflictPage, ConflictReport, ConflictRequest, ConflictSide,
 };
+use types::printable;
 
 use crate::algorithm::conflicts::{self, Conflict, Keep};
-use crate::algorithm::{CONFLICTS_DIRECTORY, Error, LOSER, Party, control, printable};
+use crate::algorithm::{CONFLICTS_DIRECTORY, Error, LOSER, Party, control};
 use crate::control::OnLeader;
 
 /// The most conflicts in an answer.
@@ -105,7 +106,7 @@ async fn find<'a>(
 fn report(volume: &VolumeInfo, Conflict { id, report, loser, beside, .. }: &Conflict) -> ConflictReport {
     let side = |party: &Party| ConflictSide {
         site: printable(&party.site),
-        time: party.time.secs().max(0) as u64,
+        time: party.time.unix_secs(),
         change: party.change.to_string(),
         path: printable(&party.path),
     };

@@ -4,11 +4,11 @@ use meta_client::MetaService;
 use namespace::two_way::TwoWayChange;
 use namespace::{Answer, Command, Envelope, Query, Reply};
 use one_way::{Error, ErrorKind};
-use types::VolumeId;
+use types::{VolumeId, printable};
 
 pub use crate::algorithm::Side;
 pub use crate::algorithm::control::Summary;
-use crate::algorithm::{Io, Metadata, control, printable};
+use crate::algorithm::{Io, Metadata, control};
 use crate::error::{public, unavailable};
 
 /// A volume in the leader's own process, where commands need no session.

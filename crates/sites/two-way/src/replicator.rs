@@ -9,11 +9,11 @@ use std::time::Duration;
 use namespace::wire_enum;
 use one_way::{Error, ErrorKind, Link, Site, SkippedFiles, frame};
 use parking_lot::Mutex;
-use types::VolumeId;
+use types::{VolumeId, printable};
 
 use self::inquiry::Checked;
 use crate::algorithm::protocol::{Request, Response};
-use crate::algorithm::{self, Io, Peer, Round, SiteNames, printable};
+use crate::algorithm::{self, Io, Peer, Round, SiteNames};
 use crate::error::{of_peer, public, unavailable};
 use crate::local::Local;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
+use types::printable;
 
 use crate::Error;
-use crate::browse::printable;
 use crate::bytes::random_u64;
 
 /// The number of the staging directory itself, and after publishing that of the destination.

@@ -10,8 +10,8 @@ use namespace::{BucketChange, ObjectRow, ObjectState};
 use types::{ExtentId, ObjectId, VolumeId};
 
 use super::{RETRY, Shared, Task, Trouble};
+use crate::blob;
 use crate::presence::Presence;
-use crate::{blob, seconds};
 
 /// A blob is small below 1/`SMALL` of the full size. The small blobs of a volume are merged once there are `MERGED_MIN`.
 const SMALL: u64 = 32;
@@ -39,13 +39,13 @@ impl Shared {
     }
 
     async fn collect(&self, deletions: &mut delete::State) -> Result<(), Trouble> {
-        let (settings, now) = (self.parts.settings, seconds(self.parts.clock.now()));
+        let (settings, now) = (self.parts.settings, self.parts.clock.now().unix_secs());
         let suspects = self.parts.driver.offload().damaged.clone();
         let (mut found, mut first, mut sweep) = (Found::default(), ObjectId(0), delete::Sweep::default());
         while let Some(page) = self.next_objects(&mut first).await? {
             let (mut open, mut dead) = (Vec::new(), Vec::new());
             for (id, object) in page {
-                let is_older = |time: Duration| seconds(object.since) + time.as_secs() < now;
+                let is_older = |time: Duration| object.since.unix_secs() + time.as_secs() < now;
                 let is_old = is_older(settings.grace);
                 match object.state {
                     ObjectState::Open => open.extend((!self.held.lock().contains(&id)).then_some(id)),

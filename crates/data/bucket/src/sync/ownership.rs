@@ -42,7 +42,6 @@ use super::{Shared, Task, Trouble, unexpected};
 use crate::objects::{self, ROOTS};
 use crate::owner::probe::{self, Liveness};
 use crate::owner::{CLAIM, Generations, OWNER, Registers};
-use crate::seconds;
 
 /// What a leader knows about its ownership of the prefix.
 #[derive(Default)]
@@ -181,7 +180,7 @@ impl Shared {
     /// not pause after every power failure.
     async fn has_unseen_garbage(&self, facts: &Facts<'_>) -> Result<bool, Trouble> {
         let recent = self.parts.settings.grace.as_secs() / 24;
-        let (time, mut first) = (seconds(self.parts.clock.now()).saturating_sub(recent), ObjectId(0));
+        let (time, mut first) = (self.parts.clock.now().unix_secs().saturating_sub(recent), ObjectId(0));
         while let Some(page) = self.next_objects(&mut first).await? {
             if page.iter().any(|(_, object)| facts.has_died_unseen(object, time)) {
                 return Ok(true);
@@ -203,7 +202,7 @@ impl Shared {
             record.resume_series(found);
         }
         let grace = self.parts.settings.grace;
-        let latest = seconds(self.parts.clock.now()) + grace.as_secs();
+        let latest = self.parts.clock.now().unix_secs() + grace.as_secs();
         if must_keep {
             *self.ownership.keep_until.lock() = self.elapsed() + grace;
         }
@@ -239,7 +238,7 @@ impl Shared {
     pub(super) async fn may_delete(&self) -> Result<bool, Trouble> {
         let mut turns = self.ownership.turns.lock().await;
         let kept_until = *self.ownership.keep_until.lock();
-        if seconds(self.parts.clock.now()) < turns.record.keep_until || self.elapsed() < kept_until {
+        if self.parts.clock.now().unix_secs() < turns.record.keep_until || self.elapsed() < kept_until {
             return Ok(false);
         }
         let outcome = unless_full(turns.take(&self.context(), &[]).await);

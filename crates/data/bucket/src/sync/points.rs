@@ -33,7 +33,6 @@ use self::sealed::{Piece, copies};
 use super::{IDLE, RETRY, Shared, Task, Trouble};
 use crate::changes;
 use crate::objects::{self, FORMAT, RecoveryPoint, Slot};
-use crate::seconds;
 
 /// A cut is abandoned when none of its uploads has succeeded for this long. While uploads fail, the objective is the limit if it
 /// is shorter.
@@ -179,7 +178,7 @@ impl Shared {
         let mut covered = self.await_searches().await;
         let number = self.next_cut().await?;
         let base = self.usable_base().ok_or_else(too_fast)?;
-        let (began, time) = (self.elapsed(), seconds(self.parts.clock.now()));
+        let (began, time) = (self.elapsed(), self.parts.clock.now().unix_secs());
         self.stats().has_last_cut = false;
         let rows = {
             // A volume may have stopped being covered meanwhile.

@@ -26,7 +26,6 @@ use types::ObjectId;
 pub(super) use self::search::offer_search;
 use super::{IDLE, RETRY, Shared, Task, Trouble};
 use crate::presence::Presence;
-use crate::seconds;
 
 /// GETs that are sent at a time.
 const AT_ONCE: usize = 16;
@@ -159,7 +158,7 @@ impl Shared {
 
     /// The number of rounds since 1970, on which all leaders agree.
     fn round_number(&self) -> u64 {
-        seconds(self.parts.clock.now()) / self.parts.settings.rpo.as_secs().max(1)
+        self.parts.clock.now().unix_secs() / self.parts.settings.rpo.as_secs().max(1)
     }
 
     /// Counts an object that was found missing or damaged.

@@ -53,7 +53,7 @@ impl Shared {
 
     /// Seconds since 1970.
     pub fn now(&self) -> u64 {
-        u64::try_from(self.clock.now().0 / 1_000_000_000).unwrap_or(0)
+        self.clock.now().unix_secs()
     }
 
     pub fn report(&self) -> ScrubReport {

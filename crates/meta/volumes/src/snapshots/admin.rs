@@ -163,7 +163,7 @@ fn check_target(
 }
 
 fn creation_time(snapshot: &SnapshotInfo) -> u64 {
-    snapshot.time.secs().max(0) as u64
+    snapshot.time.unix_secs()
 }
 
 fn report(entry: &Entry, snapshot: &SnapshotInfo, held: &HeldSpace) -> SnapshotReport {

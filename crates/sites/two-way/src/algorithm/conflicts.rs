@@ -7,13 +7,13 @@ use namespace::limits::NAME_MAX;
 use namespace::two_way::{Name, Step, TwoWayChange};
 use namespace::{Attr, FileKind};
 use planted_bugs::Bug;
-use types::{Errno, Ino};
+use types::{Errno, Ino, printable};
 
 use self::gates::Gate;
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::io::Metadata;
 use crate::algorithm::ledger::{ARRIVALS, Phase, Stage, View};
-use crate::algorithm::report::{CONFLICTS_DIRECTORY, LOSER, Report, Rule, conflicts_name, printable};
+use crate::algorithm::report::{CONFLICTS_DIRECTORY, LOSER, Report, Rule, conflicts_name};
 use crate::algorithm::volume::{self, PAGE, Volume};
 
 /// How often a resolution is planned again because the files or the replicator have moved on.

@@ -7,7 +7,7 @@ use namespace::two_way::{Attributes, Name, Node};
 use namespace::wire::Wire;
 use namespace::{NewKind, wire_enum, wire_struct};
 use siphasher::sip::SipHasher24;
-use types::{Ino, Nanos};
+use types::{Ino, Nanos, printable};
 
 use crate::algorithm::ledger;
 
@@ -195,24 +195,9 @@ impl fmt::Display for Change {
     }
 }
 
-/// Bytes as one line of text, with escapes for control characters, backslashes and invalid UTF-8.
-pub fn printable(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character.is_control() || character == '\\' {
-                true => text.extend(character.escape_default()),
-                false => text.push(character),
-            }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
-}
-
 impl fmt::Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [year, month, day, hour, minute, second] = types::calendar(self.time.secs().max(0) as u64);
+        let [year, month, day, hour, minute, second] = types::calendar(self.time.unix_secs());
         write!(f, "{} {} {}", printable(&self.site), self.change, printable(&self.path))?;
         write!(f, " at {year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
     }

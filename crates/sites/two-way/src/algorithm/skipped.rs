@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use namespace::two_way::{Attributes, Name, Node};
 use namespace::{Answer, Query, wire_struct};
 use one_way::SkippedFiles;
-use types::{Ino, Nanos};
+use types::{Ino, Nanos, printable};
 
 pub(crate) use self::retry::{carry_over, forget_sent};
 pub(crate) use self::substitute::{are_skipped, can_skip, skip};
@@ -29,7 +29,6 @@ use crate::algorithm::error::Result;
 use crate::algorithm::io::Metadata;
 use crate::algorithm::ledger::{SKIPPED, View};
 use crate::algorithm::protocol::{Cause, Id, Span};
-use crate::algorithm::report::printable;
 use crate::algorithm::volume::{PAGE, Volume};
 
 /// The most files whose paths a listing looks up. Deleted ones have none.

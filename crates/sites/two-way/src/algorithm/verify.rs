@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join;
 use namespace::{wire_enum, wire_struct};
+use types::printable;
 
 pub use self::examine::answer;
 use crate::algorithm::error::{Error, Result};
 use crate::algorithm::io::{Io, Site};
 use crate::algorithm::ledger::View;
 use crate::algorithm::protocol::Id;
-use crate::algorithm::report::printable;
 use crate::algorithm::volume::Volume;
 
 /// The most files of a question.

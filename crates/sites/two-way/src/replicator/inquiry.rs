@@ -7,11 +7,12 @@ use std::hash::{BuildHasher, RandomState};
 use namespace::wire_enum;
 use one_way::{Error, ErrorKind, frame};
 use tokio::sync::OnceCell;
+use types::printable;
 
 use super::Replicator;
 use crate::algorithm::protocol::{Request, Response};
 use crate::algorithm::verify::{self, Difference, Findings, Inspector, Question};
-use crate::algorithm::{Error as MergeError, Io, Peer, control, printable};
+use crate::algorithm::{Error as MergeError, Io, Peer, control};
 use crate::error::{of_peer, public, unavailable};
 use crate::local::Local;
 

@@ -7,9 +7,9 @@ use uuid::Uuid;
 
 use super::record::{Record, check_cluster};
 use super::refusal::Refusal;
+use crate::Writer;
 use crate::objects::Slot;
 use crate::owner::{Owner, Registers};
-use crate::{Writer, seconds};
 
 /// What a leader knows when it claims the prefix.
 pub(super) struct Facts<'a> {
@@ -83,7 +83,7 @@ impl Facts<'_> {
     pub(super) fn has_died_unseen(&self, object: &ObjectRow, time: u64) -> bool {
         let ObjectState::Dead(cut) = object.state else { return false };
         let is_later = |slot: &Slot| matches!(slot, Slot::Root(root) if root.cut > cut);
-        object.volume != VolumeId(0) && seconds(object.since) < time && !self.roots.iter().any(is_later)
+        object.volume != VolumeId(0) && object.since.unix_secs() < time && !self.roots.iter().any(is_later)
     }
 
     /// `is_ordered`: an administrator has ordered a takeover.

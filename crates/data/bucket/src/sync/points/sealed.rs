@@ -10,7 +10,6 @@ use types::{Backoff, ObjectId, VolumeId};
 
 use crate::changes::PIECE;
 use crate::objects::{self, ROOTS, Slot};
-use crate::seconds;
 use crate::sync::ownership::Held;
 use crate::sync::{RETRY, Shared, Task, Trouble};
 
@@ -153,7 +152,7 @@ impl Shared {
         let found = self.look_up(namespace::objects_from(id, 1)).await?;
         let margin = (self.parts.settings.grace / 4).as_secs();
         Ok(found.first().is_some_and(|(first, object)| {
-            let is_recent = seconds(self.parts.clock.now()) < seconds(object.since) + margin;
+            let is_recent = self.parts.clock.now().unix_secs() < object.since.unix_secs() + margin;
             *first == id && (object.state == ObjectState::Open || is_recent)
         }))
     }

@@ -3,12 +3,12 @@
 use namespace::two_way::{Attributes, Name, Node, Step};
 use namespace::{Answer, NewKind};
 use planted_bugs::Bug;
-use types::Ino;
+use types::{Ino, printable};
 
 use super::gates::{self, Gate};
 use super::{Conflict, locate};
 use crate::algorithm::error::{Error, Result};
-use crate::algorithm::report::{Change, Fingerprint, LOSER, Report, Rule, printable};
+use crate::algorithm::report::{Change, Fingerprint, LOSER, Report, Rule};
 use crate::algorithm::skipped;
 use crate::algorithm::volume::{Volume, unexpected};
 
