@@ -70,7 +70,8 @@ pub fn describe(key: &[u8], value: &[u8]) -> String {
         kind::GROUP => {
             let slot = |slot: &GroupSlot| format!(" {} {:?}", key_text(&slot.disk), slot.state);
             with::<Group>(value, |row| {
-                format!("epoch {} slots{}", row.epoch, row.slots.iter().map(slot).collect::<String>())
+                let pinned = if row.is_pinned() { " pinned" } else { "" };
+                format!("epoch {}{pinned} slots{}", row.epoch, row.slots.iter().map(slot).collect::<String>())
             })
         }
         kind::DISK => body::<Disk>(value),

@@ -37,6 +37,9 @@ pub const GROUPS_MAX: usize = 8_192;
 /// The most groups at feature level 0, where no group is ever removed.
 pub const GROUPS_MAX_AT_LEVEL_0: usize = 1_024;
 
+/// The feature level that introduced pinned groups.
+const PINNED_GROUPS_LEVEL: u32 = 2;
+
 /// Most disks of a cluster, retired ones included.
 pub(crate) const DISKS_MAX: usize = 4_096;
 
@@ -61,12 +64,24 @@ pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]], needed: u8) 
     if disks.is_empty() || !(needed == 1 || needed > 1 && is_code()) || disks.len() > SLOTS_MAX || repeated {
         return Err(Errno::EINVAL.into());
     }
+    add(over, disks, Last((needed > 1).then_some(needed)))
+}
+
+/// Creates a pinned group on a disk. If the disk has one, replies with its ID.
+pub(crate) fn add_pinned_group(over: &mut Overlay<'_>, disk: &[u8; 16]) -> Outcome<Reply> {
+    if crate::level::feature_level(over)? < PINNED_GROUPS_LEVEL {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    add(over, &[*disk], Group::PINNED)
+}
+
+fn add(over: &mut Overlay<'_>, disks: &[[u8; 16]], data_shards: Last<u8>) -> Outcome<Reply> {
     for disk in disks {
         usable(over, disk)?;
     }
     let groups = all(over)?;
     let same = |group: &Group| {
-        (group.slots.len(), group.needed()) == (disks.len(), needed)
+        (group.slots.len(), group.data_shards) == (disks.len(), data_shards)
             && disks.iter().all(|disk| group.place_of(disk).is_some())
     };
     if let Some((id, _)) = groups.iter().find(|(_, group)| same(group)) {
@@ -82,10 +97,7 @@ pub(crate) fn add_group(over: &mut Overlay<'_>, disks: &[[u8; 16]], needed: u8) 
     over.put(keys::counters(), row::value(&counters));
     let slots = disks.iter().map(|disk| GroupSlot { disk: *disk, state: SlotState::In }).collect();
     let epoch = crate::restored::row(over)?.map_or(Epoch(1), |restored| restored.first_epoch);
-    over.put(
-        keys::group(id),
-        row::value(&Group { epoch, slots, data_shards: Last((needed > 1).then_some(needed)) }),
-    );
+    over.put(keys::group(id), row::value(&Group { epoch, slots, data_shards }));
     Ok(Reply::Group(id))
 }
 
@@ -212,7 +224,7 @@ impl Group {
 
     /// How many slots are needed to read the data.
     pub(crate) fn needed(&self) -> u8 {
-        self.data_shards.0.unwrap_or(1)
+        self.data_shards.0.unwrap_or(1).max(1)
     }
 
     /// Whether the slot is In, and the other In slots would not suffice to read the data.

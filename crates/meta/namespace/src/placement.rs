@@ -157,6 +157,12 @@ pub enum PlacementChange {
         /// Names from [`types::VOLUME_OPTIONS`] and their new values, as UTF-8.
         changes: Vec<(Vec<u8>, Vec<u8>)>,
     },
+    /// Adds a pinned group: `Group`. It has one slot, and holds only the data of volumes that are bound to the disk's node. Needs
+    /// feature level 2. Otherwise as [`Command::AddGroup`](crate::Command).
+    AddPinnedGroup {
+        /// Its disk.
+        disk: [u8; 16],
+    },
 }
 
 impl PlacementChange {
@@ -290,6 +296,8 @@ pub struct PlacementState {
     pub closed: Vec<(GroupId, Option<Successor>)>,
     /// All disks, in order.
     pub disks: Vec<DiskRow>,
+    /// The pinned groups, in order. See [`PlacementChange::AddPinnedGroup`].
+    pub pinned: Vec<GroupId>,
 }
 
 /// A file range that is stored in an extent.

@@ -5,6 +5,7 @@ use types::{ExtentId, Ino, LayoutId, VolumeId};
 
 use super::{FilePart, PlacementAnswer, PlacementQuery, PlacementState, uses};
 use crate::keys::{self, kind};
+use crate::row::cluster::Group;
 use crate::row::data::{Extent, Map, MapData};
 use crate::row::placement::{Closed, OpenLayout, Record};
 use crate::rows::{Rows, RowsError};
@@ -48,12 +49,18 @@ fn state(rows: &dyn Rows) -> Result<PlacementState, RowsError> {
         closed.push((keys::group_of(key), row.successor));
         true
     })?;
+    let (prefix, mut pinned) = (keys::prefix(keys::CLUSTER, kind::GROUP), Vec::new());
+    row::scan(rows, &prefix, &keys::after(&prefix), false, &mut |key, row: Group| {
+        pinned.extend(row.is_pinned().then(|| keys::group_of(key)));
+        true
+    })?;
     Ok(PlacementState {
         level: level::feature_level(rows)?,
         restored: restored::row(rows)?.map_or(0, |restored| restored.first_epoch.0),
         groups: answer::groups(rows)?,
         closed,
         disks: answer::disks(rows)?,
+        pinned,
     })
 }
 

@@ -70,6 +70,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, change: &PlacementChange) -> Outcome
         PlacementChange::Bucket(change) => crate::bucket::change::apply(over, change)?,
         PlacementChange::Partitions(change) => partitions::apply(over, *change)?,
         PlacementChange::Backups(change) => return crate::backups::apply(over, *change),
+        PlacementChange::AddPinnedGroup { disk } => return groups::add_pinned_group(over, disk),
         PlacementChange::AddCodedGroup { disks, needed } => return groups::add_group(over, disks, *needed),
     }
     Ok(Reply::Done)

@@ -1,13 +1,38 @@
 //! The placement driver's commands and queries as bytes; specified in docs/FORMATS/rows.md.
 
+use alloc::vec::Vec;
+
 use super::{FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, Successor};
 use crate::Relabel;
-use crate::wire::{wire_enum, wire_struct};
+use crate::wire::{DecodeError, Last, Reader, Wire, wire_enum, wire_struct};
 
 wire_struct!(Successor { index, disk });
 wire_struct!(Relabel { extent, label, references });
 wire_struct!(FilePart { ino, len, extent });
-wire_struct!(PlacementState { level, restored, groups, closed, disks });
+
+/// The list of pinned groups is left out if it is empty, which keeps the encoding of release 0.2.
+impl Wire for PlacementState {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.level, self.restored).write(out);
+        self.groups.write(out);
+        self.closed.write(out);
+        self.disks.write(out);
+        if !self.pinned.is_empty() {
+            self.pinned.write(out);
+        }
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<PlacementState, DecodeError> {
+        Ok(PlacementState {
+            level: Wire::read(from)?,
+            restored: Wire::read(from)?,
+            groups: Wire::read(from)?,
+            closed: Wire::read(from)?,
+            disks: Wire::read(from)?,
+            pinned: Last::read(from)?.0.unwrap_or_default(),
+        })
+    }
+}
 
 wire_enum!(PlacementChange {
     1 => RaiseLevel { level },
@@ -30,6 +55,7 @@ wire_enum!(PlacementChange {
     18 => Partitions(change),
     32 => Backups(change),
     33 => SetOptions { volume, changes },
+    40 => AddPinnedGroup { disk },
 });
 
 wire_enum!(PlacementQuery {

@@ -49,8 +49,18 @@ pub(crate) struct Group {
     /// 1 to 16 slots on distinct disks. A slot's position is the index in the IDs of its fragments. Enough slots to
     /// read the data are always In.
     pub(crate) slots: Vec<GroupSlot>,
-    /// The number of data shards, if the slots hold an erasure code.
+    /// The number of data shards, if the slots hold an erasure code. In a pinned group it is [`Group::PINNED`].
     pub(crate) data_shards: Last<u8>,
+}
+
+impl Group {
+    /// Marks a pinned group, which has one slot and therefore no erasure code.
+    pub(crate) const PINNED: Last<u8> = Last(Some(0));
+
+    /// Whether the group holds only the data of volumes that are bound to its node.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.data_shards == Group::PINNED
+    }
 }
 
 impl Wire for Group {
@@ -63,7 +73,11 @@ impl Wire for Group {
     fn read(from: &mut Reader<'_>) -> Result<Group, DecodeError> {
         let group =
             Group { epoch: Wire::read(from)?, slots: Wire::read(from)?, data_shards: Wire::read(from)? };
-        let is_valid = group.data_shards.0.is_none_or(|data| (1..=group.slots.len()).contains(&data.into()));
+        let is_valid = match group.data_shards.0 {
+            _ if group.is_pinned() => group.slots.len() == 1,
+            Some(data) => usize::from(data) <= group.slots.len(),
+            None => true,
+        };
         is_valid.then_some(group).ok_or(DecodeError::Bound("the number of data shards"))
     }
 }

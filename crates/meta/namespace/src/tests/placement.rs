@@ -61,6 +61,27 @@ impl World {
 }
 
 #[test]
+fn a_pinned_group_needs_level_2_and_stays_apart_from_the_shared_group_of_its_disk() {
+    let (mut world, pin) = (World::at_level_1(), Change::AddPinnedGroup { disk: A });
+    assert_eq!(world.change(pin.clone()), Reply::Failed(Errno::EOPNOTSUPP));
+    assert_eq!(world.change(Change::RaiseLevel { level: 2 }), Reply::Done);
+    let (group, shared) = (GroupId(3), GroupId(4));
+    for _ in 0..2 {
+        assert_eq!(world.change(pin.clone()), Reply::Group(group));
+        assert_eq!(world.service(Command::AddGroup { disks: vec![A] }), Reply::Group(shared));
+    }
+    let successor = Some(Successor { index: 0, disk: B });
+    assert_eq!(world.change(Change::CloseGroup { group, successor }), Reply::Done);
+    assert_eq!(world.change(Change::CompleteMove { group, epoch: Epoch(2) }), Reply::Done);
+    let state = world.placement_state();
+    assert_eq!((&state.pinned, state.groups[2].needed), (&vec![group], 1));
+    for state in [PlacementState { pinned: Vec::new(), ..state.clone() }, state] {
+        let answer = Answer::Placement(PlacementAnswer::State(state));
+        assert_eq!(crate::decode_answer(&crate::encode_answer(&answer)), Ok(answer));
+    }
+}
+
+#[test]
 fn nothing_new_is_applied_below_its_level_and_an_unknown_level_stops_the_replica() {
     let mut world = World::new();
     let close = Change::CloseGroup { group: GroupId(1), successor: None };
