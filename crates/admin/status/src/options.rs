@@ -80,6 +80,6 @@ impl Policy {
             VolumeOptions::COLD_REDUNDANCY => self.cold_redundancy.clone(),
             name => self.options.as_ref().and_then(|options| options.get(name)).cloned(),
         };
-        value.unwrap_or_else(|| option.default.to_owned())
+        value.unwrap_or_else(|| option.when_unset().to_owned())
     }
 }

@@ -1,6 +1,8 @@
 //! How the stored bytes of an extent relate to its plaintext. The crate `codec` does the work, and docs/FORMATS/extents.md has the
 //! format.
 
+use crate::path_policy::Labels;
+use crate::placement::DeviceClass;
 use crate::redundancy::Redundancy;
 
 /// The most compressed frames of an extent.
@@ -30,6 +32,9 @@ impl Codec {
     /// The bits of [`Codec::id`] for the redundancy that a path policy asks for.
     const LABEL: u32 = 0xffff << 8;
 
+    /// The bits of [`Codec::id`] for the device class that a path policy asks for.
+    const CLASS: u32 = 3 << 24;
+
     /// The method of a [placeholder](Codec::is_placeholder).
     const PLACEHOLDER: u32 = 3;
 
@@ -39,9 +44,9 @@ impl Codec {
         self.method() == Codec::PLACEHOLDER
     }
 
-    /// The codec of a placeholder with the same label.
+    /// The codec of a placeholder with the same labels.
     pub fn to_placeholder(self) -> Codec {
-        Codec::numbered(Codec::PLACEHOLDER).labeled(self.label())
+        Codec::numbered(Codec::PLACEHOLDER).labeled(self.label()).with_class(self.class())
     }
 
     /// A codec with this method number and no other parameters.
@@ -49,9 +54,9 @@ impl Codec {
         Codec { id, frames: [0; FRAMES_MAX], salt: [0; 16] }
     }
 
-    /// [`Codec::id`] without the label, which does not affect the stored bytes.
+    /// [`Codec::id`] without the labels, which do not affect the stored bytes.
     pub fn method(&self) -> u32 {
-        self.id & !Codec::LABEL
+        self.id & !(Codec::LABEL | Codec::CLASS)
     }
 
     /// The redundancy that the extent's file asked for, if that was not the volume's.
@@ -61,7 +66,22 @@ impl Codec {
 
     /// The same codec with another [label](Codec::label).
     pub fn labeled(self, label: Option<Redundancy>) -> Codec {
-        Codec { id: self.method() | u32::from(Redundancy::to_bits(label)) << 8, ..self }
+        Codec { id: self.id & !Codec::LABEL | u32::from(Redundancy::to_bits(label)) << 8, ..self }
+    }
+
+    /// The device class that the extent's file asked for, if that was not the volume's.
+    pub fn class(&self) -> Option<DeviceClass> {
+        DeviceClass::from_bits(((self.id & Codec::CLASS) >> 24) as u8)
+    }
+
+    /// The same codec with another [class](Codec::class).
+    pub fn with_class(self, class: Option<DeviceClass>) -> Codec {
+        Codec { id: self.id & !Codec::CLASS | u32::from(DeviceClass::to_bits(class)) << 24, ..self }
+    }
+
+    /// The redundancy and the class that the extent's file asked for.
+    pub fn labels(&self) -> Labels {
+        (self.label(), self.class())
     }
 
     /// Whether some frames are compressed.

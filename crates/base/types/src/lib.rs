@@ -10,6 +10,7 @@
 //! | `backoff` | pauses between retries |
 //! | `volume_options`, `redundancy`, `reduction`, `consistency` | the options of a volume, and their text forms |
 //! | `option_table`, `option_kind` | the table that describes each option, and the parsers of their values |
+//! | `placement` | device classes, locality and spread: the options that say where data lies |
 //! | `volume_changes` | the validated changes of a request to modify a volume |
 //! | `path_policy` | the options that a directory or a file can override |
 //! | `accounting` | whether a volume counts the usage of users and groups |
@@ -32,6 +33,7 @@ mod ids;
 mod option_kind;
 mod option_table;
 mod path_policy;
+mod placement;
 mod printable;
 mod reduction;
 mod redundancy;
@@ -53,7 +55,8 @@ pub use ids::{
 };
 pub use option_kind::OptionKind;
 pub use option_table::{OptionStorage, VOLUME_OPTIONS, VolumeOption};
-pub use path_policy::{PathPolicy, PathSummary};
+pub use path_policy::{Labels, PathPolicy, PathSummary, label_bits, labels_from_bits};
+pub use placement::{DeviceClass, Spread, VolumeLocality};
 pub use printable::printable;
 pub use reduction::{Compression, Encryption};
 pub use redundancy::{COPIES_MAX, Redundancy, RedundancyError, SHARDS_MAX, copies};

@@ -94,6 +94,73 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         storage: OptionStorage::Volume,
     },
     VolumeOption {
+        name: VolumeOptions::LOCALITY,
+        flag: "locality",
+        value_name: "MODE",
+        kind: OptionKind::Choice(&["none", "preferred", "strict"]),
+        default: "none",
+        help: "Whether the data stays on the node that mounts the volume: `none`, `preferred` or `strict`.\n\n\
+               `preferred` keeps one copy there, and follows a pod that moves. `strict` keeps a `replica:1` volume on one node for \
+               good, and can be chosen only when the volume is created.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::NODE,
+        flag: "node",
+        value_name: "NODE",
+        kind: OptionKind::Name,
+        default: "none",
+        help: "The node that holds the data of a volume with locality, or of a narrow volume with one copy.\n\n\
+               A strict volume needs it at creation, and keeps it. For the others, the cluster chooses it.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::SPREAD,
+        flag: "spread",
+        value_name: "SPREAD",
+        kind: OptionKind::Choice(&["narrow", "wide"]),
+        default: "",
+        help: "`narrow` keeps the data on few disks, or on one node if it has one copy; `wide` uses all disks.\n\n\
+               Lost disks damage fewer volumes if these are narrow. By default, new volumes of a cluster are narrow.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::DEVICE_CLASS,
+        flag: "device-class",
+        value_name: "CLASS",
+        kind: OptionKind::Choice(&["any", "nvme", "ssd", "hdd"]),
+        default: "",
+        help: "Class of the disks that store the data: `nvme`, `ssd`, `hdd` or `any`.\n\n\
+               A change moves the existing data while the volume is in use. The default is `any`, unless the Cluster resource sets \
+               a class.",
+        fixed: None,
+        per_path: true,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
+        name: VolumeOptions::COLD_DEVICE_CLASS,
+        flag: "cold-device-class",
+        value_name: "CLASS",
+        kind: OptionKind::Choice(&["none", "nvme", "ssd", "hdd"]),
+        default: "none",
+        help: "Class of the disks that store cold data: `nvme`, `ssd` or `hdd`, or `none` for that of all data.\n\n\
+               Data returns when it is hot. New data also goes to this class while the volume's own class is full.",
+        fixed: None,
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
         name: VolumeOptions::CONSISTENCY,
         flag: "consistency",
         value_name: "MODE",
@@ -192,6 +259,16 @@ impl VolumeOption {
         VOLUME_OPTIONS.iter().filter(move |option| option.storage == storage)
     }
 
+    /// The value in force for a volume that does not have the option. If the cluster decides the default, it does so when it
+    /// creates a volume, and older volumes have none.
+    pub fn when_unset(&self) -> &'static str {
+        match self.name {
+            VolumeOptions::SPREAD => "wide",
+            VolumeOptions::DEVICE_CLASS => "any",
+            _ => self.default,
+        }
+    }
+
     /// Its name in a sentence, such as `cold redundancy`.
     pub fn label(&self) -> String {
         self.flag.replace('-', " ")
@@ -260,7 +337,7 @@ mod tests {
             assert_eq!(VolumeOption::named(name), Some(option), "{name} has two rows");
             assert!(option.help.ends_with('.'), "{name}");
             if name != VolumeOptions::REDUNDANCY {
-                assert_eq!(option.parse(option.default).as_deref(), Ok(option.default), "{name}");
+                assert_eq!(option.parse(option.when_unset()).as_deref(), Ok(option.when_unset()), "{name}");
             }
         }
     }
@@ -270,7 +347,8 @@ mod tests {
         let is_new = |option: &&VolumeOption| !VolumeOptions::NAMES.contains(&option.name);
         for option in VolumeOption::stored_in(OptionStorage::Volume).filter(is_new) {
             assert!(option.level >= 2, "{}", option.name);
-            assert!(!option.per_path, "{} needs a field in PathPolicy", option.name);
+            let has_field = option.name == VolumeOptions::DEVICE_CLASS;
+            assert!(has_field || !option.per_path, "{} needs a field in PathPolicy", option.name);
         }
         assert_eq!(VolumeOption::stored_in(OptionStorage::Retention).count(), 3);
     }

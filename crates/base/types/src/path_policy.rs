@@ -4,8 +4,25 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::placement::DeviceClass;
 use crate::reduction::Compression;
 use crate::redundancy::Redundancy;
+
+/// The parts of a path's policy that decide where its data lies. Each extent records them.
+pub type Labels = (Option<Redundancy>, Option<DeviceClass>);
+
+/// In the stored form of [`Labels`], the class has the bits from here on, which no redundancy uses.
+const CLASS_SHIFT: u32 = 14;
+
+/// The stored form of labels. Without a class, it is [`Redundancy::to_bits`].
+pub fn label_bits((redundancy, class): Labels) -> u16 {
+    Redundancy::to_bits(redundancy) | u16::from(DeviceClass::to_bits(class)) << CLASS_SHIFT
+}
+
+/// The inverse of [`label_bits`].
+pub fn labels_from_bits(bits: u16) -> Labels {
+    (Redundancy::from_bits(bits % (1 << CLASS_SHIFT)), DeviceClass::from_bits((bits >> CLASS_SHIFT) as u8))
+}
 
 /// The policy of a file, or of everything below a directory. What is `None` comes from the enclosing directories, and finally from
 /// the volume.
@@ -17,11 +34,19 @@ pub struct PathPolicy {
     pub compression: Option<Compression>,
     /// Whether new data is deduplicated.
     pub dedupe: Option<bool>,
+    /// The class of the disks that store the data.
+    pub device_class: Option<DeviceClass>,
 }
 
 impl PathPolicy {
     /// Overrides nothing.
-    pub const INHERIT: PathPolicy = PathPolicy { redundancy: None, compression: None, dedupe: None };
+    pub const INHERIT: PathPolicy =
+        PathPolicy { redundancy: None, compression: None, dedupe: None, device_class: None };
+
+    /// The labels of the extents that are written with this policy.
+    pub fn labels(self) -> Labels {
+        (self.redundancy, self.device_class)
+    }
 
     /// This policy, with its gaps filled from `outer`.
     pub fn or(self, outer: PathPolicy) -> PathPolicy {
@@ -29,6 +54,7 @@ impl PathPolicy {
             redundancy: self.redundancy.or(outer.redundancy),
             compression: self.compression.or(outer.compression),
             dedupe: self.dedupe.or(outer.dedupe),
+            device_class: self.device_class.or(outer.device_class),
         }
     }
 }
@@ -39,6 +65,7 @@ impl fmt::Display for PathPolicy {
             self.redundancy.map(|redundancy| redundancy.to_string()),
             self.compression.map(|method| alloc::format!("compression {method}")),
             self.dedupe.map(|dedupe| alloc::format!("dedupe {dedupe}")),
+            self.device_class.map(|class| alloc::format!("device class {class}")),
         ];
         let parts: Vec<_> = parts.into_iter().flatten().collect();
         f.write_str(&if parts.is_empty() { "inherited".to_string() } else { parts.join(", ") })
@@ -52,6 +79,8 @@ pub struct PathSummary {
     pub generation: u32,
     /// The redundancies that paths ask for, in order.
     pub schemes: Vec<Redundancy>,
+    /// The device classes that paths ask for, in order.
+    pub classes: Vec<DeviceClass>,
 }
 
 impl PathSummary {
@@ -63,14 +92,21 @@ impl PathSummary {
     /// Parses what `Display` writes.
     pub fn parse(text: &str) -> Option<PathSummary> {
         let mut words = text.split(' ');
-        let generation = words.next()?.parse().ok()?;
-        Some(PathSummary { generation, schemes: words.map(|word| word.parse().ok()).collect::<Option<_>>()? })
+        let mut summary = PathSummary { generation: words.next()?.parse().ok()?, ..PathSummary::default() };
+        for word in words {
+            match DeviceClass::parse(word) {
+                Some(class) => summary.classes.push(class),
+                None => summary.schemes.push(word.parse().ok()?),
+            }
+        }
+        Some(summary)
     }
 }
 
 impl fmt::Display for PathSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.generation)?;
-        self.schemes.iter().try_for_each(|scheme| write!(f, " {scheme}"))
+        self.schemes.iter().try_for_each(|scheme| write!(f, " {scheme}"))?;
+        self.classes.iter().try_for_each(|class| write!(f, " {class}"))
     }
 }

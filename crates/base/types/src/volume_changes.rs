@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 
 use crate::option_table::{OptionStorage, VolumeOption};
 use crate::path_policy::PathPolicy;
+use crate::placement::DeviceClass;
 use crate::size::ByteSize;
 use crate::spelling::is_one_of;
 use crate::volume_options::{OptionError, VolumeOptions};
@@ -70,6 +71,8 @@ impl VolumeChanges {
     /// As [`VolumeChanges::parse`], or an option applies only to whole volumes.
     pub fn parse_for_path(texts: &BTreeMap<String, String>) -> Result<VolumeChanges, OptionError> {
         let changes = VolumeChanges::parse(texts)?;
+        // A path can only name a class or inherit one, so `any` is refused.
+        changes.get(VolumeOptions::DEVICE_CLASS).map(str::parse::<DeviceClass>).transpose()?;
         match texts.keys().find(|name| VolumeOption::named(name).is_none_or(|option| !option.per_path)) {
             Some(name) => Err(OptionError::NotPerPath(name.clone())),
             None => Ok(changes),
@@ -94,6 +97,7 @@ impl VolumeChanges {
             redundancy: new.redundancy,
             compression: self.get(VolumeOptions::COMPRESSION).map(|_| new.compression),
             dedupe: self.get(VolumeOptions::DEDUPE).map(|_| new.dedupe),
+            device_class: new.device_class(),
         }
     }
 
@@ -152,5 +156,8 @@ mod tests {
             let for_path = VolumeChanges::parse_for_path(&texts(&[(name, value)]));
             assert_eq!(for_path, Err(OptionError::NotPerPath(name.into())));
         }
+        let class = |value| VolumeChanges::parse_for_path(&texts(&[("deviceClass", value)]));
+        assert!(matches!(class("any"), Err(OptionError::Invalid { .. })));
+        assert_eq!(class("SSD").expect("valid").path_policy().device_class, Some(crate::DeviceClass::Ssd));
     }
 }

@@ -60,6 +60,20 @@ impl OtherOptions {
         self.0.get(option.name).map_or(option.default, String::as_str)
     }
 
+    /// The value of an option, if it is set.
+    pub(crate) fn stored(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// `value` must be canonical, and not the option's default.
+    pub(crate) fn set_if_unset(&mut self, name: &'static str, value: &str) {
+        self.0.entry(name).or_insert_with(|| value.to_string());
+    }
+
+    pub(crate) fn unset(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
     /// The value of a boolean option.
     pub fn is_on(&self, option: &VolumeOption) -> bool {
         self.text(option) == "true"
@@ -207,7 +221,7 @@ impl VolumeOptions {
 
     /// The text form of an option, or its default.
     pub fn value(&self, option: &VolumeOption) -> String {
-        self.get(option.name).unwrap_or_else(|| option.default.to_string())
+        self.get(option.name).unwrap_or_else(|| option.when_unset().to_string())
     }
 
     /// The options of the table that are set, by name.
@@ -220,7 +234,8 @@ impl VolumeOptions {
 
     /// The lowest feature level at which a volume can have these options.
     pub fn level(&self) -> u32 {
-        let others = self.others.0.keys().filter_map(|name| VolumeOption::named(name));
+        let of_paths = (!self.paths.classes.is_empty()).then_some(&Self::DEVICE_CLASS);
+        let others = self.others.0.keys().chain(of_paths).filter_map(|name| VolumeOption::named(name));
         others.map(|option| option.level).max().unwrap_or_else(|| u32::from(!self.extensions().is_empty()))
     }
 
@@ -285,6 +300,8 @@ pub enum OptionError {
     },
     /// A directory or a file cannot override the option of this name.
     NotPerPath(String),
+    /// Options contradict each other, for this reason.
+    Conflict(&'static str),
 }
 
 impl fmt::Display for OptionError {
@@ -295,6 +312,7 @@ impl fmt::Display for OptionError {
                 write!(f, "unknown volume option {name:?}; supported options: {}", names.join(", "))
             }
             OptionError::Retention(error) => write!(f, "{error}"),
+            OptionError::Conflict(reason) => f.write_str(reason),
             OptionError::Fixed { name, advice } => write!(f, "{name} cannot be changed: {advice}"),
             OptionError::NotPerPath(name) => {
                 write!(f, "{name} applies to a whole volume; leave out the path")

@@ -1,7 +1,7 @@
 //! The storage policies of a volume's directories and files, kept in one unversioned row (`Q`).
 //!
 //! A policy applies to everything below its inode, so setting one changes no other inode. Extents do not point back to
-//! their files, so each extent carries a *label* with the redundancy that its file requires.
+//! their files, so each extent carries *labels* with the redundancy and the device class that its file requires.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -22,12 +22,12 @@ pub const PATH_POLICIES_MAX: usize = 4_096;
 /// The policies of a volume's directories and files.
 pub type PathPolicies = BTreeMap<Ino, PathPolicy>;
 
-/// A change of an extent's label, which says what redundancy the extent should have.
+/// A change of an extent's labels, which say what redundancy and device class the extent should have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Relabel {
     /// The extent.
     pub extent: ExtentId,
-    /// Its label, as [`Redundancy::to_bits`] gives it.
+    /// Both its labels, as [`types::label_bits`] gives them.
     pub label: u16,
     /// If set, the label changes only if the extent has exactly this many references.
     pub references: Option<u32>,
@@ -64,9 +64,14 @@ pub(crate) fn set(over: &mut Overlay<'_>, volume: VolumeId, policies: &[(Ino, Pa
         return Err(Errno::ENOSPC.into());
     }
     let schemes: BTreeSet<Redundancy> = policies.iter().filter_map(|(_, policy)| policy.redundancy).collect();
+    let classes: BTreeSet<_> = policies.iter().filter_map(|(_, policy)| policy.device_class).collect();
+    if !classes.is_empty() && crate::level::feature_level(over)? < 2 {
+        return Err(Errno::EOPNOTSUPP.into());
+    }
     set_options(over, volume, |options| {
         let generation = options.paths.generation.checked_add(1).unwrap_or(1);
-        options.paths = PathSummary { generation, schemes: schemes.into_iter().collect() };
+        options.paths =
+            PathSummary { generation, schemes: Vec::from_iter(schemes), classes: Vec::from_iter(classes) };
     })?;
     over.put(key(volume), row::value(&policies.to_vec()));
     Ok(())
@@ -85,7 +90,8 @@ pub(crate) fn relabel(over: &mut Overlay<'_>, changes: &[Relabel]) -> Outcome<()
         let key = keys::extent(change.extent);
         let Some(extent) = row::get::<Extent>(over, &key)? else { continue };
         if extent.refs > 0 && change.references.is_none_or(|references| references == extent.refs) {
-            let codec = extent.codec.labeled(Redundancy::from_bits(change.label));
+            let (redundancy, class) = types::labels_from_bits(change.label);
+            let codec = extent.codec.labeled(redundancy).with_class(class);
             // A fingerprint includes the label. If it stayed in the index, new data that needs the old redundancy would
             // share this extent.
             if forgets_fingerprints && codec != extent.codec {

@@ -90,7 +90,7 @@ impl Driver {
         schemes.extend(self.schemes().of_clones.get(&volume).into_iter().flatten());
         schemes.sort();
         schemes.dedup();
-        let rules = Rules { own, cold: None, paths: PathSummary { generation: 0, schemes } };
+        let rules = Rules { own, cold: None, paths: PathSummary { schemes, ..PathSummary::default() } };
         let relabeled = self.relabeled(&view, volume, &rules, policies).await?;
         let mut moves = self.moves_by_label(&view, volume, &rules, &relabeled).await?;
         relabeled.values().for_each(|(row, to)| moves.add(&view, row, *to));

@@ -114,15 +114,15 @@ impl Wire for Redundancy {
 
 impl Wire for PathPolicy {
     fn write(&self, out: &mut Vec<u8>) {
-        (Redundancy::to_bits(self.redundancy), (self.compression, self.dedupe)).write(out);
+        (types::label_bits(self.labels()), (self.compression, self.dedupe)).write(out);
     }
 
     fn read(from: &mut Reader<'_>) -> Result<PathPolicy, DecodeError> {
         let (bits, (compression, dedupe)) = Wire::read(from)?;
-        let redundancy = Redundancy::from_bits(bits);
-        let is_valid = Redundancy::to_bits(redundancy) == bits;
+        let (redundancy, device_class) = types::labels_from_bits(bits);
+        let is_valid = types::label_bits((redundancy, device_class)) == bits;
         is_valid
-            .then_some(PathPolicy { redundancy, compression, dedupe })
+            .then_some(PathPolicy { redundancy, compression, dedupe, device_class })
             .ok_or(DecodeError::Bound("a redundancy"))
     }
 }
