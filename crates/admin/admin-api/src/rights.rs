@@ -30,6 +30,7 @@ pub(crate) fn need_of(request: &AdminRequest) -> Need {
     match request {
         AdminRequest::Jobs
         | AdminRequest::Partitions { count: None }
+        | AdminRequest::Stretch { change: None }
         | AdminRequest::Heat { .. }
         | AdminRequest::Policy { .. }
         | AdminRequest::PathPolicies { .. }

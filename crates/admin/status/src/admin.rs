@@ -173,6 +173,11 @@ pub enum AdminRequest {
         /// The number of partitions to grow to, or `None` to only list them.
         count: Option<u8>,
     },
+    /// Shows or changes stretch mode: [`AdminAnswer::Stretch`].
+    Stretch {
+        /// The change, or `None` to only show it.
+        change: Option<crate::stretch::StretchChange>,
+    },
     /// Lets a leader use the bucket that it has refused: [`AdminAnswer::Done`]. The status shows the result a few seconds later.
     Bucket {
         /// What the administrator allows.
@@ -232,6 +237,11 @@ pub enum AdminAnswer {
     VolumeBackup(crate::volume_backup::VolumeBackupAnswer),
     /// The partitions of the metadata.
     Partitions(crate::partitions::PartitionsReport),
+    /// Stretch mode, after the request has taken effect.
+    Stretch {
+        /// `None` if it is off.
+        report: Option<Box<crate::stretch::StretchReport>>,
+    },
     /// A page of a check.
     Checked(CheckPage),
     /// The storage policy of a volume.
@@ -513,6 +523,9 @@ pub struct PlacementReport {
     pub groups_colocated: u64,
     /// Whether every group keeps a copy if any one zone is lost; `None` with fewer than two zones.
     pub survives_zone_loss: Option<bool>,
+    /// The state of stretch mode, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stretch: Option<Box<crate::stretch::StretchReport>>,
 }
 
 /// The storage policy of a volume, in the text forms of its options.

@@ -22,6 +22,7 @@
 //! | `sessions`, `locks` | entries of the session and lock listings |
 //! | `leases` | the leases of shared mounts, and the files that are contended |
 //! | `partitions` | the partitions of the metadata |
+//! | `stretch` | two data centers with a witness: the setting, its state and its weaknesses |
 //! | `quota` | the quota request and its response |
 //! | `admin` | requests that move data, jobs and storage nodes |
 //! | `volume` | requests to list, create, resize and delete volumes |
@@ -67,6 +68,7 @@ pub mod scrub;
 mod sessions;
 pub mod sizing;
 pub mod snapshot;
+pub mod stretch;
 pub mod text;
 pub mod token;
 pub mod volume;

@@ -64,6 +64,9 @@ pub struct MemberStats {
     pub sizing: Option<crate::sizing::SizingReport>,
     /// Its ID in the Raft group, if it is a metadata replica.
     pub replica: Option<String>,
+    /// The addresses of the metadata replicas that it reaches, if it is the witness of stretch mode.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reached_replicas: Vec<String>,
     /// One entry for each volume that it has mounted.
     pub mounts: Vec<MountStats>,
 }

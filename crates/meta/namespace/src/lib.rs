@@ -215,6 +215,7 @@ pub use partitions::{
     PARTITIONS_MAX, PartitionChange, Partitions, lookup_nodes, lookup_partitions, lookup_time, partitions,
 };
 pub use path_policies::{PATH_POLICIES_MAX, PathPolicies, Relabel, path_policies, row_of_path_policies};
+pub use placement::answer::placement_record;
 pub use placement::uses::{ExtentUse, MapPosition};
 pub use placement::{
     FilePart, PlacementAnswer, PlacementChange, PlacementQuery, PlacementState, RECORD_KEY_MAX,

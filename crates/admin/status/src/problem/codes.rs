@@ -120,6 +120,12 @@ codes! {
     BelowPolicy = "below-policy",
     /// Several copies of some data are on one node or in one zone.
     PoorSpread = "poor-spread",
+    /// In stretch mode, a data center or the witness does not respond, or the link between the data centers is cut.
+    ZoneDown = "zone-down",
+    /// In stretch mode, a data center has no complete copy of some data.
+    ZoneBehind = "zone-behind",
+    /// In stretch mode, the nodes, the metadata replicas or the copies are not divided as they should be.
+    StretchLayout = "stretch-layout",
     /// Some data is not on the node or the device class that its volume asks for.
     Misplaced = "misplaced",
     /// Corrupt copies were found.

@@ -12,6 +12,14 @@ use crate::rows::{Rows, RowsError};
 use crate::tx::live_inode;
 use crate::{answer, backups, deletion, level, map, restored, row};
 
+/// Reads one record of the placement driver.
+///
+/// # Errors
+/// The row cannot be read.
+pub fn placement_record(rows: &dyn Rows, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+    Ok(row::get::<Record>(rows, &keys::record(key))?.map(|record| record.value))
+}
+
 pub(crate) fn answer(rows: &dyn Rows, query: &PlacementQuery) -> Result<PlacementAnswer, RowsError> {
     match query {
         PlacementQuery::State => state(rows).map(PlacementAnswer::State),
