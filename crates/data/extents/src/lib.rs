@@ -34,7 +34,7 @@ pub use intents::{DecryptIntentError, decrypt_writes, encrypt_writes};
 pub use packing::capacity;
 pub use placement::{
     BadCopy, Discarded, FixedPlacement, Group, MetadataFeatures, Placement, Slot, Stores, find_group, join,
-    min_present,
+    min_present, min_present_stretched,
 };
 pub use selector::{Access, CopySelector, Locality, ReadCount, ReadStats, read_stats};
 pub use sharing::{Sharing, margin_of};

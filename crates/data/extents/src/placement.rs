@@ -70,6 +70,12 @@ pub fn min_present(redundancy: Redundancy) -> usize {
     }
 }
 
+/// As [`min_present`], in stretch mode: half of the copies, so that one data center is enough. The crate `placement` explains in
+/// `view/stretch.rs` why that is safe.
+pub fn min_present_stretched(redundancy: Redundancy) -> usize {
+    if redundancy.is_coded() { redundancy.width() } else { redundancy.width().div_ceil(2) }
+}
+
 /// An extent that its writer has stored, at least on some slots, and will never commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Discarded {

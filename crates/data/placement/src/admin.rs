@@ -7,6 +7,7 @@ mod paths;
 mod redundancy;
 mod report;
 pub(crate) mod space;
+mod stretch;
 
 use status::admin::{AdminAnswer, AdminCall, AdminRequest, ExpectedJob, JobKind, JobState};
 use status::modify::ModifyVolume;
@@ -95,6 +96,7 @@ impl Driver {
                 Ok(AdminAnswer::Heat(crate::temperature::page(self, volume, after).await?))
             }
             AdminRequest::UpdateNodes { nodes } => self.update_nodes(&nodes).await,
+            AdminRequest::Stretch { change } => self.change_stretch(change, by).await,
             AdminRequest::Volume(_)
             | AdminRequest::Snapshot(_)
             | AdminRequest::Conflict(_)

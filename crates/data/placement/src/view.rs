@@ -1,5 +1,7 @@
 //! A snapshot of the cluster for decisions: the rows, the records and the state of the disks, joined and indexed.
 
+mod stretch;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use extents::{Group, Slot};
 use namespace::{PlacementState, SlotState};
 use status::admin::{JobState, NodeState};
+use status::stretch::Stretch;
 use store::{DiskId, FragmentStore, Space};
 use types::{BLOCK, EXTENT_MAX, Epoch, GroupId, Redundancy};
 
@@ -41,6 +44,8 @@ pub(crate) struct View {
     pub(crate) groups: Vec<GroupView>,
     /// For each zone, the number of nodes that are in normal use.
     pub(crate) zones: Vec<usize>,
+    /// The zones of stretch mode, if it is on.
+    pub(crate) stretch: Option<Stretch>,
 }
 
 pub(crate) struct DiskView {
@@ -151,6 +156,7 @@ impl View {
             nodes,
             groups: Vec::new(),
             zones: vec![0; zones],
+            stretch: records.get(crate::Driver::STRETCH_RECORD),
         };
         view.add_groups(state);
         let has_reported = |disk: &DiskView| disk.in_slots == 0 || presence.node(disk.id).is_some();
@@ -265,7 +271,10 @@ impl View {
 
     /// Whether a disk is meant to store data, even if it is absent now.
     pub(crate) fn is_in_use(&self, disk: &DiskView) -> bool {
-        !disk.is_retired && !disk.is_leaving() && self.node_state(disk) == NodeState::Active
+        !disk.is_retired
+            && !disk.is_leaving()
+            && self.node_state(disk) == NodeState::Active
+            && self.is_in_data_zone(disk)
     }
 
     /// Whether two disks are known to be on different nodes.
@@ -285,6 +294,9 @@ impl View {
 
     /// The most copies that a group of this width may have in one zone.
     pub(crate) fn zone_limit(&self, width: usize) -> usize {
+        if self.stretch.is_some() {
+            return width.div_ceil(2);
+        }
         let fits =
             |limit: &usize| self.zones.iter().map(|nodes| (*nodes).min(*limit)).sum::<usize>() >= width;
         (1..width).find(fits).unwrap_or(width)
@@ -292,6 +304,9 @@ impl View {
 
     /// Whether `disk` can join `others` in a group of `width` without putting too many copies into its zone.
     pub(crate) fn fits_zones(&self, disk: usize, others: impl Iterator<Item = usize>, width: usize) -> bool {
+        if !self.is_in_data_zone(&self.disks[disk]) {
+            return false;
+        }
         let Some(zone) = self.zone(disk) else { return true };
         others.filter(|other| self.zone(*other) == Some(zone)).count() < self.zone_limit(width)
     }
@@ -307,7 +322,7 @@ impl View {
     pub(crate) fn misplaced_slot(&self, group: &GroupView) -> Option<usize> {
         let width = group.slots.len();
         let is_excess = |at: &usize| !self.fits_zones(group.slots[*at].disk, group.disks().take(*at), width);
-        self.colocated_slot(group).or_else(|| (1..width).find(is_excess))
+        self.colocated_slot(group).or_else(|| (0..width).find(is_excess))
     }
 
     /// The group with its stores.

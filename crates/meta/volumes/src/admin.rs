@@ -48,6 +48,8 @@ pub struct VolumeAdmin<'a> {
     pub default_copies: u8,
     /// The number of nodes with disks, or of disks on one machine.
     pub failure_domains: usize,
+    /// Whether the cluster is in stretch mode, where new volumes get two copies in each data center.
+    pub is_stretched: bool,
     /// The state of the disks.
     pub disks: DiskSpace,
 }
@@ -262,6 +264,8 @@ impl VolumeAdmin<'_> {
         let (domains, is_alone) = (self.failure_domains, self.installation.fixed_sizes.is_some());
         let default = Redundancy::copies(if is_alone {
             self.default_copies
+        } else if self.is_stretched {
+            status::stretch::Stretch::COPIES
         } else {
             domains.clamp(1, COPIES_DEFAULT_MAX.into()) as u8
         });

@@ -168,6 +168,7 @@ impl Registry {
             service,
             installation: &self.installation,
             default_copies: self.driver.default_copies(),
+            is_stretched: self.driver.is_stretched(),
             failure_domains: self.driver.nodes().await.map_err(unavailable)?,
             disks: DiskSpace { available, has_all_disks, stalled: self.driver.stalled_volumes() },
         };

@@ -133,6 +133,7 @@ impl Driver {
 
     /// Whether the clients and the nodes allow a redundancy.
     pub(super) async fn check_redundancy(&self, to: Redundancy) -> Result<(), Problem> {
+        self.check_stretch(to)?;
         let old_clients = self.old_clients().await.join(", ");
         if !old_clients.is_empty() {
             return Err(later(format!(

@@ -30,6 +30,7 @@ impl Driver {
             drained_disks: leaving().filter(|disk| disk.job.is_none()).map(|disk| uuid(disk.id)).collect(),
             groups_closed: view.groups.iter().filter(|group| group.is_closed).count() as u64,
             groups_colocated: with_data().filter(|group| view.colocated_slot(group).is_some()).count() as u64,
+            stretch: self.stretch_report_of(&view),
             survives_zone_loss: (view.zones.len() > 1).then(|| with_data().all(survives)),
         }
     }

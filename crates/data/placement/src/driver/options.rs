@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use meta_client::VolumeWatch;
 use namespace::{PlacementChange, VolumeInfo};
+use status::stretch::Stretch;
 use types::{Errno, Redundancy, Tier, VolumeId, VolumeOptions};
 
 use super::{Driver, DriverError, Schemes};
@@ -81,7 +82,9 @@ impl Driver {
             followed.watch.done(id);
         }
         self.read_ancestors(followed).await?;
-        if self.patience.is_none() && self.level() > 0 {
+        // In stretch mode, such a volume would prefer whole groups of one copy while a data center is away.
+        let is_stretched = self.is_stretched() && self.default_copies() >= Stretch::COPIES;
+        if is_stretched || (self.patience.is_none() && self.level() > 0) {
             self.set_defaults(followed).await?;
         }
         if followed.is_ahead {
@@ -140,6 +143,7 @@ impl Driver {
         if self.patience.is_none() && (self.level() == 0 || wanted.is_empty()) {
             wanted.insert(Redundancy::of_group(self.copies, 1));
         }
+        wanted.extend(self.is_stretched().then(|| Redundancy::copies(Stretch::COPIES)));
         if self.is_restoring() {
             wanted.extend(&self.hints().found_schemes);
         }

@@ -19,7 +19,7 @@ const ROOMY_DIVISOR: u64 = 32;
 pub(super) fn is_writable(view: &View, group: &GroupView) -> bool {
     let present =
         group.slots.iter().filter(|slot| slot.state != SlotState::Absent && view.disks[slot.disk].works);
-    present.count() >= extents::min_present(group.redundancy()) && !view.is_stranded(group)
+    present.count() >= view.min_present(group.redundancy()) && !view.is_stranded(group)
 }
 
 fn of_scheme(view: &View, scheme: Redundancy) -> impl Iterator<Item = &GroupView> {
@@ -128,7 +128,8 @@ fn is_safe(view: &View, disks: &[usize]) -> bool {
     drained <= usize::from(disks.len() > 1)
 }
 
-/// Chooses a group when writers have none. It uses distinct nodes, but ignores zones and pending node drains.
+/// Chooses a group when writers have none. It uses distinct nodes, but ignores pending node drains, and zones except in
+/// stretch mode.
 fn last_resort(view: &View, scheme: Redundancy) -> Option<Vec<usize>> {
     let is_usable = |disk: &DiskView| disk.works && !disk.is_leaving();
     let mut disks: Vec<usize> = (0..view.disks.len()).filter(|disk| is_usable(&view.disks[*disk])).collect();
@@ -138,7 +139,11 @@ fn last_resort(view: &View, scheme: Redundancy) -> Option<Vec<usize>> {
     });
     let mut members: Vec<usize> = Vec::new();
     for disk in disks {
-        if members.len() < scheme.width() && members.iter().all(|member| view.are_apart(disk, *member)) {
+        let fits = view.stretch.is_none() || view.fits_zones(disk, members.iter().copied(), scheme.width());
+        if fits
+            && members.len() < scheme.width()
+            && members.iter().all(|member| view.are_apart(disk, *member))
+        {
             members.push(disk);
         }
     }

@@ -137,6 +137,7 @@ impl<'a> Targets<'a> {
             && disk.works
             && !disk.is_leaving()
             && at != old
+            && view.may_replace(group, index, at)
             && group.disks_except(index).all(|other| {
                 view.may_join(at, other)
                     || (at != other && planted_bugs::is(planted_bugs::Bug::TakeoverIgnoresNodes))

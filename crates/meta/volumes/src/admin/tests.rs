@@ -38,7 +38,14 @@ impl Bench {
         let available = store::Space { total: 512 * MIB, free: 512 * MIB };
         let disks = crate::DiskSpace { available, has_all_disks: true, stalled: [].into() };
         let (service, installation) = (&self.service, &self.installation);
-        VolumeAdmin { service, installation, default_copies: 1, failure_domains: 2, disks }
+        VolumeAdmin {
+            service,
+            installation,
+            default_copies: 1,
+            failure_domains: 2,
+            is_stretched: false,
+            disks,
+        }
     }
 
     async fn ask(&self, request: VolumeRequest) -> AdminAnswer {

@@ -361,6 +361,7 @@ async fn the_list_says_whether_a_volume_would_get_its_time_in_the_trash() {
             service,
             installation: &installation,
             default_copies: 1,
+            is_stretched: false,
             failure_domains: 1,
             disks,
         };

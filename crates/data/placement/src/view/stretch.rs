@@ -1,0 +1,68 @@
+//! The rules of stretch mode: half of each group's slots lie in each of two data centers, and either half takes writes.
+//!
+//! # Why half of the slots are enough
+//!
+//! Two slots of four are no majority. When the link is cut, each data center has two, so the count cannot keep the two sides from
+//! both writing. It does not have to. [`extents::min_present`] only bounds how few copies new data may get; the metadata decides
+//! who writes:
+//!
+//! 1. A writer stores an extent on *every* slot that is not Absent, and then commits it. A side that reaches two slots therefore
+//!    writes nothing until the other two are Absent.
+//! 2. Only a log entry makes a slot Absent, and only a log entry commits an extent. An entry needs three of the five metadata
+//!    replicas. Each data center has two, and the witness follows one leader at a time. So one side can do both, and the other
+//!    neither, whichever side has the leader.
+//! 3. Each change of a slot raises the group's epoch, and the disks are fenced with it before a slot is filled. A writer with an old
+//!    map cannot add an extent behind the back of the backfill.
+//! 4. A slot turns Absent only while a complete slot works (`plan/slots.rs`: `give_up`), and it returns as Filling. If the
+//!    leadership changes sides while the link is cut, the new leader finds its own slots incomplete and the complete ones out of
+//!    reach. Those stay In, so writers wait for them, and no second history begins.
+//! 5. Extents never change, and a reader learns of them from the metadata. A disk that was cut off lacks some, but has no stale ones.
+//!
+//! The same argument has always allowed one slot of two. Its price is that new data has two copies while a data center is away.
+
+use namespace::SlotState;
+use types::Redundancy;
+
+use super::{DiskView, GroupView, View};
+
+impl View {
+    /// The fewest present slots with which a group takes writes.
+    pub(crate) fn min_present(&self, redundancy: Redundancy) -> usize {
+        match self.stretch {
+            Some(_) => extents::min_present_stretched(redundancy),
+            None => extents::min_present(redundancy),
+        }
+    }
+
+    /// The name of a disk's zone; empty for none.
+    pub(crate) fn zone_name(&self, disk: &DiskView) -> &str {
+        disk.node.map_or("", |node| &self.nodes[node].record.zone)
+    }
+
+    /// Whether a disk's zone may store data. Without stretch mode, every zone may.
+    pub(crate) fn is_in_data_zone(&self, disk: &DiskView) -> bool {
+        self.stretch.as_ref().is_none_or(|stretch| stretch.is_data_zone(self.zone_name(disk)))
+    }
+
+    /// Whether the zones let `disk` take the slot at `index`. In stretch mode a slot stays in its data center, unless it is one too
+    /// many there. Otherwise a long outage would fill the other data center, and leave all copies in it.
+    pub(crate) fn may_replace(&self, group: &GroupView, index: usize, disk: usize) -> bool {
+        if self.stretch.is_none() {
+            return true;
+        }
+        let (old, width) = (group.slots[index].disk, group.slots.len());
+        let fits = |disk: usize| self.fits_zones(disk, group.disks_except(index), width);
+        // One copy has no spread to keep, and what is salvaged of a group goes wherever there is a disk.
+        let may_cross = || width == 1 || self.is_stranded(group) || (fits(disk) && !fits(old));
+        self.is_in_data_zone(&self.disks[disk]) && (self.zone(disk) == self.zone(old) || may_cross())
+    }
+
+    /// Whether some group has slots in this zone, none of them complete. This depends on the rows alone, so all leaders agree.
+    pub(crate) fn is_behind(&self, zone: &str) -> bool {
+        self.groups.iter().any(|group| {
+            let mut here =
+                group.slots.iter().filter(|slot| self.zone_name(&self.disks[slot.disk]) == zone).peekable();
+            here.peek().is_some() && here.all(|slot| slot.state != SlotState::In)
+        })
+    }
+}
