@@ -34,12 +34,22 @@ pub fn run(args: &VolumeArgs) -> anyhow::Result<ExitCode> {
                 modify::modify(&server, target, Default::default(), Some(NewSize(size.0))).await?.0,
                 *json,
             ),
-            VolumeWhat::Clone { source, target, read_only, size, consistency, json } => {
+            VolumeWhat::Clone { source, target, read_only, size, consistency, placement, json } => {
+                let placement = placement.values.clone();
+                if !placement.is_empty() {
+                    require_placement(&server).await?;
+                }
                 let (CloneSource { volume: source, snapshot }, bytes) =
                     (source.clone(), size.map(|size| size.0));
                 let consistency = consistency.map(|mode| mode.to_string());
-                let clone =
-                    VolumeChange::Clone { source, snapshot, bytes, consistency, read_only: *read_only };
+                let clone = VolumeChange::Clone {
+                    source,
+                    snapshot,
+                    bytes,
+                    consistency,
+                    read_only: *read_only,
+                    placement,
+                };
                 show(report(change(&server, target, clone).await?)?, *json)
             }
             VolumeWhat::Flatten { target } => {
@@ -85,6 +95,16 @@ pub(crate) async fn find(server: &Server, name: &str) -> anyhow::Result<Option<V
         _ => list(server, name.contains('~')).await?,
     };
     Ok(volumes.into_iter().find(|volume| volume.name == name))
+}
+
+/// Fails if the server would ignore the placement of a clone. Release 0.2 supports only feature level 1.
+async fn require_placement(server: &Server) -> anyhow::Result<()> {
+    let level = server.report().await?.metadata.map(|metadata| metadata.supported_level);
+    anyhow::ensure!(
+        level.is_none_or(|level| level >= 2),
+        "the server runs an older release, which has no placement options; finish the upgrade first"
+    );
+    Ok(())
 }
 
 async fn change(server: &Server, target: &VolumeTarget, change: VolumeChange) -> anyhow::Result<AdminAnswer> {

@@ -118,7 +118,7 @@ pub struct PolicyArgs {
 /// The subcommands of `policy`.
 #[derive(Subcommand, Debug)]
 pub enum PolicyWhat {
-    /// Show the storage policy of a volume and of its directories and files, and the space that its data takes.
+    /// Show the storage policy of a volume and of its directories and files, and where its data is.
     #[command(visible_alias = "show", aliases = ["describe", "list"])]
     Get {
         /// Name of the volume.
@@ -130,7 +130,7 @@ pub enum PolicyWhat {
     },
     /// Change the storage policy of a volume, directory or file, which can stay in use.
     ///
-    /// A job converts the existing data to a new redundancy. Compression and deduplication apply to new
+    /// A job converts the existing data to a new redundancy or placement. Compression and deduplication apply to new
     /// data. Encryption cannot be changed.
     #[command(group(clap::ArgGroup::new("policy").required(true).multiple(true)))]
     Set {

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use types::{OptionKind, OptionStorage, VOLUME_OPTIONS, VolumeOption};
+use types::{OptionKind, OptionStorage, VOLUME_OPTIONS, VolumeOption, VolumeOptions};
 
 /// The options that a command line sets. `C` is the command.
 #[derive(Debug)]
@@ -36,6 +36,30 @@ pub struct OfPolicy;
 /// `backup restore`: all options, without defaults.
 #[derive(Debug)]
 pub struct OfRestore;
+
+/// `volume clone`: the options that say where the data lies, without defaults.
+#[derive(Debug)]
+pub struct OfClone;
+
+/// `up`: the same for the volumes that it creates. Its `--node` is the name of the machine, which is also that of a strict volume.
+#[derive(Debug)]
+pub struct OfMounts;
+
+impl TakesOptions for OfClone {
+    fn flag(option: &'static VolumeOption) -> Option<Arg> {
+        VolumeOptions::PLACEMENT
+            .contains(&option.name)
+            .then(|| with_value(option).help_heading("Placement options"))
+    }
+}
+
+impl TakesOptions for OfMounts {
+    fn flag(option: &'static VolumeOption) -> Option<Arg> {
+        let flag = OfClone::flag(option).filter(|_| option.name != VolumeOptions::NODE)?;
+        let help = format!("{}\n\nThe flag applies only to volumes that this command creates.", option.help);
+        Some(flag.long_help(help).conflicts_with("run"))
+    }
+}
 
 impl OfRestore {
     pub(super) const HEADING: &str = "Volume options";
@@ -141,6 +165,7 @@ mod tests {
             Command::Volume(args) => match args.what {
                 VolumeWhat::Create { options, .. } => options.values,
                 VolumeWhat::Set { options, .. } => options.values,
+                VolumeWhat::Clone { placement, .. } => placement.values,
                 other => panic!("{other:?}"),
             },
             Command::Policy(args) => match args.what {
@@ -160,6 +185,12 @@ mod tests {
             ("volume create v --tier tape", Err(ErrorKind::ValueValidation)),
             ("volume set v --dedupe false --trash-retention 7d", Ok("dedupe=false trashRetention=7d")),
             ("volume set v --encryption none", Err(ErrorKind::ValueValidation)),
+            ("volume create v --locality strict --node n.1", Ok("locality=strict node=n.1")),
+            ("volume clone v w", Ok("")),
+            ("volume clone v w --device-class HDD", Ok("deviceClass=hdd")),
+            ("volume clone v w --compression lz4", Err(ErrorKind::UnknownArgument)),
+            ("policy set v --path /a --device-class ssd", Ok("deviceClass=ssd")),
+            ("policy set v --path /a --spread wide", Err(ErrorKind::ArgumentConflict)),
             ("policy set v --cold-redundancy none", Ok("coldRedundancy=none")),
             ("policy set v --path /a --compression lz4", Ok("compression=lz4")),
             ("policy set v --path /a --tier mirror", Err(ErrorKind::ArgumentConflict)),

@@ -9,9 +9,10 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 use daemon::data_dir::{holder_socket, socket_path};
 use namespace::{VOLUME_NAME_MAX, is_volume_name};
-use types::{ByteSize, Consistency};
+use types::{ByteSize, Consistency, Encryption, OptionError, Redundancy, VolumeLocality, VolumeOptions};
 
 use super::ClusterArgs;
+use super::options::{OfMounts, OptionFlags};
 use super::parse::{address, copies, days_up_to};
 
 /// Arguments of `up`.
@@ -130,6 +131,10 @@ pub struct UpArgs {
     #[arg(long, value_name = "replica:N", value_parser = copies)]
     pub redundancy: Option<u8>,
 
+    /// Where the data of new volumes lies.
+    #[command(flatten)]
+    pub placement: OptionFlags<OfMounts>,
+
     /// Scrub all data every DAYS days (1 to 365) and report corruption [default: 7]
     ///
     /// In a cluster, set this on `holdfast metadata serve` instead.
@@ -158,6 +163,32 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
+    /// The options of the volumes that `--mount` creates. `node` is the name of this machine in its cluster.
+    pub fn new_volumes(&self, copies: Option<u8>, node: Option<&str>) -> Result<VolumeOptions, OptionError> {
+        let encryption = if self.key_file.is_some() { Encryption::Aes256Gcm } else { Encryption::None };
+        let mut options = VolumeOptions { encryption, ..VolumeOptions::with_copies(copies) };
+        self.placement.values.iter().try_for_each(|(name, value)| options.set(name, value))?;
+        match (options.locality(), node) {
+            (VolumeLocality::None, _) => {}
+            (_, None) => {
+                return Err(OptionError::Conflict(
+                    "--locality needs a cluster; on one machine, all data is local",
+                ));
+            }
+            (VolumeLocality::Strict, _) if self.shared => {
+                return Err(OptionError::Conflict(
+                    "a volume that several nodes share cannot have strict locality; use --locality preferred, or leave out --shared",
+                ));
+            }
+            (VolumeLocality::Strict, Some(node)) => {
+                options.redundancy.get_or_insert(Redundancy::copies(1));
+                options.set(VolumeOptions::NODE, node)?;
+            }
+            (VolumeLocality::Preferred, Some(_)) => {}
+        }
+        options.check_placement().map(|()| options)
+    }
+
     /// The limit of the file cache; 0 if there is none.
     pub fn file_cache_bytes(&self) -> u64 {
         self.file_cache.map_or(0, |size| size.0)
@@ -285,6 +316,21 @@ mod tests {
         assert_eq!(read(&["--consistency=strict"]), Ok(Some(types::Consistency::Strict)));
         let refused = read(&["--consistency=fast"]).expect_err("not a mode");
         assert!(refused.contains("strict, cached, close-to-open or uncached"), "{refused}");
+    }
+
+    #[test]
+    fn a_strict_volume_gets_this_node_and_one_copy() {
+        let options = |more: &str, node| {
+            let args =
+                UpArgs::try_parse_from(format!("up --data=/d --mount=/m {more}").split(' ')).expect("valid");
+            let values = args.new_volumes(args.redundancy, node).ok()?.values();
+            Some(values.into_values().collect::<Vec<_>>().join(" "))
+        };
+        assert_eq!(options("--locality=strict", Some("n1")).as_deref(), Some("strict n1 replica:1"));
+        assert_eq!(options("--device-class=ssd", None).as_deref(), Some("ssd"));
+        assert_eq!(options("--locality=strict --redundancy=replica:2", Some("n1")), None);
+        assert_eq!(options("--locality=strict --shared", Some("n1")), None);
+        assert_eq!(options("--locality=preferred", None), None);
     }
 
     #[test]

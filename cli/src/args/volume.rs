@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 use types::{ByteSize, Consistency, spelling};
 
-use super::options::{OfNewVolume, OfVolume, OptionFlags};
+use super::options::{OfClone, OfNewVolume, OfVolume, OptionFlags};
 use super::{ServerArg, SnapshotName};
 
 /// Arguments of `volume`.
@@ -31,7 +31,7 @@ pub enum VolumeWhat {
         #[arg(long)]
         json: bool,
     },
-    /// Show a volume's claim, health, sizes, policy, mounts and snapshots.
+    /// Show a volume's claim, health, sizes, policy, mounts and snapshots, and where its data is.
     #[command(visible_alias = "show", alias = "get")]
     Describe {
         /// Name of the volume, or NAMESPACE/CLAIM.
@@ -87,7 +87,8 @@ pub enum VolumeWhat {
     },
     /// Create a volume with the content of a snapshot or of another volume.
     ///
-    /// This is fast at any size, because the clone shares the data of its source. It starts with the source's redundancy.
+    /// This is fast at any size, because the clone shares the data of its source. It starts with the source's redundancy and
+    /// placement. The placement options apply to the data that the clone writes; shared data stays where it is.
     Clone {
         /// The snapshot, or a volume to clone as it is now.
         #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = source)]
@@ -109,6 +110,10 @@ pub enum VolumeWhat {
         #[arg(long, value_name = "MODE")]
         consistency: Option<Consistency>,
 
+        /// Where its new data lies.
+        #[command(flatten)]
+        placement: OptionFlags<OfClone>,
+
         /// Print JSON instead of a table.
         #[arg(long)]
         json: bool,
@@ -123,7 +128,7 @@ pub enum VolumeWhat {
     },
     /// Show or change the options and the size of a volume, which can stay in use.
     ///
-    /// All changes are checked before any is made. A job converts the existing data to a new redundancy.
+    /// All changes are checked before any is made. A job converts the existing data to a new redundancy or placement.
     Set {
         /// The volume.
         #[command(flatten)]

@@ -23,7 +23,7 @@ use node_agent::plan::DiskPlan;
 use node_agent::{NodeAgent, disks};
 use placement::Driver;
 use store::DiskId;
-use types::{ByteSize, Encryption, Redundancy, VolumeOptions};
+use types::{ByteSize, Redundancy, VolumeOption, VolumeOptions};
 use volumes::{FixedSizes, InstallationInfo, capacity_for, disk_rows, volume_named};
 
 use crate::args::UpArgs;
@@ -273,8 +273,9 @@ impl Start<'_> {
             LocalAccess::of(dir.path()).withdraw();
         }
         let service = gateways.as_ref().map_or(service, |gateways| Arc::clone(&gateways.service));
+        let new_volumes = args.new_volumes(Some(copies), None)?;
         // After the mounts, which take over the sessions of an engine that has died.
-        let parts = self.serve(service, placement, Some(backend), agent, Some(copies)).await?;
+        let parts = self.serve(service, placement, Some(backend), agent, new_volumes).await?;
         Ok(Parts { gateways, backup_worker: BackupWorker::start(&parts, args.key_file.clone()), ..parts })
     }
 
@@ -297,13 +298,13 @@ impl Start<'_> {
         }
         let placement = member.placement().await?;
         let uplink = Some(placement.uplink());
-        let copies = self.args.redundancy;
+        let new_volumes = self.args.new_volumes(self.args.redundancy, Some(&member.name().node))?;
         self.starting.set("opening the volumes; if another node has one mounted, waiting for its release");
         if self.left.is_empty() {
             self.check_against_cluster(service.as_ref()).await?;
         }
         self.metadata = Some(Arc::clone(member.metadata()));
-        let parts = self.serve(service, placement, None, NodeAgent::default(), copies).await?;
+        let parts = self.serve(service, placement, None, NodeAgent::default(), new_volumes).await?;
         Ok(Parts { credentials: Some(Arc::clone(member.credentials())), uplink, ..parts })
     }
 
@@ -317,7 +318,20 @@ impl Start<'_> {
         }
         let asked = self.args.redundancy;
         for name in self.args.mounts.iter().map(|mount| &mount.volume) {
-            match volume_named(service, name).await? {
+            let existing = volume_named(service, name).await?;
+            for (option, value) in &self.args.placement.values {
+                let has = existing
+                    .as_ref()
+                    .zip(VolumeOption::named(option))
+                    .map(|(volume, option)| volume.options.value(option));
+                if let Some(has) = has.filter(|has| has != value) {
+                    tracing::warn!(
+                        volume = name,
+                        "this existing volume keeps {option} {has}; to change it, run `holdfast policy set` on the metadata leader"
+                    );
+                }
+            }
+            match existing {
                 Some(volume) if asked.is_some() && volume.options.copies() != asked => {
                     let has = volume.options.get(VolumeOptions::REDUNDANCY);
                     tracing::warn!(
@@ -345,10 +359,9 @@ impl Start<'_> {
         placement: Arc<dyn Placement>,
         backend: Option<Backend>,
         agent: NodeAgent,
-        copies: Option<u8>,
+        new_volumes: VolumeOptions,
     ) -> anyhow::Result<Parts> {
         let identity = self.dir.identity();
-        let encryption = if self.args.key_file.is_some() { Encryption::Aes256Gcm } else { Encryption::None };
         let common = Common {
             link: Arc::clone(self.link),
             tuning: self.tuning,
@@ -357,7 +370,7 @@ impl Start<'_> {
             driver: backend.as_ref().map(|backend| Arc::clone(&backend.driver)),
             reservations: Arc::default(),
             memory: Arc::<Memory>::default(),
-            new_volumes: VolumeOptions { encryption, ..VolumeOptions::with_copies(copies) },
+            new_volumes,
             consistency: self.args.consistency,
             key_file: self.args.key_file.clone(),
             file_cache: FileCache::new(self.dir.path().to_path_buf(), self.args.file_cache_bytes()),

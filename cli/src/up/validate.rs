@@ -39,6 +39,8 @@ pub struct Disks {
 
 /// Checks the arguments against what is there. Changes nothing but detaching a dead mount of ours.
 pub fn plan(args: &UpArgs) -> anyhow::Result<Plan> {
+    // The name of the node is known only once the engine has its certificate. Any name shows whether the flags agree.
+    args.new_volumes(args.redundancy, args.is_client().then_some("node"))?;
     let found = inspect(&args.data)?;
     let dir = match &found {
         Found::Ours(_) => Some(DataDir::open(&args.data)?),

@@ -75,6 +75,9 @@ pub enum VolumeChange {
         consistency: Option<String>,
         /// The clone cannot be changed.
         read_only: bool,
+        /// Options of [`types::VolumeOptions::PLACEMENT`] that replace those of the source. Release 0.2 ignores them.
+        #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+        placement: std::collections::BTreeMap<String, String>,
     },
     /// Makes a clone independent of its source.
     Flatten,

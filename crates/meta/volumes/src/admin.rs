@@ -123,7 +123,7 @@ impl VolumeAdmin<'_> {
             VolumeChange::Undelete { id } => {
                 trash::undelete(self.service, &Entry::by_id(self.service, VolumeId(id)).await?, name).await?
             }
-            VolumeChange::Clone { source, snapshot, bytes, consistency, read_only } => {
+            VolumeChange::Clone { source, snapshot, bytes, consistency, read_only, placement } => {
                 // An earlier clone of this name would pass for a fresh one.
                 ensure!(
                     volume_named(self.service, name).await?.is_none(),
@@ -136,12 +136,19 @@ impl VolumeAdmin<'_> {
                     .transpose()?;
                 let consistency =
                     consistency.map(|mode| mode.parse()).transpose()?.or(source.volume.options.consistency);
-                let options = VolumeOptions {
+                let mut options = VolumeOptions {
                     redundancy: None,
                     consistency,
                     is_read_only: read_only,
                     ..source.volume.options.clone()
                 };
+                for (option, value) in &placement {
+                    ensure!(
+                        VolumeOptions::PLACEMENT.contains(&option.as_str()),
+                        "{option:?} is not an option of a clone's placement"
+                    );
+                    options.set(option, value)?;
+                }
                 let new = NewClone { name, snapshot, bytes: bytes.map(in_blocks).transpose()?, options };
                 let id = clones::create(self.service, &source, new).await?;
                 self.fix_size(
