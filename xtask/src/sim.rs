@@ -17,7 +17,7 @@ pub struct Args {
     #[arg(long, value_name = "N|new", default_value = "1", value_parser = tooling::seed::parse)]
     pub seed: u64,
 
-    /// Simulate only this component: store, metadata, intents, leases, replicas, placement or placement-scale.
+    /// Simulate only this component: store, metadata, intents, leases, replicas, placement, placement-scale or placement-narrow.
     #[arg(long)]
     pub component: Option<String>,
 
@@ -62,6 +62,11 @@ impl Args {
     /// One cluster of so many nodes.
     pub fn large_cluster(nodes: u64, seed: u64) -> Args {
         Args { component: Some("placement-scale".into()), nodes: Some(nodes), ..Args::points(0, seed) }
+    }
+
+    /// One cluster with many narrow volumes.
+    pub fn narrow_volumes(seed: u64) -> Args {
+        Args { component: Some("placement-narrow".into()), ..Args::points(0, seed) }
     }
 }
 

@@ -32,11 +32,12 @@ pub fn run(run: &Run<'_>, one: &Selected<'_>, tally: &mut Tally, output: &mut St
         (CRASHES, true) => vec![sim::Args::points(250_000, seed)],
         (REPLICAS, false) => vec![sim::Args::worlds(20, 1, seed)],
         (REPLICAS, true) => vec![sim::Args::worlds(2_000, 1, seed), sim::Args::worlds(50, 10, seed)],
-        (PLACEMENT, true) => vec![sim::Args::clusters(20_000, seed), sim::Args::large_cluster(50, seed)],
-        (PLACEMENT, false) if run.args.full => {
-            vec![sim::Args::clusters(2_000, seed), sim::Args::large_cluster(50, seed)]
-        }
-        (PLACEMENT, false) => vec![sim::Args::clusters(12, seed)],
+        (PLACEMENT, long) if long || run.args.full => vec![
+            sim::Args::clusters(if long { 20_000 } else { 2_000 }, seed),
+            sim::Args::large_cluster(50, seed),
+            sim::Args::narrow_volumes(seed),
+        ],
+        (PLACEMENT, _) => vec![sim::Args::clusters(12, seed)],
         (LEASES, true) => vec![sim::Args::shared_mounts(5_000, seed)],
         (LEASES, false) => vec![sim::Args::shared_mounts(if run.args.full { 500 } else { 24 }, seed)],
         _ => {

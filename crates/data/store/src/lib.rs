@@ -62,6 +62,7 @@ pub use fragments::{
     ReadError, Space, StoreFuture, Verified,
 };
 pub use header::{Header, HeaderError, INLINE_MAX, STORED_MAX};
+pub use heat::Temperature;
 pub use index::{Entry, Run};
 pub use layout::{ClusterId, DiskId, FormatOptions, Layout, Region, TooSmall};
 pub use mover::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader};

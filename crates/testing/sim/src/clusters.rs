@@ -12,6 +12,9 @@ pub const FAULTS: &str = "placement";
 /// The component of one large cluster.
 pub const SCALE: &str = "placement-scale";
 
+/// The component of one large cluster with many narrow volumes.
+pub const NARROW: &str = "placement-narrow";
+
 /// Bugs that show only in a rare race, and so are planted only if the component is named.
 pub const SLOW_BUGS: [Bug; 2] = [Bug::SweepOpenLayout, Bug::MoveWithoutFence];
 
@@ -58,10 +61,21 @@ pub fn run_scale(seed: u64, nodes: u64) -> bool {
     let began = Instant::now();
     println!("{nodes} nodes of 8 disks, seed {seed}");
     let outcome = placement::scale(seed, nodes, 2 * nodes);
+    print_outcome(&outcome, &format!("{SCALE} --nodes {nodes}"), seed, began)
+}
+
+/// Runs one large cluster with many narrow volumes; true if all checks passed.
+pub fn run_narrow(seed: u64) -> bool {
+    let began = Instant::now();
+    println!("200 narrow volumes on 100 disks, seed {seed}");
+    print_outcome(&placement::narrow(seed), NARROW, seed, began)
+}
+
+fn print_outcome(outcome: &placement::Outcome, component: &str, seed: u64, began: Instant) -> bool {
     print_counts(&outcome.counts);
     if let Some(text) = &outcome.violation {
         println!("  VIOLATED seed {seed}: {text}");
-        println!("    again: cargo xtask sim --component {SCALE} --nodes {nodes} --seed {seed}");
+        println!("    again: cargo xtask sim --component {component} --seed {seed}");
     }
     println!("sim: {} simulated seconds in {:.1?}", outcome.elapsed.as_secs(), began.elapsed());
     outcome.violation.is_none()

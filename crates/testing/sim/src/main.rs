@@ -5,6 +5,7 @@
 //! `sim --component leases --seeds N [--seed S]`: so many worlds of shared mounts.
 //! `sim --component placement [--seeds N] [--seed S]`: so many clusters with overlapping faults.
 //! `sim --component placement-scale [--nodes N] [--seed S]`: one large cluster.
+//! `sim --component placement-narrow [--seed S]`: one large cluster with many narrow volumes.
 
 mod clusters;
 
@@ -103,6 +104,7 @@ fn main() -> ExitCode {
             _ if options.bugs => find_bugs(&options, &options.components()?),
             (Some(clusters::FAULTS), seeds) => Ok(clusters::run_faults(options.seed, seeds.unwrap_or(100))),
             (Some(clusters::SCALE), _) => Ok(clusters::run_scale(options.seed, options.nodes)),
+            (Some(clusters::NARROW), _) => Ok(clusters::run_narrow(options.seed)),
             (Some(LEASES), Some(seeds)) => Ok(run_shared_mounts(options.seed, seeds)),
             (_, Some(seeds)) => Ok(run_worlds(&options, seeds)),
             (_, None) => crash(&options, &options.components()?),

@@ -6,24 +6,33 @@
 //! | module | has |
 //! |---|---|
 //! | `scenario`, `scale` | a small cluster with overlapping events; a large one with many leader changes |
+//! | `narrow` | a large cluster with many narrow volumes |
 //! | `faults`, `operations` | the events: what breaks, and what an administrator does |
+//! | `controls`, `changes`, `sites` | volumes with classes and localities; the events that change them; stretch mode |
+//! | `location`, `promises` | the checks of where copies lie; what must hold while nothing fails |
 //! | `contents`, `corruption` | what files contain; flipped bits and their repair |
 //! | `model`, `verdict` | the checks during a run, and those at its end |
 //! | `world`, `setup`, `time` | the shared state; building a cluster; the virtual clock |
 //! | `leader`, `mount`, `disk`, `meta` | the processes, and the unreliable calls between them |
 
+mod changes;
 mod contents;
+mod controls;
 mod corruption;
 mod disk;
 mod faults;
 mod leader;
+mod location;
 mod meta;
 mod model;
 mod mount;
+mod narrow;
 mod operations;
+mod promises;
 mod scale;
 mod scenario;
 mod setup;
+mod sites;
 mod time;
 mod verdict;
 mod world;
@@ -63,6 +72,10 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "files deduplicated",
             "bits flipped",
             "corrupt fragments replaced",
+            "classes kept through a drain and a rebalance",
+            "extents moved to the cold class and back",
+            "volumes that followed their pod",
+            "site outages",
         ],
     ),
     (
@@ -102,6 +115,15 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "groups removed",
             "losses accepted",
             "files lost to faults",
+            "placement changes",
+            "placement changes refused",
+            "disks reclassified",
+            "pods moved",
+            "temperature changes",
+            "disks added for a strict volume",
+            "lost strict volumes deleted",
+            "sites lost",
+            "sites returned",
         ],
     ),
 ];
@@ -126,10 +148,14 @@ pub struct Outcome {
 
 /// Runs a cluster of 3 to 12 nodes through two to four overlapping events. With every fourth seed it has `ec:2+1` and `ec:4+2`.
 /// With every eighth, its volumes also compress, encrypt and deduplicate, and bits flip after the events.
+///
+/// About a third of the seeds have device classes and volumes that control their placement. Some of these have two sites, or erasure codes.
 pub fn faults(seed: u64) -> Outcome {
     simulate(seed, |world| {
         world.state().has_codes = seed.is_multiple_of(4);
         world.state().has_reductions = seed.is_multiple_of(8);
+        world.state().controls.are_used = matches!(seed % 16, 1 | 3 | 9 | 11 | 12);
+        world.state().controls.has_sites = seed % 8 == 3;
         scenario::run(world, None, RECOVERY)
     })
 }
@@ -154,9 +180,15 @@ pub fn scale(seed: u64, nodes: u64, leader_changes: u64) -> Outcome {
     simulate(seed, |world| scale::run(world, nodes, leader_changes))
 }
 
-fn simulate<F>(seed: u64, scenario: impl FnOnce(Arc<World>) -> F) -> Outcome
+/// Fills 100 disks with 200 narrow volumes, rebalances them, and adds nodes.
+pub fn narrow(seed: u64) -> Outcome {
+    simulate(seed, narrow::run)
+}
+
+fn simulate<F, E>(seed: u64, scenario: impl FnOnce(Arc<World>) -> F) -> Outcome
 where
-    F: Future<Output = Result<(), String>> + Send + 'static,
+    F: Future<Output = Result<(), E>> + Send + 'static,
+    E: std::fmt::Display + Send + 'static,
 {
     record_panics();
     let world = World::new(seed);
@@ -168,7 +200,10 @@ where
             if let Some(violation) = PANIC.take().or_else(|| world.state().violation.take()) {
                 return Some(violation);
             } else if run.is_finished() {
-                return run.await.unwrap_or_else(|error| Err(error.to_string())).err();
+                return match run.await {
+                    Ok(outcome) => outcome.err().map(|error| format!("{error:#}")),
+                    Err(panic) => Some(panic.to_string()),
+                };
             } else if world.clock.elapsed() > LIMIT {
                 return Some("dead end: a request is never answered".into());
             }

@@ -13,9 +13,9 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use store::{
     Checked, DeleteError, DiskId, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
-    ReadError, Space, StoreFuture, Verified,
+    ReadError, Space, StoreFuture, Temperature, Verified,
 };
-use types::{Epoch, FragmentId, GroupId};
+use types::{DeviceClass, Epoch, FragmentId, GroupId};
 
 use super::model::Cause;
 use super::world::{State, World};
@@ -24,6 +24,10 @@ use super::world::{State, World};
 pub(super) struct Disk {
     pub(super) id: DiskId,
     pub(super) node: usize,
+    /// The class that its agent reports, and the one in force, which the administrator may have changed.
+    pub(super) detected: Option<DeviceClass>,
+    pub(super) class: Option<DeviceClass>,
+    pub(super) is_reclassified: bool,
     pub(super) store: MemoryStore,
     /// The names of all that it stores.
     pub(super) fragments: BTreeSet<FragmentId>,
@@ -49,11 +53,20 @@ struct Report {
 
 impl Disk {
     /// The ID begins with `random`, so that the order of IDs is unrelated to nodes, and ends with `number`.
-    pub(super) fn new(number: usize, random: u64, node: usize, bytes: u64) -> Disk {
+    pub(super) fn new(
+        number: usize,
+        random: u64,
+        node: usize,
+        bytes: u64,
+        class: Option<DeviceClass>,
+    ) -> Disk {
         let store = MemoryStore::new(bytes);
         Disk {
             id: DiskId((u128::from(random) << 64 | number as u128).to_be_bytes()),
             node,
+            detected: class,
+            class,
+            is_reclassified: false,
             report: Arc::new(Mutex::new(Report { space: store.space(), has_failed: false })),
             store,
             fragments: BTreeSet::new(),
@@ -219,6 +232,7 @@ impl Link {
                     disk.background_io += u64::from(is_background);
                     disk.fragments.insert(id);
                     state.model.stored(at, id);
+                    state.check_put(at, id);
                     if repairs {
                         state.count("corrupt fragments replaced");
                     }
@@ -290,6 +304,13 @@ impl FragmentStore for Link {
 
     fn check(&self, id: FragmentId) -> StoreFuture<Result<Checked, ReadError>> {
         self.call(move |state, disk| done(state.disks[disk].store.check(id)))
+    }
+
+    fn temperatures(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<Temperature>, ListError>> {
+        self.call(move |state, _| {
+            let of = |id: &FragmentId| state.controls.temperatures.get(&id.extent).copied();
+            Ok(ids.iter().map(|id| of(id).unwrap_or(Temperature::Warm)).collect())
+        })
     }
 
     fn have(&self, ids: Vec<FragmentId>) -> StoreFuture<Result<Vec<bool>, ListError>> {

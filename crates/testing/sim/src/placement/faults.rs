@@ -72,7 +72,8 @@ pub(super) async fn disk_failure(world: Arc<World>) {
         state.event("disks swapped", disk);
         state.disks[disk].is_removed = true;
         let fragments = state.random.pick(&[48, 128]);
-        state.add_disk(node, fragments);
+        let class = state.disks[disk].detected;
+        state.add_disk(node, fragments, class);
     }
 }
 
@@ -154,7 +155,8 @@ pub(super) async fn restore(world: Arc<World>) {
         (state.rows, state.is_harmed) = (rows, true);
         state.changes.forget();
         state.restores += 1;
-        state.writers.drain(..).for_each(|writer| writer.abort());
+        state.writers.drain(..).for_each(|(_, writer)| writer.abort());
+        state.sessions.clear();
         state.nodes.iter_mut().for_each(|node| node.life += 1);
         let keep_until = Nanos(state.time_of_day().0 + 5_000_000_000);
         assert_eq!(state.run(Command::Restored { epoch, sessions, keep_until }), Reply::Done);

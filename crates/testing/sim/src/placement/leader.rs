@@ -27,7 +27,17 @@ pub(super) const TIMEOUTS: AbsenceTimeouts = AbsenceTimeouts {
 };
 
 fn pace() -> Pace {
-    Pace { sweep_every: Duration::from_secs(10), after_failure: Duration::from_secs(1), ..Pace::default() }
+    Pace {
+        sweep_every: Duration::from_secs(10),
+        after_failure: Duration::from_secs(1),
+        follow_after: Duration::from_secs(5),
+        ..Pace::default()
+    }
+}
+
+/// The number under which a node opens sessions. `None` is a node without disks.
+pub(super) fn number_of(node: Option<usize>) -> u64 {
+    node.map_or(1, |node| node as u64 + 2)
 }
 
 /// What a leader knows about a node.
@@ -61,6 +71,7 @@ async fn lead(world: Arc<World>, term: u64) {
             Err(_) => {}
         }
     };
+    driver.set_node_names(|number| number.checked_sub(number_of(Some(0))).map(|node| format!("node-{node}")));
     let background = Background::start(Arc::clone(&driver), bad_copies, service, clock, pace());
     let restores = world.with(|state| {
         state.driver = Some(Arc::clone(&driver));
@@ -107,6 +118,10 @@ fn heartbeat(world: &Arc<World>, driver: &Arc<Driver>, caller: &Caller, node: us
         state.shuffle(&mut disks);
         (state.nodes[node].life, disks)
     });
+    for disk in &disks {
+        let detected = world.state().disks[*disk].detected;
+        detected.into_iter().for_each(|class| driver.note_class(id(*disk), class, false));
+    }
     if agent.life.replace(life).is_some_and(|before| before != life) {
         disks.iter().for_each(|disk| driver.restarted(id(*disk)));
     }

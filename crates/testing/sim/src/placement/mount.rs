@@ -9,7 +9,8 @@ use std::time::Duration;
 use clock::Clock;
 use extents::{BadCopy, CurrentRow, Extents, Group, Placement, ReadExtentError, SealError, VolumeKey};
 use namespace::{
-    Command, Commit, Content, Cred, Envelope, ExtentRow, NewKind, Reply, Segment, SessionInfo, SlotRef,
+    Answer, Command, Commit, Content, Cred, Envelope, ExtentRow, NewKind, Query, Reply, Segment, SessionInfo,
+    SlotRef,
 };
 use parking_lot::Mutex;
 use store::{DiskId, FragmentStore, StoreFuture};
@@ -17,6 +18,7 @@ use types::{Dseq, Ino, VolumeId};
 
 use super::contents::Contents;
 use super::disk::{Caller, Disk, Link};
+use super::leader::number_of;
 use super::model::File;
 use super::world::{State, World};
 
@@ -29,6 +31,8 @@ const READ_PATIENCE: Duration = Duration::from_secs(2);
 struct Map {
     me: Weak<Map>,
     world: Arc<World>,
+    /// The name of the mount's node, if that has disks.
+    node: Option<Arc<str>>,
     known: Mutex<Known>,
 }
 
@@ -88,6 +92,14 @@ impl Placement for Map {
         })
     }
 
+    fn node(&self) -> Option<Arc<str>> {
+        self.node.clone()
+    }
+
+    fn now(&self) -> Option<Duration> {
+        Some(self.world.clock.elapsed())
+    }
+
     fn bad_copy(&self, copy: BadCopy) {
         if let Some(driver) = self.world.with(|state| state.driver.clone()) {
             driver.bad_copy(copy);
@@ -103,50 +115,66 @@ pub(super) struct Mount {
     session: SessionInfo,
     /// The last sequence number of its one command slot.
     sequence: Mutex<u64>,
-    /// The number of restores before it started. The next one ends it.
-    restores: u64,
+}
+
+impl State {
+    /// Ends the mount of a volume, as a reboot of its node does.
+    pub(super) fn unmount(&mut self, volume: VolumeId) {
+        self.sessions.remove(&volume);
+        self.writers.extract_if(.., |(of, _)| *of == volume).for_each(|(_, writer)| writer.abort());
+        if let Answer::Sessions(open) = self.query(&Query::Sessions { volume }) {
+            open.iter()
+                .for_each(|open| _ = self.run(Command::CloseSession { volume, session: open.session }));
+        }
+    }
 }
 
 impl Mount {
-    /// Mounts a volume, and starts the task that updates its map.
+    /// Mounts a volume in place of any earlier mount, and starts the task that updates its map.
     pub(super) fn open(world: &Arc<World>, volume: VolumeId) -> Arc<Mount> {
+        let node = world.state().controls.mounted_on.get(&volume).copied();
         let map = Arc::new_cyclic(|me| Map {
             me: Weak::clone(me),
             world: Arc::clone(world),
+            node: node.map(|node| world.state().nodes[node].name.as_str().into()),
             known: Mutex::default(),
         });
-        let (reply, options, restores) = world.with(|state| {
-            let reply = state.run(Command::OpenSession { volume, node: 1, incarnation: 1 });
-            (reply, state.options(volume), state.restores)
+        let (reply, options) = world.with(|state| {
+            state.unmount(volume);
+            let node = number_of(node);
+            state.run(Command::RegisterNode { node, incarnation: 1 });
+            (state.run(Command::OpenSession { volume, node, incarnation: 1 }), state.options(volume))
         });
         let Reply::Session(session) = reply else { panic!("cannot open a session: {reply:?}") };
+        world.state().sessions.insert(volume, session.session);
         let extents = Extents::new(volume, session.session, 1, map.clone(), None);
         extents.follow(&options);
         if options.is_encrypted() {
             extents.unlock(VolumeKey::from_bytes(&[volume.0 as u8; VolumeKey::LEN]).expect("a whole key"));
         }
-        let mount = Arc::new(Mount {
-            world: Arc::clone(world),
-            map,
-            extents,
-            session,
-            sequence: Mutex::new(0),
-            restores,
-        });
+        let mount =
+            Arc::new(Mount { world: Arc::clone(world), map, extents, session, sequence: Mutex::new(0) });
         tokio::spawn(Arc::clone(&mount).follow());
         mount
     }
 
+    pub(super) fn volume(&self) -> VolumeId {
+        self.session.volume
+    }
+
     fn is_over(&self) -> bool {
-        self.world.state().restores != self.restores
+        self.world.state().sessions.get(&self.session.volume) != Some(&self.session.session)
     }
 
     /// Follows the groups and the redundancy, and reports the settled mark.
     async fn follow(self: Arc<Mount>) {
         let SessionInfo { volume, session, .. } = self.session;
         let mut reported = 0;
-        while !self.is_over() {
+        loop {
             self.map.fetch().await;
+            if self.is_over() {
+                return;
+            }
             self.extents.follow(&self.world.with(|state| state.options(volume)));
             let settled = self.extents.settled();
             if std::mem::replace(&mut reported, settled) != settled {

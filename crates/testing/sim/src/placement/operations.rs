@@ -19,7 +19,7 @@ use super::world::{State, World};
 /// The milliseconds between two looks at a job or node.
 const POLL: std::ops::Range<u64> = 200..700;
 
-fn uuid(world: &World, disk: usize) -> Uuid {
+pub(super) fn uuid(world: &World, disk: usize) -> Uuid {
     Uuid::from_bytes(world.state().disks[disk].id.0)
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn jobs(world: &World) -> Vec<JobReport> {
 }
 
 /// Sends a request and waits for the end of its job. `None` if it is refused, or a restore has erased the job.
-async fn run_job(world: &World, request: AdminRequest) -> Option<JobState> {
+pub(super) async fn run_job(world: &World, request: AdminRequest) -> Option<JobState> {
     let job = match admin(world, request).await {
         AdminAnswer::Done => return Some(JobState::Done),
         AdminAnswer::Job(job) => job,

@@ -23,7 +23,7 @@ const FILLED: u64 = 40;
 const SPREAD_MAX: u64 = 10;
 
 /// The cluster must be whole and idle within this time.
-const SETTLE: Duration = Duration::from_secs(600);
+pub(super) const SETTLE: Duration = Duration::from_secs(600);
 
 const WRITERS: u64 = 64;
 
@@ -109,7 +109,7 @@ async fn lose_a_node(world: &Arc<World>) -> Result<(), String> {
 }
 
 /// Waits until the cluster is whole and has had no job for a while.
-async fn settle(world: &World) -> Result<(), String> {
+pub(super) async fn settle(world: &World) -> Result<(), String> {
     let (deadline, mut busy) = (world.clock.elapsed() + SETTLE, world.clock.elapsed());
     loop {
         world.pause(2_000..3_000).await;
@@ -132,13 +132,13 @@ async fn settle(world: &World) -> Result<(), String> {
 }
 
 impl State {
-    fn figure(&mut self, name: &'static str, value: u64) {
+    pub(super) fn figure(&mut self, name: &'static str, value: u64) {
         tracing::info!(at = ?self.now(), value, "{name}");
         self.counts.insert(name, value);
     }
 
     /// The difference in usage between the fullest and the emptiest disk, in percentage points, rounded up.
-    fn spread(&self) -> u64 {
+    pub(super) fn spread(&self) -> u64 {
         let spaces = self.disks.iter().filter(|disk| !disk.is_destroyed).map(|disk| disk.store.space());
         let usage: Vec<u64> = spaces.map(|space| (space.total - space.free) * 10_000 / space.total).collect();
         (usage.iter().max().unwrap_or(&0) - usage.iter().min().unwrap_or(&0)).div_ceil(100)

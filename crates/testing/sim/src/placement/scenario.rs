@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::disk::Disk;
 use super::leader::{TIMEOUTS, admin};
 use super::world::{Noise, State, World};
-use super::{corruption, faults, operations, setup, verdict};
+use super::{changes, controls, corruption, faults, operations, promises, setup, sites, verdict};
 
 type Event = fn(Arc<World>) -> BoxFuture<'static, ()>;
 
@@ -60,6 +60,17 @@ const EVENTS: &[(u64, Event)] = &[
     (2, INTERRUPT_JOB),
 ];
 
+/// The further events of clusters whose volumes control their placement.
+const PLACEMENT_EVENTS: &[(u64, Event)] = &[
+    (12, |world| changes::change_placement(world).boxed()),
+    (5, |world| changes::reclassify(world).boxed()),
+    (5, |world| changes::move_pod(world).boxed()),
+    (5, |world| changes::change_temperatures(world).boxed()),
+];
+
+/// The further events of stretched clusters.
+const SITE_EVENTS: &[(u64, Event)] = &[(16, |world| sites::outage(world).boxed())];
+
 /// How a planted bug is provoked, and how it shows.
 pub(super) struct Provocation {
     events: &'static [Event],
@@ -91,8 +102,17 @@ pub(super) async fn run(
     provocation: Option<Provocation>,
     recovery: Duration,
 ) -> Result<(), String> {
+    let (has_controls, has_sites) = world.with(|state| (state.controls.are_used, state.controls.has_sites));
     world.with(|state| {
-        state.zones = state.random.pick(if state.has_codes { &[0] } else { &[0, 0, 2, 3] });
+        let zones: &[u64] = match () {
+            () if has_sites => &[2],
+            () if state.has_codes => &[0],
+            () => &[0, 0, 2, 3],
+        };
+        state.zones = state.random.pick(zones);
+        if has_controls {
+            return state.add_first_nodes();
+        }
         let sizes: &[u64] = if provocation.is_some() {
             &[3, 4]
         } else if state.has_codes {
@@ -105,12 +125,20 @@ pub(super) async fn run(
             tracing::info!(node, disks = ?state.nodes[node].disks, zone = state.nodes[node].zone, "a node");
         }
     });
-    setup::start(&world, &world.with(|state| state.redundancies())).await;
+    if has_controls {
+        setup::start(&world, &[]).await;
+        if has_sites {
+            sites::stretch(&world).await;
+        }
+        controls::create_volumes(&world).await;
+    } else {
+        setup::start(&world, &world.with(|state| state.redundancies())).await;
+    }
     if world.percent(30) {
         let bytes_per_second = Some(1 << 20);
         admin(&world, AdminRequest::SetRateLimit { bytes_per_second }).await;
     }
-    world.state().burst = 3 * setup::FILES as u64;
+    world.with(|state| state.burst = (state.volumes.len() * setup::FILES) as u64);
     setup::start_writers(&world, &setup::mount_all(&world));
     world.pause(1_500..2_500).await;
     world.with(|state| {
@@ -124,8 +152,10 @@ pub(super) async fn run(
             provocation.events.to_vec()
         }
         None => {
+            let tables = [(EVENTS, true), (PLACEMENT_EVENTS, has_controls), (SITE_EVENTS, has_sites)];
+            let events = tables.into_iter().filter(|(_, is_used)| *is_used).flat_map(|(events, _)| events);
             let weighted: Vec<Event> =
-                EVENTS.iter().flat_map(|(weight, event)| (0..*weight).map(|_| *event)).collect();
+                events.flat_map(|(weight, event)| (0..*weight).map(|_| *event)).collect();
             (0..2 + world.below(3)).map(|_| world.state().random.pick(&weighted)).collect()
         }
     };
@@ -144,7 +174,12 @@ pub(super) async fn run(
         corruption::run(&world, recovery).await?;
         recover(&world, &[], recovery).await?;
     }
-    verdict::check_files(&world).await
+    verdict::check_files(&world).await?;
+    if has_controls {
+        promises::run(&world).await.map_err(|error| format!("{error:#}"))?;
+        verdict::check_files(&world).await?;
+    }
+    Ok(())
 }
 
 /// Waits a moment, or until the cluster is in the middle of copying data.
@@ -166,8 +201,12 @@ async fn wait_for_overlap(world: &World) {
 }
 
 /// Waits until the cluster is whole. The administrator only adds capacity, resumes paused jobs, and gives up destroyed
-/// disks that had the last complete copy of a group.
-async fn recover(world: &Arc<World>, events: &[JoinHandle<()>], limit: Duration) -> Result<(), String> {
+/// disks that had the last complete copy of a group. See also [`changes::look_after`].
+pub(super) async fn recover(
+    world: &Arc<World>,
+    events: &[JoinHandle<()>],
+    limit: Duration,
+) -> Result<(), String> {
     let began = world.clock.elapsed();
     let mut giving_up: BTreeMap<usize, JoinHandle<()>> = BTreeMap::new();
     loop {
@@ -184,6 +223,9 @@ async fn recover(world: &Arc<World>, events: &[JoinHandle<()>], limit: Duration)
             giving_up
                 .entry(disk)
                 .or_insert_with(|| tokio::spawn(operations::give_up(Arc::clone(world), disk)));
+        }
+        if world.state().controls.are_used {
+            changes::look_after(world, events.iter().all(JoinHandle::is_finished)).await;
         }
         let mut jobs = operations::jobs(world).await;
         jobs.retain(|job| job.state.is_active());
@@ -204,7 +246,7 @@ async fn recover(world: &Arc<World>, events: &[JoinHandle<()>], limit: Duration)
                     .collect();
                 Err(format!("dead end: an operation does not end; nodes: {waiting:?}"))
             }
-            None if !world.state().writers.iter().all(JoinHandle::is_finished) => {
+            None if !world.state().writers.iter().all(|(_, writer)| writer.is_finished()) => {
                 Err("dead end: a write does not end".into())
             }
             None => verdict::check_cluster(&world.state(), &report),
@@ -219,6 +261,9 @@ impl State {
     /// Whether the disks that stay cannot hold everything with the widest redundancy on distinct nodes and in all zones, with a
     /// third to spare.
     fn lacks_capacity(&self) -> bool {
+        if self.controls.are_used {
+            return self.lacks_capacity_in_a_class();
+        }
         let bytes = |disk: &usize| match &self.disks[*disk] {
             disk if disk.is_destroyed || disk.is_leaving => 0,
             disk => store::FragmentStore::space(&disk.store).total,

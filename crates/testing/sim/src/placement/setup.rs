@@ -17,6 +17,7 @@ impl State {
     /// The redundancies that volumes have, with the widest one last.
     pub(super) fn redundancies(&self) -> [Redundancy; 3] {
         match self.has_codes {
+            false if self.controls.has_sites => [2, 3, 4].map(Redundancy::copies),
             true => [Redundancy::copies(2), Redundancy::of_group(3, 2), Redundancy::of_group(6, 4)],
             false => [1, 2, 3].map(Redundancy::copies),
         }
@@ -26,6 +27,9 @@ impl State {
     pub(super) fn add_random_node(&mut self) -> usize {
         let zone =
             if self.zones == 0 { String::new() } else { format!("zone-{}", self.random.below(self.zones)) };
+        if self.controls.are_used {
+            return self.add_node_with_classes(zone);
+        }
         let disks = self.random.pick(&[1, 1, 1, 1, 1, 2, 2, 3]);
         let disks: Vec<u64> = (0..disks).map(|_| self.random.pick(&[48, 64, 96, 128, 256])).collect();
         self.add_node(zone, &disks)
@@ -94,6 +98,6 @@ pub(super) fn mount_all(world: &Arc<World>) -> Vec<Arc<Mount>> {
 pub(super) fn start_writers(world: &World, mounts: &[Arc<Mount>]) {
     for mount in mounts.iter().chain(mounts) {
         let writer = tokio::spawn(Arc::clone(mount).work(FILES));
-        world.state().writers.push(writer);
+        world.state().writers.push((mount.volume(), writer));
     }
 }

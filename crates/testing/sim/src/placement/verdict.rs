@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use namespace::{Command, ExtentRow, GroupRow, SlotState};
+use namespace::{ExtentRow, GroupRow, SlotState};
 use status::admin::{AdminAnswer, AdminRequest, FileFault, PlacementReport};
 use types::{FragmentId, FragmentKind, VolumeId};
 
@@ -16,7 +16,8 @@ use super::world::{State, World};
 /// A read or write of a whole cluster ends within this time.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Checks that every group is whole on distinct nodes, and that the disks hold exactly the copies of the surviving files.
+/// Checks that every group is whole on distinct nodes, and that the disks hold exactly the copies of the surviving files,
+/// where their volumes require them.
 pub(super) fn check_cluster(state: &State, report: &PlacementReport) -> Result<(), String> {
     let placement = state.placement();
     for group in &placement.groups {
@@ -67,7 +68,7 @@ pub(super) fn check_cluster(state: &State, report: &PlacementReport) -> Result<(
     match placement.closed.iter().find(|(group, successor)| successor.is_some() || !used.contains(group)) {
         Some((group, None)) => Err(format!("leak: the closed group {group} is empty")),
         Some((group, Some(_))) => Err(format!("dead end: a slot of group {group} is still moving")),
-        None => Ok(()),
+        None => state.check_locations().map_err(|error| error.to_string()),
     }
 }
 
@@ -110,17 +111,6 @@ fn live_rows(state: &State) -> Result<Vec<ExtentRow>, String> {
 
 /// Checks that writes work, that exactly the files without a copy fail and are listed, and that the rows are consistent.
 pub(super) async fn check_files(world: &Arc<World>) -> Result<(), String> {
-    // As after a reboot of the node with the mounts.
-    world.with(|state| {
-        for (volume, _) in state.volumes.clone() {
-            let namespace::Answer::Sessions(open) = state.query(&namespace::Query::Sessions { volume })
-            else {
-                continue;
-            };
-            open.iter()
-                .for_each(|open| _ = state.run(Command::CloseSession { volume, session: open.session }));
-        }
-    });
     let volumes = world.state().volumes.clone();
     let mut lost = BTreeSet::new();
     for (mount, (volume, name)) in setup::mount_all(world).iter().zip(&volumes) {

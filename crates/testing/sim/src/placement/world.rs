@@ -12,8 +12,9 @@ use parking_lot::{Mutex, MutexGuard};
 use placement::Driver;
 use random::Random;
 use tokio::task::JoinHandle;
-use types::{FragmentId, VolumeId};
+use types::{DeviceClass, FragmentId, SessionId, VolumeId};
 
+use super::controls::Controls;
 use super::disk::Disk;
 use super::model::{Cause, Model, UNNOTICED};
 use super::time::VirtualClock;
@@ -68,6 +69,7 @@ pub(super) struct State {
     pub(super) has_codes: bool,
     /// Volumes compress, encrypt and deduplicate.
     pub(super) has_reductions: bool,
+    pub(super) controls: Controls,
     /// The number of zones; 0 for none.
     pub(super) zones: u64,
     pub(super) nodes: Vec<Node>,
@@ -85,8 +87,10 @@ pub(super) struct State {
     pub(super) is_quiet: bool,
     /// Mounts write as fast as they can and delete nothing, for this many more files.
     pub(super) burst: u64,
+    /// The session of each volume's mount.
+    pub(super) sessions: BTreeMap<VolumeId, SessionId>,
     /// The tasks that write through the mounts.
-    pub(super) writers: Vec<JoinHandle<()>>,
+    pub(super) writers: Vec<(VolumeId, JoinHandle<()>)>,
     pub(super) files_created: u64,
     /// When faults of nodes and disks began.
     faults: Vec<Duration>,
@@ -108,6 +112,7 @@ impl World {
             noise: Noise::default(),
             has_codes: false,
             has_reductions: false,
+            controls: Controls::default(),
             zones: 0,
             nodes: Vec::new(),
             disks: Vec::new(),
@@ -120,6 +125,7 @@ impl World {
             restores: 0,
             is_quiet: false,
             burst: 0,
+            sessions: BTreeMap::new(),
             writers: Vec::new(),
             files_created: 0,
             faults: Vec::new(),
@@ -244,7 +250,7 @@ impl State {
         for (at, disk) in self.disks.iter().enumerate() {
             let (id, node, fragments) = (disk.id, disk.node, disk.fragments.len());
             let room = store::FragmentStore::space(&disk.store).free / FRAGMENT;
-            tracing::info!(%id, node, fragments, room, disk.is_destroyed, disk.is_leaving, "disk {at}");
+            tracing::info!(%id, node, class = ?disk.class, fragments, room, disk.is_destroyed, disk.is_leaving, "disk {at}");
         }
         let placement = self.placement();
         for group in &placement.groups {
@@ -268,13 +274,13 @@ impl State {
             is_leaving: false,
             life: 0,
         });
-        disks.iter().for_each(|fragments| self.add_disk(node, *fragments));
+        disks.iter().for_each(|fragments| self.add_disk(node, *fragments, None));
         node
     }
 
-    pub(super) fn add_disk(&mut self, node: usize, fragments: u64) {
+    pub(super) fn add_disk(&mut self, node: usize, fragments: u64, class: Option<DeviceClass>) {
         let disk = self.disks.len();
-        self.disks.push(Disk::new(disk, self.random.draw(), node, fragments * self.copy_bytes()));
+        self.disks.push(Disk::new(disk, self.random.draw(), node, fragments * self.copy_bytes(), class));
         self.nodes[node].disks.push(disk);
     }
 
