@@ -343,6 +343,7 @@ impl StatusSource for MetadataPages {
             let metadata = partitions.complete(about::with_volumes(metadata, backend));
             let all_partitions = metadata.partitions.iter().flat_map(|all| &all.partitions);
             problems.extend(all_partitions.filter_map(PartitionReport::to_problem));
+            problems.extend(nodes.storage_network_problems());
             for agent in &agents {
                 problems.extend(agent.refused.iter().map(|why| {
                     let message = format!("a disk of {} is not used: {why}", agent.name);

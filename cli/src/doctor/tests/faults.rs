@@ -263,6 +263,9 @@ pub const ALL: &[Fault] = &[
     ("disks Warning []", "spec.nodeName=n0", |w| {
         w.report().problems.push(coded(Code::DiskRefused).about("n0"))
     }),
+    ("storage-network Warning []", "ssh n0 ip address", |w| {
+        w.report().problems.push(coded(Code::StorageNetwork).about("n0"))
+    }),
     ("certificates Warning [db]", "--role client --node n1", |w| {
         certificate(w).problems.push(coded(Code::CertificateExpiring).with(RENEWAL, MANUAL))
     }),

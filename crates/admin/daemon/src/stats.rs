@@ -22,6 +22,7 @@ pub fn of_process(credentials: Option<&Credentials>) -> MemberStats {
         time_ms: admin_api::now() * 1_000,
         certificate: credentials.map(crate::certificate::describe),
         sizing: Some(crate::sizing::describe()),
+        unreachable_storage_addresses: remote::unreachable_storage_addresses(),
         ..MemberStats::default()
     }
 }

@@ -9,7 +9,7 @@
 //! | `volume_backups` | backup targets, plans and restores; volumes without a plan |
 //! | `replication` | other sites, recovery points, conflicts |
 //! | `gateways` | Gateway resources that are not ready |
-//! | `nodes` | silent nodes, certificates, versions, clocks, kernels |
+//! | `nodes` | silent nodes, the storage network, certificates, versions, clocks, kernels |
 //! | `claims` | mounts, full claims, pending claims |
 //! | `leases` | mounts of shared volumes that keep others waiting |
 //! | `memory` | pods that use far more memory than they request |
@@ -68,6 +68,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("readability", readability::readability),
     everywhere("disks", data::disks),
     everywhere("nodes", nodes::silent),
+    everywhere("storage-network", nodes::storage_network),
     everywhere("space", data::space),
     everywhere("corruption", data::corruption),
     everywhere(leases::NAME, leases::holders),

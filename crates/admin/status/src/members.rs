@@ -67,6 +67,9 @@ pub struct MemberStats {
     /// The addresses of the metadata replicas that it reaches, if it is the witness of stretch mode.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reached_replicas: Vec<String>,
+    /// The agents' addresses on the storage network that it cannot reach.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_storage_addresses: Vec<String>,
     /// One entry for each volume that it has mounted.
     pub mounts: Vec<MountStats>,
 }

@@ -48,8 +48,19 @@ pub enum FetchError {
 pub struct StoreAddress {
     /// The address of the store's node.
     pub at: SocketAddr,
+    /// The node's address on the storage network, if it has one.
+    pub storage: Option<StorageAddress>,
     /// The ID of the disk on that node.
     pub disk: DiskId,
+}
+
+/// A node's address on the storage network. Only processes in the same network use it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StorageAddress {
+    /// The address.
+    pub at: SocketAddr,
+    /// The prefix length of the network, in bits.
+    pub prefix: u8,
 }
 
 /// Reads from one store and puts into the other, through this process.

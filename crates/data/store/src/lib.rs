@@ -56,7 +56,7 @@ pub use checkpoint::{CheckpointRecord, Group, ShardPart};
 pub use commit::Driver;
 pub use disk::{OpenOptions, RecoveryReport, format, grow, open};
 pub use error::{CloseError, Damage, FormatError, GrowError, OpenError};
-pub use fetch::{Fetch, FetchError, StoreAddress, through};
+pub use fetch::{Fetch, FetchError, StorageAddress, StoreAddress, through};
 pub use fragments::{
     Checked, DeleteError, FragmentInfo, FragmentStore, GroupUsage, ListError, Put, PutAck, PutError,
     ReadError, Space, StoreFuture, Verified,

@@ -78,6 +78,8 @@ pub const BUCKET_REPORT: u16 = 46;
 
 /// See [`PUT`].
 pub const GROW: u16 = 48;
+/// To an agent: a large call with a large answer, which tests the storage network.
+pub const ECHO: u16 = 49;
 
 /// An answer with an encoded error; other answers have the kind of their request.
 pub const FAILED: u16 = 0xffff;
@@ -121,6 +123,7 @@ pub fn name(kind: u16) -> &'static str {
         UPLOAD => "upload",
         BUCKET_REPORT => "bucket-report",
         GROW => "grow",
+        ECHO => "echo",
         _ => "unknown",
     }
 }

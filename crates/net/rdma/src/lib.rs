@@ -33,6 +33,7 @@ mod sys;
 
 use std::io;
 
+pub use addresses::of_this_machine as local_addresses;
 pub use memory::{LOCKED_MAX, Window, locked_bytes};
 pub use setup::{ADDRESSES_MAX, Listener, Offer, connect, probe};
 pub use stream::Stream;

@@ -1,4 +1,6 @@
 //! A link to an agent that connects at the first call and closes when it is idle, so that sockets and pings follow use.
+//!
+//! If both ends are on the storage network, calls go there first. The primary address alone decides whether the agent is alive.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -6,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use identity::{Credentials, Role};
 use parking_lot::Mutex;
+use request_id::RequestId;
 use rpc::{BoxFuture, CallError, Limits, Link, Message, RetryPolicy, Share};
-use store::DiskId;
+use store::{DiskId, StorageAddress};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
 use crate::remote_store::SILENCE;
+use crate::storage_link::{self, StorageLink};
 
 /// A link closes after one whole period of this length without a call.
 const IDLE: Duration = Duration::from_secs(20);
@@ -30,6 +34,8 @@ pub(crate) struct DiskShare {
 pub(crate) struct AgentLink {
     me: Weak<AgentLink>,
     to: watch::Sender<Option<SocketAddr>>,
+    /// Where both are needed, `open` is locked first.
+    storage: Mutex<Option<StorageAddress>>,
     who: Arc<Credentials>,
     limits: Limits,
     /// Calls come from threads without a runtime too.
@@ -40,9 +46,11 @@ pub(crate) struct AgentLink {
     bucket: Arc<Share>,
 }
 
+/// Each call in flight holds a clone.
+#[derive(Clone)]
 struct Open {
-    /// Each call in flight holds a clone.
     link: Arc<Link>,
+    storage: Option<Arc<StorageLink>>,
     since: Instant,
     /// Whether there was a call in the current period.
     is_used: bool,
@@ -70,6 +78,7 @@ impl AgentLink {
         Arc::new_cyclic(|me| AgentLink {
             me: Weak::clone(me),
             to: watch::Sender::new(Some(at)),
+            storage: Mutex::default(),
             who,
             limits: limits.for_disks(),
             runtime: Handle::current(),
@@ -86,6 +95,30 @@ impl AgentLink {
 
     pub(crate) fn set_address(&self, at: SocketAddr) {
         self.to.send_if_modified(|now| now.replace(at) != Some(at));
+    }
+
+    pub(crate) fn storage(&self) -> Option<StorageAddress> {
+        *self.storage.lock()
+    }
+
+    /// Sets the agent's address on the storage network. Calls in flight keep their route.
+    pub(crate) fn set_storage(&self, address: Option<StorageAddress>) {
+        let before = std::mem::replace(&mut *self.storage.lock(), address);
+        if before != address
+            && let Some(open) = &mut *self.open.lock()
+        {
+            self.update_storage_link(open);
+        }
+    }
+
+    /// Opens or closes the link over the storage network, after either end has joined or left that network.
+    fn update_storage_link(&self, open: &mut Open) {
+        let wanted = self.storage().filter(storage_link::is_attached);
+        if wanted != open.storage.as_ref().map(|link| link.address) {
+            let (_entered, who) = (self.runtime.enter(), Arc::clone(&self.who));
+            open.storage = wanted
+                .map(|address| Arc::new(StorageLink::open(address, &open.link, who, self.limits.clone())));
+        }
     }
 
     /// Whether the agent was called and has not been heard for [`SILENCE`]. Such a link stays open and keeps reconnecting, so
@@ -137,37 +170,61 @@ impl AgentLink {
         answer_bytes: usize,
         share: Option<Arc<Share>>,
     ) -> BoxFuture<Result<Message, CallError>> {
-        let Some(link) = self.connect() else {
+        let Some(open) = self.connect() else {
             return Box::pin(std::future::ready(Err(CallError::TimedOut)));
         };
-        let answer = link.transfer(call, RetryPolicy::WhileHeard(SILENCE), answer_bytes, share);
+        let retry = RetryPolicy::WhileHeard(SILENCE);
+        let Some(storage) = open.storage.as_ref().filter(|storage| storage.works()) else {
+            let answer = open.link.transfer(call, retry, answer_bytes, share);
+            return Box::pin(async move {
+                let _in_flight = open;
+                answer.await
+            });
+        };
+        let copy = Message { kind: call.kind, head: call.head.clone(), bulk: call.bulk.clone() };
+        let request_id = RequestId::current_or_new();
+        let answer = request_id.during(|| storage.transfer(copy, answer_bytes, share.clone()));
         Box::pin(async move {
-            let _in_flight = link;
-            answer.await
+            // A refusal is retried too: another agent may have answered at the storage address.
+            match answer.await {
+                Err(_) if !open.is_silent() => {}
+                answer => return answer,
+            }
+            request_id.during(|| open.link.transfer(call, retry, answer_bytes, share)).await
         })
     }
 
     /// The open link; `None` while the agent is silent.
-    fn connect(&self) -> Option<Arc<Link>> {
+    fn connect(&self) -> Option<Open> {
         let mut open = self.open.lock();
         let open = open.get_or_insert_with(|| {
             let _entered = self.runtime.enter();
             tokio::spawn(close_when_idle(Weak::clone(&self.me), self.idle));
             let link =
                 Link::new(self.to.subscribe(), Role::Agent, Arc::clone(&self.who), self.limits.clone());
-            Open { link, since: Instant::now(), is_used: true }
+            let mut open = Open { link, storage: None, since: Instant::now(), is_used: true };
+            self.update_storage_link(&mut open);
+            open
         });
         open.is_used = true;
-        (!open.is_silent()).then(|| Arc::clone(&open.link))
+        (!open.is_silent()).then(|| open.clone())
     }
 
     /// Ends a period, and returns whether that has closed the link.
     fn end_period(&self) -> bool {
         let is_idle = |open: &mut Open| {
-            let is_busy = Arc::strong_count(&open.link) > 1;
+            self.update_storage_link(open);
+            // A broken storage link stays open, so that only the first call waits for it.
+            let is_broken = open.storage.as_ref().is_some_and(|storage| !storage.works());
+            let is_busy = is_broken || Arc::strong_count(&open.link) > 1;
             !std::mem::replace(&mut open.is_used, is_busy) && !is_busy && !open.is_silent()
         };
         self.open.lock().take_if(is_idle).is_some()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_storage_link(&self) -> bool {
+        self.open.lock().as_ref().is_some_and(|open| open.storage.is_some())
     }
 
     #[cfg(test)]

@@ -29,7 +29,7 @@ use crate::messages::{
 };
 use crate::others::PeerAgents;
 use crate::recode::RecodeCall;
-use crate::{kind, mover};
+use crate::{kind, mover, storage_link};
 
 /// The most fragments that one answer lists.
 const LIST_MAX: u32 = 16_384;
@@ -369,6 +369,10 @@ fn claim(peer: &Arc<Name>, kind: u16, volume: Option<VolumeId>) -> Option<Claim>
 impl Serve for AgentServer {
     fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
         let kind = call.kind;
+        if kind == kind::ECHO {
+            // It reveals nothing, so any member may ask.
+            return Box::pin(std::future::ready(Ok(storage_link::echo())));
+        }
         if matches!(peer.role, Role::Client | Role::Operator) && kind != kind::USAGE {
             self.served.fetch_add(1, Ordering::Relaxed);
         }

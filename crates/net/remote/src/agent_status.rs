@@ -1,9 +1,11 @@
-//! What an agent and the metadata leader exchange in heartbeats only for their status documents.
+//! What an agent and the metadata leader exchange in heartbeats, apart from the state of the disks.
 
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 use prost::Message;
+use store::{DiskId, StorageAddress};
+use types::DeviceClass;
 
 /// The counters of a disk.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -25,6 +27,30 @@ pub struct DiskCounters {
     pub path: String,
 }
 
+/// The class of a disk.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ClassHead {
+    #[prost(bytes = "vec", tag = "1")]
+    pub disk: Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub class: String,
+    /// The class comes from the agent's flags, not from the device.
+    #[prost(bool, tag = "3")]
+    pub is_stated: bool,
+}
+
+/// An agent's place on the storage network.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum StorageNetwork {
+    /// The agent has none configured.
+    #[default]
+    None,
+    /// The agent serves at this address too.
+    Attached(StorageAddress),
+    /// The agent has no address in this network.
+    Missing(String),
+}
+
 /// The agent's side of the exchange.
 #[derive(Default)]
 pub struct AgentStatus {
@@ -32,6 +58,8 @@ pub struct AgentStatus {
     pub uplink: crate::Uplink,
     counters: OnceLock<Box<dyn Fn() -> Vec<DiskCounters> + Send + Sync>>,
     unused: Mutex<Option<Vec<String>>>,
+    classes: Mutex<Vec<ClassHead>>,
+    storage_network: Mutex<StorageNetwork>,
 }
 
 impl AgentStatus {
@@ -43,6 +71,25 @@ impl AgentStatus {
     /// Why the cluster does not use disks of this agent; `None` if the last heartbeat was not answered.
     pub fn unused(&self) -> Option<Vec<String>> {
         self.unused.lock().clone()
+    }
+
+    /// Adds the class of a disk to the heartbeats. Call it once for each disk, before the first heartbeat.
+    pub fn add_class(&self, disk: DiskId, class: DeviceClass, is_stated: bool) {
+        self.classes.lock().push(ClassHead { disk: disk.0.to_vec(), class: class.to_string(), is_stated });
+    }
+
+    /// Sets what heartbeats say about the storage network.
+    pub fn set_storage_network(&self, network: StorageNetwork) {
+        *self.storage_network.lock() = network;
+    }
+
+    /// What heartbeats say about the storage network.
+    pub fn storage_network(&self) -> StorageNetwork {
+        self.storage_network.lock().clone()
+    }
+
+    pub(crate) fn classes(&self) -> Vec<ClassHead> {
+        self.classes.lock().clone()
     }
 
     pub(crate) fn counters(&self) -> Vec<DiskCounters> {

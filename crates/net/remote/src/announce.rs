@@ -11,8 +11,9 @@ use prost::Message as _;
 use rpc::{Link, Message, RetryPolicy};
 
 use crate::agent_server::AgentServer;
-use crate::kind;
+use crate::agent_status::StorageNetwork;
 use crate::messages::{HereCall, HereDone, decode};
+use crate::{kind, storage_link};
 
 /// The interval of heartbeats.
 const BEAT: Duration = Duration::from_secs(1);
@@ -29,8 +30,16 @@ async fn send_heartbeats(metadata: &Link, at: SocketAddr, stores: &AgentServer, 
     let life = RandomState::new().hash_one(at) | 1;
     loop {
         let (at, disks, served) = (at.to_string(), stores.disk_heads(), stores.served());
+        let (storage, missing_network) = match stores.status().storage_network() {
+            StorageNetwork::None => (None, String::new()),
+            StorageNetwork::Attached(address) => (Some(address), String::new()),
+            StorageNetwork::Missing(network) => (None, network),
+        };
         let here = HereCall {
             at,
+            storage: storage_link::to_wire(storage),
+            missing_network,
+            classes: stores.status().classes(),
             disks,
             served,
             writes: Some(stores.writes()),

@@ -7,13 +7,14 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `agent_status` | the counters of disks in heartbeats, and the reasons why the cluster does not use a disk |
+//! | `agent_status` | the counters and classes of disks and the storage address in heartbeats, and the reasons why the cluster does not use a disk |
 //! | `nodes`, `announce` | membership: which nodes are alive, by their heartbeats, with their feature levels and restarts; the heartbeat of an agent |
 //! | `redirect`, `metadata_server` | the RPC server of the metadata service: redirects to the leader; calls from clients, agents and operators, authorized by role |
 //! | `access` | authorization that follows the node: an agent's check that a client has the volume open; removed nodes |
 //! | `map`, `free_space` | the cluster map on a client, by long polling: placement groups and disks; what a client knows of free space and of other writers |
 //! | `map_log`, `map_delta` | the leader's versions of the map; the deltas between them |
 //! | `agent_link` | a link to an agent that connects on demand and closes when idle |
+//! | `storage_link` | a second link to an agent, over the storage network, and the detection of its failures |
 //! | `uplink`, `members`, `relay` | the figures that a process sends with its polls; the leader's record of them; the leader's requests to a client |
 //! | `discard` | the deletion of extents that clients have stored and will never commit |
 //! | `agent_server`, `others` | the RPC server of an agent's disks; its connections to other agents, for re-replication and repair |
@@ -48,6 +49,7 @@ mod redirect;
 mod relay;
 mod remote_store;
 mod replicas;
+mod storage_link;
 #[cfg(test)]
 mod tests;
 mod uplink;
@@ -58,7 +60,7 @@ use message_kinds as kind;
 pub use access::Use;
 pub use access::changes::AccessChanges;
 pub use agent_server::AgentServer;
-pub use agent_status::{AgentStatus, DiskCounters};
+pub use agent_status::{AgentStatus, DiskCounters, StorageNetwork};
 pub use announce::announce;
 pub use map::Map;
 pub use members::Members;
@@ -70,5 +72,6 @@ pub use places::{changing_places, places};
 pub use redirect::{Redirect, Replica};
 pub use relay::Relay;
 pub use replicas::Replicas;
+pub use storage_link::unreachable_storage_addresses;
 pub use uplink::Uplink;
 pub use wire::{MetadataWire, node_name, node_number};

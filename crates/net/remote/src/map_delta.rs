@@ -27,6 +27,9 @@ pub(crate) struct NodeDisks {
     /// Empty for none.
     #[prost(string, tag = "4")]
     pub zone: String,
+    /// The address on the storage network; empty for none.
+    #[prost(string, tag = "10")]
+    pub storage: String,
 }
 
 /// What version `number` changes in the version before it.
@@ -64,7 +67,8 @@ impl NodeDisks {
 impl Contents {
     /// The contents of a whole map.
     pub(crate) fn of(map: MapDone) -> Result<Contents, Malformed> {
-        let empty = |NodeHead { name, at, zone }| NodeDisks { name, at, zone, disks: Vec::new() };
+        let empty =
+            |NodeHead { name, at, zone, storage }| NodeDisks { name, at, zone, storage, disks: Vec::new() };
         let mut nodes: Vec<NodeDisks> = map.nodes.into_iter().map(empty).collect();
         for disk in map.disks {
             let node = nodes.get_mut(disk.node as usize);
@@ -82,7 +86,12 @@ impl Contents {
         let (groups, coded_groups) = self.groups.values().cloned().partition(|group| group.data_shards == 0);
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for (node, index) in self.nodes.values().zip(0..) {
-            nodes.push(NodeHead { name: node.name.clone(), at: node.at.clone(), zone: node.zone.clone() });
+            nodes.push(NodeHead {
+                name: node.name.clone(),
+                at: node.at.clone(),
+                zone: node.zone.clone(),
+                storage: node.storage.clone(),
+            });
             disks.extend(node.disks.iter().map(|disk| DiskHead { node: index, ..disk.clone() }));
         }
         MapDone { groups, coded_groups, nodes, disks, ..head }

@@ -120,5 +120,8 @@ fn is_urgent(old: &NodeDisks, new: &NodeDisks) -> bool {
             || old.free.abs_diff(new.free) > slack
             || old.grown_free.abs_diff(new.grown_free) > slack
     };
-    old.at != new.at || !old.has_layout_of(new) || old.disks.iter().zip(&new.disks).any(matters)
+    old.at != new.at
+        || old.storage != new.storage
+        || !old.has_layout_of(new)
+        || old.disks.iter().zip(&new.disks).any(matters)
 }

@@ -11,6 +11,7 @@ use types::{Epoch, FragmentId, GroupId};
 use crate::access::messages::Position;
 use crate::failure::Failure;
 use crate::map_delta::{MapDelta, MapVersion};
+use crate::storage_link;
 
 /// A message that cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -140,6 +141,9 @@ pub(crate) struct FetchCall {
     pub from_disk: Vec<u8>,
     #[prost(bytes = "vec", tag = "9")]
     pub from_id: Vec<u8>,
+    /// That agent's address on the storage network; empty for none.
+    #[prost(string, tag = "10")]
+    pub from_storage: String,
 }
 
 impl FetchCall {
@@ -152,6 +156,7 @@ impl FetchCall {
             content_crc: fetch.content_crc,
             replaces: fetch.replaces,
             from_at: from.at.to_string(),
+            from_storage: storage_link::to_wire(from.storage),
             from_disk: from.disk.0.to_vec(),
             from_id: fetch.from.to_bytes().to_vec(),
         }
@@ -169,7 +174,8 @@ impl FetchCall {
             content_crc: self.content_crc,
             replaces: self.replaces,
         };
-        Ok((fetch, StoreAddress { at: address(&self.from_at)?, disk: disk_id(&self.from_disk)? }))
+        let storage = storage_link::from_wire(&self.from_storage);
+        Ok((fetch, StoreAddress { at: address(&self.from_at)?, storage, disk: disk_id(&self.from_disk)? }))
     }
 }
 
@@ -369,6 +375,15 @@ pub(crate) struct HereCall {
     /// Calls that may have changed the fragments on its disks, since its start. Release 0.1 does not count them.
     #[prost(uint64, optional, tag = "8")]
     pub writes: Option<u64>,
+    /// The classes of its disks, where they are known.
+    #[prost(message, repeated, tag = "9")]
+    pub classes: Vec<crate::agent_status::ClassHead>,
+    /// Its address on the storage network; empty for none.
+    #[prost(string, tag = "10")]
+    pub storage: String,
+    /// The storage network, if it has one configured and no address in it.
+    #[prost(string, tag = "11")]
+    pub missing_network: String,
 }
 
 /// The answer to a heartbeat.
@@ -440,6 +455,9 @@ pub(crate) struct NodeHead {
     /// Empty for none.
     #[prost(string, tag = "3")]
     pub zone: String,
+    /// The address on the storage network; empty for none.
+    #[prost(string, tag = "10")]
+    pub storage: String,
 }
 
 /// The cluster map. Tags from 20 on belong to the messages that are appended to it for one client.

@@ -7,15 +7,12 @@ use std::time::Duration;
 use device::{Bytes, IoBuf, IoVec};
 use prost::Message;
 use rpc::{BoxFuture, CallError};
-use store::{
-    BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader, STORED_MAX, Source, StoreAddress,
-    StoreFuture,
-};
+use store::{BucketError, BucketMover, Checksummed, MoverReport, Origin, Reader, STORED_MAX, StoreFuture};
 use types::{BlobRef, ExtentId, ObjectId};
 
 use crate::agent_link::AgentLink;
 use crate::kind;
-use crate::messages::{Malformed, address, decode, disk_id, fragment_id};
+use crate::messages::{Malformed, decode};
 use crate::others::PeerAgents;
 use crate::recode::SourceHead;
 
@@ -122,14 +119,10 @@ impl ExtentHead {
     fn new(Checksummed { id, stored_len, content_crc }: Checksummed, origin: &Origin) -> ExtentHead {
         let head =
             ExtentHead { id: id.to_bytes().to_vec(), stored_len, content_crc, ..ExtentHead::default() };
-        let source = |(store, id): &Source| {
-            let StoreAddress { at, disk } = store.place()?;
-            Some(SourceHead { at: at.to_string(), disk: disk.0.to_vec(), id: id.to_bytes().to_vec() })
-        };
         match origin {
             Origin::Bucket(at) => ExtentHead { object: Some(at.object.0), offset: at.offset, ..head },
             Origin::Disks(sources) => {
-                ExtentHead { sources: sources.iter().filter_map(source).collect(), ..head }
+                ExtentHead { sources: sources.iter().filter_map(SourceHead::new).collect(), ..head }
             }
         }
     }
@@ -138,10 +131,7 @@ impl ExtentHead {
         if !(1..=STORED_MAX).contains(&self.stored_len) {
             return Err(Malformed("the length of an extent is out of range".into()));
         }
-        let source = |head: &SourceHead| {
-            let place = StoreAddress { at: address(&head.at)?, disk: disk_id(&head.disk)? };
-            Ok((others.store(place), fragment_id(&head.id)?))
-        };
+        let source = |head: &SourceHead| head.read().map(|(place, id)| (others.store(place), id));
         let origin = match self.object {
             Some(object) => Origin::Bucket(BlobRef { object: ObjectId(object), offset: self.offset }),
             None => Origin::Disks(self.sources.iter().map(source).collect::<Result<_, Malformed>>()?),

@@ -6,6 +6,7 @@ mod outage;
 mod own_disks;
 mod publishing;
 mod restarts;
+mod storage_network;
 mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use rpc::Limits;
 use status::access::AccessRequest;
 use status::admin::AdminAnswer;
 use store::DiskId;
+use types::DeviceClass;
 
 use crate::access::changes::AccessChanges;
 use crate::access::removed::RemovedNodes;
@@ -34,6 +36,7 @@ use crate::nodes::publishing::Published;
 use crate::nodes::restarts::Process;
 use crate::nodes::twins::Twins;
 use crate::remote_store::{RemoteStore, Said};
+use crate::storage_link;
 use crate::wire::node_number;
 
 /// A node without a heartbeat for this long is reported to the placement driver as absent; that has timeouts of its own.
@@ -91,6 +94,8 @@ struct Agent {
     /// Why it does not use other disks, in a sentence each.
     refused: Vec<String>,
     counters: Vec<DiskCounters>,
+    /// The storage network in which it has no address; empty if there is none.
+    missing_network: String,
     twins: Twins,
 }
 
@@ -224,7 +229,8 @@ impl Nodes {
                     self.devices.note(disk, &peer.node, &counters.path);
                 }
             }
-            agent.counters = call.counters;
+            agent.link.set_storage(storage_link::from_wire(&call.storage));
+            (agent.counters, agent.missing_network) = (call.counters, call.missing_network);
             agent.refused = duplicates.iter().cloned().chain(call.refused).collect();
             agent.refused.truncate(REFUSED_MAX);
         }
@@ -232,6 +238,11 @@ impl Nodes {
             self.driver.serves_elsewhere();
         }
         for (disk, store) in &arrived {
+            if let Some(head) = call.classes.iter().find(|head| head.disk == disk.0)
+                && let Some(class) = DeviceClass::parse(&head.class)
+            {
+                self.driver.note_class(*disk, class, head.is_stated);
+            }
             let stamp = |writes| FragmentsStamp { life: call.life, writes, free: store.said().space.free };
             self.driver.note_fragments(*disk, call.writes.map(stamp));
         }
@@ -260,6 +271,7 @@ impl Nodes {
                 disks,
                 refused: Vec::new(),
                 counters: Vec::new(),
+                missing_network: String::new(),
                 twins: Twins::default(),
             };
             agents.insert(node.to_string(), agent);

@@ -33,8 +33,10 @@ impl PeerAgents {
 
     /// Returns the store of a disk at an address that a peer has sent. It connects only to an agent with a certificate
     /// of this cluster. Needs a tokio runtime.
-    pub(crate) fn store(&self, StoreAddress { at, disk }: StoreAddress) -> Arc<dyn FragmentStore> {
-        RemoteStore::new(disk, self.link(at), Said::default())
+    pub(crate) fn store(&self, StoreAddress { at, storage, disk }: StoreAddress) -> Arc<dyn FragmentStore> {
+        let link = self.link(at);
+        link.set_storage(storage);
+        RemoteStore::new(disk, link, Said::default())
     }
 
     fn link(&self, at: SocketAddr) -> Arc<AgentLink> {

@@ -5,6 +5,7 @@ use store::{DiskId, Recode, STORED_MAX, Source, StoreAddress};
 use types::{Epoch, FragmentId, FragmentKind, SHARDS_MAX};
 
 use crate::messages::{Malformed, address, disk_id, fragment_id};
+use crate::storage_link;
 
 /// The most sources of one call. Further ones are left out.
 const SOURCES_MAX: usize = 64;
@@ -39,15 +40,28 @@ pub(crate) struct SourceHead {
     pub disk: Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
     pub id: Vec<u8>,
+    /// The agent's address on the storage network; empty for none.
+    #[prost(string, tag = "4")]
+    pub storage: String,
+}
+
+impl SourceHead {
+    /// `None` if other nodes cannot reach the source.
+    pub(crate) fn new((store, id): &Source) -> Option<SourceHead> {
+        let StoreAddress { at, storage, disk } = store.place()?;
+        let storage = storage_link::to_wire(storage);
+        Some(SourceHead { at: at.to_string(), disk: disk.0.to_vec(), id: id.to_bytes().to_vec(), storage })
+    }
+
+    pub(crate) fn read(&self) -> Result<(StoreAddress, FragmentId), Malformed> {
+        let (at, storage) = (address(&self.at)?, storage_link::from_wire(&self.storage));
+        Ok((StoreAddress { at, storage, disk: disk_id(&self.disk)? }, fragment_id(&self.id)?))
+    }
 }
 
 impl RecodeCall {
     /// `None` if other nodes cannot reach one of the sources.
     pub(crate) fn new(disk: DiskId, recode: Recode, from: &[Source]) -> Option<RecodeCall> {
-        let head = |(store, id): &Source| {
-            let StoreAddress { at, disk } = store.place()?;
-            Some(SourceHead { at: at.to_string(), disk: disk.0.to_vec(), id: id.to_bytes().to_vec() })
-        };
         Some(RecodeCall {
             disk: disk.0.to_vec(),
             id: recode.id.to_bytes().to_vec(),
@@ -55,7 +69,7 @@ impl RecodeCall {
             stored_len: recode.stored_len,
             content_crc: recode.content_crc,
             replaces: recode.replaces,
-            sources: from.iter().take(SOURCES_MAX).map(head).collect::<Option<_>>()?,
+            sources: from.iter().take(SOURCES_MAX).map(SourceHead::new).collect::<Option<_>>()?,
         })
     }
 
@@ -69,11 +83,8 @@ impl RecodeCall {
         if !is_in_range {
             return Err(Malformed("the length, the shard or the number of sources is out of range".into()));
         }
-        let source = |head: &SourceHead| {
-            Ok((StoreAddress { at: address(&head.at)?, disk: disk_id(&head.disk)? }, fragment_id(&head.id)?))
-        };
         let (stored_len, content_crc, replaces) = (self.stored_len, self.content_crc, self.replaces);
         let recode = Recode { id, epoch: Epoch(self.epoch), stored_len, content_crc, replaces };
-        Ok((recode, self.sources.iter().map(source).collect::<Result<_, Malformed>>()?))
+        Ok((recode, self.sources.iter().map(SourceHead::read).collect::<Result<_, Malformed>>()?))
     }
 }

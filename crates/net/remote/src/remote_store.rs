@@ -189,7 +189,7 @@ impl FragmentStore for RemoteStore {
     }
 
     fn place(&self) -> Option<StoreAddress> {
-        Some(StoreAddress { at: self.to.link.address()?, disk: self.disk })
+        Some(StoreAddress { at: self.to.link.address()?, storage: self.to.link.storage(), disk: self.disk })
     }
 
     fn fence(&self, group: GroupId, epoch: Epoch) -> StoreFuture<Result<(), IoError>> {

@@ -10,6 +10,7 @@ mod on_demand;
 mod refused;
 mod request_ids;
 mod space;
+mod storage_network;
 mod transfers;
 
 use std::collections::BTreeMap;

@@ -64,6 +64,7 @@ pub use listen::{all_addresses, listen};
 pub use message::{
     BULK_MAX, BoxFuture, CallError, HEAD_MAX, Message, Refused, RefusedCode, RetryPolicy, Serve, TooLarge,
 };
+pub use rdma::local_addresses;
 pub use rejected::Rejection;
 pub use server::{ENROLLMENT_PREFACE, serve, serve_with_enrollment};
 pub use share::Share;

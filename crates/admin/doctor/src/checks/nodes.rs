@@ -1,4 +1,4 @@
-//! Checks of the nodes and their processes: silence, certificates, versions, clocks and kernels.
+//! Checks of the nodes and their processes: silence, the storage network, certificates, versions, clocks and kernels.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +59,22 @@ pub(super) fn silent(facts: &Facts<'_>, found: &mut Vec<Draft>) {
             command: facts.restart("client", &member.node),
             claims,
         }));
+    }
+}
+
+pub(super) fn storage_network(facts: &Facts<'_>, found: &mut Vec<Draft>) {
+    let problems = facts.overview.report.iter().flat_map(|report| &report.problems);
+    for problem in problems.filter(|problem| problem.code == Code::StorageNetwork) {
+        let node = problem.subject.as_deref().unwrap_or_default();
+        found.push(Draft {
+            code: Code::StorageNetwork,
+            severity: Warning,
+            summary: format!("file data of {node} bypasses the storage network"),
+            cause: problem.message.clone(),
+            advice: "repair the network, and the data returns to it without a restart".into(),
+            command: facts.on_node(node, "ip address"),
+            claims: Vec::new(),
+        });
     }
 }
 

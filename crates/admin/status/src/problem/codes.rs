@@ -78,6 +78,8 @@ codes! {
     OldKernel = "old-kernel",
     /// A pod uses far more memory than it requests.
     MemoryAboveRequest = "memory-above-request",
+    /// File data of the subject node uses the primary network, because the storage network fails or is missing.
+    StorageNetwork = "storage-network",
 
     // Metadata
     /// This replica follows the leader, whose address is the subject. This is no fault.

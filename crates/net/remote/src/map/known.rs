@@ -122,6 +122,7 @@ impl Known {
         let new = || AgentLink::new(at, Arc::clone(&self.who), self.limits.clone());
         let link = &*self.links.entry(node.name.clone()).or_insert_with(new);
         link.set_address(at);
+        link.set_storage(crate::storage_link::from_wire(&node.storage));
         let store = |disk: &DiskHead| {
             let id = disk_id(&disk.disk)?;
             let said = Said { space: disk.space(), grown: disk.grown_space(), failed: disk.failed, level: 0 };

@@ -14,6 +14,7 @@ fn node(number: u64, free: u64) -> NodeDisks {
     NodeDisks {
         name: format!("node-{number:04}"),
         at: "127.0.0.1:1".into(),
+        storage: String::new(),
         disks: vec![disk],
         zone: format!("zone-{}", number % 3),
     }

@@ -17,6 +17,7 @@ impl OwnDisks {
             name: STANDALONE.into(),
             zone: String::new(),
             at: self.0.to_string(),
+            storage: String::new(),
             disks: self.1.disk_heads(),
         }
     }

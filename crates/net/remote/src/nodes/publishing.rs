@@ -103,6 +103,7 @@ impl Nodes {
             nodes.push(NodeDisks {
                 name: name.clone(),
                 at: agent.process.at.to_string(),
+                storage: crate::storage_link::to_wire(agent.link.storage()),
                 disks: disks.collect(),
                 zone: String::new(),
             });

@@ -129,6 +129,7 @@ async fn a_client_follows_a_restarted_agent_a_gap_in_the_deltas_and_a_new_leader
         let node = port.map(|port| NodeDisks {
             name: "a".into(),
             at: format!("127.0.0.1:{port}"),
+            storage: String::new(),
             disks,
             zone: String::new(),
         });
