@@ -418,6 +418,17 @@ impl Mounts {
         self.common.metadata.is_some()
     }
 
+    /// The health of a volume's data, as a cluster's leader knows it.
+    pub(crate) async fn health(&self, volume: VolumeId) -> volume_api::VolumeHealth {
+        let number = match &self.common.metadata {
+            Some(link) if self.common.placement.metadata_features().level >= 2 => {
+                remote::volume_health(link, volume).await
+            }
+            _ => None,
+        };
+        number.map(volume_api::VolumeHealth::numbered).unwrap_or_default()
+    }
+
     /// Calls `action` with the volumes as this engine sees them.
     pub(crate) async fn with_volumes<T>(&self, action: impl AsyncFnOnce(Volumes<'_>) -> T) -> T {
         let dir_of = |volume| self.of(volume).map(|one| one.mount.dir().to_path_buf());

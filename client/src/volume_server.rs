@@ -115,6 +115,9 @@ impl<E: Engine> VolumeHandler<E> {
                 };
                 if let Some(Answer::Volume(volume)) = &mut done {
                     volume.is_fenced = guard.of(VolumeId(volume.id)).is_some_and(|one| one.mount.is_over());
+                    if matches!(request, Request::Volume { .. }) {
+                        volume.health = guard.health(VolumeId(volume.id)).await;
+                    }
                 }
                 done.ok_or_else(|| {
                     Refusal::new(ErrorCode::Invalid, "this engine does not support the request")

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use namespace::is_volume_name;
 use tonic::{Code, Request, Response, Status};
-use types::{ByteSize, Consistency};
+use types::{ByteSize, Consistency, VolumeLocality};
 use uuid::Uuid;
 use volume_api::{Answer, READ_ONLY, Request as VolumeRequest, SHARED, Settings};
 
@@ -14,23 +14,23 @@ use crate::handle::Handle;
 use crate::proto::csi::controller_server::Controller;
 use crate::proto::csi::controller_service_capability::rpc::Type as RpcType;
 use crate::proto::csi::controller_service_capability::{Rpc, Type};
-use crate::proto::csi::list_volumes_response::Entry;
+use crate::proto::csi::list_volumes_response::{Entry, VolumeStatus};
 use crate::proto::csi::validate_volume_capabilities_response::Confirmed;
 use crate::proto::csi::volume_capability::access_mode::Mode;
 use crate::proto::csi::{
     ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, ControllerGetCapabilitiesRequest,
-    ControllerGetCapabilitiesResponse, ControllerGetVolumeRequest, ControllerGetVolumeResponse,
-    ControllerModifyVolumeRequest, ControllerModifyVolumeResponse, ControllerServiceCapability,
-    CreateSnapshotRequest, CreateSnapshotResponse, CreateVolumeRequest, CreateVolumeResponse,
-    DeleteSnapshotRequest, DeleteSnapshotResponse, DeleteVolumeRequest, DeleteVolumeResponse,
-    ListSnapshotsRequest, ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse,
-    ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse, Volume,
-    controller_get_volume_response,
+    ControllerGetCapabilitiesResponse, ControllerGetVolumeHealthRequest, ControllerGetVolumeHealthResponse,
+    ControllerGetVolumeRequest, ControllerGetVolumeResponse, ControllerModifyVolumeRequest,
+    ControllerModifyVolumeResponse, ControllerServiceCapability, CreateSnapshotRequest,
+    CreateSnapshotResponse, CreateVolumeRequest, CreateVolumeResponse, DeleteSnapshotRequest,
+    DeleteSnapshotResponse, DeleteVolumeRequest, DeleteVolumeResponse, ListSnapshotsRequest,
+    ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, ValidateVolumeCapabilitiesRequest,
+    ValidateVolumeCapabilitiesResponse, Volume, controller_get_volume_response,
 };
 use crate::size::Size;
 use crate::source::Source;
 use crate::waiting::blocking;
-use crate::{parameters, snapshots};
+use crate::{health, parameters, snapshots, topology};
 
 /// The most entries in one answer to ListVolumes or ListSnapshots.
 const LISTED_MAX: usize = 1_000;
@@ -144,6 +144,8 @@ impl Controller for Volumes {
             RpcType::ListSnapshots,
             RpcType::CloneVolume,
             RpcType::ModifyVolume,
+            RpcType::VolumeCondition,
+            RpcType::GetVolumeHealth,
         ];
         let capability = |one: RpcType| ControllerServiceCapability {
             r#type: Some(Type::Rpc(Rpc { r#type: one.into() })),
@@ -193,9 +195,22 @@ impl Controller for Volumes {
         let handle = Handle::parse(&request.into_inner().volume_id)?;
         let engine = self.engine.clone();
         let volume = blocking(move || engine.find(handle)).await?;
-        let status = Some(controller_get_volume_response::VolumeStatus {});
+        let status = Some(controller_get_volume_response::VolumeStatus {
+            volume_condition: Some(health::condition(&volume)),
+        });
         let volume = Some(csi_volume(handle.cluster, &volume));
         Ok(Response::new(ControllerGetVolumeResponse { volume, status }))
+    }
+
+    async fn controller_get_volume_health(
+        &self,
+        request: Request<ControllerGetVolumeHealthRequest>,
+    ) -> Result<Response<ControllerGetVolumeHealthResponse>, Status> {
+        let (handle, engine) = (Handle::parse(&request.into_inner().volume_id)?, self.engine.clone());
+        let volume = blocking(move || engine.find(handle)).await?;
+        Ok(Response::new(ControllerGetVolumeHealthResponse {
+            volume_health: Some(health::report(handle, &volume)),
+        }))
     }
 
     async fn controller_modify_volume(
@@ -247,6 +262,8 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     }
     let modes = Access::check_all(&request.volume_capabilities)?;
     let (mut options, settings) = parameters::of_volume(&request.parameters, &request.mutable_parameters)?;
+    topology::choose_node(&mut options, &request, &modes)?;
+    let is_strict = options.locality() == VolumeLocality::Strict;
     let size = Size::parse(request.capacity_range.as_ref())?;
     let cluster = engine.cluster()?;
     let source = request.volume_content_source.as_ref().map(|source| Source::find(engine, cluster, source));
@@ -267,6 +284,12 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
         }
     })?;
     check_consistency(&volume, wanted)?;
+    if is_strict && volume.node.is_none() {
+        return Err(Status::already_exists(format!(
+            "volume {} already exists without strict locality; delete the claim and create it again",
+            volume.name
+        )));
+    }
     // A read-only clone never changes and skips the trash, so the settings of its class do not apply.
     if settings != Settings::default() && !is_read_only {
         engine.modify(volume.id, settings.changes())?;
@@ -321,6 +344,7 @@ fn csi_volume(cluster: Uuid, volume: &volume_api::Volume) -> Volume {
         volume_id: Handle { cluster, volume: volume.id }.to_string(),
         volume_context: HashMap::new(),
         content_source: None,
+        accessible_topology: volume.node.as_deref().map(topology::of_node).into_iter().collect(),
     }
 }
 
@@ -341,7 +365,11 @@ fn list(engine: &Engine, mut after: u32, most: usize) -> Result<ListVolumesRespo
     let is_more = found.len() > most;
     found.truncate(most);
     let next_token = found.last().filter(|_| is_more).map(|last| last.id.to_string()).unwrap_or_default();
-    let entries = found.iter().map(|volume| Entry { volume: Some(csi_volume(cluster, volume)) }).collect();
+    let entry = |volume: &volume_api::Volume| Entry {
+        volume: Some(csi_volume(cluster, volume)),
+        status: Some(VolumeStatus { volume_condition: Some(health::condition(volume)) }),
+    };
+    let entries = found.iter().map(entry).collect();
     Ok(ListVolumesResponse { entries, next_token })
 }
 

@@ -16,6 +16,8 @@ use crate::proto::csi::{
     VolumeContentSource,
 };
 
+#[path = "placement_tests.rs"]
+mod placement;
 #[path = "snapshot_tests.rs"]
 mod snapshots;
 

@@ -188,6 +188,10 @@ impl Handler for Fake {
                     dir: None,
                     is_fenced: false,
                     consistency: options.get(VolumeOptions::CONSISTENCY),
+                    // A clone is on the node of its source.
+                    node: (options.locality() == types::VolumeLocality::Strict)
+                        .then(|| options.node().unwrap_or("source").to_owned()),
+                    health: volume_api::VolumeHealth::Unknown,
                 };
                 let there = volumes.values().find(|volume| volume.name == name);
                 if there.is_some_and(|there| there.bytes != bytes) {

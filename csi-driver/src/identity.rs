@@ -31,6 +31,7 @@ impl Identity for Identities {
         let types = [
             Type::Service(Service { r#type: ServiceType::ControllerService.into() }),
             Type::Service(Service { r#type: ServiceType::GroupControllerService.into() }),
+            Type::Service(Service { r#type: ServiceType::VolumeAccessibilityConstraints.into() }),
             Type::VolumeExpansion(VolumeExpansion { r#type: ExpansionType::Online.into() }),
         ];
         let capabilities = types.map(|one| PluginCapability { r#type: Some(one) }).to_vec();

@@ -9,6 +9,7 @@
 //! | `snapshots`, `source` | the controller's snapshot calls; the source of a clone |
 //! | `handle`, `access`, `parameters`, `size`, `place` | validation of requests: handles, capabilities, class parameters, capacity ranges, paths |
 //! | `staged`, `published`, `table` | a volume's mount on the node, its bind mounts in pods, and the mount table |
+//! | `topology`, `health` | the node of a volume with strict locality; the health of a volume |
 //! | `group` | fsGroup |
 //! | `engine`, `waiting` | the client of the engine; blocking calls, serialized per volume |
 //! | `keeping` | the standby, which holds copies of the descriptors of all mounts |
@@ -24,6 +25,7 @@ mod fake;
 mod group;
 mod group_snapshots;
 mod handle;
+mod health;
 mod identity;
 mod keeping;
 mod node;
@@ -38,6 +40,7 @@ mod socket;
 mod source;
 mod staged;
 mod table;
+mod topology;
 mod waiting;
 
 use std::path::{Path, PathBuf};

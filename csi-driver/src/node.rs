@@ -18,16 +18,16 @@ use crate::proto::csi::node_service_capability::{Rpc, Type};
 use crate::proto::csi::volume_usage::Unit;
 use crate::proto::csi::{
     NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse,
-    NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, NodePublishVolumeRequest,
-    NodePublishVolumeResponse, NodeServiceCapability, NodeStageVolumeRequest, NodeStageVolumeResponse,
-    NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest,
-    NodeUnstageVolumeResponse, VolumeUsage,
+    NodeGetVolumeHealthRequest, NodeGetVolumeHealthResponse, NodeGetVolumeStatsRequest,
+    NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodePublishVolumeResponse, NodeServiceCapability,
+    NodeStageVolumeRequest, NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse,
+    NodeUnstageVolumeRequest, NodeUnstageVolumeResponse, VolumeUsage,
 };
 use crate::published::Pending;
 use crate::waiting::{Refused, Turns, blocking};
-use crate::{published, staged, table};
+use crate::{health, published, staged, table, topology};
 
-/// The timeout of volume statistics.
+/// The timeout of volume statistics and health.
 const STATS_WITHIN: Duration = Duration::from_secs(4);
 
 /// How often dead mounts are looked for: a failure that they cause makes kubelet's backoff longer.
@@ -56,6 +56,15 @@ impl Parts {
     fn stage(&self, handle: Handle, place: &KubeletPath<'_>, is_shared: bool) -> Result<Row, Status> {
         let stage = |tries| staged::stage(&self.engine, handle, place, is_shared, tries);
         self.refused.waiting(handle.volume, stage)
+    }
+
+    /// Looks a volume up. A single thread for each volume waits for an engine that does not answer.
+    fn describe(&self, handle: Handle) -> Result<Volume, Status> {
+        let _turn = self.asked.take_within(handle.volume, STATS_WITHIN)?;
+        match self.engine.ask_within(&VolumeRequest::Volume { volume: handle.volume }, STATS_WITHIN)? {
+            volume_api::Answer::Volume(volume) => Ok(volume),
+            other => Err(crate::engine::unexpected(&other)),
+        }
     }
 }
 
@@ -198,18 +207,29 @@ impl Node for Mounter {
                 let path = &request.volume_path;
                 return Err(Status::not_found(format!("volume {handle} is not mounted on {path:?}")));
             }
-            // A single thread for each volume waits for an engine that does not answer.
-            let _turn = parts.asked.take_within(handle.volume, STATS_WITHIN)?;
-            match parts.engine.ask_within(&VolumeRequest::Volume { volume: handle.volume }, STATS_WITHIN)? {
-                volume_api::Answer::Volume(volume) => {
-                    Ok(NodeGetVolumeStatsResponse { usage: usage(&volume) })
-                }
-                other => Err(crate::engine::unexpected(&other)),
-            }
+            let volume = parts.describe(handle)?;
+            Ok(NodeGetVolumeStatsResponse {
+                usage: usage(&volume),
+                volume_condition: Some(health::condition(&volume)),
+            })
         });
-        tokio::time::timeout(STATS_WITHIN, asked).await.unwrap_or_else(|_| {
-            Err(Status::deadline_exceeded("timed out waiting for the engine on this node"))
-        })
+        in_time(asked).await
+    }
+
+    async fn node_get_volume_health(
+        &self,
+        request: Request<NodeGetVolumeHealthRequest>,
+    ) -> Result<Response<NodeGetVolumeHealthResponse>, Status> {
+        let handle = Handle::parse(&request.into_inner().volume_id)?;
+        let asked = self.run(move |parts| {
+            if parts.engine.cluster_within(STATS_WITHIN)? != handle.cluster {
+                return Err(Status::not_found(format!("volume {handle} belongs to another cluster")));
+            }
+            Ok(NodeGetVolumeHealthResponse {
+                volume_health: Some(health::report(handle, &parts.describe(handle)?)),
+            })
+        });
+        in_time(asked).await
     }
 
     async fn node_get_capabilities(
@@ -221,6 +241,8 @@ impl Node for Mounter {
             RpcType::GetVolumeStats,
             RpcType::SingleNodeMultiWriter,
             RpcType::VolumeMountGroup,
+            RpcType::VolumeCondition,
+            RpcType::GetVolumeHealth,
         ];
         let capability =
             |one: RpcType| NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: one.into() })) };
@@ -232,8 +254,17 @@ impl Node for Mounter {
         &self,
         _: Request<NodeGetInfoRequest>,
     ) -> Result<Response<NodeGetInfoResponse>, Status> {
-        Ok(Response::new(NodeGetInfoResponse { node_id: self.0.node.clone() }))
+        let node = &self.0.node;
+        Ok(Response::new(NodeGetInfoResponse {
+            node_id: node.clone(),
+            accessible_topology: Some(topology::of_node(node)),
+        }))
     }
+}
+
+async fn in_time<T>(asked: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let answer = tokio::time::timeout(STATS_WITHIN, asked).await;
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for the engine on this node")))
 }
 
 /// Used and free bytes and inodes, as df(1) shows them in the pod.

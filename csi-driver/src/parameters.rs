@@ -41,7 +41,9 @@ pub fn of_attributes_class(parameters: &Parameters) -> Result<BTreeMap<String, S
             Status::invalid_argument(format!("{error}; remove it from the {ATTRIBUTES_CLASS}"))
         })?;
     }
-    read(parameters, ATTRIBUTES_CLASS, VOLUME_OPTIONS.iter().filter(|option| option.fixed.is_none()), &[])
+    // The node belongs to one volume, and the cluster itself may change it.
+    let is_allowed = |option: &&VolumeOption| option.fixed.is_none() && option.name != VolumeOptions::NODE;
+    read(parameters, ATTRIBUTES_CLASS, VOLUME_OPTIONS.iter().filter(is_allowed), &[])
 }
 
 /// The attributes that make the operator back up a claim of this StorageClass.

@@ -145,6 +145,11 @@ impl Backend {
         }
     }
 
+    /// The results of the background check.
+    pub(crate) fn monitor(&self) -> Arc<placement::check::Monitor> {
+        Arc::clone(&self.readability.monitor)
+    }
+
     /// The handler of administrative requests.
     pub fn admin(&self, installation: InstallationInfo) -> Admin {
         let (service, driver) = (self.service.clone(), self.driver.clone());

@@ -6,7 +6,7 @@
 //! | module | has |
 //! |---|---|
 //! | `cluster` | the `Cluster` controller: validation, pods, rollouts, drain protection, status, erasure |
-//! | `volume` | the `Volume` controller: creation, cloning, expansion, settings, rollback, deletion, recovery and restore |
+//! | `volume` | the `Volume` controller: creation, cloning, expansion, settings, health, rollback, deletion, recovery and restore |
 //! | `snapshot`, `handle` | the `Snapshot` controller; the handles of volumes and snapshots |
 //! | `gateway` | the `Gateway` controller: S3, NFS, pNFS and SMB |
 //! | `replication` | the controller of `Site` and `Replication`, and the replicator |
@@ -110,6 +110,7 @@ struct Operator {
     references: provisioner::references::Shared,
     previous_nodes: cluster::node_list::Previous,
     unmanaged: cluster::adopt::Unmanaged,
+    health: volume::health::Reported,
     /// The Leases of all nodes.
     nodes: failover::NodeLeases,
     /// What the Cluster's controller tells the controllers of other workloads.
@@ -124,6 +125,7 @@ impl Operator {
             references: provisioner::references::Shared::default(),
             previous_nodes: cluster::node_list::Previous::default(),
             unmanaged: cluster::adopt::Unmanaged::default(),
+            health: volume::health::Reported::default(),
             client,
             settings,
             metrics: Metrics::default(),
@@ -212,6 +214,7 @@ async fn lead(operator: &Arc<Operator>) {
         () = cluster::reconcile_all(Arc::clone(operator)) => {}
         () = idle::run(&operator.caches.volumes, operator) => {}
         () = volume::claims::follow(operator) => {}
+        () = volume::health::follow(operator) => {}
         () = idle::run(&operator.caches.snapshots, operator) => {}
         () = gateway::reconcile_all(Arc::clone(operator)) => {}
         () = replication::reconcile_all(Arc::clone(operator)) => {}

@@ -14,7 +14,7 @@ use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
 use uuid::Uuid;
-use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot, Volume};
+use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot, Volume, VolumeHealth};
 
 use crate::api::MANAGER;
 use crate::cluster::Report;
@@ -213,6 +213,21 @@ impl MetadataClient {
                 _ => return Err(MetadataError::unexpected()),
             }
         }
+    }
+
+    /// The health of each of these volumes. Needs feature level 2.
+    pub async fn health(&self, volumes: &[u32]) -> Result<Vec<VolumeHealth>, MetadataError> {
+        let mut all = Vec::with_capacity(volumes.len());
+        for part in volumes.chunks(message_kinds::HEALTH_VOLUMES_MAX) {
+            let head = part.iter().flat_map(|id| id.to_be_bytes()).collect();
+            let reply =
+                self.call(message_kinds::VOLUME_HEALTH, head).await.map_err(MetadataError::unavailable)?;
+            if reply.len() != part.len() {
+                return Err(MetadataError::unexpected());
+            }
+            all.extend(reply.into_iter().map(VolumeHealth::numbered));
+        }
+        Ok(all)
     }
 
     /// Removes replicas from the Raft group by member ID. The call is idempotent.

@@ -4,6 +4,7 @@
 //! process needs no certificate and no connection to the storage cluster, only access to the API server.
 
 mod deletion;
+mod locality;
 mod modify;
 pub(crate) mod references;
 mod snapshots;
@@ -151,10 +152,13 @@ impl Provisioner {
         })
     }
 
-    async fn create(&self, name: &str, bytes: u64, spec: VolumeSpec) -> Result<Answer, Refusal> {
+    async fn create(&self, name: &str, bytes: u64, mut spec: VolumeSpec) -> Result<Answer, Refusal> {
         let name = &resource_name(name);
-        if spec.source.is_some() {
-            self.check_source_is_kept(name, &spec).await?;
+        self.resolve_node(&mut spec).await?;
+        if spec.source.is_some()
+            || types::VolumeOptions::PLACEMENT.iter().any(|option| spec.fields.get(option).is_some())
+        {
+            self.check_spec_is_kept(name, &spec).await?;
         }
         let made = self.volumes().create(&PostParams::default(), &Volume::new(name, spec.clone())).await;
         let is_new = match made {
@@ -191,6 +195,14 @@ impl Provisioner {
             }
             return Err(refusal);
         }
+        if is_of_claim(&volume, spec.claim.as_deref()) && locality::is_misplaced(&volume, &spec) {
+            // The claim is not bound yet, so no pod has written to the volume.
+            self.delete(api_volume(&volume)?.id).await?;
+            let why = format!(
+                "an earlier attempt did not create Volume {name} on the selected node; creating it again"
+            );
+            return Err(Refusal::new(ErrorCode::Later, why));
+        }
         if volume.status.as_ref().and_then(|status| status.source.as_ref()) != spec.source.as_ref() {
             let why = format!(
                 "Volume {name} already exists with other content; delete the claim and create it again"
@@ -208,11 +220,13 @@ impl Provisioner {
         Ok(Answer::Volume(api_volume(&volume)?))
     }
 
-    /// Fails if the installed CRD is outdated. The API server would drop `spec.source`, and the volume would be empty.
-    async fn check_source_is_kept(&self, name: &str, spec: &VolumeSpec) -> Result<(), Refusal> {
+    /// Fails if the installed CRD is outdated. The API server would drop fields, and the volume would be empty or misplaced.
+    async fn check_spec_is_kept(&self, name: &str, spec: &VolumeSpec) -> Result<(), Refusal> {
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         match self.volumes().create(&dry_run, &Volume::new(name, spec.clone())).await {
-            Ok(volume) if volume.spec.source.is_none() => Err(outdated()),
+            Ok(volume) if volume.spec.source != spec.source || volume.spec.fields != spec.fields => {
+                Err(outdated())
+            }
             // The real request reports these.
             Err(kube::Error::Api(status)) if matches!(status.code, 409 | 422) => Ok(()),
             made => made.map(drop).map_err(api_failure),
@@ -342,6 +356,8 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
             dir: None,
             is_fenced: false,
             consistency: status.and_then(|status| status.consistency.clone()),
+            node: status.and_then(|status| status.strict_node()).map(str::to_owned),
+            health: status.map(crate::volume::health::shown).unwrap_or_default(),
         }),
         None => Err(Refusal::new(ErrorCode::Later, format!("Volume {name} has not been provisioned yet"))),
     }

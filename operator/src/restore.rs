@@ -44,6 +44,8 @@ pub struct Choices {
     pub namespace: Option<String>,
     /// Their StorageClass.
     pub storage_class: Option<String>,
+    /// The node of volumes with strict locality.
+    pub node: Option<String>,
     /// Restore what remains of a damaged or partial backup.
     pub partial: bool,
     /// Restore encrypted volumes without encryption.

@@ -7,8 +7,9 @@ use std::str::FromStr;
 use anyhow::Context;
 use k8s_api::{AccessMode, Volume};
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim,
-    PersistentVolumeClaimSpec, PersistentVolumeSpec, SecretReference, VolumeResourceRequirements,
+    CSIPersistentVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec,
+    SecretReference, VolumeNodeAffinity, VolumeResourceRequirements,
 };
 use kube::Api;
 use kube::api::ObjectMeta;
@@ -19,6 +20,9 @@ use crate::provisioner::references::{claim_of, handle_of};
 
 /// The chart's StorageClass. Kubernetes expands only claims that have a class; its parameters do not matter here.
 pub(crate) const DEFAULT_CLASS: &str = "holdfast";
+
+/// Why a volume with strict locality is refused for several nodes.
+pub(crate) const STRICT_IS_NOT_SHARED: &str = "a volume with strict locality is used on one node; choose the access mode ReadWriteOnce or ReadWriteOncePod";
 
 /// A claim, written as `NAMESPACE/NAME`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -176,6 +180,8 @@ pub(crate) fn objects(
         modes => modes,
     };
     let is_shared = modes.iter().any(|mode| mode.is_of_many_nodes());
+    let node = volume.status.as_ref().and_then(|status| status.strict_node());
+    anyhow::ensure!(node.is_none() || !is_shared, STRICT_IS_NOT_SHARED);
     let modes: Vec<String> = serde_json::from_value(json!(modes))?;
     let attributes = [(volume_api::SHARED, is_shared), (volume_api::READ_ONLY, volume.spec.read_only)];
     let attributes: BTreeMap<String, String> = attributes
@@ -190,6 +196,7 @@ pub(crate) fn objects(
             access_modes: Some(modes.clone()),
             persistent_volume_reclaim_policy: Some("Retain".into()),
             storage_class_name: Some(class.clone()),
+            node_affinity: node.map(affinity),
             // Without it, a claim of any namespace could bind to the data.
             claim_ref: Some(ObjectReference {
                 namespace: claim_namespace.clone(),
@@ -220,6 +227,17 @@ pub(crate) fn objects(
         status: None,
     };
     Ok((persistent, claim))
+}
+
+/// The affinity that keeps pods on the node of a volume with strict locality, as csi-provisioner writes it.
+fn affinity(node: &str) -> VolumeNodeAffinity {
+    let requirement = NodeSelectorRequirement {
+        key: volume_api::NODE_LABEL.into(),
+        operator: "In".into(),
+        values: Some(vec![volume_api::node_label(node)]),
+    };
+    let term = NodeSelectorTerm { match_expressions: Some(vec![requirement]), match_fields: None };
+    VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }
 }
 
 #[cfg(test)]
@@ -275,6 +293,20 @@ mod tests {
         for text in ["shop", "shop/", "/data", "a/b/c", "Shop/data", "a.b/data", "shop/-data", "shop/a..b"] {
             assert!(text.parse::<ClaimName>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_strict_volume_keeps_its_pods_on_its_node() {
+        let printed = |locality: &str, mode: &str| {
+            let spec = json!({"capacity": "1Gi", "accessModes": [mode]});
+            let status = json!({"volumeHandle": "v1.c.3", "locality": locality, "node": "node-7"});
+            let volume = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status}));
+            of("data", &volume.expect("a Volume"), None)
+        };
+        let strict = printed("strict", "ReadWriteOnce").expect("manifests");
+        assert!(strict.contains("key: topology.holdfast.io/node") && strict.contains("- node-7"), "{strict}");
+        assert!(!printed("preferred", "ReadWriteOnce").expect("manifests").contains("nodeAffinity"));
+        assert!(printed("strict", "ReadWriteMany").is_err());
     }
 
     #[test]

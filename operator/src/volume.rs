@@ -2,6 +2,7 @@
 
 pub mod claims;
 mod deletion;
+pub mod health;
 pub mod options;
 mod partition;
 mod restore;
@@ -111,6 +112,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         is_busy |= options::sync(&volume, &actual.name, service, &mut status).await;
         is_busy |= rollback::sync(&volume, actual.id, service, &mut status, Timestamp::now()).await;
         rollback::show_saved(&volume, &status, &operator).await?;
+        health::show(actual.id, is_new(&volume), &mut status, &operator.health);
     }
     set_status(&api, volume.as_ref(), &operator.known_status("Volume", &status).await).await?;
     if matches!(outcome, Outcome::Changing(_)) {
@@ -150,6 +152,10 @@ async fn provision(
         None => {
             settings::wanted(&volume.spec).check().map_err(|error| invalid(error.to_string()))?;
             let options = volume.spec.options().map_err(|error| invalid(error.to_string()))?;
+            if volume.spec.is_strict() && volume.spec.access_modes.iter().any(|mode| mode.is_of_many_nodes())
+            {
+                return Err(invalid(crate::static_pv::STRICT_IS_NOT_SHARED.to_owned()));
+            }
             match (&volume.spec.source, &volume.spec.restore_from) {
                 (None, None) => create(volume, bytes, options, service, operator).await?,
                 (None, Some(source)) => restore::run(volume, source, bytes, service, operator).await?,
@@ -177,6 +183,9 @@ async fn create(
     service: &MetadataClient,
     operator: &Operator,
 ) -> Result<volume_api::Volume, MetadataError> {
+    if volume.spec.is_strict() {
+        options.redundancy.get_or_insert(Redundancy::copies(1));
+    }
     if options.redundancy.is_none() {
         options.redundancy = Some(Redundancy::copies(default_copies(&service.cluster_id(), operator).await?));
     }
@@ -327,6 +336,8 @@ fn status(
             status.next_action =
                 warning.as_ref().map(|_| "add nodes or disks, or create a smaller volume".to_owned());
             status.message = warning;
+            // In the same write as the handle, so that no PersistentVolume is made without its node affinity.
+            status.set_strict_node(actual.node.as_deref());
             record_consistency(&mut status, volume, actual);
             record_source(&mut status, volume);
             ("Serving".to_owned(), "the volume is ready to mount".to_owned())
@@ -410,6 +421,8 @@ mod tests {
             dir: None,
             is_fenced: false,
             consistency: None,
+            node: None,
+            health: volume_api::VolumeHealth::Unknown,
         }
     }
 

@@ -26,6 +26,7 @@ pub(super) async fn restore(
         name: args.name.clone(),
         namespace: args.claim.to_namespace.clone(),
         storage_class: args.claim.storage_class.clone(),
+        node: args.options.values.get(types::VolumeOptions::NODE).cloned(),
         partial: args.partial,
         unencrypted: args.unencrypted,
     };

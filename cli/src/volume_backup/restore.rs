@@ -21,7 +21,9 @@ use crate::volume;
 
 /// Returns whether all files are complete.
 pub(super) async fn run(server: &Server, source: &Source, args: &BackupRestoreArgs) -> anyhow::Result<bool> {
-    let has_options = args.size.is_some() || args.partition.is_some() || !args.options.values.is_empty();
+    let has_options = args.size.is_some()
+        || args.partition.is_some()
+        || args.options.values.keys().any(|name| name != VolumeOptions::NODE);
     match server.kubernetes() {
         Some(_) => {
             ensure!(!has_options, "a claim gets its options from its class; choose one with --storage-class")

@@ -15,11 +15,13 @@ use identity::Name;
 use meta_client::MetaService;
 use parking_lot::Mutex;
 use placement::Driver;
+use placement::check::Monitor;
 use remote::{Metadata, node_number};
 use rpc::{BoxFuture, Rejection};
+use status::damage::Condition;
 use tokio::runtime::Handle;
 use types::{ExtentId, VolumeId};
-use volume_api::{Answer, ErrorCode, Handler, Refusal, Request};
+use volume_api::{Answer, ErrorCode, Handler, Refusal, Request, VolumeHealth};
 use volumes::{Busy, SOCKET, Volumes, failed};
 
 use crate::{Caller, FenceError, Fencing, MetaRpcService, Role};
@@ -110,6 +112,8 @@ pub struct RpcHandlers {
     pub forwarded: Arc<Forwarded>,
     /// Answers operators.
     pub volume_handler: Arc<VolumeHandler>,
+    /// Knows the health of the volumes.
+    pub monitor: Arc<Monitor>,
     /// Tells operators how the cluster does, once it is there.
     pub pages: Arc<OnceLock<Weak<dyn StatusSource>>>,
     /// Counts peers that are turned away.
@@ -142,6 +146,22 @@ impl Metadata for RpcHandlers {
                 done.await.unwrap_or_else(|error| Answer::Refused(Refusal::new(ErrorCode::Later, error)));
             serde_json::to_vec(&answer).expect("a response serializes to JSON")
         })
+    }
+
+    fn volume_health(&self, volumes: Vec<VolumeId>) -> BoxFuture<Vec<u8>> {
+        let monitor = Arc::clone(&self.monitor);
+        let health = move |volume| match monitor.stored(volume).and_then(|stored| stored.condition) {
+            Some(Condition::Healthy) => VolumeHealth::Healthy,
+            Some(Condition::Degraded) => VolumeHealth::Degraded,
+            Some(Condition::Unavailable) => VolumeHealth::Unavailable,
+            Some(Condition::Lost) => VolumeHealth::Lost,
+            Some(Condition::Unknown) | None => VolumeHealth::Unknown,
+        };
+        // Each volume is compared with the state of its disks, which adds up for a full list.
+        let all = tokio::task::spawn_blocking(move || {
+            volumes.into_iter().map(|volume| health(volume) as u8).collect::<Vec<u8>>()
+        });
+        Box::pin(async move { all.await.unwrap_or_default() })
     }
 
     fn admin(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>> {

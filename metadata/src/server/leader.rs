@@ -162,6 +162,7 @@ impl Leading {
         );
         let answers = Arc::new(RpcHandlers {
             served,
+            monitor: backend.monitor(),
             sites,
             volume_backups: backend.volume_backups(),
             forwarded: Arc::default(),

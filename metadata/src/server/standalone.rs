@@ -70,6 +70,7 @@ impl GatewayServers {
             sites::Registry::new(fencing.clone(), backend.driver.clone(), metadata.clone(), clock.clone());
         let answers = Arc::new(RpcHandlers {
             served,
+            monitor: backend.monitor(),
             sites,
             volume_backups: None,
             forwarded,

@@ -41,6 +41,9 @@ pub enum SkipReason {
     /// A volume that cannot be fenced, so that two pods might write to it.
     #[error("its volume {0} is writable and cannot be fenced, because Holdfast does not manage it")]
     Foreign(String),
+    /// No other node could run its replacement, so a fence would only discard its unsynced writes.
+    #[error("its volume {0} has strict locality, and exists only on that node")]
+    Local(String),
 }
 
 /// Indexes volumes by their claims.
@@ -65,31 +68,45 @@ pub fn controller(pod: &Pod) -> Option<&OwnerReference> {
 /// The volumes that have to be fenced before the pod is deleted; `id` is the cluster's.
 pub fn to_fence(pod: &Pod, claims: &Claims<'_>, id: Uuid) -> Result<Vec<u32>, SkipReason> {
     let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
-    let (mut ours, mut foreign) = (Vec::new(), None);
+    let (mut ours, mut obstacle) = (Vec::new(), None);
     for volume in volumes(pod) {
         let claim = claim_of(&name, volume);
         let bound = claim.and_then(|claim| claims.get(&(namespace.as_str(), claim.as_str())).copied());
         match bound.and_then(|bound| number(bound, id)) {
-            Some(number) => ours.push(number),
+            Some(number) => {
+                ours.push(number);
+                if bound.is_some_and(is_local) {
+                    obstacle = Some(SkipReason::Local(volume.name.clone()));
+                }
+            }
             None if is_harmless(volume, bound) => {}
-            None => foreign = Some(volume.name.clone()),
+            None => obstacle = Some(SkipReason::Foreign(volume.name.clone())),
         }
     }
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let wish = pod.annotations().get(ANNOTATION);
-    match (controller(pod), foreign) {
+    match (controller(pod), obstacle) {
         _ if ours.is_empty() => Err(SkipReason::UsesNone),
         _ if matches!(phase, Some("Succeeded" | "Failed")) => Err(SkipReason::HasEnded),
         _ if wish.is_some_and(|wish| wish != "enabled") => Err(SkipReason::OptedOut),
         (None, _) => Err(SkipReason::NoController),
         (Some(owner), _) if OF_NODE.contains(&owner.kind.as_str()) => Err(SkipReason::NoController),
-        (_, Some(foreign)) => Err(SkipReason::Foreign(foreign)),
+        (_, Some(obstacle)) => Err(obstacle),
         (Some(_), None) => Ok(ours),
     }
 }
 
 fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten())
+}
+
+/// Whether a volume has the node affinity of strict locality.
+fn is_local(volume: &PersistentVolume) -> bool {
+    let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    let terms = required.into_iter().flat_map(|selector| &selector.node_selector_terms);
+    terms
+        .flat_map(|term| term.match_expressions.iter().flatten())
+        .any(|one| one.key == volume_api::NODE_LABEL)
 }
 
 /// The volume's number, if it belongs to this cluster.

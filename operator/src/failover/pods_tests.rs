@@ -27,7 +27,11 @@ fn decide(volumes: &[Value], more: &Value) -> Result<Vec<u32>, SkipReason> {
     let other_cluster = csi("csi.holdfast.io", &format!("v1.{}.3", Uuid::from_u128(8)));
     let mut shared = csi("csi.example.com", "x");
     shared["accessModes"] = json!(["ReadOnlyMany"]);
+    let mut strict = ours(6);
+    let on_node = json!({"key": volume_api::NODE_LABEL, "operator": "In", "values": ["n"]});
+    strict["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}});
     let all = [
+        volume("strict", &strict),
         volume("data", &ours(3)),
         volume("log", &ours(4)),
         volume("db-0-short", &ours(5)),
@@ -80,6 +84,14 @@ fn a_pod_stays_if_a_writable_volume_cannot_be_fenced() {
         let name = other["name"].as_str().expect("a name").to_owned();
         assert_eq!(decide(&[claim("data"), other], &json!({})), Err(SkipReason::Foreign(name)));
     }
+}
+
+#[test]
+fn a_pod_stays_with_its_strict_volume() {
+    assert_eq!(
+        decide(&[claim("strict"), claim("data")], &json!({})),
+        Err(SkipReason::Local("strict".into()))
+    );
 }
 
 #[test]

@@ -181,7 +181,8 @@ impl Rounds {
 
     /// Reports once why a pod with a Holdfast volume is not moved, unless the pod opted out.
     async fn report(&mut self, pod: &Pod, node: &str, why: &SkipReason, operator: &Operator) {
-        let is_unwanted = matches!(why, SkipReason::NoController | SkipReason::Foreign(_));
+        let is_unwanted =
+            matches!(why, SkipReason::NoController | SkipReason::Foreign(_) | SkipReason::Local(_));
         if is_unwanted && self.reported.insert(pod.uid().unwrap_or_default()) {
             let message = format!("node {node} is unresponsive, but this pod cannot fail over: {why}");
             events::warn(&operator.client, events::of_pod(pod), "NoFailover", message).await;

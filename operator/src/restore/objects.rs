@@ -92,7 +92,7 @@ impl Objects {
             partial: choices.partial,
             allow_unencrypted: choices.unencrypted,
         };
-        let volume = VolumeSpec {
+        let mut volume = VolumeSpec {
             capacity: Quantity::Text(quantity(bytes)),
             fields: options(source, class, choices)?,
             access_modes: modes,
@@ -100,6 +100,7 @@ impl Objects {
             restore_from: Some(restore_from),
             ..VolumeSpec::default()
         };
+        place(&mut volume, source, choices)?;
         let claim = PersistentVolumeClaim { metadata, spec: Some(claim), status: None };
         let mut objects = Objects { name, claim, volume: Volume::new("", volume) };
         objects.name_volume(&format!("{PREFIX}{}", uuid::Uuid::new_v4().simple()));
@@ -189,6 +190,35 @@ fn as_claim(name: &ClaimName, mut saved: SavedClaim) -> SavedClaim {
         saved.annotations.insert(RELEASE_NAMESPACE.to_owned(), name.namespace.clone());
     }
     saved
+}
+
+/// Gives a volume with strict locality its node. Its claim is bound before any pod is scheduled, so the scheduler cannot choose.
+fn place(spec: &mut VolumeSpec, source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<()> {
+    let name = &source.name;
+    if !spec.is_strict() {
+        ensure!(
+            choices.node.is_none(),
+            "--node needs a StorageClass with strict locality; choose one with --storage-class"
+        );
+        // The claim's class decides, and the node in the backup may be of another cluster.
+        for option in [VolumeOptions::LOCALITY, VolumeOptions::NODE] {
+            if source.options.contains_key(VolumeOptions::NODE) && spec.fields.get(option).is_none() {
+                spec.fields.set(option, Some("none"));
+            }
+        }
+        return Ok(());
+    }
+    ensure!(
+        !spec.access_modes.iter().any(|mode| mode.is_of_many_nodes()),
+        "volume {name:?} was shared; choose a StorageClass without strict locality"
+    );
+    let of_class = spec.options()?.node().map(str::to_owned);
+    let node = choices.node.as_ref().or(of_class.as_ref()).or(source.options.get(VolumeOptions::NODE));
+    let node = node.with_context(|| {
+        format!("the StorageClass of volume {name:?} has strict locality; name its node with --node")
+    })?;
+    spec.fields.set(VolumeOptions::NODE, Some(node));
+    Ok(())
 }
 
 /// The options of the class. A class that the user has chosen also decides the options that it does not set, except for the

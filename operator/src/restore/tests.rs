@@ -26,6 +26,7 @@ fn classes() -> Value {
     json!([
         {"metadata": {"name": "secure"}, "provisioner": DRIVER, "parameters": {"Encryption": "aes-256-gcm", "backupTarget": "vault"}},
         {"metadata": {"name": "plain"}, "provisioner": DRIVER, "parameters": {"encryption": "none", "redundancy": "replica:2"}},
+        {"metadata": {"name": "local"}, "provisioner": DRIVER, "parameters": {"locality": "strict"}},
         {"metadata": {"name": "foreign"}, "provisioner": "other"},
     ])
 }
@@ -84,6 +85,22 @@ fn the_user_chooses_the_claim() {
     assert_eq!(name(false, Some("drill/old"), None), "drill/old");
     assert_eq!(name(false, Some("old"), None), "");
     assert_eq!(name(true, Some("a/old"), Some("b")), "");
+}
+
+#[test]
+fn a_strict_claim_is_restored_on_the_chosen_node_or_on_its_old_one() {
+    let node = |class: &str, old: Option<&str>, chosen: Option<&str>| {
+        let mut source = backup().volumes.remove(0);
+        source.claim.as_mut().expect("a claim").access_modes.clear();
+        source.options.extend(old.map(|node| ("node".to_owned(), node.to_owned())));
+        let choices =
+            Choices { storage_class: Some(class.into()), node: chosen.map(Into::into), ..Choices::default() };
+        objects(&source, &choices).ok().and_then(|objects| objects.volume.spec.fields.get("node").cloned())
+    };
+    assert_eq!(node("local", Some("a"), None).as_deref(), Some("a"));
+    assert_eq!(node("local", Some("a"), Some("b")).as_deref(), Some("b"));
+    assert_eq!(node("plain", Some("a"), None).as_deref(), Some("none"));
+    assert_eq!((node("local", None, None), node("plain", None, Some("b"))), (None, None));
 }
 
 #[test]

@@ -108,7 +108,18 @@ fn changes(volume: &Volume, policy: &Policy) -> BTreeMap<String, String> {
         let wanted = option.parse(text).unwrap_or_else(|_| text.clone());
         (wanted != policy.value(option)).then(|| (option.name.to_owned(), wanted))
     };
-    shown_options().filter(|option| option.fixed.is_none()).filter_map(change).collect()
+    // The leader moves a volume with preferred locality to its pod, so its `spec.node` counts only at creation.
+    let follows_pod = policy
+        .options
+        .as_ref()
+        .and_then(|options| options.get(VolumeOptions::LOCALITY))
+        .is_some_and(|locality| locality == "preferred");
+    // Without a node in the spec, the leader chooses one.
+    let ignores_node = follows_pod || volume.spec.options().is_ok_and(|options| options.node().is_none());
+    let is_applied = |option: &&VolumeOption| {
+        option.fixed.is_none() && !(ignores_node && option.name == VolumeOptions::NODE)
+    };
+    shown_options().filter(is_applied).filter_map(change).collect()
 }
 
 #[cfg(test)]

@@ -55,7 +55,10 @@ pub async fn run(
             let mut spec = request(volume, source, bytes, partition::choose(volume, operator).await?);
             if volume.spec.redundancy().is_none() {
                 // If this cluster has too few nodes for the backup's redundancy, the leader would fall back to one copy.
-                let copies = Redundancy::copies(default_copies(&service.cluster_id(), operator).await?);
+                let copies = match volume.spec.is_strict() {
+                    true => Redundancy::copies(1),
+                    false => Redundancy::copies(default_copies(&service.cluster_id(), operator).await?),
+                };
                 spec.options.insert(VolumeOptions::REDUNDANCY.to_owned(), copies.to_string());
             }
             start(spec, service).await?
@@ -72,7 +75,10 @@ pub async fn run(
         Ok(_) => return Err(MetadataError::unexpected()),
         Err(error) => return Err(later(error)),
     };
-    bind(volume, handle::format(&service.cluster_id(), actual.id, None), secret, operator).await?;
+    let volume_handle = Some(handle::format(&service.cluster_id(), actual.id, None));
+    let mut status = VolumeStatus { volume_handle, ..VolumeStatus::default() };
+    status.set_strict_node(actual.node.as_deref());
+    bind(volume, status, secret, operator).await?;
     if report.damaged > 0 {
         let message = format!(
             "{} files were not restored in full; see `kubectl holdfast backup restores`",
@@ -175,9 +181,11 @@ fn key_secret(operator: &Operator) -> Result<SecretReference, MetadataError> {
 }
 
 /// Creates the PersistentVolume, if the claim in `spec.claim` waits for it. No other claim can get it.
+///
+/// `status` has the restored volume's handle and node.
 async fn bind(
     volume: &Volume,
-    handle: String,
+    status: VolumeStatus,
     secret: Option<SecretReference>,
     operator: &Operator,
 ) -> Result<(), MetadataError> {
@@ -197,11 +205,14 @@ async fn bind(
             "the data is restored, but Holdfast has no StorageClass {class:?} for claim {name}; create it"
         ))
     })?;
-    let status = Some(VolumeStatus { volume_handle: Some(handle), ..VolumeStatus::default() });
     let binding = Binding { claim: name, class: class.name_any() };
-    let (mut pv, _) =
-        static_pv::objects(&volume.name_any(), &Volume { status, ..volume.clone() }, secret, binding)
-            .map_err(later)?;
+    let (mut pv, _) = static_pv::objects(
+        &volume.name_any(),
+        &Volume { status: Some(status), ..volume.clone() },
+        secret,
+        binding,
+    )
+    .map_err(later)?;
     make_dynamic(&mut pv, &claim, class);
     let api = Api::<PersistentVolume>::all(operator.client.clone());
     match api.create(&PostParams::default(), &pv).await {

@@ -148,6 +148,17 @@ mod tests {
     }
 
     #[test]
+    fn the_spec_does_not_take_back_a_node_that_the_leader_has_chosen() {
+        let check = |locality: &str, wanted: &str| {
+            let actual = with(actual(), "/policy", "options", json!({"locality": locality, "node": "b"}));
+            let volume =
+                with(with(volume(), "/status", "locality", json!(locality)), "/status", "node", json!("b"));
+            check(with(volume, "/spec", "node", json!(wanted)), actual, FREE)
+        };
+        assert!(check("preferred", "a") && check("none", "none") && !check("none", "a"));
+    }
+
+    #[test]
     fn a_volume_with_unfinished_work_is_not_settled() {
         let check = |volume: Value| is_settled(&serde_json::from_value(volume).expect("a Volume"));
         assert!(check(volume()));

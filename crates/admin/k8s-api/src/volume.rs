@@ -9,6 +9,9 @@ use crate::condition::{Condition, condition_list};
 use crate::option_fields::OptionFields;
 use crate::spelling::{self, cel_is_size, cel_size};
 
+/// The locality that keeps a volume on one node.
+const STRICT: &str = "strict";
+
 /// The desired state of a volume.
 #[derive(CustomResource, KubeSchema, Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[kube(
@@ -29,6 +32,7 @@ use crate::spelling::{self, cel_is_size, cel_size};
     printcolumn(name = "Redundancy", type_ = "string", json_path = ".status.redundancy"),
     printcolumn(name = "Consistency", type_ = "string", json_path = ".status.consistency"),
     printcolumn(name = "Claim", type_ = "string", json_path = ".spec.claim"),
+    printcolumn(name = "Health", type_ = "string", json_path = ".status.health"),
     printcolumn(name = "Message", type_ = "string", json_path = ".status.message"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
@@ -156,6 +160,11 @@ impl VolumeSpec {
         Ok(options)
     }
 
+    /// Whether the spec asks for strict locality.
+    pub fn is_strict(&self) -> bool {
+        self.options().is_ok_and(|options| options.locality() == types::VolumeLocality::Strict)
+    }
+
     /// The field `redundancy`.
     pub fn redundancy(&self) -> Option<&String> {
         self.fields.get(VolumeOptions::REDUNDANCY)
@@ -205,6 +214,10 @@ pub struct VolumeStatus {
     /// What to do about the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,
+    /// State of the data: `Healthy`, `Degraded` (some data lacks a copy), `Unavailable` (some data is only on disks that do not
+    /// answer) or `Lost`. Each change is also an event of the claim. Absent until the cluster has feature level 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<String>,
     /// Numeric ID of the volume in the cluster.
     #[serde(rename = "volumeID", default, skip_serializing_if = "Option::is_none")]
     pub volume_id: Option<i64>,
@@ -264,6 +277,22 @@ pub struct VolumeStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "condition_list")]
     pub conditions: Vec<Condition>,
+}
+
+impl VolumeStatus {
+    /// The node that has the volume's data, if its locality is strict.
+    pub fn strict_node(&self) -> Option<&str> {
+        let is_strict = self.fields.get(VolumeOptions::LOCALITY).is_some_and(|locality| locality == STRICT);
+        self.fields.get(VolumeOptions::NODE).filter(|_| is_strict).map(String::as_str)
+    }
+
+    /// Shows that the volume has strict locality on this node. Does nothing without a node.
+    pub fn set_strict_node(&mut self, node: Option<&str>) {
+        if node.is_some() {
+            self.fields.set(VolumeOptions::LOCALITY, Some(STRICT));
+            self.fields.set(VolumeOptions::NODE, node);
+        }
+    }
 }
 
 /// The state of a rollback.

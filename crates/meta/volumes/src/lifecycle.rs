@@ -247,6 +247,12 @@ impl Volumes<'_> {
             dir: (self.dir_of)(volume.id),
             is_fenced: false,
             consistency: volume.options.get(VolumeOptions::CONSISTENCY),
+            node: volume
+                .options
+                .node()
+                .filter(|_| volume.options.locality() == types::VolumeLocality::Strict)
+                .map(str::to_owned),
+            health: volume_api::VolumeHealth::Unknown,
         }
     }
 }

@@ -6,16 +6,20 @@
 //! docs/FORMATS/control-protocol.md describes the protocol.
 
 mod client;
+mod health;
 mod options;
 mod packet;
 mod request;
 mod server;
 mod snapshots;
+mod topology;
 
 pub use client::{AskError, Client};
+pub use health::VolumeHealth;
 pub use options::validate_changes;
 pub use request::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Secret, Settings, Snapshot, Volume};
 pub use server::{Handler, bind, serve};
+pub use topology::{NODE_LABEL, NODE_LABEL_MAX, node_label};
 
 /// The attribute of a PersistentVolume (`volumeAttributes`) that is `true` if several nodes may have the volume mounted at
 /// once. What is agreed with the kernel depends on it, so it is the same on each node for as long as the volume is there.

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use types::VolumeOptions;
 
+use crate::VolumeHealth;
+
 /// A request with the ID for the logs. Release 0.1 sends no ID and ignores it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Traced<R> {
@@ -305,6 +307,12 @@ pub struct Volume {
     /// The consistency mode of its shared mounts. `None` also means `strict`, the only mode of release 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<String>,
+    /// The node that has its data, if its locality is strict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The health of its data. An engine looks it up only for [`Request::Volume`].
+    #[serde(default, skip_serializing_if = "VolumeHealth::is_unknown")]
+    pub health: VolumeHealth,
 }
 
 /// Why something is not done.

@@ -45,6 +45,8 @@ pub const SITE_HELLO: u16 = 25;
 pub const SITE_CALL: u16 = 26;
 /// A replicator reports its work on volume backups to the leader, and gets new work.
 pub const BACKUP_WORKER: u16 = 27;
+/// The health of volumes: their IDs as four big-endian bytes each, answered with one byte for each.
+pub const VOLUME_HEALTH: u16 = 28;
 /// To an agent: the calls of a fragment store.
 pub const PUT: u16 = 32;
 /// See [`PUT`].
@@ -81,6 +83,9 @@ pub const GROW: u16 = 48;
 /// To an agent: a large call with a large answer, which tests the storage network.
 pub const ECHO: u16 = 49;
 
+/// The most volumes in one call of [`VOLUME_HEALTH`].
+pub const HEALTH_VOLUMES_MAX: usize = 1024;
+
 /// An answer with an encoded error; other answers have the kind of their request.
 pub const FAILED: u16 = 0xffff;
 
@@ -107,6 +112,7 @@ pub fn name(kind: u16) -> &'static str {
         SITE_HELLO => "site-hello",
         SITE_CALL => "site-call",
         BACKUP_WORKER => "backup-worker",
+        VOLUME_HEALTH => "volume-health",
         PUT => "put",
         REPLACE => "replace",
         FENCE => "fence",

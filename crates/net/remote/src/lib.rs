@@ -74,4 +74,4 @@ pub use relay::Relay;
 pub use replicas::Replicas;
 pub use storage_link::unreachable_storage_addresses;
 pub use uplink::Uplink;
-pub use wire::{MetadataWire, node_name, node_number};
+pub use wire::{MetadataWire, node_name, node_number, volume_health};

@@ -36,6 +36,9 @@ pub trait Metadata: Send + Sync + 'static {
     /// Handles an operator's request. Request and answer are JSON documents of the crate `volume-api`.
     fn volume_request(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>>;
 
+    /// The health of each volume, as the number of a `VolumeHealth` of the crate `volume-api`.
+    fn volume_health(&self, volumes: Vec<VolumeId>) -> BoxFuture<Vec<u8>>;
+
     /// Carries out an operator's `AdminCall` and returns the `AdminAnswer`, both JSON documents of the crate `status`.
     fn admin(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>>;
 
@@ -163,6 +166,16 @@ impl MetadataServer {
                 let done = self.metadata.volume_request(head);
                 Box::pin(async move { Ok(done.await) })
             }
+            kind::VOLUME_HEALTH => {
+                let (ids, rest) = head.as_chunks();
+                if !rest.is_empty() || ids.len() > kind::HEALTH_VOLUMES_MAX {
+                    return Err(Malformed("invalid list of volumes".into()).into());
+                }
+                let health = self
+                    .metadata
+                    .volume_health(ids.iter().map(|id| VolumeId(u32::from_be_bytes(*id))).collect());
+                Box::pin(async move { Ok(health.await) })
+            }
             kind::ADMIN => {
                 let answer = self.metadata.admin(head);
                 Box::pin(async move { Ok(answer.await) })
@@ -225,7 +238,13 @@ fn may(role: Role, kind: u16) -> bool {
         Role::Client => {
             matches!(
                 kind,
-                kind::METADATA | kind::MAP | kind::LOST | kind::BAD_COPY | kind::DISCARD | kind::NODE_NAME
+                kind::METADATA
+                    | kind::MAP
+                    | kind::LOST
+                    | kind::BAD_COPY
+                    | kind::DISCARD
+                    | kind::NODE_NAME
+                    | kind::VOLUME_HEALTH
             )
         }
         Role::Replicator => matches!(kind, kind::REPLICATOR | kind::BACKUP_WORKER) || may(Role::Client, kind),

@@ -95,6 +95,10 @@ impl Metadata for Counts {
         Box::pin(std::future::ready(document))
     }
 
+    fn volume_health(&self, volumes: Vec<types::VolumeId>) -> BoxFuture<Vec<u8>> {
+        Box::pin(std::future::ready(volumes.iter().map(|volume| volume.0 as u8).collect()))
+    }
+
     fn admin(&self, document: Vec<u8>) -> BoxFuture<Vec<u8>> {
         Box::pin(std::future::ready(document))
     }

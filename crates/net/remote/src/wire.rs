@@ -18,6 +18,9 @@ use crate::partition_calls::{Channel, PartitionCall, PartitionLinks};
 /// The timeout for looking up a node's name, which is needed only for an error message.
 const NAMED_WITHIN: Duration = Duration::from_secs(2);
 
+/// The timeout for looking up a volume's health. Kubelet waits meanwhile.
+const HEALTH_WITHIN: Duration = Duration::from_secs(1);
+
 const _: () = assert!(namespace::MESSAGE_MAX <= rpc::HEAD_MAX, "a query or an answer fits one message");
 const _: () = assert!(store::STORED_MAX as usize <= rpc::BULK_MAX, "a fragment fits one message");
 
@@ -52,6 +55,12 @@ pub async fn node_name(metadata: &Link, node: u64) -> Option<String> {
     let answer = metadata.call(call, RetryPolicy::Within(NAMED_WITHIN)).await.ok()?;
     let NodeNameDone { name } = decode(&answer.head).ok()?;
     Some(name).filter(|name| !name.is_empty())
+}
+
+/// The number of a volume's `VolumeHealth` (crate `volume-api`), or `None` if the leader does not answer in time. Needs feature level 2.
+pub async fn volume_health(metadata: &Link, volume: types::VolumeId) -> Option<u8> {
+    let call = Message { kind: kind::VOLUME_HEALTH, head: volume.0.to_be_bytes().into(), bulk: IoVec::new() };
+    metadata.call(call, RetryPolicy::Within(HEALTH_WITHIN)).await.ok()?.head.first().copied()
 }
 
 /// A node's number in metadata rows: a keyed hash of its name, stable across restarts and different in each cluster.

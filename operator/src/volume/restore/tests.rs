@@ -66,7 +66,17 @@ async fn only_the_claim_that_waits_gets_the_restored_volume() {
             "GET namespaces/shop/persistentvolumeclaims/data",
             json!({"metadata": metadata, "spec": spec}),
         );
-        (bind(&volume(), "v1.c.7".into(), Some(secret.clone()), &operator).await.is_ok(), api.changes())
+        (
+            bind(
+                &volume(),
+                k8s_api::VolumeStatus { volume_handle: Some("v1.c.7".into()), ..Default::default() },
+                Some(secret.clone()),
+                &operator,
+            )
+            .await
+            .is_ok(),
+            api.changes(),
+        )
     };
     let (is_done, changes) = bind_to(json!({"storageClassName": "fast"})).await;
     assert!(is_done && changes.is_empty());

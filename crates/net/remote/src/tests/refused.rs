@@ -21,6 +21,19 @@ async fn ask(link: &Link, kind: u16, head: &[u8]) -> Option<RefusedCode> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_may_ask_for_the_health_of_a_bounded_number_of_volumes() {
+    let cluster = Cluster::new();
+    let (_nodes, at) = metadata_with(&cluster, Arc::new(Counts::default())).await;
+    let [agent, client] = [Role::Agent, Role::Client].map(|role| cluster.link(at, Role::Metadata, role));
+    let longest = [0; 4 * kind::HEALTH_VOLUMES_MAX];
+    assert_eq!(ask(&client, kind::VOLUME_HEALTH, &longest).await, None);
+    assert_eq!(ask(&agent, kind::VOLUME_HEALTH, &[0; 4]).await, Some(RefusedCode::NotAllowed));
+    for head in [vec![0; 3], vec![0; longest.len() + 4]] {
+        assert_eq!(ask(&client, kind::VOLUME_HEALTH, &head).await, Some(RefusedCode::Malformed));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_metadata_service_counts_what_it_refuses() {
     let (cluster, counts) = (Cluster::new(), Arc::new(Counts::default()));
     let (_nodes, at) = metadata_with(&cluster, counts.clone()).await;
