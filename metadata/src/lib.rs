@@ -13,6 +13,7 @@
 //! | `changed` | which volumes have changed, and the list of all volumes in memory |
 //! | `changed_keys` | the journal of changed keys, with which a new leader continues the recovery points |
 //! | `replica` | one of several replicas: leadership and its transfer |
+//! | `stretch` | two data centers with a witness: which replica should lead |
 //! | `partitions` | the partitions other than 0: their replicas, their leaders, and routing among them |
 //! | `rpc_service` | the server for other processes: authorization by role, deduplication of retried commands |
 //! | `fencing` | fencing: releases the volumes, space and locks of a failed node |
@@ -53,6 +54,7 @@ mod service;
 mod session_ends;
 mod space;
 mod stats;
+mod stretch;
 mod tuning;
 
 pub use backup::{Backup, BackupError, Head, ReadError, Reader, Row, Totals};

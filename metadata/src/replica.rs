@@ -159,9 +159,14 @@ impl Replica {
 
     /// As [`Replica::hand_over`], but only to the replica at `address`.
     pub(crate) async fn hand_over_to(&self, address: &str) {
+        self.hand_over_to_any(&[address.to_owned()]).await;
+    }
+
+    /// As [`Replica::hand_over`], but only to a replica at one of these addresses.
+    pub(crate) async fn hand_over_to_any(&self, addresses: &[String]) {
         let members = self.replicas().1.into_iter();
         let ids: Vec<u64> =
-            members.filter(|member| member.address == address).map(|member| member.id).collect();
+            members.filter(|member| addresses.contains(&member.address)).map(|member| member.id).collect();
         self.0.partition.hand_over_to(&ids).await;
     }
 

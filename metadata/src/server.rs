@@ -9,6 +9,7 @@ mod leader;
 mod level;
 mod peers;
 pub mod standalone;
+mod stretch;
 mod superseded;
 
 use std::future::Future;
@@ -159,6 +160,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
         short_session: Default::default(),
     });
     tokio::spawn(admin::keep_reporting(Arc::downgrade(&pages)));
+    stretch::start(&pages);
     joining::start(options, &places, enrolling, &pages);
     let for_others: Arc<dyn StatusSource> = pages.clone();
     let _ = told.set(Arc::downgrade(&for_others)); // set here only
@@ -235,6 +237,9 @@ impl MetadataPages {
             };
             let service = Arc::new(service);
             tracing::info!("this replica is now the leader");
+            if stretch::has_handed_over(&self.replica, &self.common.address, &service).await {
+                continue;
+            }
             if let Err(error) = self.guard.check_first(is_failover).await {
                 return error;
             }
@@ -333,6 +338,7 @@ impl StatusSource for MetadataPages {
                 disk.device = disk.node.as_ref().and_then(|node| nodes.device_of(id, node));
             }
             let mut problems = replicas::lacking(&metadata.replicas);
+            problems.extend(stretch::complete(&mut placed, &self.replica, nodes));
             problems.extend(self.backups.warning().map(|why| Problem::new(Code::BackupAtRisk, why)));
             problems.extend(issuer.notice().map(|notice| Problem::new(Code::CaRotating, notice)));
             let metadata = MetadataReport {
@@ -416,6 +422,9 @@ impl StatusSource for MetadataPages {
                     to_its_end(async move { nodes.handle_access(&call.by, request).await }).await
                 }
                 AdminRequest::Replication(request) => self.replication(call.by, request).await,
+                AdminRequest::Stretch { .. } => {
+                    to_its_end(stretch::handle(call, Arc::clone(&self.replica), nodes)).await
+                }
                 AdminRequest::Partitions { count } => {
                     to_its_end(async move { partitions.handle(&call.by, count).await }).await
                 }

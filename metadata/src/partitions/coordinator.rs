@@ -22,6 +22,7 @@ use super::contact::{self, INTERVAL};
 use super::link::{Link, Phase};
 use super::look_up;
 use super::router::{Access, Router, Routes};
+use crate::stretch::Layout;
 use crate::{Replica, Service};
 
 /// The least time between two transfers of leadership.
@@ -258,12 +259,25 @@ impl Coordinator {
                 }
             }
             if balanced.elapsed() >= BALANCE_INTERVAL && !links.is_empty() {
-                let groups = self.groups().into_iter().map(|one| (one.number, one.replicas));
-                *self.transfer.lock() = next_transfer(&groups.collect::<Vec<_>>());
+                let mut groups: Vec<_> =
+                    self.groups().into_iter().map(|one| (one.number, one.replicas)).collect();
+                if let Some(layout) = Layout::read(&self.around.replica) {
+                    keep_leading_zone(&mut groups, |address| layout.zone_of(address));
+                }
+                *self.transfer.lock() = next_transfer(&groups);
                 balanced = Instant::now();
             }
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+}
+
+/// Leaves only the replicas in the zone of the main leader, because stretch mode needs all leaders there.
+fn keep_leading_zone<'a>(groups: &mut [(u8, Vec<ReplicaReport>)], zone_of: impl Fn(&str) -> &'a str) {
+    let mut main = groups.iter().filter(|(number, _)| *number == 0).flat_map(|(_, replicas)| replicas);
+    let zone = main.find(|one| one.state == ReplicaState::Leads).map(|one| zone_of(&one.address));
+    for (_, replicas) in groups {
+        replicas.retain(|one| Some(zone_of(&one.address)) == zone);
     }
 }
 

@@ -105,8 +105,11 @@ pub(super) async fn keep_reporting(pages: Weak<MetadataPages>) {
     let mut link: Option<(String, Replicas)> = None;
     while let Some(pages) = pages.upgrade() {
         let (who, replica) = (&pages.common.who, &pages.replica);
-        let own =
-            MemberStats { replica: Some(format!("{:016x}", replica.id())), ..stats::of_process(Some(who)) };
+        let own = MemberStats {
+            replica: Some(format!("{:016x}", replica.id())),
+            reached_replicas: super::stretch::reached_replicas(replica, &pages.common.address).await,
+            ..stats::of_process(Some(who))
+        };
         // A leader of release 0.1 would log each report as a refused call.
         let leader = replica.standing().borrow().leader.clone();
         let leader = leader.filter(|_| replica.stats().partition.feature_level > 0);
