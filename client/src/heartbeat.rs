@@ -70,6 +70,7 @@ async fn follow_options(session: &Session, extents: &Extents, clock: &dyn Clock)
             session.read(Query::Volume { volume: session.info().volume }).await
         {
             extents.follow(&volume.options);
+            extents.note_stored(volume.used);
         }
     }
 }

@@ -1,25 +1,23 @@
-//! The writer and reader of one session's extents, and the free space that it may use.
+//! The writer and reader of one session's extents.
 
-use std::pin::pin;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use codec::VolumeKey;
 use device::IoError;
-use futures_util::FutureExt;
-use futures_util::future::{Either, select};
 use namespace::ExtentRow;
 use parking_lot::{Mutex, MutexGuard};
-use store::{PutError, ReadError, Space};
+use store::{PutError, ReadError};
 use tokio::sync::watch;
-use types::{ExtentId, GroupId, PathPolicy, PathSummary, Redundancy, SessionId, VolumeId, VolumeOptions};
+use types::{
+    ExtentId, GroupId, Labels, PathPolicy, PathSummary, Redundancy, SessionId, VolumeId, VolumeOptions,
+};
 
 pub use self::read::CurrentRow;
+use self::space::LastSpace;
+use self::wanted::{Followed, KnownTargets, Seen};
 use crate::counters::Counters;
-use crate::placement::{Discarded, Group, MetadataFeatures, Placement};
-use crate::targets::{Targets, takes};
-
-/// The space reported before any disk is known. It is huge, so that no write is rejected yet.
-const UNKNOWN: Space = Space { total: 1 << 60, free: 1 << 60 };
+use crate::placement::{Discarded, MetadataFeatures, Placement};
 
 /// Why data could not be stored as an extent. Any fragments already written are garbage, and no metadata may
 /// refer to them.
@@ -138,45 +136,20 @@ pub struct Extents {
     volume: VolumeId,
     session: SessionId,
     placement: Arc<dyn Placement>,
-    options: watch::Sender<VolumeOptions>,
+    followed: watch::Sender<Followed>,
+    /// The node of this process, if it mounts the volume.
+    writer: Option<Arc<str>>,
+    /// Since when writes have found the volume's home node unavailable, by [`Placement::now`].
+    home_missed: Mutex<Option<Duration>>,
     key: OnceLock<VolumeKey>,
     counters: Mutex<Counters>,
-    /// The cached writable placement groups, for each redundancy scheme in use.
+    /// The cached writable placement groups, for each redundancy scheme and class in use.
     targets: Mutex<Vec<KnownTargets>>,
     last: Mutex<LastSpace>,
     /// Extents whose fragments the placement driver is to delete once they are settled.
     discarded: Mutex<Vec<Discarded>>,
     /// Whether large extents are encoded and checksummed on a thread pool.
     has_threads: bool,
-}
-
-/// The writable placement groups of one redundancy scheme, cached for one version of the group list.
-struct KnownTargets {
-    groups: Weak<Vec<Group>>,
-    redundancy: Option<Redundancy>,
-    targets: Targets,
-}
-
-/// A snapshot of the placement groups and the redundancy scheme to write. If no scheme is set, extents go to
-/// the replicated groups with the most copies.
-pub(crate) struct Seen {
-    groups: Arc<Vec<Group>>,
-    redundancy: Option<Redundancy>,
-    /// The redundancy that the file's path policy requests, if any.
-    label: Option<Redundancy>,
-}
-
-impl Seen {
-    /// Returns the replication scheme that any extent can fall back to if it cannot be erasure-coded.
-    fn copies(&self) -> Option<Redundancy> {
-        self.redundancy.map(Redundancy::as_copies)
-    }
-}
-
-/// The space measured the last time that any disks were writable.
-struct LastSpace {
-    now: Space,
-    grown: Space,
 }
 
 impl Extents {
@@ -195,28 +168,21 @@ impl Extents {
         copies: Option<u8>,
     ) -> Extents {
         let counters = Mutex::new(Counters::from(first_counter));
-        let options = watch::Sender::new(VolumeOptions::with_copies(copies));
-        let last = Mutex::new(LastSpace { now: UNKNOWN, grown: UNKNOWN });
-        let (targets, discarded) = (Mutex::default(), Mutex::default());
+        let followed = watch::Sender::new(Followed::new(volume, VolumeOptions::with_copies(copies), 0, None));
+        let (targets, last, discarded, home_missed) = Default::default();
         Extents {
             volume,
             session,
+            writer: placement.node(),
             placement,
-            options,
+            followed,
+            home_missed,
             key: OnceLock::new(),
             counters,
             targets,
             last,
             discarded,
             has_threads: false,
-        }
-    }
-
-    /// Updates the volume's options from its metadata. They apply to new extents. A new redundancy also
-    /// applies to writes that are waiting for a placement group, and to [`Extents::space`].
-    pub fn follow(&self, options: &VolumeOptions) {
-        if self.options.send_if_modified(|now| std::mem::replace(now, options.clone()) != *options) {
-            tracing::debug!(volume = %self.volume, ?options, "following the volume's options");
         }
     }
 
@@ -232,12 +198,12 @@ impl Extents {
 
     /// Returns whether the volume is encrypted, so that its file data must not reach a disk as plaintext.
     pub fn is_encrypted(&self) -> bool {
-        self.options.borrow().is_encrypted()
+        self.followed.borrow().options.is_encrypted()
     }
 
     /// Returns whether the volume's data is offloaded from the disks to the bucket.
     pub fn offloads(&self) -> bool {
-        self.options.borrow().tier.offloads()
+        self.followed.borrow().options.tier.offloads()
     }
 
     /// Whether uploads to the bucket will make room on the disks.
@@ -247,31 +213,30 @@ impl Extents {
 
     /// Returns the summary of the volume's per-path policies.
     pub fn paths(&self) -> PathSummary {
-        self.options.borrow().paths.clone()
+        self.followed.borrow().options.paths.clone()
     }
 
     /// Returns the redundancy for a file whose path policy requests `label`, or `None` if none is configured.
     pub fn redundancy(&self, label: Option<Redundancy>) -> Option<Redundancy> {
-        self.options.borrow().redundancy_for(label)
+        self.followed.borrow().options.redundancy_for(label)
     }
 
     /// Whether a file with this policy is deduplicated.
     pub fn deduplicates(&self, policy: PathPolicy) -> bool {
-        policy.dedupe.unwrap_or_else(|| self.options.borrow().dedupe)
+        policy.dedupe.unwrap_or_else(|| self.followed.borrow().options.dedupe)
     }
 
-    /// Computes the deduplication fingerprint of an extent's plaintext. It includes the redundancy label, so
-    /// extents with different labels never match.
+    /// Computes the deduplication fingerprint of an extent's plaintext. It includes the labels, so extents with different labels
+    /// never match.
     pub fn fingerprint(&self, row: &ExtentRow, plaintext: &[u8]) -> [u8; 32] {
-        self.fingerprint_as(row.codec.label(), plaintext)
+        self.fingerprint_as(row.codec.labels(), plaintext)
     }
 
-    /// Computes the deduplication fingerprint that an extent with this redundancy label and plaintext would
-    /// have.
-    pub fn fingerprint_as(&self, label: Option<Redundancy>, plaintext: &[u8]) -> [u8; 32] {
+    /// Computes the deduplication fingerprint that an extent with these labels and this plaintext would have.
+    pub fn fingerprint_as(&self, labels: Labels, plaintext: &[u8]) -> [u8; 32] {
         let mut fingerprint = codec::fingerprint(self.key.get(), plaintext);
-        let label = Redundancy::to_bits(label).to_le_bytes();
-        fingerprint.iter_mut().zip(label).for_each(|(byte, label)| *byte ^= label);
+        let labels = types::label_bits(labels).to_le_bytes();
+        fingerprint.iter_mut().zip(labels).for_each(|(byte, label)| *byte ^= label);
         fingerprint
     }
 
@@ -299,141 +264,6 @@ impl Extents {
     /// Returns how many extents are stored or being stored, but neither committed nor abandoned.
     pub fn in_flight(&self) -> usize {
         self.counters().in_flight()
-    }
-
-    /// Returns how much file data this process may reserve on the disks at the current replica count,
-    /// ignoring fragment headers. An erasure code counts as its replicated fallback, because any write may
-    /// have to use that. In a cluster the result is this client's share of the free space, and the call
-    /// registers it as a writer.
-    ///
-    /// While all placement groups are temporarily unwritable, this returns the last known value, so that
-    /// writes wait instead of failing.
-    pub fn space(&self) -> Space {
-        self.placement.note_write();
-        self.for_any_path(
-            self.placement.sharing().reservable(self.measured(Targets::space, |last| &mut last.now)),
-        )
-    }
-
-    /// Scales free space down for the highest replica count that any path policy requests.
-    fn for_any_path(&self, space: Space) -> Space {
-        let (options, copies) = (self.options.borrow(), |of: Redundancy| of.as_copies().width() as u64);
-        let own = options.redundancy.map_or(1, copies);
-        match options.paths.schemes.iter().copied().map(copies).max().filter(|most| *most > own) {
-            Some(most) => Space { free: space.free / most * own, ..space },
-            None => space,
-        }
-    }
-
-    /// Returns how much data this process can write in total if the disk files grow as far as they can. This
-    /// queries their filesystems, so it is too slow to call for each write.
-    pub fn grown_space(&self) -> Space {
-        let (seen, copies) = (self.seen(), self.measured(Targets::grown_space, |last| &mut last.grown));
-        let code = seen.redundancy.filter(|redundancy| redundancy.is_coded());
-        let coded = code.map(|code| self.with_targets_for(&seen, Some(code), Targets::grown_space));
-        self.placement
-            .sharing()
-            .usable(coded.filter(|coded| coded.free >= copies.free && coded.total > 0).unwrap_or(copies))
-    }
-
-    /// Scales `bytes` of free disk space down to this client's share, as [`Extents::space`] does.
-    pub fn share_of(&self, bytes: u64) -> u64 {
-        self.placement.sharing().share_of(bytes)
-    }
-
-    fn measured(
-        &self,
-        measure: fn(&mut Targets, &[Group]) -> Space,
-        part: fn(&mut LastSpace) -> &mut Space,
-    ) -> Space {
-        loop {
-            let seen = self.seen();
-            let space = self.with_targets(&seen, measure);
-            let mut last = self.last.lock();
-            let last = part(&mut last);
-            if space.total == 0 {
-                match self.placement.changed(&seen.groups).now_or_never() {
-                    None => return *last,
-                    Some(true) => continue,
-                    Some(false) => {}
-                }
-            }
-            *last = space;
-            return space;
-        }
-    }
-
-    /// If some placement group has an unreachable disk that may bring free space when it returns, waits for
-    /// the groups to change and returns `true`.
-    pub(crate) async fn room_may_come(&self, seen: &Seen) -> bool {
-        let may_take = |group: &Group| !group.is_closed() && takes(group, seen.copies());
-        seen.groups.iter().any(|group| may_take(group) && !group.is_reachable()) && self.changed(seen).await
-    }
-
-    /// Returns a snapshot of the current placement groups and the volume's redundancy.
-    fn seen(&self) -> Seen {
-        self.seen_for(None)
-    }
-
-    /// Returns a snapshot of the current placement groups, and the redundancy for a path policy that requests
-    /// `label`.
-    pub(crate) fn seen_for(&self, label: Option<Redundancy>) -> Seen {
-        Seen { groups: self.placement.groups(), redundancy: self.redundancy(label), label }
-    }
-
-    /// Like [`Placement::changed`], but also resolves when the volume's redundancy changes.
-    async fn changed(&self, seen: &Seen) -> bool {
-        let mut options = self.options.subscribe();
-        let other_redundancy =
-            pin!(options.wait_for(|now| now.redundancy_for(seen.label) != seen.redundancy).map(drop));
-        match select(other_redundancy, self.placement.changed(&seen.groups)).await {
-            Either::Left(_) => true,
-            Either::Right((has_changed, _)) => has_changed,
-        }
-    }
-
-    /// Calls `work` with the writable replicated groups of the snapshot `seen`. They are cached for the next
-    /// call.
-    fn with_targets<'a, T>(&self, seen: &'a Seen, work: impl FnOnce(&mut Targets, &'a [Group]) -> T) -> T {
-        self.with_targets_for(seen, seen.copies(), work)
-    }
-
-    fn with_targets_for<'a, T>(
-        &self,
-        seen: &'a Seen,
-        redundancy: Option<Redundancy>,
-        work: impl FnOnce(&mut Targets, &'a [Group]) -> T,
-    ) -> T {
-        let groups = Arc::downgrade(&seen.groups);
-        let mut all = self.targets.lock();
-        all.retain(|known| known.groups.ptr_eq(&groups));
-        let at = all.iter().position(|known| known.redundancy == redundancy).unwrap_or_else(|| {
-            all.push(KnownTargets { groups, redundancy, targets: Targets::of(&seen.groups, redundancy) });
-            all.len() - 1
-        });
-        work(&mut all[at].targets, &seen.groups)
-    }
-
-    /// Grows the disk files until `bytes` are free. Returns `false` if that is impossible, and does not grow
-    /// them in vain.
-    ///
-    /// While all placement groups are temporarily unwritable, this waits.
-    pub async fn make_free(&self, bytes: u64) -> bool {
-        while self.space().free < bytes {
-            let seen = self.seen();
-            let mut has_grown = false;
-            let grown = self.with_targets(&seen, Targets::grown_space);
-            if self.for_any_path(self.placement.sharing().reservable(grown)).free >= bytes {
-                for store in self.with_targets(&seen, Targets::written_disks) {
-                    has_grown |= store.grow().await;
-                }
-            }
-            let may_grow_later = !self.with_targets(&seen, Targets::can_be_written);
-            if !(has_grown || may_grow_later && self.changed(&seen).await) {
-                return false;
-            }
-        }
-        true
     }
 
     fn next_id(&self) -> Option<ExtentId> {
@@ -472,6 +302,8 @@ mod put;
 mod read;
 mod seal;
 mod shards;
+mod space;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod wanted;

@@ -8,7 +8,8 @@
 //! |---|---|
 //! | `extents`, `counters`, `pieces` | sealing, reading and discarding extents; their IDs; short extents for fragmented disks |
 //! | `placement` | placement groups, and the interface to the placement driver |
-//! | `targets`, `packing` | which groups take new extents; how to spread data over them, and how much fits |
+//! | `rule` | which groups a volume's extents must and should use; jobs and the sweep follow it too |
+//! | `targets`, `packing` | which of these groups can be written; how to spread data over them, and how much fits |
 //! | `selector` | which copy serves a read: locality, slow disks, probes and hedges |
 //! | `bucket` | reads of extents that are in the bucket |
 //! | `intents` | encryption of logged writes |
@@ -23,6 +24,7 @@ pub mod memory;
 mod packing;
 mod pieces;
 mod placement;
+mod rule;
 mod selector;
 mod sharing;
 mod targets;
@@ -36,5 +38,6 @@ pub use placement::{
     BadCopy, Discarded, FixedPlacement, Group, MetadataFeatures, Placement, Slot, Stores, find_group, join,
     min_present, min_present_stretched,
 };
+pub use rule::{Candidate, GroupPlace, Preferences, Requirements, Room, Rule};
 pub use selector::{Access, CopySelector, Locality, ReadCount, ReadStats, read_stats};
 pub use sharing::{Sharing, margin_of};

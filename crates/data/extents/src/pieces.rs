@@ -51,7 +51,7 @@ impl Extents {
         let (mut rest, mut len) = (plaintext, plaintext.len());
         loop {
             len = len.min(rest.len());
-            let seen = self.seen_for(policy.redundancy);
+            let seen = self.seen_for(policy.labels());
             let piece = match len == plaintext.len() {
                 true => buffer.clone(),
                 false => IoBuf::from_bytes(&rest[..len]),

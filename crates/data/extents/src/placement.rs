@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use namespace::{ExtentRow, GroupRow, GroupSlot, SlotState};
 use store::{BucketMover, DiskId, FragmentStore, StoreFuture};
 use types::{Epoch, ExtentId, FragmentId, FragmentKind, GroupId, LayoutId, Redundancy};
 
+use crate::rule::GroupPlace;
 use crate::selector::CopySelector;
 use crate::sharing::Sharing;
 
@@ -34,12 +36,15 @@ pub struct Group {
     /// How many slots are needed to read an extent: 1 for replication, or the number of data shards of an
     /// erasure code.
     pub needed: u8,
+    /// Where its disks are, and of what class.
+    pub place: GroupPlace,
 }
 
 /// Disks that can be reached, by their ids.
 pub type Stores = BTreeMap<DiskId, Arc<dyn FragmentStore>>;
 
-/// Builds placement groups from their metadata rows, attaching the stores of the reachable disks.
+/// Builds placement groups from their metadata rows, attaching the stores of the reachable disks. The rows do not tell the
+/// groups' places.
 pub fn join(rows: Vec<GroupRow>, stores: &Stores) -> Vec<Group> {
     let slot = |slot: GroupSlot| {
         let disk = DiskId(slot.disk);
@@ -49,6 +54,7 @@ pub fn join(rows: Vec<GroupRow>, stores: &Stores) -> Vec<Group> {
         id: row.id,
         epoch: row.epoch,
         needed: row.needed,
+        place: GroupPlace::default(),
         slots: row.slots.into_iter().map(slot).collect(),
     };
     rows.into_iter().map(group).collect()
@@ -166,6 +172,16 @@ pub trait Placement: Send + Sync + 'static {
 
     /// Notes that this process is reserving space, so that other clients count it as a writer. Called for each write.
     fn note_write(&self) {}
+
+    /// The node on which this process runs. Its mounts keep a copy there if their volume has preferred locality.
+    fn node(&self) -> Option<Arc<str>> {
+        None
+    }
+
+    /// A monotonic time. Without one, a write never waits for its volume's home node.
+    fn now(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// Placement groups that never change, for inspecting a stopped cluster and for tests.
@@ -220,7 +236,8 @@ impl Group {
     /// Creates a test group with one complete slot for each store, and numbered disk IDs.
     pub fn numbered(id: GroupId, stores: Vec<Arc<dyn FragmentStore>>) -> Group {
         let slot = |(at, store)| Slot::held(DiskId([at as u8; 16]), store);
-        Group { id, epoch: Epoch(1), slots: stores.into_iter().enumerate().map(slot).collect(), needed: 1 }
+        let slots = stores.into_iter().enumerate().map(slot).collect();
+        Group { id, epoch: Epoch(1), slots, needed: 1, place: GroupPlace::default() }
     }
 
     /// Returns the group's redundancy scheme.

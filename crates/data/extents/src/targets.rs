@@ -1,7 +1,9 @@
 //! Selects the placement groups that take new extents, and computes their free space.
 //!
 //! Work that is linear in the number of groups happens only when the groups change, a disk fails or recovers,
-//! or a disk's free space has changed by an eighth. Otherwise a call queries each disk once.
+//! or a disk's free space has changed by an eighth or has crossed a threshold of the rule. Otherwise a call queries each disk once.
+
+mod favored;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,10 +11,11 @@ use std::sync::Arc;
 
 use random::Random;
 use store::{FragmentStore, Space};
-use types::Redundancy;
 
+use self::favored::Favored;
 use crate::packing::Packing;
 use crate::placement::Group;
+use crate::rule::{Requirements, Rule};
 
 /// How many groups are drawn at random to find one with free space, before falling back to sorting all of
 /// them.
@@ -29,9 +32,10 @@ const DISKS_PER_CALL: usize = 8;
 /// filesystems.
 const CHOICES_PER_MEASUREMENT: usize = 64;
 
-/// Returns whether a group has the given redundancy. With `None`, any replicated group matches.
-pub(crate) fn takes(group: &Group, redundancy: Option<Redundancy>) -> bool {
-    redundancy.map_or(group.needed == 1, |redundancy| group.redundancy() == redundancy)
+/// Whether writers with these requirements use a group while it can be written.
+pub(crate) fn takes(group: &Group, needs: &Requirements) -> bool {
+    let (redundancy, place) = (group.redundancy(), &group.place);
+    !group.is_closed() && (needs.allows(redundancy, place) || needs.allows_as_stand_in(redundancy, place))
 }
 
 /// A writable placement group: it is not closed, and has enough present slots, all of them reachable.
@@ -42,34 +46,40 @@ struct Open {
     disks: Vec<usize>,
 }
 
-/// The placement groups that accept extents of one redundancy scheme. It stores only indexes, so that it
+/// The placement groups that accept extents with certain requirements. It stores only indexes, so that it
 /// keeps no store alive. Each method must be given the same group list that it was built from.
 pub(crate) struct Targets {
     /// For each distinct disk, the index of one group that contains it and of its slot in that group.
     disks: Vec<(usize, usize)>,
+    /// The indexes of the groups that [`takes`] accepts, in order, whether or not they can be written.
+    allowed: Vec<usize>,
+    /// Whether some of them only stand in for the required class.
+    has_stand_ins: bool,
     open: Vec<Open>,
     /// Which disks had failed when `best` was chosen.
     failed: Vec<bool>,
     best: Best,
+    /// The part of `best` that the volume's preferences select, once a write has needed it.
+    favored: Option<Favored>,
     /// The last result of [`Targets::space`], and how many more calls may return it.
     recent: (Space, usize),
     /// The bytes that each disk could grow by when it was last measured, and how many more choices may rely on that.
     growth: (Vec<u64>, usize),
 }
 
-/// The preferred placement groups, which get all extents while they have space. Groups without a failed disk
+/// The best placement groups, which get all extents while they have space. Groups without a failed disk
 /// rank first, and then those with the most present slots.
 #[derive(Default)]
 struct Best {
     /// Indexes into [`Targets::open`].
     groups: Vec<usize>,
-    /// The number of present slots in each preferred group.
+    /// The number of present slots in each best group.
     width: usize,
-    /// The distinct disks of the preferred groups, as indexes into [`Targets::disks`].
+    /// The distinct disks of the best groups, as indexes into [`Targets::disks`].
     disks: Vec<usize>,
     /// The disks of each group in turn, as indexes into `disks`.
     members: Vec<usize>,
-    /// Whether no disk of the preferred groups has failed.
+    /// Whether no disk of the best groups has failed.
     works: bool,
     /// Whether some working group has no absent slot. If so, degraded groups are not written.
     has_whole: bool,
@@ -86,12 +96,15 @@ enum Measure {
 }
 
 impl Targets {
-    /// Selects the writable groups with this redundancy. With `None`, replicated groups of any width qualify.
-    pub(crate) fn of(groups: &[Group], redundancy: Option<Redundancy>) -> Targets {
+    /// Selects the writable groups that meet these requirements.
+    pub(crate) fn of(groups: &[Group], needs: &Requirements) -> Targets {
         let (mut numbers, mut disks, mut open) = (BTreeMap::new(), Vec::new(), Vec::new());
-        for (at, group) in groups.iter().enumerate() {
-            let has_enough = group.is_reachable() && group.present().count() >= group.min_present();
-            if group.is_closed() || !has_enough || !takes(group, redundancy) {
+        let allowed: Vec<usize> = (0..groups.len()).filter(|at| takes(&groups[*at], needs)).collect();
+        let has_stand_ins =
+            needs.class.is_some() && allowed.iter().any(|at| groups[*at].place.class != needs.class);
+        for &at in &allowed {
+            let group = &groups[at];
+            if !group.is_reachable() || group.present().count() < group.min_present() {
                 continue;
             }
             let numbered = group.present().map(|(index, slot)| {
@@ -103,10 +116,15 @@ impl Targets {
             open.push(Open { at, disks: numbered.collect() });
         }
         let (failed, best, recent, growth) = Default::default();
-        Targets { disks, open, failed, best, recent, growth }
+        Targets { disks, allowed, has_stand_ins, open, failed, best, favored: None, recent, growth }
     }
 
-    /// Returns the total and free capacity of the preferred groups, in bytes of file data. Groups with a
+    /// Whether some of the groups only stand in for the required class.
+    pub(crate) fn has_stand_ins(&self) -> bool {
+        self.has_stand_ins
+    }
+
+    /// Returns the total and free capacity of the best groups, in bytes of file data. Groups with a
     /// failed disk count only if all groups have one, so that a put then reports the disk's error instead of
     /// a lack of space.
     pub(crate) fn space(&mut self, groups: &[Group]) -> Space {
@@ -119,7 +137,7 @@ impl Targets {
         space
     }
 
-    /// Returns the total and free capacity of the preferred groups if all disk files grew as far as they can.
+    /// Returns the total and free capacity of the best groups if all disk files grew as far as they can.
     pub(crate) fn grown_space(&mut self, groups: &[Group]) -> Space {
         self.measure(groups, Measure::FreeWhenGrown, |store| store.grown_space())
     }
@@ -130,64 +148,87 @@ impl Targets {
         self.best.works
     }
 
-    /// Returns the disks of the preferred groups.
+    /// Returns the disks of the best groups.
     pub(crate) fn written_disks(&mut self, groups: &[Group]) -> Vec<Arc<dyn FragmentStore>> {
         self.note_failures(groups);
         self.best.disks.iter().map(|disk| Arc::clone(self.store(groups, *disk))).collect()
     }
 
-    /// Randomly picks a preferred group, weighted so that all disks fill evenly. Returns `None` if a few
-    /// draws find no group whose disks work and have `bytes` free.
+    /// The sum of the spaces of the best groups' disks, once they have grown.
+    pub(crate) fn raw_space(&mut self, groups: &[Group]) -> Space {
+        self.note_failures(groups);
+        let spaces = self.estimate_spaces(groups);
+        let sum = |part: fn(Space) -> u64| {
+            self.best.disks.iter().map(|disk| part(spaces[*disk])).fold(0, u64::saturating_add)
+        };
+        Space { total: sum(|space| space.total), free: sum(|space| space.free) }
+    }
+
+    /// Randomly picks one of the best groups that the rule favors, weighted so that their disks fill evenly. Returns `None` if a
+    /// few draws find no group whose disks work and have `bytes` free.
     pub(crate) fn draw<'a>(
         &mut self,
         groups: &'a [Group],
+        rule: &Rule,
         bytes: u64,
         mut random: Random,
     ) -> Option<&'a Group> {
         self.note_failures(groups);
         match self.best.groups[..] {
             _ if !self.best.works => return None,
-            [only] => return Some(&groups[self.open[only].at]),
+            [only] if rule.is_indifferent() => return Some(&groups[self.open[only].at]),
             _ => {}
         }
-        let all = self.estimate_free(groups);
-        let free: Vec<u64> = self.best.disks.iter().map(|disk| all[*disk]).collect();
+        let spaces = self.estimate_spaces(groups);
+        self.note_preferences(groups, rule, &spaces);
+        let best =
+            self.favored.as_mut().and_then(|favored| favored.subset.as_mut()).unwrap_or(&mut self.best);
+        let free: Vec<u64> = best.disks.iter().map(|disk| spaces[*disk].free).collect();
         for _ in 0..DRAWS {
-            let drawn = self.best.packing(Measure::FreeWhenGrown, &free).pick(random.draw())?;
-            let members = &self.best.members[drawn * self.best.width..][..self.best.width];
+            let drawn = best.packing(Measure::FreeWhenGrown, &free).pick(random.draw())?;
+            let members = &best.members[drawn * best.width..][..best.width];
             if members.iter().all(|disk| free[*disk] >= bytes) {
-                return Some(&groups[self.open[self.best.groups[drawn]].at]);
+                return Some(&groups[self.open[best.groups[drawn]].at]);
             }
         }
         None
     }
 
-    /// All groups that an extent may be put into, in the order in which to try them: by present slots, then by free space. Those
-    /// with a failed disk come last; they are tried so that the disk is reported.
-    pub(crate) fn candidates<'a>(&mut self, groups: &'a [Group]) -> Vec<&'a Group> {
+    /// All groups that an extent may be put into, in the order in which to try them: those that the rule favors, then by present
+    /// slots, then by free space. Those with a failed disk come last; they are tried so that the disk is reported.
+    pub(crate) fn candidates<'a>(&mut self, groups: &'a [Group], rule: &Rule) -> Vec<&'a Group> {
         self.note_failures(groups);
-        let free = self.estimate_free(groups);
-        let mut candidates: Vec<&Open> =
-            self.open.iter().filter(|open| self.may_take(groups, open)).collect();
-        candidates.sort_by_cached_key(|open| {
-            let free = || open.disks.iter().map(|disk| free[*disk]);
-            (self.rank(open), Reverse((free().min(), free().sum::<u64>())), open.at)
+        let spaces = self.estimate_spaces(groups);
+        self.note_preferences(groups, rule, &spaces);
+        let favored = self.favored.as_ref().and_then(|favored| favored.subset.as_ref());
+        let mut candidates: Vec<(usize, &Open)> =
+            self.open.iter().enumerate().filter(|(_, open)| self.may_take(groups, open)).collect();
+        candidates.sort_by_cached_key(|(index, open)| {
+            let is_other = favored.is_some_and(|favored| favored.groups.binary_search(index).is_err());
+            let free = || open.disks.iter().map(|disk| spaces[*disk].free);
+            (is_other, self.rank(open), Reverse((free().min(), free().sum::<u64>())), open.at)
         });
-        candidates.into_iter().map(|open| &groups[open.at]).collect()
+        candidates.into_iter().map(|(_, open)| &groups[open.at]).collect()
     }
 
-    /// The free bytes of each disk once it has grown. A stale figure only changes the order in which groups are tried.
-    fn estimate_free(&mut self, groups: &[Group]) -> Vec<u64> {
+    /// The space of each disk once it has grown. A stale figure only changes the order in which groups are tried.
+    fn estimate_spaces(&mut self, groups: &[Group]) -> Vec<Space> {
         let stores: Vec<_> = (0..self.disks.len()).map(|disk| self.store(groups, disk)).collect();
-        let free: Vec<u64> = stores.iter().map(|store| store.space().free).collect();
+        let mut spaces: Vec<Space> = stores.iter().map(|store| store.space()).collect();
         let (growth, left) = &mut self.growth;
         if *left == 0 {
             let grown = stores.iter().map(|store| store.grown_space().free);
-            *growth = grown.zip(&free).map(|(grown, free)| grown.saturating_sub(*free)).collect();
+            *growth = grown.zip(&spaces).map(|(grown, now)| grown.saturating_sub(now.free)).collect();
             *left = CHOICES_PER_MEASUREMENT;
         }
         *left -= 1;
-        free.iter().zip(growth).map(|(free, growth)| free.saturating_add(*growth)).collect()
+        for (space, growth) in spaces.iter_mut().zip(growth) {
+            *space = Space {
+                total: space.total.saturating_add(*growth),
+                free: space.free.saturating_add(*growth),
+            };
+        }
+        spaces
     }
 
     fn measure(&mut self, groups: &[Group], free: Measure, of: fn(&dyn FragmentStore) -> Space) -> Space {
@@ -205,26 +246,29 @@ impl Targets {
         }
     }
 
-    /// Recomputes the preferred groups if a disk has failed or recovered.
+    /// Recomputes the best groups if a disk has failed or recovered.
     fn note_failures(&mut self, groups: &[Group]) {
         let failed = (0..self.disks.len()).map(|disk| self.store(groups, disk).has_failed());
         let failed: Vec<bool> = failed.collect();
         if failed == self.failed {
             return;
         }
-        self.failed = failed;
+        (self.failed, self.favored) = (failed, None);
         let has_whole = self.open.iter().any(|open| groups[open.at].is_whole() && !self.has_failed(open));
         self.best = Best { has_whole, ..Best::default() };
         let allowed = || self.open.iter().enumerate().filter(|(_, open)| self.may_take(groups, open));
-        let Some(rank @ (has_failed, Reverse(width))) = allowed().map(|(_, open)| self.rank(open)).min()
-        else {
-            return;
-        };
-        let mut best = Best { width, works: !has_failed, has_whole, ..Best::default() };
-        let mut numbers = vec![None; self.disks.len()];
-        for (index, open) in allowed().filter(|(_, open)| self.rank(open) == rank) {
+        let Some(rank @ (has_failed, _)) = allowed().map(|(_, open)| self.rank(open)).min() else { return };
+        let best = self.gather(allowed().filter(|(_, open)| self.rank(open) == rank).map(|(index, _)| index));
+        self.best = Best { works: !has_failed, has_whole, ..best };
+    }
+
+    /// Collects the disks of the groups with these ascending indexes into [`Targets::open`], which have equally many present slots.
+    fn gather(&self, indexes: impl Iterator<Item = usize>) -> Best {
+        let (mut best, mut numbers) = (Best::default(), vec![None; self.disks.len()]);
+        for index in indexes {
             best.groups.push(index);
-            for disk in &open.disks {
+            best.width = self.open[index].disks.len();
+            for disk in &self.open[index].disks {
                 let number = *numbers[*disk].get_or_insert_with(|| {
                     best.disks.push(*disk);
                     best.disks.len() - 1
@@ -232,8 +276,8 @@ impl Targets {
                 best.members.push(number);
             }
         }
-        debug_assert_eq!(best.members.len(), best.groups.len() * width, "the best groups have equal width");
-        self.best = best;
+        debug_assert_eq!(best.members.len(), best.groups.len() * best.width, "the groups have equal width");
+        best
     }
 
     fn may_take(&self, groups: &[Group], open: &Open) -> bool {

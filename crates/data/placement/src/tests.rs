@@ -49,7 +49,7 @@ impl Cluster {
             let add = Command::AddGroup { disks: vec![disk.0] };
             let Reply::Group(id) = cluster.service.run(add) else { panic!("no group") };
             let slots = vec![Slot::held(disk, Arc::clone(store) as _)];
-            cluster.groups.push(Group { id, epoch: Epoch(1), slots, needed: 1 });
+            cluster.groups.push(Group { id, epoch: Epoch(1), slots, needed: 1, place: Default::default() });
         }
         cluster
     }

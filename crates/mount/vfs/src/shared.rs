@@ -110,6 +110,7 @@ impl Vfs {
         match self.ask(Query::Volume { volume: self.volume.id() }).await? {
             Answer::Volume(volume) => {
                 self.volume.extents.follow(&volume.options);
+                self.volume.extents.note_stored(volume.used);
                 Ok(volume)
             }
             other => Err(errno::of_wrong_answer(&other)),

@@ -80,7 +80,7 @@ impl Intake {
     /// `None` if these bytes are not to be shared: they are few, or their path has turned deduplication off.
     pub fn fingerprint(&self, policy: PathPolicy, bytes: &[u8]) -> Option<Fingerprint> {
         (bytes.len() >= SHARED_MIN && policy.dedupe != Some(false))
-            .then(|| self.extents.fingerprint_as(policy.redundancy, bytes))
+            .then(|| self.extents.fingerprint_as(policy.labels(), bytes))
     }
 
     /// The older extents with these fingerprints. Each is read first, so neither a stale index nor damage replaces good data.

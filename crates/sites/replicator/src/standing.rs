@@ -166,8 +166,13 @@ mod tests {
     fn only_disks_that_must_be_written_explain_a_wait() {
         for (state, explains) in [(SlotState::In, true), (SlotState::Absent, false)] {
             let slots = vec![Slot { disk: Default::default(), state, store: None }];
-            let placement =
-                FixedPlacement::of(vec![Group { id: GroupId(1), epoch: Epoch(1), slots, needed: 1 }]);
+            let placement = FixedPlacement::of(vec![Group {
+                id: GroupId(1),
+                epoch: Epoch(1),
+                slots,
+                needed: 1,
+                place: Default::default(),
+            }]);
             assert_eq!(silent_disks(&*placement).is_some(), explains);
         }
     }

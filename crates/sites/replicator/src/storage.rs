@@ -33,8 +33,10 @@ impl Storage for LocalStorage {
         Box::pin(async move {
             let (session, placement) = (session.map(|info| info.session), Arc::clone(&self.placement));
             let extents = Extents::new(volume.id, session.unwrap_or(SessionId(0)), 1, placement, None)
-                .with_seal_threads();
+                .with_seal_threads()
+                .without_mount();
             extents.follow(&volume.options);
+            extents.note_stored(volume.used);
             if volume.options.is_encrypted() {
                 let name = String::from_utf8_lossy(&volume.name);
                 let key = self.key(volume.id, session).await;

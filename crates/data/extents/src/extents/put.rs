@@ -10,6 +10,12 @@
 //! For an erasure-coded volume, the round tries the code's groups first and falls back to whole copies. It
 //! does not fall back after a stale epoch, because a newer map may make the code work.
 //!
+//! If the groups of the extent's class are full, the round goes on to the volume's class and then to its cold class. A class that is
+//! nearly full is tried last, which leaves its remaining space to the volumes that have no other.
+//!
+//! A narrow volume with one copy should not be split because its node restarts. While its home node is unavailable, rounds therefore
+//! fail for [`HOME_PATIENCE`] before they use another node.
+//!
 //! A failed round tells the caller which disks failed and whether the failure is transient. The caller then
 //! waits for new placement groups and starts another round.
 //!
@@ -19,21 +25,28 @@
 //! them. If a disk was full, they are deleted at once, and the extent continues under a new ID. A late delete
 //! of the old ID can then never remove a committed fragment.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use checksum::{block_crcs, content_crc};
 use device::{IoBuf, IoError};
 use futures_util::future::join_all;
 use namespace::ExtentRow;
 use random::Random;
 use store::{DiskId, Put, PutError};
-use types::{BLOCK, ExtentId, FragmentKind, Redundancy};
+use types::{BLOCK, DeviceClass, ExtentId, FragmentKind, Redundancy};
 
 use super::{Extents, InFlight, SealError, Seen};
 use crate::placement::{Group, Slot};
+use crate::rule::{Room, Rule};
 use crate::targets::Targets;
 
 /// After this many placement groups have rejected a put for a stale epoch, the map is too old to try the
 /// others.
 const STALE_MAX: usize = 8;
+
+/// How long writes wait for the home node of a narrow volume with one copy.
+const HOME_PATIENCE: Duration = Duration::from_secs(60);
 
 /// An extent that is being stored.
 pub(super) struct Sealing<'a> {
@@ -110,17 +123,25 @@ impl Extents {
         sealing: &mut Sealing<'_>,
     ) -> Result<(), Unsealed> {
         let mut round = Round::default();
-        let code = seen.redundancy.map(|redundancy| redundancy.for_extent(sealing.row.stored_len));
+        let code = seen.redundancy().map(|redundancy| redundancy.for_extent(sealing.row.stored_len));
         let code = code.filter(|redundancy| redundancy.is_coded());
-        let mut is_stored = match code {
-            Some(code) => self
-                .put_as(Some(code), seen, sealing, &mut round)
-                .await
-                .filter(|is_stored| *is_stored || round.stale > 0),
-            None => None,
-        };
-        if is_stored.is_none() {
-            is_stored = self.put_as(seen.copies(), seen, sealing, &mut round).await;
+        let mut is_stored = None;
+        for class in self.classes_to_try(seen) {
+            let copies = Rule { needs: seen.copies_on(class), likes: seen.wanted.rule.likes.clone() };
+            is_stored = match code {
+                Some(_) => self
+                    .put_as(&copies.clone().with_redundancy(code), seen, sealing, &mut round)
+                    .await
+                    .filter(|is_stored| *is_stored || round.stale > 0),
+                None => None,
+            };
+            if is_stored.is_none() {
+                is_stored = self.put_as(&copies, seen, sealing, &mut round).await;
+            }
+            // Only a lack of space is a reason to use another class.
+            if is_stored != Some(false) || round.error.is_some() {
+                break;
+            }
         }
         let passes = round.stale > 0 || !round.lost.is_empty();
         let (error, passes) = match is_stored {
@@ -138,25 +159,41 @@ impl Extents {
         Err(Unsealed { error, passes, lost: round.lost })
     }
 
-    /// Tries a randomly drawn placement group with this redundancy, and then all other candidates. Returns
-    /// whether one stored the extent, or `None` if there are no candidates.
+    /// The classes that may take an extent, in the order in which to try them. A write waits for an unavailable class, so a fallback
+    /// that is unavailable comes last.
+    fn classes_to_try(&self, seen: &Seen) -> Vec<Option<DeviceClass>> {
+        let mut classes: Vec<_> = seen.classes().collect();
+        classes.sort_by_cached_key(|class| {
+            let space = self.with_targets(seen, &seen.copies_on(*class), Targets::raw_space);
+            match space.total {
+                0 if *class == seen.wanted.rule.needs.class => Room::Ample,
+                0 => Room::Unavailable,
+                _ => Room::of(space).max(Room::Crowded),
+            }
+        });
+        classes
+    }
+
+    /// Tries a randomly drawn placement group that the rule favors, and then all others that it allows. Returns
+    /// whether one stored the extent, or `None` if there are none to try now.
     async fn put_as(
         &self,
-        redundancy: Option<Redundancy>,
+        rule: &Rule,
         seen: &Seen,
         sealing: &mut Sealing<'_>,
         round: &mut Round,
     ) -> Option<bool> {
-        let (bytes, random) = (footprint(&sealing.row, redundancy), random_for(sealing.row.id));
+        let (bytes, random) = (footprint(&sealing.row, rule.needs.redundancy), random_for(sealing.row.id));
         let drawn =
-            self.with_targets_for(seen, redundancy, |targets, groups| targets.draw(groups, bytes, random));
+            self.with_targets(seen, &rule.needs, |targets, groups| targets.draw(groups, rule, bytes, random));
         let drawn = drawn.filter(|group| group.present().all(|(_, slot)| !round.lost.contains(&slot.disk)));
         if let Some(group) = drawn
-            && self.put_in(group, sealing, round).await
+            && self.put_unless_waiting(group, rule, seen, sealing, round).await?
         {
             return Some(true);
         }
-        let candidates = self.with_targets_for(seen, redundancy, Targets::candidates);
+        let candidates =
+            self.with_targets(seen, &rule.needs, |targets, groups| targets.candidates(groups, rule));
         if candidates.is_empty() {
             return None;
         }
@@ -166,11 +203,45 @@ impl Extents {
             if is_tried || round.is_hopeless() || group.present().any(|(_, slot)| is_bad(slot)) {
                 continue;
             }
-            if self.put_in(group, sealing, round).await {
+            if self.put_unless_waiting(group, rule, seen, sealing, round).await? {
                 return Some(true);
             }
         }
         Some(false)
+    }
+
+    /// Like [`Extents::put_in`], but returns `None` if the extent should wait for its volume's home node instead.
+    async fn put_unless_waiting(
+        &self,
+        group: &Group,
+        rule: &Rule,
+        seen: &Seen,
+        sealing: &mut Sealing<'_>,
+        round: &mut Round,
+    ) -> Option<bool> {
+        let is_on = |node: &Option<Arc<str>>| node.as_ref().is_some_and(|node| group.place.has_node(node));
+        let has_home = rule.keeps_to_one_node() && rule.likes.near.is_some();
+        let is_home = is_on(&rule.likes.near);
+        if has_home && !is_home && !is_on(&rule.likes.writer) && self.awaits_home(rule, seen, round) {
+            return None;
+        }
+        let is_stored = self.put_in(group, sealing, round).await;
+        if has_home && is_home && is_stored {
+            *self.home_missed.lock() = None;
+        }
+        Some(is_stored)
+    }
+
+    /// Whether a disk of the home node is unavailable, and writes have not waited long for it yet.
+    fn awaits_home(&self, rule: &Rule, seen: &Seen, round: &Round) -> bool {
+        let is_away = |group: &Group| {
+            group.held() == 0
+                || round.stale > 0
+                || group.slots.iter().any(|slot| round.lost.contains(&slot.disk))
+        };
+        let at_home = self.with_targets(seen, &rule.needs, |targets, groups| targets.at_home(groups));
+        let now = self.placement.now().filter(|_| at_home.into_iter().any(is_away));
+        now.is_some_and(|now| now.saturating_sub(*self.home_missed.lock().get_or_insert(now)) < HOME_PATIENCE)
     }
 
     /// Writes the extent to one placement group, and returns whether every present slot stored it.

@@ -37,7 +37,7 @@ impl Encoder {
             id: self.id,
             group: GroupId(0),
             layout: LayoutId(0),
-            codec: codec.labeled(self.policy.redundancy),
+            codec: codec.labeled(self.policy.redundancy).with_class(self.policy.device_class),
             plain_len: self.len as u32,
             stored_len: stored_len as u32,
             content_crc: content_crc(&block_crcs),
@@ -105,7 +105,7 @@ impl Extents {
             return Err(SealError::Length(len));
         }
         let (compression, is_encrypted) = {
-            let options = self.options.borrow();
+            let options = &self.followed.borrow().options;
             (policy.compression.unwrap_or(options.compression), options.is_encrypted())
         };
         let key = is_encrypted.then(|| self.key().cloned().ok_or(SealError::NoKey)).transpose()?;
@@ -114,7 +114,7 @@ impl Extents {
 
     async fn store(&self, policy: PathPolicy, mut sealing: Sealing<'_>) -> Result<ExtentRow, SealError> {
         loop {
-            let seen = self.seen_for(policy.redundancy);
+            let seen = self.seen_for(policy.labels());
             let Err(Unsealed { error, passes, lost }) = self.put_in_a_group(&seen, &mut sealing).await else {
                 std::mem::forget(sealing.in_flight);
                 return Ok(sealing.row);
@@ -125,8 +125,8 @@ impl Extents {
             let again = match passes {
                 true => self.changed(&seen).await,
                 false => {
-                    !Arc::ptr_eq(&seen.groups, &self.placement.groups())
-                        || seen.redundancy != self.redundancy(seen.label)
+                    let now = self.seen_for(seen.labels);
+                    !Arc::ptr_eq(&seen.groups, &now.groups) || seen.wanted != now.wanted
                 }
             };
             if !again {

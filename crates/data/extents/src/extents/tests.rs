@@ -13,9 +13,9 @@ use store::{
 use tokio::sync::Semaphore;
 use types::{Epoch, FragmentId, GroupId, SessionId, VolumeId};
 
-use super::{Extents, Group, ReadExtentError, SealError};
+use super::{Extents, ReadExtentError, SealError};
 use crate::memory::{MemoryPlacement, MemoryStore};
-use crate::placement::{FixedPlacement, Slot};
+use crate::placement::{FixedPlacement, Group, Slot};
 
 mod coded;
 mod moved;

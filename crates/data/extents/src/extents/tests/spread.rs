@@ -24,6 +24,7 @@ fn groups(disks: &[Arc<MemoryStore>], members: impl IntoIterator<Item = Vec<usiz
     let slot = |at: usize| Slot::held(DiskId((at as u128).to_be_bytes()), disks[at].clone());
     let group = |(members, id): (Vec<usize>, u32)| Group {
         needed: 1,
+        place: Default::default(),
         id: GroupId(id),
         epoch: Epoch(1),
         slots: members.into_iter().map(slot).collect(),
