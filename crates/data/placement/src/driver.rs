@@ -5,6 +5,7 @@
 
 mod bookkeeping;
 mod changes;
+mod classes;
 mod error;
 mod hints;
 mod jobs;
@@ -32,6 +33,7 @@ use hints::Hints;
 pub(crate) use jobs::{BY_CLUSTER, Progress};
 pub(crate) use options::TierMap;
 
+use crate::demand::{Demand, Pool};
 use crate::plan::{self, Step};
 use crate::presence::{AbsenceTimeouts, FragmentsStamp, Presence};
 use crate::records::Records;
@@ -77,8 +79,10 @@ pub struct Driver {
 /// The redundancies that are in use.
 #[derive(Default)]
 pub(crate) struct Schemes {
-    /// There are open groups of each of these.
-    wanted: BTreeSet<Redundancy>,
+    /// What has open groups.
+    pub(crate) demand: Arc<Demand>,
+    /// When a volume last asked for each of the pools that have a class.
+    last_asked: BTreeMap<Pool, Duration>,
     /// The options of all volumes.
     pub(crate) volumes: BTreeMap<VolumeId, types::VolumeOptions>,
     /// The volumes whose extents each clone may share.
@@ -299,7 +303,21 @@ impl Driver {
     /// when a volume with it is created.
     pub async fn provide(&self, redundancy: Redundancy) -> Result<(), DriverError> {
         let _changing = self.changing.lock().await;
-        self.redundancy.lock().wanted.extend([redundancy, redundancy.as_copies()]);
+        Arc::make_mut(&mut self.schemes().demand).add_pool(Pool::any(redundancy));
+        self.take(&[Step::Draw]).await
+    }
+
+    /// As [`Driver::provide`], for all redundancies and classes of a volume with these options, or for its node if it is strict.
+    pub async fn provide_for(&self, options: &types::VolumeOptions) -> Result<(), DriverError> {
+        self.provide_for_all(&[options]).await
+    }
+
+    pub(crate) async fn provide_for_all(&self, volumes: &[&types::VolumeOptions]) -> Result<(), DriverError> {
+        let _changing = self.changing.lock().await;
+        let mut demand = Demand::clone(&self.schemes().demand);
+        let (default, now) = (Redundancy::copies(self.default_copies()), self.elapsed());
+        volumes.iter().for_each(|options| demand.add_volume(options, default));
+        self.schemes().set_demand(demand, now);
         self.take(&[Step::Draw]).await
     }
 
@@ -379,11 +397,18 @@ impl Driver {
 
     /// The cluster as it is known now. Reads no rows.
     pub(crate) fn view(&self) -> View {
-        let (state, schemes) = (self.state(), self.redundancy.lock().wanted.clone());
+        let (state, demand) = (self.state(), Arc::clone(&self.schemes().demand));
         let (now, wall) = (self.elapsed(), self.wall());
         let (records, mut presence) = (self.records(), self.presence());
         presence.note(now);
-        View::new(Sources { state: &state, records: &records, presence: &presence, schemes, now, wall })
+        View::new(Sources {
+            state: &state,
+            records: &records,
+            presence: &presence,
+            demand: &demand,
+            now,
+            wall,
+        })
     }
 
     /// The disks that can be reached, those without a slot among them.
@@ -406,7 +431,12 @@ impl Driver {
         let (totals, free) = nodes.into_values().unzip();
         let space =
             store::Space { total: extents::capacity(totals, copies), free: extents::capacity(free, copies) };
-        (space, view.disks.iter().all(|disk| disk.in_slots == 0 || disk.works && view.is_in_use(disk)))
+        (
+            space,
+            view.disks
+                .iter()
+                .all(|disk| disk.in_slots == 0 || disk.is_abandoned() || disk.works && view.is_in_use(disk)),
+        )
     }
 
     /// The number of copies of volumes that set none. In a cluster their mounts write to the widest groups, and the

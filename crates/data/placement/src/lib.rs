@@ -12,7 +12,7 @@
 //! | `plan` | the decisions: groups, rebuilds, moves, node drains, balance and tiers |
 //! | `paths`, `family` | the policies of directories and files; the redundancy of data that clones share |
 //! | `offload`, `temperature` | the border to the bucket sync; the temperature of extents |
-//! | `provisioner` | groups for the redundancy of new volumes |
+//! | `demand`, `provisioner` | the groups that volumes need; defaults and groups for new volumes |
 //! | `backfill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
@@ -28,6 +28,7 @@ mod background;
 pub mod check;
 mod cleanup;
 mod copies;
+mod demand;
 mod driver;
 mod family;
 mod jobs;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `slots` | which slots turn Absent, return or are rebuilt on other disks |
 //! | `groups`, `draw` | which groups are added, opened and closed |
+//! | `pinned` | the same for the groups of strict volumes |
 //! | `moves` | which slots move while their disk still works, and which groups are emptied extent by extent |
 //! | `targets` | which disk gets a slot, and which group gets extents |
 //! | `release` | whether the data survives the loss of a node |
@@ -14,6 +15,7 @@ pub(crate) mod balance;
 mod draw;
 mod groups;
 pub(crate) mod moves;
+mod pinned;
 pub(crate) mod release;
 mod slots;
 pub(crate) mod targets;
@@ -21,6 +23,7 @@ pub(crate) mod tiers;
 
 use namespace::Command;
 
+pub(crate) use draw::{can_form_group, groups_max};
 pub(crate) use slots::stuck_slots;
 
 use crate::view::View;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use extents::Stores;
 use store::{DiskId, FragmentStore, Space};
-use types::GroupId;
+use types::{DeviceClass, GroupId};
 
 /// How long a disk gets no new slots after it has refused a write for lack of space.
 const FULL_FOR: Duration = Duration::from_secs(30);
@@ -23,6 +23,14 @@ pub struct FragmentsStamp {
     pub writes: u64,
     /// The disk's free bytes.
     pub free: u64,
+}
+
+/// What an agent says about the class of a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ClassReport {
+    pub(crate) class: DeviceClass,
+    /// Whether the agent's configuration states it. Otherwise it was detected.
+    pub(crate) is_stated: bool,
 }
 
 /// The space that each group takes on a disk.
@@ -72,6 +80,8 @@ pub(crate) struct Presence {
     last_report: Duration,
     /// Disks that clients could not write to and that were not seen since the start.
     missed: BTreeSet<DiskId>,
+    /// The last report about each disk's class. The first one precedes the disk's arrival.
+    classes: BTreeMap<DiskId, ClassReport>,
 }
 
 struct Seen {
@@ -107,7 +117,16 @@ impl Seen {
 
 impl Presence {
     pub(crate) fn new(patience: Option<AbsenceTimeouts>, started: Duration) -> Presence {
-        Presence { patience, started, last_report: started, disks: BTreeMap::new(), missed: BTreeSet::new() }
+        let (disks, missed, classes) = Default::default();
+        Presence { patience, started, last_report: started, disks, missed, classes }
+    }
+
+    pub(crate) fn class(&self, disk: DiskId) -> Option<ClassReport> {
+        self.classes.get(&disk).copied()
+    }
+
+    pub(crate) fn set_class(&mut self, disk: DiskId, report: ClassReport) {
+        self.classes.insert(disk, report);
     }
 
     /// Adds a disk; `false` if nothing has changed.
@@ -172,6 +191,7 @@ impl Presence {
     pub(crate) fn forget(&mut self, disk: DiskId) {
         self.disks.retain(|known, seen| *known != disk || seen.store.is_some());
         self.missed.remove(&disk);
+        self.classes.remove(&disk);
     }
 
     /// Notes the answer to a request that was sent at `asked`.

@@ -8,9 +8,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use status::admin::{JobReport, JobState, NodeState};
 use store::DiskId;
-use types::Redundancy;
-use types::{ExtentId, VolumeId};
+use types::{DeviceClass, ExtentId, Redundancy, VolumeId};
 use uuid::Uuid;
+
+use crate::presence::{ClassReport, Presence};
 
 const DISK: &str = "disk/";
 const NODE: &str = "node/";
@@ -38,6 +39,29 @@ pub(crate) struct DiskRecord {
     pub(crate) draining: bool,
     /// When it last worked, in seconds since 1970, while it is given up.
     pub(crate) absent_since: Option<u64>,
+    /// Its [`reported_class`], which counts while the disk is away.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) class: Option<String>,
+    /// The class that an administrator has given it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) class_override: Option<String>,
+}
+
+/// The class that the configuration of a disk's agent states, or else the one that was detected first. A later detection does not
+/// count, so that a new kernel or hypervisor moves no data.
+pub(crate) fn reported_class(records: &Records, presence: &Presence, disk: DiskId) -> Option<DeviceClass> {
+    let recorded = records.disks.get(&disk).and_then(|record| DeviceClass::parse(record.class.as_deref()?));
+    match presence.class(disk) {
+        Some(ClassReport { class, is_stated }) if is_stated || recorded.is_none() => Some(class),
+        _ => recorded,
+    }
+}
+
+/// The class of a disk: the administrator's, or else the [`reported_class`].
+pub(crate) fn class_of(records: &Records, presence: &Presence, disk: DiskId) -> Option<DeviceClass> {
+    let chosen =
+        records.disks.get(&disk).and_then(|record| DeviceClass::parse(record.class_override.as_deref()?));
+    chosen.or_else(|| reported_class(records, presence, disk))
 }
 
 /// The settings and the state of a storage node.

@@ -2,19 +2,22 @@
 
 mod stretch;
 
+mod pools;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use extents::{Group, Slot};
+use extents::{Group, GroupPlace, Slot};
 use namespace::{PlacementState, SlotState};
 use status::admin::{JobState, NodeState};
 use status::stretch::Stretch;
 use store::{DiskId, FragmentStore, Space};
-use types::{BLOCK, EXTENT_MAX, Epoch, GroupId, Redundancy};
+use types::{BLOCK, DeviceClass, EXTENT_MAX, Epoch, GroupId, Redundancy};
 
+use crate::demand::{Demand, Pool};
 use crate::presence::{Presence, Successors, Usage};
-use crate::records::{Goal, NodeRecord, Records};
+use crate::records::{Goal, NodeRecord, Records, class_of};
 
 /// Moves leave this fraction of a disk free for applications, but at most [`RESERVE_MAX`].
 const RESERVE_DIVISOR: u64 = 32;
@@ -34,8 +37,14 @@ pub(crate) struct View {
     pub(crate) is_settled: bool,
     /// The state of the rebalance job, unless there is none.
     pub(crate) rebalance: Option<JobState>,
-    /// The redundancies that volumes write with.
+    /// The pools that volumes write to.
+    pub(crate) pools: BTreeSet<Pool>,
+    /// The redundancies of these pools.
     pub(crate) schemes: BTreeSet<Redundancy>,
+    /// The nodes that have strict volumes.
+    pub(crate) strict_nodes: BTreeSet<usize>,
+    /// The classes that volumes ask for.
+    pub(crate) classes: BTreeSet<DeviceClass>,
     /// Sorted by ID.
     pub(crate) disks: Vec<DiskView>,
     /// Sorted by name.
@@ -53,6 +62,8 @@ pub(crate) struct DiskView {
     /// Unknown only at feature level 0, for a disk that this driver has not seen.
     pub(crate) node: Option<usize>,
     pub(crate) size: u64,
+    /// `None` until an agent reports it. Agents of release 0.2 never do.
+    pub(crate) class: Option<DeviceClass>,
     pub(crate) is_retired: bool,
     /// `None` while it cannot be reached.
     pub(crate) store: Option<Arc<dyn FragmentStore>>,
@@ -74,6 +85,8 @@ pub(crate) struct DiskView {
     /// The number of the disk's slots in any state, including slots that are moving to it.
     pub(crate) slots: usize,
     pub(crate) in_slots: usize,
+    /// How many of its `slots` belong to pinned groups.
+    pub(crate) pinned_slots: usize,
     /// The bytes that the disk has yet to receive for its slots.
     pub(crate) incoming: u64,
 }
@@ -91,6 +104,8 @@ pub(crate) struct GroupView {
     /// The number of slots needed to read the data.
     pub(crate) needed: u8,
     pub(crate) is_closed: bool,
+    /// Its class, its nodes, and whether it is pinned.
+    pub(crate) place: GroupPlace,
     pub(crate) successor: Option<SuccessorView>,
     /// The space that one slot takes: as last reported, or estimated.
     pub(crate) bytes: u64,
@@ -115,7 +130,7 @@ pub(crate) struct Sources<'a> {
     pub(crate) state: &'a PlacementState,
     pub(crate) records: &'a Records,
     pub(crate) presence: &'a Presence,
-    pub(crate) schemes: BTreeSet<Redundancy>,
+    pub(crate) demand: &'a Demand,
     /// The driver's monotonic time.
     pub(crate) now: Duration,
     /// Seconds since 1970.
@@ -151,7 +166,10 @@ impl View {
             is_cluster: presence.is_cluster(),
             is_settled: false,
             rebalance,
-            schemes: sources.schemes,
+            pools: BTreeSet::new(),
+            schemes: BTreeSet::new(),
+            strict_nodes: BTreeSet::new(),
+            classes: BTreeSet::new(),
             disks,
             nodes,
             groups: Vec::new(),
@@ -159,7 +177,15 @@ impl View {
             stretch: records.get(crate::Driver::STRETCH_RECORD),
         };
         view.add_groups(state);
-        let has_reported = |disk: &DiskView| disk.in_slots == 0 || presence.node(disk.id).is_some();
+        view.add_demand(sources.demand);
+        // The lost node of a strict volume must not delay every new leader.
+        let was_given_up =
+            |disk: &DiskView| records.disks.get(&disk.id).is_some_and(|record| record.absent_since.is_some());
+        let has_reported = |disk: &DiskView| {
+            disk.in_slots == 0
+                || presence.node(disk.id).is_some()
+                || (disk.has_only_pinned_slots() && was_given_up(disk))
+        };
         view.is_settled = presence.has_waited(now) || view.disks.iter().all(has_reported);
         let in_use = view.disks.iter().filter(|disk| view.is_in_use(disk)).filter_map(|disk| disk.node);
         for node in in_use.collect::<BTreeSet<_>>() {
@@ -171,11 +197,19 @@ impl View {
     }
 
     fn add_groups(&mut self, state: &PlacementState) {
+        let names: Vec<Arc<str>> = self.nodes.iter().map(|node| node.name.as_str().into()).collect();
         for row in &state.groups {
             let slots = row.slots.iter();
             let slots = slots.filter_map(|slot| {
                 Some(SlotView { disk: self.find_disk(DiskId(slot.disk))?, state: slot.state })
             });
+            let slots: Vec<SlotView> = slots.collect();
+            let is_pinned = state.pinned.binary_search(&row.id).is_ok();
+            let disks = slots.iter().map(|slot| &self.disks[slot.disk]);
+            let place = GroupPlace::of(
+                is_pinned,
+                disks.map(|disk| (disk.node.map(|at| Arc::clone(&names[at])), disk.class)),
+            );
             let closed =
                 state.closed.binary_search_by_key(&row.id, |(id, _)| *id).ok().map(|at| state.closed[at].1);
             let successor = closed.flatten().and_then(|successor| {
@@ -187,18 +221,21 @@ impl View {
             let group = GroupView {
                 id: row.id,
                 epoch: row.epoch,
-                slots: slots.collect(),
+                slots,
                 needed: row.needed,
                 is_closed: closed.is_some(),
+                place,
                 successor,
                 bytes: 0,
                 is_measured: false,
             };
+            for disk in group.disks().chain(successor.map(|successor| successor.disk)) {
+                self.disks[disk].slots += 1;
+                self.disks[disk].pinned_slots += usize::from(is_pinned);
+            }
             for slot in &group.slots {
-                self.disks[slot.disk].slots += 1;
                 self.disks[slot.disk].in_slots += usize::from(slot.state == SlotState::In);
             }
-            successor.iter().for_each(|successor| self.disks[successor.disk].slots += 1);
             self.groups.push(group);
         }
         let reporting: Vec<usize> =
@@ -272,6 +309,7 @@ impl View {
     /// Whether a disk is meant to store data, even if it is absent now.
     pub(crate) fn is_in_use(&self, disk: &DiskView) -> bool {
         !disk.is_retired
+            && !disk.is_abandoned()
             && !disk.is_leaving()
             && self.node_state(disk) == NodeState::Active
             && self.is_in_data_zone(disk)
@@ -336,6 +374,7 @@ impl View {
             epoch: group.epoch,
             slots: group.slots.iter().map(slot).collect(),
             needed: group.needed,
+            place: group.place.clone(),
         }
     }
 }
@@ -377,6 +416,7 @@ impl DiskView {
             id,
             node: None,
             size,
+            class: class_of(records, presence, id),
             is_retired,
             store: presence.store(id),
             works,
@@ -390,6 +430,7 @@ impl DiskView {
             job: None,
             slots: 0,
             in_slots: 0,
+            pinned_slots: 0,
             incoming: 0,
         }
     }
@@ -402,6 +443,15 @@ impl DiskView {
     /// Whether a job searches other disks for its data in order to retire it.
     pub(crate) fn is_failing(&self) -> bool {
         matches!(self.job, Some((Goal::Fail { .. }, _)))
+    }
+
+    fn has_only_pinned_slots(&self) -> bool {
+        self.pinned_slots > 0 && self.pinned_slots == self.slots
+    }
+
+    /// Whether it counts as lost, and is still known only because its pinned groups cannot be rebuilt. Nothing waits for it.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.successors == Successors::Any && self.has_only_pinned_slots()
     }
 
     pub(crate) fn used(&self) -> u64 {

@@ -15,6 +15,7 @@ impl Driver {
     /// The caller holds `changing`.
     pub(super) async fn update_records(&self) -> Result<(), DriverError> {
         let view = self.view();
+        self.record_classes(&view).await?;
         if view.level == 0 || !view.is_cluster {
             return Ok(());
         }
@@ -55,15 +56,16 @@ impl Driver {
             self.presence().forget(disk.id);
             return Ok(());
         }
-        let Some(node) = disk.node else { return Ok(()) };
+        if disk.node.is_none() {
+            return Ok(());
+        }
         let since = known.as_ref().and_then(|known| known.absent_since);
         let absent_since = match (disk.works, disk.is_given_up) {
             (true, _) => None,
             (false, true) => since.or(Some(self.wall().saturating_sub(disk.absent_for.as_secs()))),
             (false, false) => since,
         };
-        let record =
-            DiskRecord { node: view.nodes[node].name.clone(), draining: disk.is_draining, absent_since };
+        let record = DiskRecord { draining: disk.is_draining, absent_since, ..self.disk_record(view, disk) };
         if known.as_ref() != Some(&record) {
             self.put_record(&disk_key(disk.id), &record).await?;
         }
@@ -118,8 +120,7 @@ impl Driver {
         disk: &DiskView,
         draining: bool,
     ) -> Result<(), DriverError> {
-        let node = disk.node.map_or_else(|| disk.id.to_string(), |node| view.nodes[node].name.clone());
-        let known = self.records().disks.get(&disk.id).cloned().unwrap_or_default();
-        self.put_record(&disk_key(disk.id), &DiskRecord { node, draining, ..known }).await
+        let record = DiskRecord { draining, ..self.disk_record(view, disk) };
+        self.put_record(&disk_key(disk.id), &record).await.inspect(|()| self.publish())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_client::VolumeWatch;
@@ -10,10 +11,14 @@ use status::stretch::Stretch;
 use types::{Errno, Redundancy, Tier, VolumeId, VolumeOptions};
 
 use super::{Driver, DriverError, Schemes};
+use crate::demand::{Demand, Pool};
 use crate::records::Goal;
 
 /// The volumes whose ancestors are read concurrently.
 const READS_AT_ONCE: usize = 64;
+
+/// How long a class keeps its groups open after the last volume has stopped asking for it. Mounts notice a change a little later.
+const CLASS_KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// The tier and the cold redundancy of volumes, as they apply to the extents that each has written.
 pub(crate) type TierMap = BTreeMap<VolumeId, (Tier, Option<Redundancy>)>;
@@ -38,8 +43,8 @@ pub(super) struct Followed {
     unread: BTreeSet<VolumeId>,
     /// The volumes without an explicit redundancy, which may need the default recorded.
     unset: BTreeSet<VolumeId>,
-    /// All their redundancies; `None` is the default.
-    redundancies: BTreeSet<Option<Redundancy>>,
+    /// What they need, and the default redundancy for which that was computed.
+    demand: (Demand, Option<Redundancy>),
     /// Whether there is a change that has not been applied to [`Schemes`] yet.
     is_ahead: bool,
 }
@@ -51,12 +56,20 @@ impl Driver {
         // of which nothing can be read.
         let mut followed = std::mem::take(&mut self.schemes().followed);
         self.follow(&mut followed).await?;
-        let (wanted, default) = (self.wanted(&followed), Redundancy::copies(self.default_copies()));
-        let mut schemes = self.schemes();
-        schemes.wanted = wanted;
-        if std::mem::take(&mut followed.is_ahead) {
-            followed.publish(&mut schemes, default);
+        let default = Redundancy::copies(self.default_copies());
+        {
+            let (mut schemes, is_ahead) = (self.schemes(), std::mem::take(&mut followed.is_ahead));
+            if is_ahead {
+                followed.publish(&mut schemes, default);
+            }
+            if is_ahead || followed.demand.1 != Some(default) {
+                followed.demand = (Demand::default(), Some(default));
+                schemes.volumes.values().for_each(|options| followed.demand.0.add_volume(options, default));
+            }
         }
+        let (demand, now) = (self.demand(&followed, default), self.elapsed());
+        let mut schemes = self.schemes();
+        schemes.set_demand(demand, now);
         schemes.followed = followed;
         Ok(())
     }
@@ -86,10 +99,6 @@ impl Driver {
         let is_stretched = self.is_stretched() && self.default_copies() >= Stretch::COPIES;
         if is_stretched || (self.patience.is_none() && self.level() > 0) {
             self.set_defaults(followed).await?;
-        }
-        if followed.is_ahead {
-            followed.redundancies =
-                followed.volumes.values().flat_map(|(options, _)| options.redundancies()).collect();
         }
         Ok(())
     }
@@ -135,25 +144,38 @@ impl Driver {
         Ok(())
     }
 
-    /// The redundancies that need open groups.
-    fn wanted(&self, followed: &Followed) -> BTreeSet<Redundancy> {
-        let default = Redundancy::copies(self.default_copies());
-        let mut wanted: BTreeSet<_> =
-            followed.redundancies.iter().map(|one| one.unwrap_or(default)).collect();
-        if self.patience.is_none() && (self.level() == 0 || wanted.is_empty()) {
-            wanted.insert(Redundancy::of_group(self.copies, 1));
+    /// What needs open groups: the volumes, and the jobs that are under way.
+    fn demand(&self, followed: &Followed, default: Redundancy) -> Demand {
+        let mut demand = followed.demand.0.clone();
+        if self.patience.is_none() && (self.level() == 0 || demand.pools.is_empty()) {
+            demand.add_pool(Pool::any(Redundancy::of_group(self.copies, 1)));
         }
-        wanted.extend(self.is_stretched().then(|| Redundancy::copies(Stretch::COPIES)));
         if self.is_restoring() {
-            wanted.extend(&self.hints().found_schemes);
+            self.hints().found_schemes.iter().for_each(|scheme| demand.add_pool(Pool::any(*scheme)));
         }
         // Mounts write with the old redundancy until they notice a change.
         for job in self.records().active_jobs() {
-            if let Goal::Redundancy { from, to, .. } = job.goal {
-                wanted.extend([from, to]);
+            if let Goal::Redundancy { volume, from, to } = job.goal {
+                let known = followed.volumes.get(&VolumeId(volume));
+                let mut options = known.map(|(options, _)| options.clone()).unwrap_or_default();
+                for scheme in [from, to] {
+                    options.redundancy = Some(scheme);
+                    demand.add_volume(&options, default);
+                }
             }
         }
-        wanted.into_iter().flat_map(|redundancy| [redundancy, redundancy.as_copies()]).collect()
+        demand
+    }
+}
+
+impl Schemes {
+    /// Replaces the demand, but keeps the pools of classes that were asked for within [`CLASS_KEPT_FOR`].
+    pub(super) fn set_demand(&mut self, mut demand: Demand, now: Duration) {
+        self.last_asked
+            .extend(demand.pools.iter().filter(|pool| pool.class.is_some()).map(|pool| (*pool, now)));
+        self.last_asked.retain(|_, asked| now < *asked + CLASS_KEPT_FOR);
+        demand.pools.extend(self.last_asked.keys());
+        self.demand = Arc::new(demand);
     }
 }
 

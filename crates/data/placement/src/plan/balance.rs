@@ -10,6 +10,9 @@
 //! overshoot. The transfers of one round share no disk, so they do not invalidate each other's estimates. Only groups
 //! that have all their copies, on disks that are not being drained, take part.
 //!
+//! As soon as any volume asks for a class, disks are compared only with those of their own class, and a transfer stays among groups
+//! with the same classes of disks. The data of pinned groups moves only within its node.
+//!
 //! Rebalancing starts at a difference of `START` and continues down to `STOP`, which keeps it from starting and
 //! stopping repeatedly.
 //!
@@ -18,12 +21,12 @@
 //! as it receives, so it needs room for only one step.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::GROUPS_MAX;
-use types::Redundancy;
+use types::{DeviceClass, Redundancy};
 
-use super::targets::{Purpose, Targets, best_group, open_groups, room_in_exchange};
+use super::targets::{Purpose, Targets, best_substitute, open_groups, room_in_exchange};
 use crate::view::{DiskView, GroupView, View};
 
 /// The difference in fullness at which rebalancing starts by itself, and the one at which it stops.
@@ -78,10 +81,25 @@ fn balanced_disks(view: &View) -> impl Iterator<Item = &DiskView> {
     view.disks.iter().filter(|disk| disk.works && disk.slots > 0 && view.is_in_use(disk))
 }
 
-/// The difference in fullness between the fullest and the emptiest disk.
+/// The class within which a disk is balanced.
+fn balanced_class(view: &View, disk: &DiskView) -> Option<DeviceClass> {
+    disk.class.filter(|_| !view.classes.is_empty())
+}
+
+/// The sets of disks that should be equally full.
+fn peers(view: &View) -> impl Iterator<Item = Vec<&DiskView>> {
+    let mut classes: BTreeMap<_, Vec<&DiskView>> = BTreeMap::new();
+    balanced_disks(view).for_each(|disk| classes.entry(balanced_class(view, disk)).or_default().push(disk));
+    classes.into_values()
+}
+
+/// The largest difference in fullness between two [`peers`].
 fn spread(view: &View) -> f64 {
-    let fullness = || balanced_disks(view).map(|disk| disk.fullness(0));
-    (fullness().fold(0.0, f64::max) - fullness().fold(1.0, f64::min)).max(0.0)
+    let among = |disks: Vec<&DiskView>| {
+        let fullness = || disks.iter().map(|disk| disk.fullness(0));
+        fullness().fold(0.0, f64::max) - fullness().fold(1.0, f64::min)
+    };
+    peers(view).map(among).fold(0.0, f64::max)
 }
 
 /// Whether the disks differ enough to start, and some move would help.
@@ -102,26 +120,28 @@ pub(crate) fn obstacle(view: &View) -> Option<Obstacle> {
         return Some(Obstacle::Away(disk.id));
     }
     large_spread(view)?;
-    if view.groups.iter().any(|group| group.bytes > 0 && !is_steady(view, group)) {
+    if view.groups.iter().any(|group| group.bytes > 0 && !group.place.is_pinned && !is_steady(view, group)) {
         return Some(Obstacle::Unsteady);
     }
     if !transfers_above(view, START, &BTreeSet::new()).is_empty() {
         return Some(Obstacle::Immovable);
     }
-    let would_gain = |scheme: &Redundancy| {
-        let (givers, takers) = (givers(view, *scheme), takers(view, *scheme));
+    let would_gain = |Exchange { givers, takers }: Exchange<'_>| {
         givers.first().zip(takers.first()).is_some_and(|((high, _), (low, _))| high - low > START)
     };
-    view.schemes.iter().any(would_gain).then_some(Obstacle::NoSpace)
+    exchanges(view).any(would_gain).then_some(Obstacle::NoSpace)
 }
 
 /// An estimate of the bytes that have yet to be copied.
 pub(crate) fn excess(view: &View) -> u64 {
-    let (used, total) = balanced_disks(view)
-        .fold((0, 0), |(used, total), disk| (used + disk.used(), total + disk.space.total));
-    let level = used as f64 / total.max(1) as f64;
-    let above = |disk: &DiskView| (disk.used() as f64 - level * disk.space.total as f64).max(0.0) as u64;
-    balanced_disks(view).map(above).sum()
+    let among = |disks: Vec<&DiskView>| {
+        let (used, total) =
+            disks.iter().fold((0, 0), |(used, total), disk| (used + disk.used(), total + disk.space.total));
+        let level = used as f64 / total.max(1) as f64;
+        let above = |disk: &DiskView| (disk.used() as f64 - level * disk.space.total as f64).max(0.0) as u64;
+        disks.into_iter().map(above).sum::<u64>()
+    };
+    peers(view).map(among).sum()
 }
 
 /// The next transfers, which share no disks. `exhausted` are groups from which nothing can be moved.
@@ -141,22 +161,37 @@ fn with_load<'a>(view: &View, group: &'a GroupView) -> (f64, &'a GroupView) {
     (group.disks().map(|disk| &view.disks[disk]).map(|disk| disk.fullness(disk.incoming)).sum(), group)
 }
 
-/// The groups that can give extents, the highest load first.
-fn givers(view: &View, scheme: Redundancy) -> Vec<(f64, &GroupView)> {
-    let groups =
-        view.groups.iter().filter(|group| group.redundancy() == scheme && has_movable_data(view, group));
-    let mut givers: Vec<_> = groups.map(|group| with_load(view, group)).collect();
-    givers.sort_by(|a, b| b.0.total_cmp(&a.0));
-    givers
+/// Groups among which extents may move, each with its load.
+#[derive(Default)]
+struct Exchange<'a> {
+    /// The groups that can give extents, the highest load first.
+    givers: Vec<(f64, &'a GroupView)>,
+    /// The groups that can take extents if they have room, the lowest load first.
+    takers: Vec<(f64, &'a GroupView)>,
 }
 
-/// The groups that can take extents if they have room, the lowest load first.
-fn takers(view: &View, scheme: Redundancy) -> Vec<(f64, &GroupView)> {
-    let groups = open_groups(view, scheme)
-        .filter(|group| is_steady(view, group) && view.misplaced_slot(group).is_none());
-    let mut takers: Vec<_> = groups.map(|group| with_load(view, group)).collect();
-    takers.sort_by(|a, b| a.0.total_cmp(&b.0));
-    takers
+/// Divides the groups by their redundancy, their pinned node and the classes of their disks.
+fn exchanges(view: &View) -> impl Iterator<Item = Exchange<'_>> {
+    let key = |group: &GroupView| {
+        let mut classes: Vec<_> = group.disks().map(|disk| balanced_class(view, &view.disks[disk])).collect();
+        classes.sort_unstable();
+        (group.redundancy(), view.pinned_node(group), classes)
+    };
+    let mut all: BTreeMap<_, Exchange<'_>> = BTreeMap::new();
+    for group in view.groups.iter().filter(|group| has_movable_data(view, group)) {
+        all.entry(key(group)).or_default().givers.push(with_load(view, group));
+    }
+    let pinned = (!view.strict_nodes.is_empty()).then_some(Redundancy::copies(1));
+    let schemes: BTreeSet<Redundancy> = view.schemes.iter().copied().chain(pinned).collect();
+    let open = schemes.into_iter().flat_map(|scheme| open_groups(view, scheme));
+    for group in open.filter(|group| is_steady(view, group) && view.misplaced_slot(group).is_none()) {
+        all.entry(key(group)).or_default().takers.push(with_load(view, group));
+    }
+    all.into_values().map(|mut exchange| {
+        exchange.givers.sort_by(|a, b| b.0.total_cmp(&a.0));
+        exchange.takers.sort_by(|a, b| a.0.total_cmp(&b.0));
+        exchange
+    })
 }
 
 fn transfers_above<'a>(
@@ -165,9 +200,8 @@ fn transfers_above<'a>(
     exhausted: &BTreeSet<types::GroupId>,
 ) -> Vec<Transfer<'a>> {
     let (mut transfers, mut busy) = (Vec::new(), BTreeSet::new());
-    for scheme in &view.schemes {
-        let takers = takers(view, *scheme);
-        for (high, from) in givers(view, *scheme) {
+    for Exchange { givers, takers } in exchanges(view) {
+        for (high, from) in givers {
             let is_free = |group: &GroupView| group.disks().all(|disk| !busy.contains(&disk));
             if !is_free(from) || exhausted.contains(&from.id) || transfers.len() >= TRANSFERS_MAX {
                 continue;
@@ -222,7 +256,10 @@ fn fullness_without_strays(view: &View, at: usize) -> f64 {
 
 fn closed_with_data(view: &View) -> impl Iterator<Item = &GroupView> {
     let is_idle = |group: &&GroupView| group.is_closed && group.successor.is_none() && group.bytes > 0;
-    view.groups.iter().filter(is_idle).filter(|group| view.schemes.contains(&group.redundancy()))
+    view.groups
+        .iter()
+        .filter(is_idle)
+        .filter(|group| !group.place.is_pinned && view.schemes.contains(&group.redundancy()))
 }
 
 /// How many closed groups with data are acceptable.
@@ -244,5 +281,5 @@ pub(crate) fn merge<'a>(view: &'a View, exhausted: &BTreeSet<types::GroupId>) ->
     let movable =
         closed_with_data(view).filter(|group| view.is_whole(group) && !exhausted.contains(&group.id));
     let from = movable.min_by_key(|group| group.bytes)?;
-    best_group(view, from.redundancy()).map(|(to, bytes)| Transfer { from, to, bytes })
+    best_substitute(view, from).map(|(to, bytes)| Transfer { from, to, bytes })
 }

@@ -4,6 +4,9 @@
 //! larger cluster that would be too many groups. There, each disk has a quota of slots in proportion to its size,
 //! within bounds, and pseudorandom partners, so that many disks share the work of rebuilding one.
 //!
+//! Each pool is drawn on its own, from the disks of its class. The pools divide half of the groups that are not pinned among
+//! them; the other half is left for closed groups.
+//!
 //! To meet the quotas, the disk that is furthest below its quota starts the next group. Its partners are ranked by a
 //! hash of the disk IDs divided by their quota, which favors large disks. The first attempts prefer partners that are
 //! below their own quota; later attempts accept any. A combination that already exists is rejected, and a disk that
@@ -16,8 +19,7 @@ use std::collections::BTreeSet;
 
 use namespace::{GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0};
 
-use types::Redundancy;
-
+use crate::demand::Pool;
 use crate::view::{GroupView, View};
 
 /// Up to this many groups, every combination of disks gets one.
@@ -29,7 +31,7 @@ const SLOTS_PER_DISK: usize = 12;
 /// The attempts to draw a new combination for a disk before assuming that none is left.
 const ATTEMPTS: u64 = 8;
 
-/// Draws the groups of one redundancy. Disks are indexes of the view.
+/// Draws the groups of one pool. Disks are indexes of the view.
 pub(super) struct Draw<'a> {
     view: &'a View,
     width: usize,
@@ -43,30 +45,32 @@ pub(super) struct Draw<'a> {
 }
 
 impl<'a> Draw<'a> {
-    pub(super) fn new(view: &'a View, scheme: Redundancy) -> Draw<'a> {
-        let width = scheme.width();
+    pub(super) fn new(view: &'a View, pool: Pool) -> Draw<'a> {
+        let width = pool.scheme.width();
         // Count absent disks too, or the result would depend on which disks have reported to a new leader.
         let members = view.disks.iter().filter(|disk| view.is_in_use(disk) && (disk.works || disk.slots > 0));
         let (mut per_node, mut size, mut count) = (vec![0; view.nodes.len()], 0, 0);
-        for disk in members {
+        for disk in members.filter(|disk| pool.has_disk(disk)) {
             match disk.node {
                 Some(node) => per_node[node] += 1,
                 None => per_node.push(1),
             }
             (size, count) = (size + disk.size, count + 1);
         }
-        let most = if view.level > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 };
-        let average = (most / 2 / view.schemes.len().max(1) / count.max(1)).clamp(2, SLOTS_PER_DISK);
+        let pinned = view.groups.iter().filter(|group| group.place.is_pinned).count();
+        let most = groups_max(view).saturating_sub(pinned);
+        let average = (most / 2 / view.pools.len().max(1) / count.max(1)).clamp(2, SLOTS_PER_DISK);
         let quota = |disk_size: u64| {
             let share = disk_size as f64 * count as f64 / size.max(1) as f64;
             ((average as f64 * share).round() as usize).clamp(average.div_ceil(3), average * 4)
         };
         let mut load = vec![0; view.disks.len()];
-        for group in view.groups.iter().filter(|group| group.redundancy() == scheme) {
+        for group in view.groups_of(pool) {
             open_set(group).into_iter().flatten().for_each(|disk| load[disk] += 1);
         }
         let is_usable = |disk: &usize| view.disks[*disk].works && view.is_in_use(&view.disks[*disk]);
         let mut usable: Vec<usize> = (0..view.disks.len()).filter(is_usable).collect();
+        usable.retain(|disk| pool.has_disk(&view.disks[*disk]));
         usable.sort_by_key(|disk| view.disks[*disk].node);
         Draw {
             view,
@@ -170,6 +174,16 @@ impl<'a> Draw<'a> {
         }
         (members.len() == self.width).then_some(members)
     }
+}
+
+/// The most groups that the cluster can have.
+pub(crate) fn groups_max(view: &View) -> usize {
+    if view.level > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 }
+}
+
+/// Whether the working disks of a pool suffice for a group that satisfies the node and zone rules.
+pub(crate) fn can_form_group(view: &View, pool: Pool) -> bool {
+    Draw::new(view, pool).roomiest().is_some()
 }
 
 /// The disks of a group that is open, or will be after its move.

@@ -3,13 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{Command, GROUPS_MAX, GROUPS_MAX_AT_LEVEL_0, PlacementChange, SlotState};
+use namespace::{Command, PlacementChange, SlotState};
 use status::admin::NodeState;
 use types::Redundancy;
 
-use super::draw::{Draw, open_set, sorted};
+use super::draw::{Draw, groups_max, open_set, sorted};
 use super::moves::needs_emptying;
+use super::pinned;
 use super::targets::Targets;
+use crate::demand::Pool;
 use crate::view::{DiskView, GroupView, View};
 
 /// Free space below this fraction of a disk does not justify a group of its own.
@@ -22,36 +24,40 @@ pub(super) fn is_writable(view: &View, group: &GroupView) -> bool {
     present.count() >= view.min_present(group.redundancy()) && !view.is_stranded(group)
 }
 
-fn of_scheme(view: &View, scheme: Redundancy) -> impl Iterator<Item = &GroupView> {
-    view.groups.iter().filter(move |group| group.redundancy() == scheme)
-}
-
 fn least_free(view: &View, disks: impl Iterator<Item = usize>) -> u64 {
     disks.map(|disk| view.disks[disk].space.free).min().unwrap_or(0)
 }
 
-/// Adds or reopens the groups that are missing, for each redundancy.
+/// Adds or reopens the groups that are missing, for each pool and for the nodes of strict volumes.
 pub(super) fn add(view: &View) -> Vec<Command> {
-    let most = if view.level > 0 { GROUPS_MAX } else { GROUPS_MAX_AT_LEVEL_0 };
-    let (mut commands, mut count) = (Vec::new(), view.groups.len());
-    for scheme in view.schemes.iter().copied().filter(|scheme| scheme.width() > 0) {
-        let closed = of_scheme(view, scheme).filter(|group| group.is_closed);
+    let open = |group: &GroupView| Command::Placement(PlacementChange::OpenGroup { group: group.id });
+    let (reopened, bare_disks) = pinned::missing(view);
+    let mut commands: Vec<Command> = reopened.into_iter().map(open).collect();
+    // The new groups, each with its position among those of its pool.
+    let pin = |disk: usize| {
+        (0, Command::Placement(PlacementChange::AddPinnedGroup { disk: view.disks[disk].id.0 }))
+    };
+    let mut added: Vec<(usize, Command)> = bare_disks.into_iter().map(pin).collect();
+    for pool in view.pools.iter().copied().filter(|pool| pool.scheme.width() > 0) {
+        let closed = view.groups_of(pool).filter(|group| group.is_closed);
         let closed: BTreeMap<Vec<usize>, &GroupView> = closed.map(|group| (group.set(), group)).collect();
-        for disks in missing(view, scheme, &closed) {
+        for (position, disks) in missing(view, pool, &closed).into_iter().enumerate() {
             match closed.get(&sorted(&disks)) {
                 Some(group) if group.successor.is_some() => {}
-                Some(group) => {
-                    commands.push(Command::Placement(PlacementChange::OpenGroup { group: group.id }))
-                }
-                None if count >= most => {}
+                Some(group) => commands.push(open(group)),
                 None => {
-                    count += 1;
-                    commands
-                        .push(add_group(scheme, disks.iter().map(|disk| view.disks[*disk].id.0).collect()));
+                    let disks = disks.iter().map(|disk| view.disks[*disk].id.0).collect();
+                    added.push((position, add_group(pool.scheme, disks)));
                 }
             }
         }
     }
+    let room = groups_max(view).saturating_sub(view.groups.len());
+    if added.len() > room {
+        // The pools take turns, so that none is left without a group.
+        added.sort_by_key(|(position, _)| *position);
+    }
+    commands.extend(added.into_iter().take(room).map(|(_, command)| command));
     commands
 }
 
@@ -66,11 +72,11 @@ pub(super) fn add_group(scheme: Redundancy, mut disks: Vec<[u8; 16]>) -> Command
 }
 
 /// The sets of disks that should have an open group, but have none.
-fn missing(view: &View, scheme: Redundancy, closed: &BTreeMap<Vec<usize>, &GroupView>) -> Vec<Vec<usize>> {
-    let mut draw = Draw::new(view, scheme);
-    let open = || of_scheme(view, scheme).filter(|group| !group.is_closed);
-    let mut known: BTreeSet<Vec<usize>> = of_scheme(view, scheme).filter_map(open_set).collect();
-    let may_decide = view.is_settled || of_scheme(view, scheme).next().is_none();
+fn missing(view: &View, pool: Pool, closed: &BTreeMap<Vec<usize>, &GroupView>) -> Vec<Vec<usize>> {
+    let mut draw = Draw::new(view, pool);
+    let open = || view.groups_of(pool).filter(|group| !group.is_closed);
+    let mut known: BTreeSet<Vec<usize>> = view.groups_of(pool).filter_map(open_set).collect();
+    let may_decide = view.is_settled || view.groups_of(pool).next().is_none();
     // A group that is not whole may have been closed to be emptied.
     let may_open = |disks: &[usize]| closed.get(&sorted(disks)).is_none_or(|group| view.is_whole(group));
     let mut missing = Vec::new();
@@ -115,8 +121,7 @@ fn missing(view: &View, scheme: Redundancy, closed: &BTreeMap<Vec<usize>, &Group
                 && !is_open(&group.set())
         };
         let reopened = closed.values().find(|group| can_reopen(group)).map(|group| group.set());
-        missing
-            .extend(reopened.or_else(|| last_resort(view, scheme).filter(|disks| !is_open(&sorted(disks)))));
+        missing.extend(reopened.or_else(|| last_resort(view, pool).filter(|disks| !is_open(&sorted(disks)))));
     }
     missing
 }
@@ -130,8 +135,9 @@ fn is_safe(view: &View, disks: &[usize]) -> bool {
 
 /// Chooses a group when writers have none. It uses distinct nodes, but ignores pending node drains, and zones except in
 /// stretch mode.
-fn last_resort(view: &View, scheme: Redundancy) -> Option<Vec<usize>> {
-    let is_usable = |disk: &DiskView| disk.works && !disk.is_leaving();
+fn last_resort(view: &View, pool: Pool) -> Option<Vec<usize>> {
+    let scheme = pool.scheme;
+    let is_usable = |disk: &DiskView| pool.has_disk(disk) && disk.works && !disk.is_leaving();
     let mut disks: Vec<usize> = (0..view.disks.len()).filter(|disk| is_usable(&view.disks[*disk])).collect();
     disks.sort_by_key(|disk| {
         let state = view.node_state(&view.disks[*disk]);
@@ -150,16 +156,15 @@ fn last_resort(view: &View, scheme: Redundancy) -> Option<Vec<usize>> {
     (members.len() == scheme.width() && is_safe(view, &members)).then_some(members)
 }
 
-/// Closes groups that are unused, duplicates, surplus or badly placed. The last good group of a redundancy stays open.
+/// Closes groups that are unused, duplicates, surplus or badly placed. The last good group of a pool stays open.
 pub(super) fn close(view: &View) -> Vec<Command> {
     let schemes: BTreeSet<Redundancy> = view.groups.iter().map(GroupView::redundancy).collect();
-    let (targets, mut closing) = (Targets::new(view), Vec::new());
+    let targets = Targets::new(view);
+    let mut closing = pinned::unwanted(view, &targets);
     for scheme in schemes {
-        let mut open: Vec<&GroupView> = of_scheme(view, scheme).filter(|group| !group.is_closed).collect();
-        if !view.schemes.contains(&scheme) {
-            closing.append(&mut open);
-            continue;
-        }
+        let mut open: Vec<&GroupView> =
+            view.groups_of(Pool::any(scheme)).filter(|group| !group.is_closed).collect();
+        closing.extend(open.extract_if(.., |group| view.pools_of(group).next().is_none()));
         // Of duplicates, the most complete and then the oldest one stays.
         open.sort_by_cached_key(|group| Reverse(view.sources(group).count()));
         let mut sets = BTreeSet::new();
@@ -173,9 +178,10 @@ pub(super) fn close(view: &View) -> Vec<Command> {
         };
         let (bad, good): (Vec<&GroupView>, Vec<&GroupView>) =
             open.into_iter().partition(|group| is_bad(group));
-        if good.iter().any(|group| view.is_whole(group)) {
-            closing.extend(bad);
-        }
+        let whole = good.iter().filter(|group| view.is_whole(group));
+        let served: BTreeSet<Pool> = whole.flat_map(|group| view.pools_of(group)).collect();
+        closing
+            .extend(bad.into_iter().filter(|group| view.pools_of(group).all(|pool| served.contains(&pool))));
         closing.extend(surplus(view, scheme, good));
     }
     let close = |group: &GroupView| {
@@ -184,18 +190,26 @@ pub(super) fn close(view: &View) -> Vec<Command> {
     closing.into_iter().map(close).collect()
 }
 
-/// Open groups whose disks are all well above their quota, the emptiest first.
+/// Open groups whose disks are all well above their quota, the emptiest first. That must hold in each pool of a group, or the
+/// other pool would open it again.
 fn surplus<'a>(view: &'a View, scheme: Redundancy, mut open: Vec<&'a GroupView>) -> Vec<&'a GroupView> {
-    let mut draw = Draw::new(view, scheme);
-    if draw.is_small {
-        return Vec::new();
-    }
-    let roomiest = open.iter().max_by_key(|group| least_free(view, group.disks())).map(|group| group.id);
+    let pools = view.pools.iter().filter(|pool| pool.scheme == scheme);
+    let mut draws: BTreeMap<Pool, Draw<'_>> = pools.map(|pool| (*pool, Draw::new(view, *pool))).collect();
+    let roomiest = |pool: &Pool| {
+        let groups = open.iter().filter(|group| pool.has_group(group));
+        groups.max_by_key(|group| least_free(view, group.disks())).map(|group| group.id)
+    };
+    let roomiest: Vec<_> = draws.keys().filter_map(roomiest).collect();
     open.sort_by_key(|group| group.bytes);
     open.retain(|group| {
-        let is_above = |disk: usize| draw.load[disk] > draw.quota[disk] + draw.quota[disk].div_ceil(2);
-        let is_surplus = Some(group.id) != roomiest && view.is_whole(group) && group.disks().all(is_above);
-        if is_surplus {
+        let is_above_quota = |draw: &Draw<'_>| {
+            !draw.is_small
+                && group.disks().all(|disk| draw.load[disk] > draw.quota[disk] + draw.quota[disk].div_ceil(2))
+        };
+        let is_surplus = !roomiest.contains(&group.id)
+            && view.is_whole(group)
+            && view.pools_of(group).all(|pool| is_above_quota(&draws[&pool]));
+        for (_, draw) in draws.iter_mut().filter(|(pool, _)| is_surplus && pool.has_group(group)) {
             group.disks().for_each(|disk| draw.load[disk] -= 1);
         }
         is_surplus

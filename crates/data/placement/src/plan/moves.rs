@@ -2,7 +2,7 @@
 //!
 //! A slot moves as a whole. Its group is closed to writes and gets a *successor*, the disk to which the backfill copies
 //! the slot. A group moves one slot at a time; node drains come first, then disk drains, then improvements of the
-//! spread. If no other group of the redundancy would stay writable, a new group with the successor in place of the old
+//! spread. If no other group of the pool would stay writable, a new group with the successor in place of the old
 //! disk is added first.
 //!
 //! The move is canceled if its reason disappears, or if the successor fails, fills up or starts to leave. Pausing the
@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 
 use namespace::{Command, PlacementChange, SlotState, Successor};
 use status::admin::{JobState, NodeState};
-use types::Redundancy;
 
 use super::groups::{add_group, is_writable};
 use super::slots::cramped_slot;
 use super::targets::{Purpose, Targets};
+use crate::demand::Pool;
 use crate::presence::Successors;
 use crate::view::{GroupView, SuccessorView, View};
 
@@ -50,6 +50,7 @@ pub(crate) fn reason(view: &View, group: &GroupView, index: usize) -> Option<Rea
     };
     let is_sole = group.slots.len() == 1;
     match view.node_state(disk) {
+        _ if group.place.is_pinned => {}
         NodeState::Draining if is_sole || group.disks_except(index).any(leaves_too) => {
             return Some(Reason::Node);
         }
@@ -83,8 +84,8 @@ fn wanted(view: &View, group: &GroupView) -> Option<(usize, Reason)> {
 pub(super) fn commands(view: &View) -> Vec<Command> {
     let stays_open =
         |group: &&GroupView| !group.is_closed && is_writable(view, group) && wanted(view, group).is_none();
-    let mut writable: BTreeSet<Redundancy> =
-        view.groups.iter().filter(stays_open).map(GroupView::redundancy).collect();
+    let mut writable: BTreeSet<Pool> =
+        view.groups.iter().filter(stays_open).flat_map(|group| view.pools_of(group)).collect();
     let mut spreading = view.groups.iter().filter(|group| group.successor.is_some()).count();
     let (mut targets, mut commands) = (Targets::new(view), Vec::new());
     let close = |group: &GroupView, successor| {
@@ -105,7 +106,8 @@ pub(super) fn commands(view: &View) -> Vec<Command> {
         spreading += 1;
         let (scheme, disk) = (group.redundancy(), view.disks[target].id.0);
         // Writers need an open group during the move.
-        if view.schemes.contains(&scheme) && writable.insert(scheme) {
+        if view.pools_of(group).any(|pool| !writable.contains(&pool)) {
+            writable.extend(view.pools_of(group));
             let mut disks: Vec<[u8; 16]> = group.disks().map(|disk| view.disks[disk].id.0).collect();
             disks[index] = disk;
             commands.extend(
@@ -120,8 +122,10 @@ pub(super) fn commands(view: &View) -> Vec<Command> {
 fn is_useful(view: &View, group: &GroupView, successor: SuccessorView) -> bool {
     let (old, new) = (&view.disks[group.slots[successor.index].disk], &view.disks[successor.disk]);
     let is_salvage = view.is_stranded(group) || old.is_failing();
-    let is_wanted = is_salvage || (reason(view, group, successor.index).is_some() && view.is_in_use(new));
+    let is_wanted =
+        is_salvage || (reason(view, group, successor.index).is_some() && view.may_receive(group, new));
     is_wanted
+        && view.respects_pinning(group, successor.disk)
         && new.works
         && !new.is_full
         && !new.is_leaving()

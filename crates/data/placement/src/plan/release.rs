@@ -12,7 +12,8 @@
 //! - the node holds stray fragments that may be the only good copies;
 //! - one of its groups awaits an audit, so that a complete slot may still lack fragments.
 //!
-//! The only storage node of a cluster is released with a warning, because waiting could never help.
+//! The only storage node of a cluster is released with a warning, because waiting could never help. For the same reason, pinned
+//! groups cause only a warning.
 
 use std::collections::BTreeSet;
 
@@ -48,13 +49,19 @@ pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts) -> Verdict {
         return Verdict::Wait("the metadata leader has not heard from all disks yet".into());
     }
     let is_here = |disk: usize| view.disks[disk].node == Some(node);
-    let groups = || view.groups.iter().filter(|group| group.disks().any(is_here));
+    let shared = || view.groups.iter().filter(|group| !group.place.is_pinned);
+    let groups = || shared().filter(|group| group.disks().any(is_here));
+    let has_pinned_data =
+        view.groups.iter().any(|group| view.pinned_node(group) == Some(node) && group.bytes > 0);
+    let of_strict = (has_pinned_data || view.strict_nodes.contains(&node)).then(|| {
+        "its volumes with strict locality stay on it: they are unavailable while it is down, and lost if it is removed".to_owned()
+    });
     let is_elsewhere = |disk: &DiskView| disk.node != Some(node) && !disk.is_retired;
     let is_alone =
         !view.disks.iter().any(|disk| is_elsewhere(disk) && view.node_state(disk) != NodeState::Removed);
     if is_alone && groups().all(|group| group.disks().all(is_here)) {
         let warning = "this is the only storage node: volumes are unavailable while it is down, and lost if it is removed";
-        return Verdict::Go { warning: groups().next().map(|_| warning.into()) };
+        return Verdict::Go { warning: groups().next().map(|_| warning.into()).or(of_strict) };
     }
     let exposed: Vec<&GroupView> = groups().filter(|group| !survives(view, group, node)).collect();
     if let Some(why) = waits_for(view, node, &exposed) {
@@ -63,7 +70,7 @@ pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts) -> Verdict {
     if let Some(job) = doubts.searching {
         return Verdict::Wait(format!("job {job} is searching all disks for data"));
     }
-    if view.groups.iter().any(|group| group.successor.is_some_and(|successor| is_here(successor.disk))) {
+    if shared().any(|group| group.successor.is_some_and(|successor| is_here(successor.disk))) {
         return Verdict::Wait("it is receiving data".into());
     }
     if let Some(why) = needed_strays(view, node, &doubts.cleaned) {
@@ -71,7 +78,7 @@ pub(crate) fn verdict(view: &View, node: usize, doubts: &Doubts) -> Verdict {
     }
     match groups().any(|group| doubts.unaudited.contains(&group.id)) {
         true => Verdict::Wait("the copies on restarted disks are being compared".into()),
-        false => Verdict::Go { warning: None },
+        false => Verdict::Go { warning: of_strict },
     }
 }
 
@@ -83,7 +90,7 @@ fn needed_strays(view: &View, node: usize, cleaned: &BTreeSet<(DiskId, GroupId)>
             disk.usage.iter().flat_map(|usage| usage.keys()).filter(|id| !cleaned.contains(&(disk.id, **id)));
         for group in stored
             .filter_map(|id| view.find_group(*id))
-            .filter(|group| group.disks().all(|other| other != at))
+            .filter(|group| !group.place.is_pinned && group.disks().all(|other| other != at))
         {
             if view.is_stranded(group) {
                 return Some(
@@ -132,15 +139,19 @@ fn waits_for(view: &View, node: usize, exposed: &[&GroupView]) -> Option<String>
         let can_move = |index| targets.find(group, index, Purpose::Move).is_some();
         group.successor.is_none()
             && !group.disks().position(is_here).is_some_and(can_move)
-            && receiving_groups(view, group.redundancy()).all(|(other, _)| other.disks().any(is_here))
+            && receiving_groups(view, group.redundancy())
+                .all(|(other, _)| other.disks().any(is_here) || !view.is_substitute(group, other))
     };
-    if moving.iter().any(is_blocked) {
+    if let Some(blocked) = moving.iter().copied().find(is_blocked) {
         return Some(match disks().find(|(_, disk)| view.node_state(disk) == NodeState::Drained) {
             Some((_, disk)) => format!(
                 "node {} is drained and holds other copies of the same data; return it to service, or add a node with free space",
                 name(disk)
             ),
-            None => "it holds the only copy of some data, and no other node has space for it; add a node or a disk".into(),
+            None => format!(
+                "it holds the only copy of some data, and no other node has space for it{}; add a node or a disk",
+                view.kept_class(blocked).map(|class| format!(" on {class} disks")).unwrap_or_default()
+            ),
         });
     }
     if let Some((_, disk)) = disks().find(|(_, disk)| !disk.works).filter(|_| !others.is_empty()) {

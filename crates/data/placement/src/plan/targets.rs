@@ -5,6 +5,9 @@
 //! may try a disk when the group's size is only an estimate. A move that exists only to improve the spread must satisfy
 //! the zone rule too. `DiskRank` orders the remaining candidates.
 //!
+//! A complete slot keeps its class if volumes ask for that class. A rebuild prefers it, but takes another class rather than leave a
+//! copy missing. The slot of a pinned group stays on its node.
+//!
 //! One plan may assign many slots before any data is copied. `Targets` therefore counts the slots and bytes that it has
 //! promised to each disk, so that they do not all go to the disk that looks emptiest.
 //!
@@ -13,6 +16,7 @@
 
 use std::collections::BTreeSet;
 
+use namespace::SlotState;
 use status::admin::NodeState;
 use store::DiskId;
 use types::Redundancy;
@@ -34,6 +38,10 @@ pub(crate) enum Purpose {
 /// How well a disk suits a slot. The lowest rank wins: fields are compared in order, and `false` beats `true`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DiskRank {
+    /// The group is pinned to another node.
+    leaves_pinned_node: bool,
+    /// The group would lose a class that volumes ask for.
+    changes_class: bool,
     /// Active nodes come first.
     node_is_not_active: bool,
     /// Among the other nodes, those that are still draining come first.
@@ -92,6 +100,7 @@ impl<'a> Targets<'a> {
             return None;
         }
         let view = self.view;
+        let (class, pinned_node) = (view.kept_class(group), view.pinned_node(group));
         let rank = |at: usize| {
             let (disk, (slots, bytes)) = (&view.disks[at], self.assigned[at]);
             if !self.is_eligible(group, index, at, purpose) {
@@ -106,8 +115,14 @@ impl<'a> Targets<'a> {
             if !(has_room || may_try) || (purpose == Purpose::Spread && !fits_zones) {
                 return None;
             }
+            let changes_class = class.is_some() && disk.class != class;
+            if changes_class && !is_rebuild && group.slots[index].state == SlotState::In {
+                return None;
+            }
             let node_state = view.node_state(disk);
             Some(DiskRank {
+                leaves_pinned_node: pinned_node.is_some() && disk.node != pinned_node,
+                changes_class,
                 node_is_not_active: node_state != NodeState::Active,
                 node_is_not_draining: node_state != NodeState::Draining,
                 crowds_zone: !fits_zones,
@@ -131,12 +146,13 @@ impl<'a> Targets<'a> {
             Purpose::Rebuild(Successors::Blank) => disk.in_slots == 0,
             Purpose::Rebuild(Successors::BlankOfNode) => disk.slots == 0 && disk.node == view.disks[old].node,
             Purpose::Rebuild(Successors::Any) => true,
-            Purpose::Move | Purpose::Spread => view.is_in_use(disk),
+            Purpose::Move | Purpose::Spread => view.may_receive(group, disk),
         };
         is_allowed
             && disk.works
             && !disk.is_leaving()
             && at != old
+            && view.respects_pinning(group, at)
             && view.may_replace(group, index, at)
             && group.disks_except(index).all(|other| {
                 view.may_join(at, other)
@@ -145,15 +161,17 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// The open groups of a redundancy to which extents may be relocated if they have room.
+/// The open groups of a redundancy to which extents may be relocated if they have room. They are of any class, and may be pinned.
 pub(crate) fn open_groups(view: &View, scheme: Redundancy) -> impl Iterator<Item = &GroupView> {
     // With several copies, an open group has at most one on a drained node.
-    let may_hold = move |disk: &DiskView| !disk.is_leaving() && (scheme.width() > 1 || view.is_in_use(disk));
+    let may_hold = move |group: &GroupView, disk: &DiskView| {
+        !disk.is_leaving() && (scheme.width() > 1 || view.may_receive(group, disk))
+    };
     let receives = move |group: &&GroupView| {
         group.redundancy() == scheme
             && !group.is_closed
             && view.is_whole(group)
-            && group.disks().all(|disk| may_hold(&view.disks[disk]))
+            && group.disks().all(|disk| may_hold(group, &view.disks[disk]))
             && view.colocated_slot(group).is_none()
     };
     view.groups.iter().filter(receives)
@@ -176,37 +194,58 @@ pub(crate) fn room_in_exchange(view: &View, to: &GroupView, frees: impl Fn(usize
     to.disks().map(room).min().unwrap_or(0)
 }
 
-/// The open group with the most [`room_in_exchange`] among those on disks in normal use. Groups with a disk that
+/// The open group with the most [`room_in_exchange`] among those on disks in normal use that are not pinned. Groups with a disk that
 /// recently refused a write come last.
 pub(crate) fn roomiest_group(
     view: &View,
     scheme: Redundancy,
     frees: impl Fn(usize) -> bool,
 ) -> Option<(&GroupView, u64)> {
-    open_groups(view, scheme)
-        .filter(|group| group.disks().all(|disk| view.is_in_use(&view.disks[disk])))
+    roomiest_among(view, open_groups(view, scheme).filter(|group| !group.place.is_pinned), frees)
+}
+
+/// As [`roomiest_group`], among some of the [`open_groups`].
+pub(crate) fn roomiest_among<'a>(
+    view: &View,
+    groups: impl Iterator<Item = &'a GroupView>,
+    frees: impl Fn(usize) -> bool,
+) -> Option<(&'a GroupView, u64)> {
+    groups
+        .filter(|group| group.disks().all(|disk| view.may_receive(group, &view.disks[disk])))
         .map(|group| (group, room_in_exchange(view, group, &frees)))
         .filter(|(_, room)| *room > 0)
         .max_by_key(|(group, room)| (group.disks().all(|disk| !view.disks[disk].is_full), *room))
 }
 
-/// Chooses the group that receives the extents of `from`, with the same redundancy scheme.
+/// Chooses a group that can receive all extents of `from`, whichever volumes they belong to.
 pub(crate) fn group_instead_of<'a>(view: &'a View, from: &GroupView) -> Option<(&'a GroupView, u64)> {
-    let best = best_group(view, from.redundancy());
     let is_ample = |(to, room): &(&GroupView, u64)| {
         *room >= from.bytes || to.disks().all(|disk| view.disks[disk].fits_extent(*room))
     };
-    best.filter(is_ample).or_else(|| roomiest_group(view, from.redundancy(), |disk| from.has_disk(disk)))
+    best_substitute(view, from).filter(is_ample).or_else(|| {
+        let substitutes = open_groups(view, from.redundancy()).filter(|to| view.is_substitute(from, to));
+        roomiest_among(view, substitutes, |disk| from.has_disk(disk))
+    })
 }
 
-/// The best of the [`receiving_groups`]: on nodes that stay, and with the emptiest disks.
+/// The best of the [`receiving_groups`] that suit all extents of `from`.
+pub(crate) fn best_substitute<'a>(view: &'a View, from: &GroupView) -> Option<(&'a GroupView, u64)> {
+    let substitutes =
+        receiving_groups(view, from.redundancy()).filter(|(to, _)| view.is_substitute(from, to));
+    substitutes.min_by_key(|(group, _)| rank(view, group))
+}
+
+/// The best of the [`receiving_groups`] that are not pinned: on nodes that stay, and with the emptiest disks.
 pub(crate) fn best_group(view: &View, scheme: Redundancy) -> Option<(&GroupView, u64)> {
-    receiving_groups(view, scheme).min_by_key(|(group, _)| rank(view, group))
+    receiving_groups(view, scheme)
+        .filter(|(group, _)| !group.place.is_pinned)
+        .min_by_key(|(group, _)| rank(view, group))
 }
 
 /// The best receiving groups that share no disk, best first.
 pub(crate) fn best_groups(view: &View, scheme: Redundancy, most: usize) -> Vec<(&GroupView, u64)> {
-    let mut groups: Vec<(&GroupView, u64)> = receiving_groups(view, scheme).collect();
+    let mut groups: Vec<(&GroupView, u64)> =
+        receiving_groups(view, scheme).filter(|(group, _)| !group.place.is_pinned).collect();
     groups.sort_by_cached_key(|(group, _)| rank(view, group));
     let mut busy = BTreeSet::new();
     groups.retain(|(group, _)| {

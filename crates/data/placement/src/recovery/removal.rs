@@ -2,6 +2,8 @@
 //!
 //! A fenced, complete slot without fragments shows that no commit can bring an extent into the group any more. The extent rows
 //! are searched as well, because a row may name a group whose fragments are lost, or have moved since a restored backup.
+//!
+//! A pinned group on a lost disk can be neither fenced nor rebuilt. It is removed once no extent row names it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use types::{Epoch, GroupId};
 
 use super::{Recovery, each_extent_in};
 use crate::cleanup::SweepError;
+use crate::presence::Successors;
 use crate::view::{GroupView, View};
 
 /// After a search of the rows, the next one waits this many times as long as it took.
@@ -44,7 +47,9 @@ impl Recovery {
         for group in &view.groups {
             let seems_empty =
                 group.is_closed && group.successor.is_none() && group.is_measured && group.bytes == 0;
-            if seems_empty && !self.removal.named.contains_key(&group.id) && is_empty(&view, group).await {
+            if !self.removal.named.contains_key(&group.id)
+                && (is_lost_and_closed(&view, group) || (seems_empty && is_empty(&view, group).await))
+            {
                 empty.insert(group.id, group.epoch);
             }
         }
@@ -84,6 +89,13 @@ impl Recovery {
             }
         }
     }
+}
+
+/// Whether a closed, pinned group is on a disk that counts as lost.
+fn is_lost_and_closed(view: &View, group: &GroupView) -> bool {
+    group.place.is_pinned
+        && group.is_closed
+        && group.disks().all(|disk| view.disks[disk].successors == Successors::Any)
 }
 
 /// Fences the working, complete slots, and returns whether there are any and all of them are empty.

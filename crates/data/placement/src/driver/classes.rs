@@ -1,0 +1,73 @@
+//! The classes of the disks: what their agents report, and what is recorded.
+
+use store::DiskId;
+use types::DeviceClass;
+
+use super::{Driver, DriverError};
+use crate::presence::ClassReport;
+use crate::records::{self, DiskRecord, disk_key};
+use crate::view::{DiskView, View};
+
+impl Driver {
+    /// The feature level from which the classes of disks are recorded.
+    pub(crate) const CLASSES_LEVEL: u32 = 2;
+
+    /// Notes the class that an agent has detected for a disk, or that its configuration states. Call it before the disk
+    /// [arrives](Driver::arrived), so that its first groups are of the right class.
+    pub fn note_class(&self, disk: DiskId, class: DeviceClass, is_stated: bool) {
+        let report = ClassReport { class, is_stated };
+        if self.presence().class(disk) == Some(report) {
+            return;
+        }
+        let before = self.class_of(disk);
+        self.presence().set_class(disk, report);
+        self.follow_class(disk, before);
+    }
+
+    /// The class of a disk, if it is known.
+    pub fn class_of(&self, disk: DiskId) -> Option<DeviceClass> {
+        let records = self.records();
+        records::class_of(&records, &self.presence(), disk)
+    }
+
+    /// If a disk no longer has the class `before`, tells the writers, and has the volumes of that class checked for misplaced data.
+    pub(crate) fn follow_class(&self, disk: DiskId, before: Option<DeviceClass>) {
+        if self.class_of(disk) == before {
+            return;
+        }
+        self.publish();
+        if before.is_some() {
+            let schemes = self.schemes();
+            let affected =
+                schemes.volumes.iter().filter(|(_, options)| options.classes().any(|class| class == before));
+            let affected: Vec<_> = affected.map(|(volume, _)| *volume).collect();
+            drop(schemes);
+            self.hints().wrong_redundancy.extend(affected);
+        }
+    }
+
+    /// Records the reported classes. One machine needs that only once its volumes use classes, because its first plan runs before
+    /// any class is reported. The caller holds `changing`.
+    pub(super) async fn record_classes(&self, view: &View) -> Result<(), DriverError> {
+        if view.level < Driver::CLASSES_LEVEL || (!view.is_cluster && view.classes.is_empty()) {
+            return Ok(());
+        }
+        for disk in view.disks.iter().filter(|disk| disk.works) {
+            let class = {
+                let records = self.records();
+                records::reported_class(&records, &self.presence(), disk.id).map(|class| class.to_string())
+            };
+            let known = self.disk_record(view, disk);
+            if known.class != class {
+                self.put_record(&disk_key(disk.id), &DiskRecord { class, ..known }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The record of a disk with its current node, also if there is none yet.
+    pub(crate) fn disk_record(&self, view: &View, disk: &DiskView) -> DiskRecord {
+        let node = disk.node.map_or_else(|| disk.id.to_string(), |node| view.nodes[node].name.clone());
+        DiskRecord { node, ..self.records().disks.get(&disk.id).cloned().unwrap_or_default() }
+    }
+}
