@@ -1,4 +1,4 @@
-//! `holdfast disk`: lists, drains, retires and rebalances the disks of a running server.
+//! `holdfast disk`: lists, classifies, drains, retires and rebalances the disks of a running server.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -19,6 +19,7 @@ use crate::job::follow;
 use crate::output::{note, print, print_line};
 use crate::server::{Server, print_json};
 use crate::status::{disk_table, follower_notice};
+use crate::text::escaped;
 
 /// Without this, "no file would lose data" reads as if the disk could be pulled.
 const STILL_WORKS: &str = "this disk still works and may have the only copy of some data, which `disk fail` \
@@ -38,6 +39,17 @@ pub fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
                 let disk = in_use(&report, disk)?;
                 report.disks.retain(|one| one.uuid == disk);
                 if *json { print_json(&report.disks[0]) } else { print(disk_table(&report)) }
+            }
+            DiskWhat::Class { disk, class } => {
+                let disk = in_use(&report, disk)?;
+                server.ask(AdminRequest::SetDiskClass { disk, class: class.to_lowercase() }).await?;
+                let report = server.report().await?;
+                let class = report
+                    .disks
+                    .iter()
+                    .find(|one| one.uuid == disk)
+                    .map_or(class.as_str(), DiskReport::class_name);
+                print_line(format_args!("{disk}: class {}", escaped(class)))
             }
             DiskWhat::Drain { disk, wait } => {
                 let disk = in_use(&report, disk)?;

@@ -13,6 +13,7 @@
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
 //! | `volume_backup` | `holdfast backup` |
 //! | `disk`, `node`, `job`, `policy`, `scrub` | the commands that move and verify data |
+//! | `location` | where the data of a volume is, by node and class |
 //! | `links` | the table of links in `holdfast status` |
 //! | `server` | requests to an admin socket, or through the kubeconfig to the operator |
 //! | `local` | the status of the server on a data directory, or why it does not answer |
@@ -56,6 +57,7 @@ pub mod job;
 mod join;
 mod links;
 mod local;
+mod location;
 pub mod locks;
 pub mod logging;
 pub mod node;

@@ -15,6 +15,7 @@ use types::{OptionStorage, VolumeOption, VolumeOptions};
 
 use crate::args::{PolicyArgs, PolicyWhat};
 use crate::job::{follow, job_table};
+use crate::location;
 use crate::output::{print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
@@ -144,12 +145,12 @@ async fn set_path(
 }
 
 fn path_table(rules: Vec<PathRule>) -> Table {
-    let mut table = Table::new(&["PATH", "REDUNDANCY", "COMPRESSION", "DEDUPE"]);
-    for PathRule { path, redundancy, compression, dedupe, .. } in rules {
-        let options = [redundancy, compression, dedupe.map(|dedupe| dedupe.to_string())];
-        let [redundancy, compression, dedupe] =
-            options.map(|option| option.unwrap_or_else(|| "inherited".into()));
-        table.row([path, redundancy, compression, dedupe]);
+    let mut table = Table::new(&["PATH", "REDUNDANCY", "COMPRESSION", "DEDUPE", "DEVICE CLASS"]);
+    for PathRule { path, redundancy, compression, dedupe, device_class } in rules {
+        let options = [redundancy, compression, dedupe.map(|dedupe| dedupe.to_string()), device_class];
+        table.row(
+            [path].into_iter().chain(options.map(|option| option.unwrap_or_else(|| "inherited".into()))),
+        );
     }
     table
 }
@@ -158,8 +159,10 @@ fn path_table(rules: Vec<PathRule>) -> Table {
 async fn changes(server: &Server, volume: &str) -> anyhow::Result<Vec<JobReport>> {
     let (volume, (mut jobs, _)) = (server.volume(volume).await?, server.jobs().await?);
     jobs.retain(|job| {
-        matches!(job.kind, JobKind::Redundancy | JobKind::Reduction | JobKind::Tier | JobKind::Options)
-            && job.target == volume
+        matches!(
+            job.kind,
+            JobKind::Redundancy | JobKind::Reduction | JobKind::Tier | JobKind::Options | JobKind::Placement
+        ) && job.target == volume
     });
     Ok(jobs)
 }
@@ -171,7 +174,7 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
         return print_json(&Shown { volume, policy, paths, job });
     }
     let actual = stored_text(policy.stored.as_ref());
-    let others = other_options().filter(|option| policy.value(option) != option.default);
+    let others = other_options().filter(|option| policy.value(option) != option.when_unset());
     let others: Vec<_> = others.map(|option| option_text(option, &policy)).collect();
     let Policy {
         redundancy,
@@ -220,7 +223,7 @@ async fn get(server: &Server, volume: &str, json: bool) -> anyhow::Result<()> {
     job.map_or(Ok(()), |job| print(format_args!("\n{}", job_table(&[job]))))
 }
 
-/// How a volume's data is actually stored, beside what its policies want.
+/// How and where a volume's data is actually stored, beside what its policies want.
 fn stored_text(stored: Option<&StoredData>) -> String {
     let Some(stored) = stored else { return "not checked: how the existing data is stored\n".to_owned() };
     let mut table = Table::new(&["STORED AS", "FEWEST COPIES", "WANTED", "CHECKED"]);
@@ -240,7 +243,11 @@ fn stored_text(stored: Option<&StoredData>) -> String {
         }),
         (!stored.is_current).then(|| "the disks have changed since that check".to_owned()),
     ];
-    notes.into_iter().flatten().fold(table.to_string(), |text, note| text + &note + "\n")
+    let mut text = notes.into_iter().flatten().fold(table.to_string(), |text, note| text + &note + "\n");
+    if let Some(location) = stored.location.as_ref().filter(|location| location.stored_bytes > 0) {
+        text += &format!("\n{}", location::table(location));
+    }
+    location::notes(stored).iter().fold(text, |text, note| text + &escaped(note) + "\n")
 }
 
 fn history(jobs: &[JobReport]) -> Table {

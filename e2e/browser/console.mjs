@@ -198,6 +198,28 @@ test("a disk that is away shows its device, and is not shown as full", async (t)
   await inspect(page, "away");
 });
 
+test("the pages say where data is, and set the class of a disk", async (t) => {
+  const { page } = await openConsole(t, DATA);
+  const [{ uuid }] = JSON.parse(ask("disk list --json"));
+  await visit(page, "nodes");
+  await act(page, `Set class of disk ${uuid.slice(0, 8)}`, { Device: "nvme" });
+  assert.equal(JSON.parse(ask(`disk show ${uuid} --json`)).class, "nvme");
+
+  const nodes = [MARKUP, "node-2"].map((node, n) => ({ node, class: n ? null : "ssd", bytes: 2e9 - n * 1e9 }));
+  const location = { nodes, stored_bytes: 4e9, wrong_class_bytes: 1e9, remote_bytes: 0, is_moving: true };
+  const alter = {
+    stored: (stored) => ({ ...stored, location }),
+    disks: (disks) => disks.map((disk, n) => (disk.uuid ? { ...disk, class: n ? "hdd" : "ssd" } : disk)),
+  };
+  await alterAnswers(page, (field, value) => (Object.hasOwn(alter, field) ? alter[field](value) : value));
+  await sees(page, "Free in class hdd");
+  await inspect(page, "classes");
+  await visit(page, "claims?name=copy");
+  for (const text of [MARKUP, "The rest", "another class. A job is moving it", "this clone shares"])
+    await sees(page, text);
+  await inspect(page, "location");
+});
+
 test("files that lack a copy never look complete", async (t) => {
   const { page } = await openConsole(t, DATA);
   const data = { copies_now: 1, copies: 1, at_risk: true };

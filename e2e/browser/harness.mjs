@@ -16,8 +16,8 @@ const WIDE = { width: 1360, height: 860 };
 const NARROW = { width: 375, height: 760 };
 
 /** The fields that the API may leave out, and the names that JavaScript itself looks up. */
-const OPTIONAL = `backup_error backup_interval_seconds backup_protection bucket contended device level_blockers metadata
-  node_name placement progress replicas replication scrub silent_seconds then volume_backups warning`.split(/\s+/);
+const OPTIONAL = `backup_error backup_interval_seconds backup_protection bucket class contended device level_blockers
+  location metadata node_name placement progress replicas replication scrub silent_seconds then volume_backups warning`.split(/\s+/);
 
 /** The exceptions in all pages, including those of `reportFaults`. */
 const faults = new Set();

@@ -151,6 +151,18 @@ groups:
             Run `holdfast doctor --data DIR --check space`.
           runbook_url: docs/operate/runbooks.md#holdfastnearfull
 
+      # A job that moves only a part of the data would otherwise restart the hour.
+      - alert: HoldfastDataMisplaced
+        expr: max by (job) (max_over_time(holdfast_data_misplaced_volumes[10m])) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Some data is on the wrong node or device class.
+          description: >-
+            Volumes whose data cannot move to where their options want it: {{ $value }}. They may be slower.
+            Run `holdfast doctor --data DIR --check placement`.
+          runbook_url: docs/operate/runbooks.md#holdfastdatamisplaced
+
       - alert: HoldfastDataLost
         expr: |
           max by (job) (holdfast_data_unreadable_files{fault=~"lost|missing"} > 0 or holdfast_data_damaged_snapshots > 0)

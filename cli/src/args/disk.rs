@@ -35,6 +35,17 @@ pub enum DiskWhat {
         #[arg(long)]
         json: bool,
     },
+    /// Set the device class of a disk, if the detected one is wrong.
+    ///
+    /// Virtual SSDs often claim to be hard disks. The data of volumes that ask for a class moves if the disk no longer has it.
+    Class {
+        /// ID or path of the disk, as shown by `holdfast disk list`.
+        disk: String,
+
+        /// The class, or `auto` for the one that the disk's agent reports.
+        #[arg(value_parser = ["nvme", "ssd", "hdd", "auto"], ignore_case = true)]
+        class: String,
+    },
     /// Move all data off a disk and keep it empty.
     ///
     /// The data keeps its full redundancy during the move. The disk stays in the cluster, and `disk undrain` lets it store

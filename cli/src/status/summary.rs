@@ -117,7 +117,7 @@ fn blocked_text(metadata: &MetadataReport) -> Option<String> {
         .then(|| format!("{} blocked by the synced writes of a lost mount: {advice}\n", count(files, "file")))
 }
 
-/// The files and snapshots that cannot be read, and what the leader has not checked.
+/// The files and snapshots that cannot be read, misplaced data, and what the leader has not checked.
 fn readability_text(all: &status::damage::Readability) -> String {
     let damaged = all.volumes.iter().map(|volume| format!("{volume}; `holdfast fsck` lists the files"));
     let reasons = all.may_return.iter().map(|why| format!("missing data may return: {why}"));
@@ -126,7 +126,18 @@ fn readability_text(all: &status::damage::Readability) -> String {
     let checked = all.checked_at.filter(|_| has_damage).map(time);
     let age = checked.map(|time| format!("this damage is as of {time}; `holdfast fsck` checks it now"));
     let gap = all.gap().map(|what| format!("not checked: {what}"));
-    damaged.chain(backups).chain(reasons).chain(age).chain(gap).map(|line| escaped(&line) + "\n").collect()
+    let misplaced = (all.misplaced_volumes > 0).then(|| {
+        let (volumes, names) = (count(all.misplaced_volumes, "volume"), status::text::listed(&all.misplaced));
+        format!("some data of {volumes} ({names}) is on the wrong node or class; `holdfast doctor` says why")
+    });
+    damaged
+        .chain(backups)
+        .chain(reasons)
+        .chain(age)
+        .chain(misplaced)
+        .chain(gap)
+        .map(|line| escaped(&line) + "\n")
+        .collect()
 }
 
 /// The space that snapshots and the trash hold, and the schedules that fail.

@@ -28,6 +28,7 @@ pub(super) fn tables(report: &Report) -> String {
         ),
         (report.data.groups > 0, data_table(report)),
         (!report.disks.is_empty(), disk_table(report)),
+        (report.space_by_class().len() > 1, class_table(report)),
         (placement.nodes.iter().any(is_notable), node_table(&placement.nodes)),
         (!placement.jobs.is_empty(), job_table(&placement.jobs)),
         (report.scrub.is_some(), space_table(report)),
@@ -159,8 +160,10 @@ pub fn disk_table(report: &Report) -> Table {
     };
     let has_nodes = disks.iter().any(|disk| disk.node.is_some());
     let place: &[&str] = if has_nodes { &["NODE", "PATH"] } else { &["PATH"] };
+    let has_classes = disks.iter().any(|disk| disk.class.is_some());
+    let class: &[&str] = if has_classes { &["CLASS"] } else { &[] };
     let mut table =
-        Table::new(&[&["DISK", "STATE", "DATA", "FREE", "WITHHELD", "FRAGMENTS"][..], place].concat());
+        Table::new(&[&["DISK", "STATE", "DATA", "FREE", "WITHHELD", "FRAGMENTS"][..], place, class].concat());
     for disk in disks {
         let is_here = disk.state != DiskState::Away;
         // Agents of release 0.1 do not report their counters.
@@ -176,7 +179,18 @@ pub fn disk_table(report: &Report) -> Table {
         ];
         let node = has_nodes.then(|| disk.node.clone().unwrap_or_default());
         let path = disk.device.clone().unwrap_or_else(|| disk.path.display().to_string());
-        table.row(stats.into_iter().chain(node).chain([known(!path.is_empty(), path)]));
+        let class = has_classes.then(|| known(disk.class.is_some(), disk.class_name()));
+        table.row(stats.into_iter().chain(node).chain([known(!path.is_empty(), path)]).chain(class));
+    }
+    table
+}
+
+/// The space of the disks that take data, by device class.
+fn class_table(report: &Report) -> Table {
+    let mut table = Table::new(&["CLASS", "DISKS", "DATA", "FREE"]);
+    for (class, space) in report.space_by_class() {
+        let [data, free] = [space.data_bytes, space.free_bytes].map(|bytes| ByteSize(bytes).to_string());
+        table.row([class.to_owned(), space.disks.to_string(), data, free]);
     }
     table
 }

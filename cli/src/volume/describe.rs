@@ -6,6 +6,7 @@ use types::{ByteSize, VOLUME_OPTIONS};
 use super::modify::readable;
 use super::{notes, snapshots};
 use crate::job::job_table;
+use crate::location;
 use crate::output::print;
 use crate::server::{Server, print_json};
 use crate::table::Table;
@@ -38,6 +39,12 @@ fn fields(claim: &Claim) -> Vec<(String, String)> {
         if !option.kind.is_absent(&value) {
             fields.push((option.label(), readable(option, value)));
         }
+    }
+    if let Some(stored) = &policy.stored {
+        let place = stored.location.as_ref();
+        fields.extend(place.map(|place| ("data on".to_owned(), location::nodes(place))));
+        fields.extend(place.map(|place| ("data by class".to_owned(), location::classes(place))));
+        fields.extend(location::notes(stored).into_iter().map(|note| ("placement".to_owned(), note)));
     }
     fields.push(("note".to_owned(), notes(volume)));
     fields

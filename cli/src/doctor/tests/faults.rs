@@ -82,6 +82,21 @@ pub const ALL: &[Fault] = &[
         w.report().disks.iter_mut().for_each(|disk| disk.free_bytes = 4);
         w.overview.claims[1].reclaimable_bytes = 1;
     }),
+    ("placement Warning [db]", "policy get apps/db", |w| {
+        place(w, json!({}), json!({"wrong_class_bytes": 1}))
+    }),
+    ("placement Warning [db]", "policy get apps/db", |w| {
+        place(w, json!({"locality": "preferred"}), json!({"remote_bytes": 1, "obstacle": "n1 is full"}))
+    }),
+    ("placement Warning [db]", "disk list", |w| place(w, json!({"deviceClass": "nvme"}), json!({}))),
+    ("placement Failure [db]", "disk list", |w| fill_ssd(w, json!({"deviceClass": "ssd"}))),
+    ("placement Warning [db]", "disk list", |w| {
+        fill_ssd(w, json!({"deviceClass": "ssd", "coldDeviceClass": "hdd"}))
+    }),
+    ("placement Failure [db]", "disk list", |w| fill_ssd(w, json!({"locality": "strict", "node": "n0"}))),
+    ("space Warning [db web]", "disk rebalance", |w| {
+        fill_ssd(w, json!({"locality": "preferred", "node": "n0", "deviceClass": "any"}))
+    }),
     ("space Warning [db web]", "ssh n1 df", |w| w.metadata().replicas[1].short_of_space = true),
     ("space Failure [db web]", "df", |w| {
         (w.report().state, w.report().why) = (UpState::ReadOnly, Some("full".into()))
@@ -399,4 +414,20 @@ fn sites(world: &mut World) -> &mut SitesReport {
             "role": "primary", "epoch": 1, "state": "idle", "lag_seconds": 5, "rpo_met": true,
         }],
     })))
+}
+
+/// Gives `apps/db` these options, and its data this location.
+fn place(w: &mut World, options: serde_json::Value, location: serde_json::Value) {
+    w.overview.claims[0].policy = parsed(json!({
+        "redundancy": "replica:1", "compression": "", "encryption": "", "dedupe": false, "tier": "local",
+        "options": options, "stored": {"location": location},
+    }));
+}
+
+/// The disk of `n0` is the only SSD, and is full. The hard disks are nearly empty.
+fn fill_ssd(w: &mut World, options: serde_json::Value) {
+    for (disk, (class, free)) in w.report().disks.iter_mut().zip([("ssd", 4), ("hdd", 90), ("hdd", 90)]) {
+        (disk.class, disk.free_bytes) = (Some(class.into()), free);
+    }
+    place(w, options, json!({}));
 }

@@ -5,6 +5,7 @@
 //! | `metadata` | whether the facts are complete, the quorum, backups |
 //! | `data` | copies, disks, space, corruption |
 //! | `readability` | files and snapshots that cannot be read; data below its policy |
+//! | `placement` | data on the wrong node or class; classes and nodes that are too full for their volumes |
 //! | `background` | the scrub, jobs, the bucket |
 //! | `volume_backups` | backup targets, plans and restores; volumes without a plan |
 //! | `replication` | other sites, recovery points, conflicts |
@@ -23,6 +24,7 @@ mod leases;
 mod memory;
 mod metadata;
 mod nodes;
+mod placement;
 mod readability;
 mod replication;
 mod volume_backups;
@@ -70,6 +72,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("nodes", nodes::silent),
     everywhere("storage-network", nodes::storage_network),
     everywhere("space", data::space),
+    everywhere("placement", placement::placement),
     everywhere("corruption", data::corruption),
     everywhere(leases::NAME, leases::holders),
     everywhere("mounts", claims::mounts),

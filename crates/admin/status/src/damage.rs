@@ -145,6 +145,10 @@ pub struct Readability {
     pub may_return: Vec<String>,
     /// Volumes that could not be checked, usually because their metadata partition is down.
     pub skipped_volumes: u64,
+    /// Volumes with data that is not where their options want it, and that nothing is moving.
+    pub misplaced_volumes: u64,
+    /// The names of the first few of them.
+    pub misplaced: Vec<String>,
 }
 
 impl Readability {

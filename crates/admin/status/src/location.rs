@@ -4,6 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use types::ByteSize;
+
+use crate::{DiskReport, DiskState, Report};
 
 /// Stands for the class of disks that have none.
 pub const UNKNOWN_CLASS: &str = "unknown";
@@ -59,5 +62,98 @@ impl DataLocation {
         nodes.truncate(SHARES_MAX);
         let stored_bytes = classes.values().sum();
         DataLocation { nodes, node_count, classes, stored_bytes, ..DataLocation::default() }
+    }
+}
+
+impl DataLocation {
+    /// Describes the data that is not where the volume's options want it, if there is any.
+    pub fn misplacement(&self) -> Option<String> {
+        let parts = [
+            (self.wrong_class_bytes, "is on disks of another class"),
+            (self.remote_bytes, "has no copy on its node"),
+        ];
+        let parts = parts.into_iter().filter(|(bytes, _)| *bytes > 0);
+        parts
+            .map(|(bytes, what)| format!("{} of its data {what}", ByteSize(bytes)))
+            .reduce(|first, second| format!("{first}, and {second}"))
+    }
+
+    /// Whether misplaced data needs attention, because nothing is moving it. Data without a copy on its node counts only once a
+    /// job has given up on it: for the first minutes after a pod has moved, that state is normal.
+    pub fn is_stuck(&self) -> bool {
+        !self.is_moving && (self.wrong_class_bytes > 0 || self.remote_bytes > 0 && self.obstacle.is_some())
+    }
+}
+
+/// The space of some disks that take data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DiskSpace {
+    /// The number of disks.
+    pub disks: u64,
+    /// Their capacity.
+    pub data_bytes: u64,
+    /// Their free space.
+    pub free_bytes: u64,
+}
+
+impl Report {
+    /// The disks that work and are not drained.
+    pub fn usable_disks(&self) -> impl Iterator<Item = &DiskReport> {
+        let drained = self.placement.as_ref().map_or(&[][..], |placement| &placement.drained_disks);
+        let works = |disk: &&DiskReport| !matches!(disk.state, DiskState::Away | DiskState::Failed);
+        self.disks.iter().filter(works).filter(move |disk| !drained.contains(&disk.uuid))
+    }
+
+    /// The space of the usable disks in each class. A class whose disks are all away or drained has none.
+    pub fn space_by_class(&self) -> BTreeMap<&str, DiskSpace> {
+        let mut classes: BTreeMap<_, _> =
+            self.disks.iter().map(|disk| (disk.class_name(), DiskSpace::default())).collect();
+        self.usable_disks().for_each(|disk| classes.entry(disk.class_name()).or_default().add_disk(disk));
+        classes
+    }
+}
+
+impl DiskSpace {
+    /// Counts one more disk.
+    pub fn add_disk(&mut self, disk: &DiskReport) {
+        self.disks += 1;
+        self.data_bytes = self.data_bytes.saturating_add(disk.data_bytes);
+        self.free_bytes = self.free_bytes.saturating_add(disk.free_bytes);
+    }
+}
+
+impl DiskReport {
+    /// Its class, or [`UNKNOWN_CLASS`].
+    pub fn class_name(&self) -> &str {
+        self.class.as_deref().unwrap_or(UNKNOWN_CLASS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DataLocation, NodeShare};
+
+    #[test]
+    fn the_sums_include_the_shares_that_are_left_out() {
+        let share = |node: u64, class: Option<&str>| NodeShare {
+            node: format!("n{node}"),
+            class: class.map(Into::into),
+            bytes: node,
+        };
+        let location = DataLocation::of(
+            (0..=20).map(|node| share(node, Some("ssd"))).chain([share(3, None), share(19, Some("ssd"))]),
+        );
+        assert_eq!((location.nodes.len(), location.node_count, location.stored_bytes), (16, 20, 232));
+        assert_eq!(location.nodes[0], NodeShare { bytes: 38, ..share(19, Some("ssd")) });
+        assert_eq!(location.classes, [("ssd".into(), 229), ("unknown".into(), 3)].into());
+    }
+
+    #[test]
+    fn a_volume_that_is_about_to_follow_its_pod_is_not_stuck() {
+        let remote = DataLocation { remote_bytes: 1, ..DataLocation::default() };
+        let given_up = DataLocation { obstacle: Some("no room".into()), ..remote.clone() };
+        let wrong = DataLocation { wrong_class_bytes: 1, ..DataLocation::default() };
+        let moving = DataLocation { is_moving: true, ..wrong.clone() };
+        assert_eq!([remote, given_up, wrong, moving].map(|one| one.is_stuck()), [false, true, true, false]);
     }
 }

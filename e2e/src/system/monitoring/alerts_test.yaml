@@ -175,6 +175,17 @@ tests:
       - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="HoldfastNearFull", disk_node="a"}', value: 1}]}
       - {expr: *firing, eval_time: 25m}
 
+  - name: data stays on the wrong class, although a job tries to move it
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_data_misplaced_volumes{job="holdfast", instance="m0"}', values: 0x4 1x24 0x1 1x37 0x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 64m}
+      - {expr: *firing, eval_time: 65m, exp_samples: [{labels: '{alertname="HoldfastDataMisplaced"}', value: 1}]}
+      - {expr: *firing, eval_time: 85m}
+
   - name: a read finds a bad copy
     interval: 1m
     input_series:

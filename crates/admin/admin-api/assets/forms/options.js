@@ -61,11 +61,18 @@ function danger(pairs, before, title) {
   return thins && { warning: "Scheduled snapshots beyond the new counts are deleted." };
 }
 
+/** The value that a path's rule gives an option, or `null`. Its fields are in snake case, and some may be absent. */
+function valueIn(rule, option) {
+  const field = option.flag.slice(2).replaceAll("-", "_");
+  return field in rule ? rule[field] : null;
+}
+
 /** The value of an option at a path: that of the nearest rule at or above it, or else the volume's. */
 function valueAt(path, option, rules) {
   const normal = (text) => `/${text}/`.replace(/\/+/g, "/");
-  const setting = rules.filter((rule) => rule[option.name] != null && normal(path).startsWith(normal(rule.path)));
-  return setting.toSorted((a, b) => b.path.length - a.path.length)[0]?.[option.name] ?? option.value;
+  const setting = rules.filter((rule) => valueIn(rule, option) !== null && normal(path).startsWith(normal(rule.path)));
+  const [nearest] = setting.toSorted((a, b) => b.path.length - a.path.length);
+  return nearest ? valueIn(nearest, option) : option.value;
 }
 
 const NO_EDIT = "Change a setting first.";
@@ -148,14 +155,14 @@ export function removePathPolicy(claim, rule, rules, options) {
     label: "Remove",
     subject: `the policy of ${path}`,
     claim,
-    about: "The path then follows its directory or the volume. A job converts its data if the redundancy differs.",
+    about: "The path then follows its directory or the volume. A job converts its data if that is needed.",
     words: ["policy", "unset", titleOf(claim), "--path", path],
     request: modifyVolume(claim.volume, {}, path),
     filled() {
       const others = rules.filter((other) => other !== rule);
-      const unset = options.filter((option) => option.per_path && rule[option.name] != null);
+      const unset = options.filter((option) => option.per_path && valueIn(rule, option) !== null);
       const pairs = unset.map((option) => [option, valueAt(path, option, others)]);
-      return danger(pairs, (option) => rule[option.name], titleOf(claim));
+      return danger(pairs, (option) => valueIn(rule, option), titleOf(claim));
     },
   });
 }

@@ -1,8 +1,8 @@
-// One claim: its findings, sizes, traffic, mounts, settings, snapshots, backups and quotas.
+// One claim: its findings, sizes, traffic, mounts, location, settings, snapshots, backups and quotas.
 
 import { LATENCY, OPERATIONS, THROUGHPUT, chart } from "../chart.js";
 import { h } from "../dom.js";
-import { bytes, capital, count, duration, rate } from "../format.js";
+import { bytes, capital, count, duration, rate, sum } from "../format.js";
 import { addClaim } from "../forms/claims.js";
 import { changeOptions, optionsRoute } from "../forms/options.js";
 import { takeSnapshot } from "../forms/snapshots.js";
@@ -25,6 +25,7 @@ import {
   some,
   tile,
   toneOf,
+  usage,
 } from "../widgets.js";
 import { SIZES, sizeOf } from "./claims.js";
 import { pathPolicies, quotas } from "./limits.js";
@@ -65,6 +66,7 @@ export function claimPage(name) {
       [THROUGHPUT, OPERATIONS, LATENCY].map((kind) => chart(kind, history)),
     ),
     card("Mounts", null, mounts(claim)),
+    claim.policy?.stored?.location && whereabouts(claim.policy.stored.location, claim.details),
     claim.details && h(".grid.halves", details(claim.details, spec, options), settings(claim, options)),
     card(
       "Snapshots",
@@ -94,6 +96,34 @@ function mounts(claim) {
     ],
     blank: h("p.empty", claim.details ? "Not mounted" : "Not available"),
   });
+}
+
+/** The copies and shards by node and device class, and the data that is not where it should be. */
+function whereabouts(place, volume) {
+  const rest = place.stored_bytes - sum(place.nodes, (share) => share.bytes);
+  const next = place.is_moving ? "A job is moving it." : "No job is moving it yet.";
+  const astray = (size, what) => size > 0 && h("p", `${bytes(size)} ${what}. ${next}`);
+  const notes = [
+    astray(place.wrong_class_bytes, "is on disks of another class"),
+    astray(place.remote_bytes, "has no copy on the volume's node"),
+    volume?.source && h("p", "Data that this clone shares follows the placement of the volume that wrote it."),
+  ].filter(Boolean);
+  return card(
+    "Where the data is",
+    null,
+    notes.length > 0 && notice("plain", notes),
+    table({
+      name: "shares",
+      rows: rest > 0 ? [...place.nodes, { node: "The rest", class: null, bytes: rest }] : place.nodes,
+      key: (share) => `${share.node} ${share.class}`,
+      columns: [
+        { title: "Node", cell: (share) => h("span.name", share.node || "this machine") },
+        { title: "Class", cell: (share) => share.class },
+        { title: "Stored", kind: "text", cell: (share) => usage(share.bytes, place.stored_bytes, "busy") },
+      ],
+      blank: h("p.empty", "No data on the disks"),
+    }),
+  );
 }
 
 /** The labels and values of the options that can change, or of the others. */

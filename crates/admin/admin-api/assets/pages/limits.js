@@ -60,7 +60,7 @@ const amount = ({ used, limit, soft_limit }, show) => [
 export function pathPolicies(claim, volumeOptions) {
   const rules = watch("admin", { type: "path-policies", volume: claim.volume })?.rules;
   const options = (rule) => Object.entries(rule).filter(([name, value]) => name !== "path" && value !== null);
-  const tag = ([name, value]) => h("span.tag.plain", `${name}: ${value}`);
+  const tag = ([name, value]) => h("span.tag.plain", `${name.replaceAll("_", " ")}: ${value}`);
   return card(
     "Policies of directories and files",
     rules && setPathPolicy(claim, rules),

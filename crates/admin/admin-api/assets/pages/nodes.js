@@ -6,7 +6,7 @@ import { bytes, duration, plural, quote, share, sum } from "../format.js";
 import { icon } from "../icons.js";
 import { isKubernetes, isStale } from "../store.js";
 import { table } from "../table.js";
-import { badge, card, empty, heading, prose, usage } from "../widgets.js";
+import { badge, card, empty, heading, meter, prose, tile, usage } from "../widgets.js";
 
 export const REPLICA_ROLES = { leads: "leader", follows: "follower", learns: "learner" };
 
@@ -33,6 +33,7 @@ export function nodesPage({ nodes, report, totals, errors }) {
         `${plural(nodes.length, "node")}, ${plural(disks.length, "disk")}, ${bytes(totals.free_bytes)} free`,
     ),
     h(".card", nodeTable(nodes)),
+    classTiles(disks),
     card("Disks", disks.length > 1 && rebalance(), diskTable(disks, noDisks)),
   ];
 }
@@ -128,6 +129,18 @@ function drainOf({ uuid }, placement) {
   return placement?.draining_disks.includes(uuid) && "draining";
 }
 
+/** The free space of each device class, if there are several. It counts the disks that take data. */
+function classTiles(rows) {
+  const classes = [...Map.groupBy(rows, ({ disk }) => disk.class ?? "unknown")].sort(([a], [b]) => a.localeCompare(b));
+  const classTile = ([name, all]) => {
+    const usable = all.filter(({ disk, drain }) => ["ok", "filling"].includes(disk.state) && drain !== "drained");
+    const [size, free] = ["data_bytes", "free_bytes"].map((field) => sum(usable, ({ disk }) => disk[field]));
+    const note = `of ${bytes(size)} on ${plural(usable.length, "disk")}`;
+    return tile(`Free in class ${name}`, bytes(free), note, meter(size - free, size));
+  };
+  return classes.length > 1 && h(".grid.tiles", { key: "classes" }, classes.map(classTile));
+}
+
 const diskTable = (rows, blank) =>
   table({
     name: "disks",
@@ -139,6 +152,7 @@ const diskTable = (rows, blank) =>
         cell: ({ disk }) => [h("span.name", { title: disk.uuid }, shortId(disk.uuid)), h("small", pathOf(disk))],
       },
       { title: "Node", cell: ({ node }) => node.name, sort: ({ node }) => node.name },
+      { title: "Class", cell: ({ disk }) => disk.class, sort: ({ disk }) => disk.class ?? "" },
       {
         title: "State",
         cell: ({ disk, drain }) => h(".tags", badge(disk.state), drain && badge(drain)),
@@ -155,7 +169,8 @@ const diskTable = (rows, blank) =>
     blank,
   });
 
-function diskActions({ disk: { uuid }, node, drain }) {
+function diskActions({ disk, node, drain }) {
+  const { uuid } = disk;
   const button = (label, about, confirm, options) =>
     action({
       label,
@@ -166,6 +181,23 @@ function diskActions({ disk: { uuid }, node, drain }) {
       request: { type: `${label.toLowerCase()}-disk`, disk: uuid, ...options },
     });
   return [
+    action({
+      label: "Set class",
+      subject: `of disk ${shortId(uuid)} of ${node.name}`,
+      about: "The data of volumes that ask for a class moves if the disk no longer has it.",
+      fields: () => [
+        {
+          name: "class",
+          label: "Device class",
+          value: disk.class ?? "auto",
+          choices: ["nvme", "ssd", "hdd", ["auto", "as the agent reports it"]],
+        },
+      ],
+      filled: (values) => ({
+        words: ["disk", "class", uuid, values.class],
+        request: { type: "set-disk-class", disk: uuid, class: values.class },
+      }),
+    }),
     drain
       ? button("Undrain", "Lets the disk store data again.")
       : button("Drain", "Moves all data off the disk and keeps it empty. The data keeps all its copies."),

@@ -1,17 +1,19 @@
-//! Metrics of jobs, drains, zones and the scrub's schedule.
+//! Metrics of jobs, drains, zones, device classes and the scrub's schedule.
 
 use prometheus_client::registry::Unit;
 use status::Report;
 use status::admin::{JobKind, JobReport, JobState, NodeState};
+use status::location::DiskSpace;
 
 use super::{Gauges, Labels};
 
-const KINDS: [JobKind; 6] = [
+const KINDS: [JobKind; 7] = [
     JobKind::Drain,
     JobKind::Remove,
     JobKind::Fail,
     JobKind::Rebalance,
     JobKind::Redundancy,
+    JobKind::Placement,
     JobKind::Restore,
 ];
 
@@ -73,6 +75,14 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     let disks = disks.map(|(state, disks)| (vec![label("state", state)], disks.len() as u64));
     gauge("disk_drains", "Disks that are draining or drained", None, disks.into());
 
+    let classes = report.space_by_class();
+    let by_class = |value: fn(&DiskSpace) -> u64| {
+        classes.iter().map(|(class, space)| (vec![label("class", class)], value(space))).collect()
+    };
+    let help = "Capacity of the disks of the class that work and are not drained";
+    gauge("class_data", help, Some(Unit::Bytes), by_class(|space| space.data_bytes));
+    gauge("class_free", "Free space on those disks", Some(Unit::Bytes), by_class(|space| space.free_bytes));
+
     let all =
         |value: Option<u64>| value.map(|value| (vec![label("groups", "all")], value)).into_iter().collect();
     gauge(
@@ -81,6 +91,9 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
         None,
         all(Some(placement.groups_closed)),
     );
+    let checked = report.data.readability.as_ref().filter(|all| all.checked_at.is_some());
+    let help = "Volumes with data on the wrong node or class that no job is moving";
+    gauge("data_misplaced_volumes", help, None, all(checked.map(|checked| checked.misplaced_volumes)));
     let help = "Placement groups with two copies on one node";
     gauge("data_groups_colocated", help, None, all(Some(placement.groups_colocated)));
     let help = "1 if all data survives the loss of any one zone; absent with fewer than two zones";

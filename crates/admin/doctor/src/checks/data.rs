@@ -156,8 +156,7 @@ pub fn capacity_warning(free: u64, all: u64) -> Option<(String, bool)> {
 pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = facts.leader() else { return };
     metadata_space(facts, report, found);
-    let drained = report.placement.as_ref().map_or(&[][..], |placement| &placement.drained_disks);
-    let usable = || report.disks.iter().filter(|disk| !is_unavailable(disk) && !drained.contains(&disk.uuid));
+    let usable = || report.usable_disks();
     let (free, all) =
         (usable().map(|disk| disk.free_bytes).sum(), usable().map(|disk| disk.data_bytes).sum());
     if let Some((summary, is_full)) = capacity_warning(free, all) {
@@ -187,7 +186,10 @@ pub(super) fn space(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         });
         return;
     }
-    for disk in usable().filter(|disk| capacity_warning(disk.free_bytes, disk.data_bytes).is_some()) {
+    // A rebalance cannot relieve a class or a node whose volumes may not leave it. The check `placement` reports those.
+    let shortages = super::placement::shortages(facts, report);
+    let full = usable().filter(|disk| capacity_warning(disk.free_bytes, disk.data_bytes).is_some());
+    for disk in full.filter(|disk| !shortages.iter().any(|shortage| shortage.covers(disk))) {
         found.push(Draft {
             code: Code::UnevenDisks,
             severity: Warning,
