@@ -116,6 +116,14 @@ sharedStorageClass:
   # Name of the StorageClass. If you change it, the old class remains for its claims.
   name: holdfast-shared
 
+# A third StorageClass, for databases that replicate themselves. Its volumes have one copy, on the node of their first pod, and are
+# lost with that node. It is never the default class.
+localStorageClass:
+  # Create the StorageClass.
+  create: true
+  # Name of the StorageClass. If you change it, the old class remains for its claims.
+  name: holdfast-local
+
 # Support for VolumeSnapshots. Their CRDs and snapshot-controller belong to the Kubernetes cluster; the chart installs neither.
 snapshots:
   # Run csi-snapshotter. With `auto`, it runs if the Kubernetes cluster has the API `snapshot.storage.k8s.io/v1`.

@@ -212,6 +212,7 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::plugin", Full, |_, tally| kubernetes::full(tally, 3, &["plugin"])),
         exclusive("cluster::console", Full, |_, tally| kubernetes::full(tally, 1, &["console"])),
         exclusive("cluster::policies", Full, |_, tally| kubernetes::full(tally, 3, &["policies"])),
+        exclusive("cluster::locality", Full, |_, tally| kubernetes::full(tally, 3, &["preferred", "strict"])),
         exclusive("cluster::partitions", Full, |_, tally| kubernetes::full(tally, 3, &["partitions"])),
         exclusive("cluster::gateways", Full, |_, tally| kubernetes::full(tally, 3, &["gateways"])),
         exclusive("cluster::replication", Full, |_, tally| kubernetes::full(tally, 3, &["replication"])),

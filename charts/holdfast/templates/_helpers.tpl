@@ -160,6 +160,17 @@ lack sharedStorageClass.
 {{- end }}
 {{- end }}
 
+{{/* Likewise for the StorageClass of volumes with strict locality. */}}
+{{- define "holdfast.localClass" -}}
+{{- if ne (toString (.Values.localStorageClass).create) "false" }}
+{{- $name := (.Values.localStorageClass).name | default "holdfast-local" }}
+{{- if or (and .Values.storageClass.create (eq $name "holdfast")) (eq $name (include "holdfast.sharedClass" .)) }}
+{{- fail (printf "localStorageClass.name is %s, which is the name of another StorageClass of the chart; choose another name" $name) }}
+{{- end }}
+{{- $name }}
+{{- end }}
+{{- end }}
+
 {{/* "true" on OpenShift, otherwise "false". With `helm upgrade --reuse-values`, the values may lack openShift. */}}
 {{- define "holdfast.openShift" -}}
 {{- $enabled := toString (.Values.openShift).enabled }}

@@ -9,7 +9,7 @@ metadata:
     {{- include "holdfast.labels" (dict "component" "csi-controller") | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver without topology or attachments.
+# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -29,8 +29,11 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create, update, patch]
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get, list, watch]
   - apiGroups: [storage.k8s.io]
-    resources: [storageclasses, volumeattributesclasses]
+    resources: [csinodes, storageclasses, volumeattributesclasses]
     verbs: [get, list, watch]
   {{- if $snapshots }}
   - apiGroups: [snapshot.storage.k8s.io]
@@ -149,6 +152,10 @@ spec:
             - --csi-address=/csi/csi.sock
             # Passes the claim's name to the driver, which records it in the Volume.
             - --extra-create-metadata
+            # The driver needs only the node that the scheduler has selected. Classes with Immediate binding get no topology, so
+            # they do not depend on any node's driver.
+            - --strict-topology
+            - --immediate-topology=false
             - --kube-api-qps=50
             - --kube-api-burst=100
             - --retry-interval-max=30s

@@ -137,9 +137,10 @@ rules:
   - apiGroups: [storage.k8s.io]
     resources: [csinodes]
     verbs: [list]
+  # The operator also tells claims about the health of their volumes.
   - apiGroups: [""]
     resources: [events]
-    verbs: [list]
+    verbs: [list, create]
   # The API shows the claims and pods of volumes.
   - apiGroups: [""]
     resources: [pods, persistentvolumeclaims]
@@ -215,9 +216,6 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [patch]
-  - apiGroups: [""]
-    resources: [events]
-    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -35,3 +35,23 @@ allowVolumeExpansion: true
 reclaimPolicy: Delete
 volumeBindingMode: Immediate
 {{- end }}
+{{- with include "holdfast.localClass" . }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ quote . }}
+  labels:
+    {{- include "holdfast.labels" (dict "component" "csi") | nindent 4 }}
+  annotations:
+    # Claims outlive the release, and need their class to be expanded.
+    helm.sh/resource-policy: keep
+provisioner: csi.holdfast.io
+parameters:
+  locality: strict
+  redundancy: replica:1
+allowVolumeExpansion: true
+reclaimPolicy: Delete
+# The volume is created on the node that the scheduler selects for its first pod.
+volumeBindingMode: WaitForFirstConsumer
+{{- end }}

@@ -20,6 +20,7 @@ mod gateways;
 mod kills;
 mod leader;
 mod loads;
+mod locality;
 mod machines;
 mod modes;
 mod monitoring;
@@ -88,6 +89,8 @@ const LONG: &[(&str, Check)] = &[
     ("restore", restore::run),
     ("snapshots", snapshots::run),
     ("policies", policies::run),
+    ("preferred", locality::preferred),
+    ("strict", locality::strict),
     ("gateways", gateways::run),
     ("replication", replication::run),
     ("plugin", plugin::run),

@@ -87,6 +87,19 @@ EOF
     apps wait "pod/$1" --for=condition=Ready --timeout=4m
 }
 
+# lies_on CLAIM NODE MIB: whether the disks of that node, and no others, have at least so much of the claim's data.
+lies_on() {
+    kubectl holdfast policy get "$NAMESPACE/$1" --json | /usr/bin/python3 -c '
+import json, sys
+shares = json.load(sys.stdin)["stored"]["location"]["nodes"]
+is_whole = sum(share["bytes"] for share in shares) >= int(sys.argv[2]) << 20
+sys.exit(not (is_whole and {share["node"] for share in shares} == {sys.argv[1]}))' "$2" "$3"
+}
+
+# fill POD MIB: writes random data to the pod's volume. is_intact POD: reads it back, past the kernel's cache.
+fill() { in_pod "$1" "cd /data; head -c $(($2 << 20)) /dev/urandom > file; md5sum < file > sum; sync file sum"; }
+is_intact() { in_pod "$1" 'cd /data; [ "$(dd if=file iflag=direct bs=1M 2> /dev/null | md5sum)" = "$(cat sum)" ]'; }
+
 # balance SERVICE ADDRESS: acts as a load balancer like MetalLB, which routes the address to a node with a ready pod.
 balance() { start "$1" bash -c ". ./steps.sh; announce $*"; }
 

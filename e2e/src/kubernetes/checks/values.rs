@@ -49,6 +49,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("seLinux: {type: \"system_u:system_r:spc_t:s0\"}", &["/seLinux/type", "system_u"]),
     ("sharedStorageClass: {name: My_Class}", &["/sharedStorageClass/name", "My_Class"]),
     ("sharedStorageClass: {name: holdfast}", &["sharedStorageClass.name", "another name"]),
+    ("localStorageClass: {name: holdfast-shared}", &["localStorageClass.name", "another name"]),
     ("sharedStorageClass: {isDefault: true}", &["/sharedStorageClass", "isDefault"]),
     ("snapshots: {enabled: always}", &["/snapshots/enabled", "'auto'"]),
     ("cluster:", &["the value cluster is empty"]),
@@ -77,6 +78,7 @@ const SAME: &[(&str, &str)] = &[
     ("", "cluster: {}"),
     // As after `helm upgrade --reuse-values` from release 0.1.
     ("", "sharedStorageClass: null"),
+    ("", "localStorageClass: null"),
     (
         "serviceMonitor: {create: true}",
         "{serviceMonitor: {create: true}, prometheusRule: null, dashboard: null}",
