@@ -254,6 +254,8 @@ fn settings(
     let mut options = source.options.clone();
     // A backup of a later release may have options that this one lacks.
     options.retain(|name, value| VolumeOption::named(name).is_some_and(|option| option.parse(value).is_ok()));
+    // The nodes and the disks of the backup's cluster may be gone, and a strict volume needs a claim that is tied to its node.
+    options.retain(|name, _| !VolumeOptions::PLACEMENT.contains(&name.as_str()));
     let saved =
         if source.is_encrypted && !spec.allow_unencrypted { Encryption::Aes256Gcm } else { Encryption::None };
     options.insert(VolumeOptions::ENCRYPTION.to_owned(), saved.to_string());
@@ -290,7 +292,8 @@ mod tests {
 
     fn source() -> Source {
         let options =
-            [("compression", "zstd"), ("ofNextYear", "on")].map(|(name, value)| (name.into(), value.into()));
+            [("compression", "zstd"), ("ofNextYear", "on"), ("locality", "strict"), ("node", "gone")]
+                .map(|(name, value)| (name.into(), value.into()));
         Source {
             target: "vault".into(),
             manifest: ManifestName {
