@@ -61,6 +61,8 @@ pub(crate) struct Targets {
     best: Best,
     /// The part of `best` that the volume's preferences select, once a write has needed it.
     favored: Option<Favored>,
+    /// The last node given to [`Targets::on_node`], and the indexes of its groups.
+    on_node: Option<(Arc<str>, Vec<usize>)>,
     /// The last result of [`Targets::space`], and how many more calls may return it.
     recent: (Space, usize),
     /// The bytes that each disk could grow by when it was last measured, and how many more choices may rely on that.
@@ -116,7 +118,18 @@ impl Targets {
             open.push(Open { at, disks: numbered.collect() });
         }
         let (failed, best, recent, growth) = Default::default();
-        Targets { disks, allowed, has_stand_ins, open, failed, best, favored: None, recent, growth }
+        Targets {
+            disks,
+            allowed,
+            has_stand_ins,
+            open,
+            failed,
+            best,
+            favored: None,
+            on_node: None,
+            recent,
+            growth,
+        }
     }
 
     /// Whether some of the groups only stand in for the required class.

@@ -2,6 +2,7 @@
 
 pub(crate) mod known;
 pub(crate) mod locality;
+mod place;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -48,6 +49,7 @@ pub struct Map {
     beats: watch::Sender<()>,
     /// When the last completed refresh began. Locked during a refresh, so that concurrent ones share a request.
     refreshed: tokio::sync::Mutex<Option<Instant>>,
+    created: Instant,
 }
 
 impl Map {
@@ -72,6 +74,7 @@ impl Map {
             bad_copies,
             beats: watch::Sender::new(()),
             refreshed: tokio::sync::Mutex::default(),
+            created: Instant::now(),
         });
         map.ask().await?;
         let follower = Arc::downgrade(&map);
@@ -209,6 +212,7 @@ fn are_same(one: &[Group], other: &[Group]) -> bool {
     let same = |(a, b): (&Group, &Group)| {
         a.id == b.id
             && a.epoch == b.epoch
+            && a.place == b.place
             && a.slots.len() == b.slots.len()
             && a.slots.iter().zip(&b.slots).all(same_slot)
     };
@@ -297,6 +301,14 @@ impl Placement for Map {
 
     fn note_write(&self) {
         self.activity.lock().note_write();
+    }
+
+    fn node(&self) -> Option<Arc<str>> {
+        Some(self.known.lock().own_location.node.as_str().into())
+    }
+
+    fn now(&self) -> Option<Duration> {
+        Some(self.created.elapsed())
     }
 
     fn refresh(&self) -> StoreFuture<()> {

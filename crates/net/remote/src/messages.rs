@@ -444,6 +444,21 @@ pub(crate) struct GroupHead {
     /// The number of data shards, or 0 for whole copies.
     #[prost(uint32, tag = "4")]
     pub data_shards: u32,
+    /// The class of all its disks, as `DeviceClass::to_bits` gives it.
+    #[prost(uint32, tag = "5")]
+    pub class: u32,
+    /// The epoch of a pinned group, whose `epoch` is 0.
+    #[prost(uint32, optional, tag = "6")]
+    pub pinned_epoch: Option<u32>,
+    /// The node of a group with one slot, even while that node is away.
+    #[prost(string, tag = "7")]
+    pub node: String,
+    /// The classes whose writers use this group because they have none.
+    #[prost(uint32, repeated, tag = "8")]
+    pub stands_in_for: Vec<u32>,
+    /// Whether its copies are divided between two data centres.
+    #[prost(bool, tag = "9")]
+    pub is_stretched: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -25,7 +25,6 @@
 //! them. If a disk was full, they are deleted at once, and the extent continues under a new ID. A late delete
 //! of the old ID can then never remove a committed fragment.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use checksum::{block_crcs, content_crc};
@@ -219,28 +218,33 @@ impl Extents {
         sealing: &mut Sealing<'_>,
         round: &mut Round,
     ) -> Option<bool> {
-        let is_on = |node: &Option<Arc<str>>| node.as_ref().is_some_and(|node| group.place.has_node(node));
-        let has_home = rule.keeps_to_one_node() && rule.likes.near.is_some();
-        let is_home = is_on(&rule.likes.near);
-        if has_home && !is_home && !is_on(&rule.likes.writer) && self.awaits_home(rule, seen, round) {
-            return None;
+        let Some(home) = rule.likes.near.as_ref().filter(|_| rule.keeps_to_one_node()) else {
+            return Some(self.put_in(group, sealing, round).await);
+        };
+        let is_home = group.place.has_node(home);
+        let is_local = rule.likes.writer.as_ref().is_some_and(|node| group.place.has_node(node));
+        if !is_home && !is_local {
+            let at_home =
+                self.with_targets(seen, &rule.needs, |targets, groups| targets.on_node(groups, home));
+            if self.awaits_home(&at_home, round) {
+                return None;
+            }
         }
         let is_stored = self.put_in(group, sealing, round).await;
-        if has_home && is_home && is_stored {
+        if is_home && is_stored {
             *self.home_missed.lock() = None;
         }
         Some(is_stored)
     }
 
     /// Whether a disk of the home node is unavailable, and writes have not waited long for it yet.
-    fn awaits_home(&self, rule: &Rule, seen: &Seen, round: &Round) -> bool {
-        let is_away = |group: &Group| {
+    fn awaits_home(&self, at_home: &[&Group], round: &Round) -> bool {
+        let is_away = |group: &&Group| {
             group.held() == 0
                 || round.stale > 0
                 || group.slots.iter().any(|slot| round.lost.contains(&slot.disk))
         };
-        let at_home = self.with_targets(seen, &rule.needs, |targets, groups| targets.at_home(groups));
-        let now = self.placement.now().filter(|_| at_home.into_iter().any(is_away));
+        let now = self.placement.now().filter(|_| at_home.iter().any(is_away));
         now.is_some_and(|now| now.saturating_sub(*self.home_missed.lock().get_or_insert(now)) < HOME_PATIENCE)
     }
 

@@ -1,5 +1,7 @@
 //! Applies the preferences of a rule to the best groups, and caches the result.
 
+use std::sync::Arc;
+
 use store::Space;
 
 use super::{Best, Targets};
@@ -18,8 +20,6 @@ pub(super) struct Favored {
     uses: usize,
     /// `None` if the preferences select all the best groups.
     pub(super) subset: Option<Best>,
-    /// The indexes of the allowed groups on the volume's home node, including those that cannot be written.
-    at_home: Vec<usize>,
 }
 
 impl Targets {
@@ -56,14 +56,16 @@ impl Targets {
         let chosen = rule.favored(&candidates);
         let subset = (chosen.len() < self.best.groups.len())
             .then(|| self.gather(chosen.into_iter().map(|at| indexes[at])));
-        let is_at_home =
-            |at: &usize| rule.likes.near.as_ref().is_some_and(|home| groups[*at].place.has_node(home));
-        let at_home = self.allowed.iter().copied().filter(is_at_home).collect();
-        self.favored = Some(Favored { likes: rule.likes.clone(), rooms, uses: 0, subset, at_home });
+        self.favored = Some(Favored { likes: rule.likes.clone(), rooms, uses: 0, subset });
     }
 
-    /// The allowed groups on the volume's home node, whether or not they can be written, as of the last choice of a group.
-    pub(crate) fn at_home<'a>(&self, groups: &'a [Group]) -> Vec<&'a Group> {
-        self.favored.iter().flat_map(|favored| &favored.at_home).map(|at| &groups[*at]).collect()
+    /// The allowed groups on this node, whether or not they can be written.
+    pub(crate) fn on_node<'a>(&mut self, groups: &'a [Group], node: &Arc<str>) -> Vec<&'a Group> {
+        self.on_node.take_if(|(known, _)| *known != *node);
+        let (_, indexes) = self.on_node.get_or_insert_with(|| {
+            let indexes = self.allowed.iter().copied().filter(|at| groups[*at].place.has_node(node));
+            (Arc::clone(node), indexes.collect())
+        });
+        indexes.iter().map(|at| &groups[*at]).collect()
     }
 }

@@ -8,7 +8,7 @@ use identity::Credentials;
 use namespace::SlotState;
 use rpc::Limits;
 use store::{DiskId, FragmentStore};
-use types::{Epoch, GroupId};
+use types::GroupId;
 
 use crate::agent_link::AgentLink;
 use crate::map::locality::Location;
@@ -156,7 +156,10 @@ impl Known {
             here.extend(needed.iter().map(|disk| (*disk, Arc::clone(&self.stores[disk]))));
             self.kept = needed;
         }
-        let groups = contents.groups.values().map(|head| group(head, &here)).collect::<Result<_, _>>()?;
+        let nodes =
+            self.locations.iter().map(|(disk, location)| (*disk, location.node.as_str().into())).collect();
+        let groups =
+            contents.groups.values().map(|head| group(head, &here, &nodes)).collect::<Result<_, _>>()?;
         let kept: BTreeSet<_> = self.kept.iter().map(|disk| Arc::as_ptr(here[disk].link())).collect();
         self.links
             .retain(|name, link| contents.nodes.contains_key(name) || kept.contains(&Arc::as_ptr(link)));
@@ -166,7 +169,7 @@ impl Known {
     }
 }
 
-fn group(head: &GroupHead, stores: &Stores) -> Result<Group, Malformed> {
+fn group(head: &GroupHead, stores: &Stores, nodes: &BTreeMap<DiskId, Arc<str>>) -> Result<Group, Malformed> {
     let mut slots = Vec::new();
     for slot in &head.slots {
         let disk = disk_id(&slot.disk)?;
@@ -181,5 +184,6 @@ fn group(head: &GroupHead, stores: &Stores) -> Result<Group, Malformed> {
     };
     let needed = u8::try_from(head.data_shards.max(1)).ok().filter(is_code);
     let needed = needed.ok_or_else(|| Malformed(format!("group {} has an invalid erasure code", head.id)))?;
-    Ok(Group { id: GroupId(head.id), epoch: Epoch(head.epoch), slots, needed })
+    let place = head.place(slots.iter().filter_map(|slot| nodes.get(&slot.disk).cloned()).collect());
+    Ok(Group { id: GroupId(head.id), epoch: head.writers_epoch(), slots, needed, place })
 }

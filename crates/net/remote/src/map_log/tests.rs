@@ -22,7 +22,7 @@ fn node(number: u64, free: u64) -> NodeDisks {
 
 fn group(id: u32, epoch: u32) -> GroupHead {
     let slots = vec![SlotHead { disk: vec![id as u8; 16], state: 0 }; 3];
-    GroupHead { id, epoch, slots, data_shards: id % 2 * 2 }
+    GroupHead { id, epoch, slots, data_shards: id % 2 * 2, ..GroupHead::default() }
 }
 
 fn nodes(count: u64, free: u64) -> Vec<NodeDisks> {

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::{FIRST_MAP_WITHIN, Nodes, WRITES};
 use crate::map_delta::{MapVersion, NodeDisks};
 use crate::map_log::MapLog;
-use crate::messages::{DiskHead, GroupHead, MapDone, SlotHead};
+use crate::messages::{DiskHead, GroupHead, MapDone};
 use crate::remote_store::Said;
 
 /// Each version costs the leader one answer per client. So changes of groups are gathered for this long per client.
@@ -88,7 +88,7 @@ impl Nodes {
             ..MapDone::default()
         };
         let is_same = std::mem::replace(published, Arc::downgrade(&groups)).ptr_eq(published);
-        log.update(head, (!is_same).then(|| groups.iter().map(group).collect()), self.live_nodes());
+        log.update(head, (!is_same).then(|| groups.iter().map(GroupHead::of).collect()), self.live_nodes());
         self.map.version.send_if_modified(|now| std::mem::replace(now, log.version()) != *now);
     }
 
@@ -111,16 +111,5 @@ impl Nodes {
         // Outside the loop, so that the driver's records are not locked under the agents.
         nodes.iter_mut().for_each(|node| node.zone = self.driver.zone_of(&node.name));
         nodes
-    }
-}
-
-fn group(group: &Group) -> GroupHead {
-    let slot = |slot: &extents::Slot| SlotHead { disk: slot.disk.0.to_vec(), state: slot.state as u32 };
-    let data_shards = if group.needed > 1 { group.needed.into() } else { 0 };
-    GroupHead {
-        id: group.id.0,
-        epoch: group.epoch.0,
-        slots: group.slots.iter().map(slot).collect(),
-        data_shards,
     }
 }

@@ -133,7 +133,7 @@ async fn a_client_follows_a_restarted_agent_a_gap_in_the_deltas_and_a_new_leader
             disks,
             zone: String::new(),
         });
-        let groups = vec![GroupHead { id: 1, epoch: 1, slots, data_shards: 0 }];
+        let groups = vec![GroupHead { id: 1, epoch: 1, slots, ..GroupHead::default() }];
         log.update(MapDone::default(), Some(groups), node.into_iter().collect());
     };
     let answer = |log: &mut MapLog, base| decode::<MapDone>(&log.answer(base)).expect("a map");
