@@ -9,7 +9,7 @@
 //! | module | has |
 //! |---|---|
 //! | `actions` | the table of actions, where a new feature is added |
-//! | `files`, `volumes`, `placement`, `faults`, `outage`, `backups` | the actions |
+//! | `files`, `volumes`, `placement`, `locations`, `faults`, `outage`, `backups` | the actions |
 //! | `world`, `model` | the cluster; what it must contain |
 //! | `audit`, `reports` | reading everything; judging the output of the tools |
 //! | `planted` | false reports that the audit must catch |
@@ -19,6 +19,7 @@ mod audit;
 mod backups;
 mod faults;
 mod files;
+mod locations;
 mod model;
 mod outage;
 mod placement;
@@ -34,7 +35,7 @@ use anyhow::{Context, ensure};
 use random::Random;
 
 use self::actions::{ACTIONS, Action, Outcome};
-use self::world::{NODES, World};
+use self::world::World;
 use super::{Run, Tally};
 use crate::harness::watchdog::Watchdog;
 
@@ -137,7 +138,7 @@ impl History {
             let doomed = files::create_sized(world, &volume, 70_000)?;
             volumes::snapshot_of(world, &volume)?;
             files::remove_at(world, &doomed)?;
-            world.grow_to(NODES).map(|()| Outcome::Done)
+            world.add_first_nodes().map(|()| Outcome::Done)
         };
         history.step(&Action { title: "begin", times: 1, commands: &[], play }).map(|_| history)
     }

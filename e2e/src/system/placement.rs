@@ -2,3 +2,10 @@
 //!
 //! | module | has |
 //! |---|---|
+//! | `classes`, `locality`, `upgrade` | device classes; volumes near their mount or on one node; an upgrade that moves nothing |
+//! | `cluster` | what those three share |
+
+pub mod classes;
+mod cluster;
+pub mod locality;
+pub mod upgrade;

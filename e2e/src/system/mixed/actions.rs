@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::world::World;
-use super::{audit, backups, faults, files, outage, placement, volumes};
+use super::{audit, backups, faults, files, locations, outage, placement, volumes};
 use crate::system::interface::commands::subcommands;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,6 +65,12 @@ pub const ACTIONS: &[Action] = &[
     row("unset a path's policy", 1, &["policy unset"], volumes::unset_path_policy),
     row("set compression and deduplication", 2, &["policy set"], volumes::set_reduction),
     row("set a tier", 2, &["policy set"], volumes::set_tier),
+    row("set a device class", 3, &["policy set"], locations::set_class),
+    row("set a path's device class", 2, &["policy set"], locations::set_path_class),
+    row("set a spread", 2, &["policy set"], locations::set_spread),
+    row("follow the client", 2, &["policy set"], locations::prefer_the_client),
+    row("use a strict volume", 1, &["volume create", "node drain"], locations::live_on_one_node),
+    row("change a disk's class", 1, &["disk class"], locations::reclassify),
     row("set a quota", 1, &["quota set"], volumes::set_quota),
     row("set and remove a quota", 1, &["quota set", "quota remove"], volumes::pass_quota),
     row("drain a disk", 1, &["disk drain", "disk undrain"], placement::drain_disk),
@@ -151,6 +157,7 @@ const EXCLUDED: &[(&str, &[&str])] = &[
     ("it changes only when the scrub runs", &["scrub pause", "scrub resume"]),
     ("it acts on a mount, and not on stored data", &["client", "sync", "bench"]),
     ("it needs several metadata replicas; the stage `nodes` tests it", &["metadata remove"]),
+    ("it needs five metadata replicas in three zones; the stage `placement` tests it", &["node stretch"]),
     ("it needs a second cluster; the stage `sites` tests it", &["site", "replication", "conflict"]),
     (
         "it changes no volume that can be mounted",

@@ -19,7 +19,7 @@ use super::model::{Condition, Model, Place, State, Volume, directory_of};
 use super::placement::{any_agent, scrub_pass};
 use super::reports::{Listing, Precision, fsck};
 use super::volumes::{create_with, tolerated};
-use super::world::{METADATA, NODES, World, agent, node};
+use super::world::{METADATA, World, agent, node};
 use super::{audit, outage};
 use crate::harness::wait::until;
 use crate::system::shared::nodes::target;
@@ -207,14 +207,14 @@ pub fn destroy_oldest(world: &mut World) -> Played {
 }
 
 /// Destroys disks at the same moment, and follows "When the last copy is lost" in the manual.
-fn destroy_disks(world: &mut World, victims: &[u8]) -> Played {
+pub fn destroy_disks(world: &mut World, victims: &[u8]) -> Played {
     // Otherwise deduplication could change what is lost between the reports and the audit.
     world.unmount()?;
     world.await_copies()?;
     let promises = promises(world)?;
     let disks = victims.iter().map(|number| world.disk(*number)).collect::<anyhow::Result<Vec<_>>>()?;
     victims.iter().try_for_each(|number| world.erase(*number))?;
-    world.grow_to(NODES)?;
+    victims.iter().try_for_each(|number| world.add_peer_of(*number))?;
     world.count("destroyed disks", victims.len());
     world.worst_loss = world.worst_loss.max(victims.len());
 

@@ -7,7 +7,7 @@ use tooling::shell;
 use super::actions::Outcome::Done;
 use super::actions::Played;
 use super::files;
-use super::world::{METADATA, NODES, World, agent, node};
+use super::world::{METADATA, World, agent, node};
 
 pub fn any_agent(world: &mut World) -> u8 {
     let agents = world.agents.clone();
@@ -17,7 +17,7 @@ pub fn any_agent(world: &mut World) -> u8 {
 /// Chooses a node that will give up its data, and makes sure that the others can take it.
 fn leaving_agent(world: &mut World) -> anyhow::Result<u8> {
     let number = any_agent(world);
-    world.grow_to(NODES + 1).map(|()| number)
+    world.add_peer_of(number).map(|()| number)
 }
 
 /// Starts to drain a disk. Returns the disk, and the job unless it has ended already.

@@ -54,6 +54,7 @@ pub fn create(world: &mut World) -> Played {
     let mut flags = format!(" --compression {}", world.random.pick(&COMPRESSIONS));
     flags.extend(world.random.percent(40).then_some(" --dedupe"));
     flags.extend(world.random.percent(30).then_some(" --encryption aes-256-gcm"));
+    flags.extend(world.random.percent(40).then_some(" --spread wide"));
     if world.has_bucket {
         flags += &format!(" --tier {}", world.random.pick(&TIERS));
     }
@@ -178,13 +179,21 @@ pub fn purge(world: &mut World) -> Played {
 }
 
 /// Runs a command that changes a redundancy, without waiting for its job. `directory` is converted to it, if there is one.
-fn convert(world: &mut World, volume: &str, directory: Option<&str>, redundancy: Option<&str>) -> Played {
+/// `flags` set further options, and begin with a space.
+pub fn convert(
+    world: &mut World,
+    volume: &str,
+    directory: Option<&str>,
+    redundancy: Option<&str>,
+    flags: &str,
+) -> Played {
     let path = directory.map(|path| format!(" --path {path}")).unwrap_or_default();
     let line = match redundancy {
-        Some(redundancy) => format!("policy set {volume}{path} --redundancy {redundancy}"),
+        Some(redundancy) => format!("policy set {volume}{path} --redundancy {redundancy}{flags}"),
         None => format!("policy unset {volume}{path}"),
     };
-    // It is refused if a clone would be promised more copies than the data that it shares has.
+    // It is refused if a clone would be promised more copies than the data that it shares has, or if a class or a locality
+    // does not allow the redundancy.
     if world.attempt(&line)?.is_none() {
         return Ok(Skipped);
     }
@@ -205,13 +214,13 @@ fn convert(world: &mut World, volume: &str, directory: Option<&str>, redundancy:
 pub fn set_redundancy(world: &mut World) -> Played {
     let Some(name) = world.choose_volume(State::Live) else { return Ok(Skipped) };
     let redundancy = world.random.pick(&REDUNDANCIES);
-    convert(world, &name, None, Some(redundancy))
+    convert(world, &name, None, Some(redundancy), "")
 }
 
 pub fn set_path_redundancy(world: &mut World) -> Played {
     let Some(Spot { volume, path, .. }) = files::any_directory(world)? else { return Ok(Skipped) };
     let redundancy = world.random.pick(&REDUNDANCIES);
-    convert(world, &volume, Some(&path), Some(redundancy))
+    convert(world, &volume, Some(&path), Some(redundancy), "")
 }
 
 pub fn unset_path_policy(world: &mut World) -> Played {
@@ -224,7 +233,7 @@ pub fn unset_path_policy(world: &mut World) -> Played {
     // The others are policies of deleted paths, which snapshots hold.
     all.retain(|(_, path)| path.starts_with('/'));
     let Some((volume, path)) = world.choose(all) else { return Ok(Skipped) };
-    convert(world, &volume, Some(&path), None)
+    convert(world, &volume, Some(&path), None, "")
 }
 
 /// Changes the compression and the deduplication of a volume or a directory.

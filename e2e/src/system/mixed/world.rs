@@ -30,13 +30,16 @@ const DEADLINE: Duration = Duration::from_secs(120);
 /// The pause between two looks at a condition, each of which starts a process.
 const LOOK: Duration = Duration::from_millis(150);
 
-/// The fewest storage nodes between two actions, which the widest erasure code needs.
-pub const NODES: usize = 4;
+/// The classes of the disks. Each has at least two nodes between two actions, so that the widest erasure code has four.
+pub const CLASSES: [&str; 2] = ["ssd", "hdd"];
+
+const TUNING: &str =
+    "cold_ms=8000,follow_ms=2000,raft_log_bytes=16777216,journal_bytes=8388608,segment_bytes=1048576";
 
 pub const METADATA: &str = "metadata-1";
 
-/// The number of the only client, which no agent reaches.
-const CLIENT: u8 = 250;
+/// The number of the only client. An agent has it only if an action asks for that.
+pub const CLIENT: u8 = 250;
 
 const BUCKET_SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
 
@@ -45,6 +48,8 @@ const BUCKET_SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 9, 1);
 pub struct Policy {
     pub redundancy: String,
     pub paths: Vec<PathRule>,
+    /// The options that are set, by name.
+    pub options: BTreeMap<String, String>,
     /// What the check of its data has found.
     #[serde(default)]
     pub stored: serde_json::Value,
@@ -62,6 +67,8 @@ pub struct World {
     pub worst_loss: usize,
     /// The numbers of the running agents, oldest first. Each is a node with one disk.
     pub agents: Vec<u8>,
+    /// The class of each agent that has ever run.
+    pub classes: BTreeMap<u8, &'static str>,
     /// The store of tiers and volume backups.
     pub s3: S3,
     /// Whether the cluster has a bucket for tiers.
@@ -86,11 +93,11 @@ impl World {
     pub fn start(dir: &Path, has_bucket: bool) -> anyhow::Result<World> {
         let address = SocketAddr::from((BUCKET_SERVER, 9_000));
         let mut shape = Shape {
-            agents: 1,
+            agents: 0,
             clients: 0,
             plain_disks: true,
             capacity: 256 << 20,
-            tuning: "cold_ms=8000,raft_log_bytes=16777216,journal_bytes=8388608,segment_bytes=1048576".into(),
+            tuning: TUNING.into(),
             ..Shape::for_tests()
         };
         if has_bucket {
@@ -99,7 +106,7 @@ impl World {
         }
         fs::write(dir.join("keys"), format!("1:{}", "k".repeat(32))).context("write the key file")?;
         let lab = Lab::start(&dir.join("lab"), &tree::holdfast(), &shape)?;
-        let world = World {
+        let mut world = World {
             s3: S3::start_in(&dir.join("s3"), &lab.add_outsider(BUCKET_SERVER)?, address, false)?,
             has_bucket,
             lab,
@@ -108,7 +115,8 @@ impl World {
             backup: None,
             weakest: BTreeMap::new(),
             worst_loss: 0,
-            agents: vec![1],
+            agents: Vec::new(),
+            classes: BTreeMap::new(),
             random: Random::new(0),
             step: String::new(),
             commands: Vec::new(),
@@ -118,6 +126,7 @@ impl World {
             last_agent: 1,
             last_number: 0,
         };
+        world.add_agent(1, CLASSES[0])?;
         world.await_agents().map(|()| world)
     }
 
@@ -205,14 +214,28 @@ impl World {
         disk.map(|disk| disk.uuid.to_string()).with_context(|| format!("{} has no disk", node(agent)))
     }
 
-    /// Starts new storage nodes until there are `count`.
-    pub fn grow_to(&mut self, count: usize) -> anyhow::Result<()> {
-        while self.agents.len() < count {
-            self.last_agent += 1;
-            self.note(format_args!("add {}", node(self.last_agent)));
-            self.lab.add_agent(self.last_agent)?;
-            self.agents.push(self.last_agent);
-        }
+    /// Starts a storage node with a disk of this class.
+    pub fn add_agent(&mut self, number: u8, class: &'static str) -> anyhow::Result<()> {
+        self.note(format_args!("add {} with class {class}", node(number)));
+        self.classes.insert(number, class);
+        self.agents.push(number);
+        self.lab.add_agent_with(number, &[format!("--disk-class={class}")])
+    }
+
+    fn add_next_agent(&mut self, class: &'static str) -> anyhow::Result<()> {
+        self.last_agent += 1;
+        self.add_agent(self.last_agent, class)
+    }
+
+    /// Grows the cluster from one storage node to two of each class.
+    pub fn add_first_nodes(&mut self) -> anyhow::Result<()> {
+        [1, 0, 1].into_iter().try_for_each(|class| self.add_next_agent(CLASSES[class]))?;
+        self.await_agents()
+    }
+
+    /// Starts a storage node that can take the place of another one, whatever the classes that volumes ask for.
+    pub fn add_peer_of(&mut self, number: u8) -> anyhow::Result<()> {
+        self.add_next_agent(self.classes[&number])?;
         self.await_agents()
     }
 

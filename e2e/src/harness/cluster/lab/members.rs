@@ -121,6 +121,11 @@ impl Lab {
     }
     /// Starts one more process with disks, on a node of its own.
     pub fn add_agent(&mut self, number: u8) -> anyhow::Result<()> {
+        self.add_agent_with(number, &[])
+    }
+
+    /// Like [`Lab::add_agent`], with further flags for this agent alone.
+    pub fn add_agent_with(&mut self, number: u8, flags: &[String]) -> anyhow::Result<()> {
         let Shape { disks, capacity, .. } = self.state.shape;
         let name = format!("agent-{number}");
         ensure!(self.state.parts.iter().all(|part| part.name != name), "there is an {name} already");
@@ -132,6 +137,7 @@ impl Lab {
         let more: Vec<String> = (1..=disks)
             .map(|disk| format!("--disk={data}-disk-{disk}"))
             .chain(self.state.shape.flags[1].clone())
+            .chain(flags.iter().cloned())
             .collect();
         self.add(&name, &args, &more)
     }
