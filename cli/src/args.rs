@@ -54,7 +54,7 @@ pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
 pub use conflict::{ConflictArgs, ConflictWhat, KeepArg};
 pub use console::ConsoleArgs;
 pub use csi::CsiDriverArgs;
-pub use disk::{DiskArgs, DiskWhat, NodeArgs, NodeWhat};
+pub use disk::{DiskArgs, DiskWhat, NodeArgs, NodeWhat, StretchArgs};
 pub use doctor::{DoctorArgs, SupportBundleArgs};
 pub use export::ExportArgs;
 pub use gateway::{

@@ -1,6 +1,7 @@
 //! `holdfast node`: lists storage nodes, and tells the cluster what is planned for them.
 
 mod access;
+mod stretch;
 
 use std::process::ExitCode;
 
@@ -57,6 +58,7 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<ExitCode> {
                 }
                 print_states(&server, &nodes)
             }
+            NodeWhat::Stretch(args) => stretch::run(&server, args).await,
             NodeWhat::Revoke { nodes } => access::revoke(&server, nodes, &all).await,
             NodeWhat::Admit { nodes } => access::admit(&server, nodes).await,
             NodeWhat::Set { node, zone } | NodeWhat::Zone { node, zone } => {

@@ -125,6 +125,26 @@ pub struct NodeArgs {
     pub what: NodeWhat,
 }
 
+/// The arguments of `node stretch`.
+#[derive(clap::Args, Debug)]
+pub struct StretchArgs {
+    /// Turn stretch mode on, with these two zones as the data centers.
+    #[arg(long, value_name = "ZONE,ZONE", value_delimiter = ',', requires = "witness_zone")]
+    pub zones: Vec<String>,
+
+    /// The zone of the witness.
+    #[arg(long, value_name = "ZONE", requires = "zones")]
+    pub witness_zone: Option<String>,
+
+    /// Turn stretch mode off. Missing copies are then rebuilt in any zone.
+    #[arg(long, conflicts_with_all = ["zones", "witness_zone"])]
+    pub off: bool,
+
+    /// Print JSON instead of a table; `null` if stretch mode is off.
+    #[arg(long)]
+    pub json: bool,
+}
+
 /// The subcommands of `node`.
 #[derive(Subcommand, Debug)]
 pub enum NodeWhat {
@@ -159,6 +179,12 @@ pub enum NodeWhat {
         #[arg(long)]
         zone: String,
     },
+    /// Show or change stretch mode, in which the cluster spans two data centers.
+    ///
+    /// The cluster then continues when either data center, or the link between them, fails. Each needs two storage nodes and two
+    /// metadata replicas, and a fifth replica, the witness, runs in a third zone. New volumes get two copies in each data center.
+    /// Existing volumes keep their number of copies, which a rebalance divides between the data centers.
+    Stretch(StretchArgs),
     /// Prepare nodes for a reboot or a shutdown.
     ///
     /// A node is drained once all data survives its loss. Only data that would not survive is copied, so some

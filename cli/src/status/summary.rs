@@ -94,6 +94,12 @@ fn zones(placement: &PlacementReport) -> Option<String> {
         true => "all data survives the loss of any one zone",
         false => "some data has all its copies in one zone and would not survive its loss",
     };
+    let verdict = match &placement.stretch {
+        Some(stretch) => {
+            format!("stretch mode, with the witness in zone {}; {verdict}", stretch.witness.name)
+        }
+        None => verdict.to_owned(),
+    };
     Some(format!("zones {}: {verdict}", zones.into_iter().collect::<Vec<_>>().join(", ")))
 }
 

@@ -30,6 +30,8 @@ pub const ALL: &[Fault] = &[
         (w.overview.report, w.kubernetes.nodes[2].is_ready, w.pod("metadata-0").ready_seconds) =
             (None, false, None);
     }),
+    ("stretch Warning [db web]", "node stretch", |w| stretch(w, 0, 0)),
+    ("stretch Warning [db web]", "disk rebalance", |w| stretch(w, 1, 1)),
     ("copies Warning [db], disks Warning [db]", "agent --field-selector spec.nodeName=n2", lose_disk),
     ("copies Failure [db], disks Warning [db]", "delete pod", |w| {
         lose_disk(w);
@@ -328,6 +330,15 @@ fn stop(world: &mut World, component: &str) {
 fn damage(world: &mut World, fault: &str) {
     let volume = json!({"volume": "db", "fault": fault, "files": 0, "snapshots": ["s"], "snapshot_count": 1});
     world.report().data.readability = parsed(json!({"volumes": [volume], "may_return": ["a disk is away"]}));
+}
+
+fn stretch(world: &mut World, witnesses_online: usize, misplaced_groups: usize) {
+    let zones = ["a", "b"].map(
+        |name| json!({"name": name, "nodes": 2, "nodes_online": 2, "replicas": 2, "replicas_online": 2}),
+    );
+    let witness = json!({"name": "c", "replicas": 1, "replicas_online": witnesses_online});
+    world.report().placement.get_or_insert_default().stretch =
+        parsed(json!({"zones": zones, "witness": witness, "misplaced_groups": misplaced_groups}));
 }
 
 fn lose_disk(world: &mut World) {

@@ -6,6 +6,7 @@
 //! | `data` | copies, disks, space, corruption |
 //! | `readability` | files and snapshots that cannot be read; data below its policy |
 //! | `placement` | data on the wrong node or class; classes and nodes that are too full for their volumes |
+//! | `stretch` | two data centers: outages, and a layout that would not survive one |
 //! | `background` | the scrub, jobs, the bucket |
 //! | `volume_backups` | backup targets, plans and restores; volumes without a plan |
 //! | `replication` | other sites, recovery points, conflicts |
@@ -27,6 +28,7 @@ mod nodes;
 mod placement;
 mod readability;
 mod replication;
+mod stretch;
 mod volume_backups;
 mod workloads;
 
@@ -66,6 +68,7 @@ const fn on_kubernetes(name: &'static str, run: fn(&Facts<'_>, &mut Vec<Draft>))
 pub const CHECKS: &[Check] = &[
     everywhere("quorum", metadata::quorum),
     everywhere(INCOMPLETE, metadata::api),
+    everywhere("stretch", stretch::stretch),
     everywhere("copies", data::copies),
     everywhere("readability", readability::readability),
     everywhere("disks", data::disks),
