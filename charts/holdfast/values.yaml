@@ -205,6 +205,12 @@ cluster:
       - operator: Exists
     # Priority class of the agent pods.
     priorityClassName: system-node-critical
+  # Two data centers with a witness. The default redundancy is then `replica:4`, and there are five metadata replicas.
+  stretch:
+    # The two data centers, as values of the node label `topology.kubernetes.io/zone`. Each needs two nodes. If empty, stretch mode is off.
+    zones: []
+    # The zone of the witness, which needs one node and runs no agent.
+    witnessZone: ""
   # The scrub, which reads all data regularly to find and repair bad copies. An empty value leaves the setting as it is.
   scrub:
     # Number of days in which the scrub reads all data once.

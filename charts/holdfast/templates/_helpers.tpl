@@ -79,6 +79,14 @@ affinity:
           labelSelector:
             matchLabels:
               {{- include "holdfast.labels" (dict "component" .) | nindent 14 }}
+      {{- if ($.root.Values.cluster.stretch).zones }}
+      - weight: 100
+        podAffinityTerm:
+          topologyKey: topology.kubernetes.io/zone
+          labelSelector:
+            matchLabels:
+              {{- include "holdfast.labels" (dict "component" .) | nindent 14 }}
+      {{- end }}
   {{- end }}
 {{- end }}
 

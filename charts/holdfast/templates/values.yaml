@@ -19,3 +19,8 @@ before other templates can fail with a less helpful error.
 {{- if and (.Values.networkPolicy).metricsFrom (not .Values.networkPolicy.create) }}
 {{- fail "networkPolicy.metricsFrom has no effect without policies; also set networkPolicy.create=true" }}
 {{- end }}
+{{- with .Values.cluster.stretch }}
+{{- if and (or .zones .witnessZone) (or (ne (len (.zones | default list)) 2) (not .witnessZone) (has .witnessZone .zones)) }}
+{{- fail "cluster.stretch needs two zones in cluster.stretch.zones, and a third one in cluster.stretch.witnessZone" }}
+{{- end }}
+{{- end }}

@@ -119,6 +119,7 @@ fn should_run(template: &PodSpec, node: &Node, settings: &Settings) -> bool {
     };
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     validate::fits(node, &template.node_selector.clone().unwrap_or_default(), settings)
+        && super::build::is_in_zones_of(template, node.labels())
         && taints.all(|taint| is_implied(&taint.key) || nodes::is_tolerated(taint, &tolerations))
 }
 

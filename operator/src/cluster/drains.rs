@@ -84,7 +84,7 @@ impl Host {
             name,
             departure,
             is_overridden: departure::is_overridden(node),
-            is_storage: validate::fits(node, &selector, settings),
+            is_storage: validate::fits(node, &selector, settings) && super::stretch::may_store(cluster, node),
             is_new: created.iter().flatten().any(|time| age(time.0) < FIRST_DISK_SECONDS),
             guard,
             before,

@@ -13,7 +13,7 @@ use crate::cluster::replicas::Group;
 use crate::cluster::report::Report;
 use crate::cluster::status::Blocked;
 use crate::cluster::storage_nodes::{self, Listing};
-use crate::cluster::{apply_owned, build, disk_drains, partitions, scrub};
+use crate::cluster::{apply_owned, build, disk_drains, partitions, scrub, stretch};
 use crate::metadata_client::MetadataClient;
 use crate::{Operator, events, progress};
 
@@ -105,6 +105,7 @@ pub async fn run(
         // The leader should learn the zones soon after it starts to accept them.
         Listing::Refused(_) | Listing::Unavailable => outcome.is_unsettled = true,
     }
+    outcome.problem = outcome.problem.or(stretch::sync(cluster, report, service).await);
     if let Some(wanted) = &cluster.spec.scrub {
         outcome.problem = outcome.problem.or(scrub::sync(wanted, service).await);
     }

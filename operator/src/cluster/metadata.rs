@@ -24,9 +24,10 @@ use crate::metadata_client::MetadataClient;
 /// The pod label that identifies the StatefulSet revision.
 const REVISION: &str = "controller-revision-hash";
 
-/// The number of replicas in the spec.
+/// The number of replicas that the spec asks for.
 pub fn requested_replicas(cluster: &Cluster) -> Option<i64> {
-    cluster.spec.metadata.as_ref()?.replicas
+    let of_stretch = cluster.spec.stretch.as_ref().map(|_| status::stretch::Stretch::REPLICAS as i64);
+    of_stretch.or_else(|| cluster.spec.metadata.as_ref()?.replicas)
 }
 
 /// The desired number of pods in the StatefulSet; 0 if there is none.
@@ -155,6 +156,13 @@ impl Topology<'_> {
                     needs_binding: needs_binding(pod),
                     ..pod_state(pod, revision.as_deref(), self.nodes, now)
                 }),
+                is_misplaced: self.pvs.is_misplaced(plan.cluster, number),
+                lacks_spare_in_zone: plan.cluster.spec.stretch.is_some()
+                    && nodes::choose(
+                        &self.pvs.candidates_for(plan.cluster, number, self.candidates),
+                        &self.pvs.nodes(),
+                    )
+                    .is_none(),
                 is_volume_deleted: pv.is_some_and(|pv| pv.is_volume_deleted),
                 has_old_claim: pv.is_some_and(|pv| pv.has_old_claim),
                 state: member.map_or(MemberState::Away, |member| member.state),
@@ -196,7 +204,8 @@ impl Topology<'_> {
                 // A replica whose PV was deleted may stay on the same node.
                 let others = pvs.filter(|(other, pv)| *other != number || !pv.is_volume_deleted);
                 let taken: BTreeSet<&str> = others.map(|(_, pv)| pv.node.as_str()).collect();
-                if let Some(node) = nodes::choose_or_share(self.candidates, &taken, self.pvs.is_relocating) {
+                let candidates = self.pvs.candidates_for(plan.cluster, *number, self.candidates);
+                if let Some(node) = nodes::choose_or_share(&candidates, &taken, self.pvs.is_relocating) {
                     self.pvs.replace(plan.cluster, *number, node, operator).await?;
                 }
             }

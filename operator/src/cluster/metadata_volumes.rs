@@ -69,6 +69,8 @@ pub struct ReplicaVolumes {
     pub initialized: bool,
     /// Whether the single replica is moving. New replicas are then temporary and may share a node.
     pub is_relocating: bool,
+    /// The zone of each node by its hostname, which stretch mode needs.
+    pub zones: BTreeMap<String, String>,
     /// Whether `all` comes from the cache, which may lack a PV that was created a moment ago.
     is_cached: bool,
 }
@@ -171,7 +173,27 @@ impl ReplicaVolumes {
             }
         }
         initialized |= all.is_empty() && (is_adopted || has_claims);
-        ReplicaVolumes { id, all, initialized, is_relocating: false, is_cached: false }
+        ReplicaVolumes {
+            id,
+            all,
+            initialized,
+            is_relocating: false,
+            zones: BTreeMap::new(),
+            is_cached: false,
+        }
+    }
+
+    /// A cluster with replicas on these nodes, which has metadata if there are any.
+    #[cfg(test)]
+    pub fn on_nodes(hostnames: &[&str]) -> ReplicaVolumes {
+        let mut pvs = ReplicaVolumes {
+            initialized: !hostnames.is_empty(),
+            ..ReplicaVolumes::among(&[], Uuid::nil(), false)
+        };
+        for (number, hostname) in hostnames.iter().enumerate() {
+            pvs.all.insert(number, pvs.new_volume(number, (*hostname).to_owned(), true));
+        }
+        pvs
     }
 
     /// The number of pods that these replicas need; 0 if the cluster has no metadata.
@@ -210,7 +232,8 @@ impl ReplicaVolumes {
         self.complete(pods, operator).await?;
         for number in 0..pods {
             if !self.all.contains_key(&number) {
-                let free = nodes::choose_or_share(candidates, &self.nodes(), self.is_relocating);
+                let candidates = self.candidates_for(cluster, number, candidates);
+                let free = nodes::choose_or_share(&candidates, &self.nodes(), self.is_relocating);
                 match free {
                     Some(node) => {
                         let is_first = !self.initialized || self.all.is_empty();

@@ -20,7 +20,14 @@ fn as_volume(pv: &ReplicaVolume, initialized: bool, number: usize) -> Persistent
 }
 
 fn new(initialized: bool) -> ReplicaVolumes {
-    ReplicaVolumes { id: ID, all: [].into(), initialized, is_relocating: false, is_cached: false }
+    ReplicaVolumes {
+        id: ID,
+        all: [].into(),
+        initialized,
+        is_relocating: false,
+        zones: [].into(),
+        is_cached: false,
+    }
 }
 
 #[test]

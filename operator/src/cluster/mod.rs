@@ -1,7 +1,7 @@
 //! The `Cluster` controller. It validates the spec ([`validate`]), places the metadata replicas ([`metadata_volumes`]),
 //! applies the desired objects ([`build`], [`rollout`]), observes the actual state ([`observe`]) and updates the status
 //! ([`status`]). [`maintenance`] makes drains wait for the data ([`drains`], [`guards`]) and passes requests on to the
-//! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`]). [`ca_rotation`] replaces the CA.
+//! metadata leader ([`storage_nodes`], [`disk_drains`], [`scrub`], [`partitions`], [`stretch`]). [`ca_rotation`] replaces the CA.
 
 pub mod adopt;
 mod advice;
@@ -31,6 +31,7 @@ mod rollout;
 mod scrub;
 mod status;
 mod storage_nodes;
+mod stretch;
 mod validate;
 
 use std::sync::Arc;
@@ -142,6 +143,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         return erase::reconcile_step(cluster, id, operator).await;
     }
     let nodes = node_list::all(operator).await?;
+    operator.nodes.set_data_centers(stretch::data_centers(cluster, &nodes));
     let found = owned_rollouts(cluster, &nodes, operator).await?;
     let settings = &operator.settings;
     let authority = authority::find_or_create(cluster, operator.issuer.authority(), operator).await?;
@@ -154,6 +156,18 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     // Count the PersistentVolumes too: a member is still a voter after someone scales down or deletes the StatefulSet.
     let pods = metadata::pods(cluster, pvs.initialized, operator).await?.max(pvs.pods());
     pvs.complete(pods, operator).await?;
+    pvs.zones = stretch::zones_by_hostname(&nodes);
+    let check_stretch = |pvs: &ReplicaVolumes, report: Option<&Report>| {
+        stretch::check(
+            cluster,
+            stretch::Surroundings { nodes: &nodes, candidates: &candidates, pvs, settings },
+            report,
+        )
+    };
+    // The replicas of a new cluster would be placed now.
+    if let Some(blocked) = check_stretch(&pvs, None).filter(|_| !pvs.initialized) {
+        return Err(ReconcileError::Blocked(blocked));
+    }
     let mut topology = Topology { nodes: &nodes, hosts: &hosts, candidates: &candidates, pvs: &mut pvs };
     let wanted = topology.choose_count(cluster, pods);
     let pods = if pods > 0 { pods } else { wanted };
@@ -191,6 +205,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
     let mut rollouts: Vec<Rollout> = found.iter().map(|(_, set)| set.clone()).collect();
     // An update depends on the state of the data. Missing workloads must not wait for the request to time out.
     let early = if rollouts.iter().all(|set| set.exists) { Some(service.report().await) } else { None };
+    blocked = blocked.or_else(|| check_stretch(&pvs, early.as_ref().and_then(|report| report.as_ref().ok())));
     if blocked.is_none() {
         let lost =
             pvs.all.range(..pods).filter(|(_, pv)| nodes::host(&nodes, &pv.node, now) != NodeState::Ready);

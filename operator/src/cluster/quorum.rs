@@ -86,7 +86,9 @@ pub fn degraded(group: &Group) -> Option<Assessment> {
                 "another failure will block file operations"
             }
         );
-        let next = match group.has_spare {
+        let next = match group.has_spare
+            && !group.replicas.iter().filter(is_away).any(|one| one.lacks_spare_in_zone)
+        {
             true => format!(
                 "restart {node}; otherwise the replica moves to another node after 10 minutes, or \
                  immediately after `kubectl delete node {node}`"

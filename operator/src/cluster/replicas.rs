@@ -107,6 +107,10 @@ pub struct Replica {
     pub is_released: bool,
     /// Its pod.
     pub pod: Option<PodState>,
+    /// In stretch mode, its zone has too many replicas, or should have none.
+    pub is_misplaced: bool,
+    /// In stretch mode, no node is free in the zones to which it may move.
+    pub lacks_spare_in_zone: bool,
     /// Its PersistentVolume was deleted.
     pub is_volume_deleted: bool,
     /// Its pod still uses the claim of an earlier PersistentVolume.
@@ -218,6 +222,15 @@ impl Group {
             .or_else(|| self.evacuated())
             .or_else(|| self.renewed())
             .or_else(|| self.resized())
+            .or_else(|| self.rezoned())
+    }
+
+    /// Moves a replica to the zone in which stretch mode needs it.
+    fn rezoned(&self) -> Option<Step> {
+        let is_steady =
+            self.replicas.len() == self.wanted && self.replicas.iter().all(Replica::is_dependable);
+        let moved = self.replicas.iter().find(|replica| replica.is_misplaced && !replica.lacks_spare_in_zone);
+        moved.filter(|_| is_steady).map(|replica| Step::Replace(replica.number))
     }
 
     /// The ordinals of the replicas on the node with this hostname.
@@ -254,7 +267,9 @@ impl Group {
             self.is_majority(|other| other.number != moved.number && counts(other))
         };
         leaving.retain(|replica| {
-            replica.number < self.wanted && (is_needed || replica.departure == Departure::Removal)
+            replica.number < self.wanted
+                && !replica.lacks_spare_in_zone
+                && (is_needed || replica.departure == Departure::Removal)
         });
         leaving.sort_by_key(|replica| (!replica.is_released, replica.is_healthy(), replica.number));
         leaving.into_iter().find(|replica| is_safe(replica)).map(|replica| Step::Replace(replica.number))
@@ -293,10 +308,11 @@ impl Group {
                 replica.state == MemberState::Away
                     && replica.away_seconds() >= AWAY_MAX
                     && self.has_spare
+                    && !replica.lacks_spare_in_zone
                     && self.has_quorum_without(replica)
             }
             // There is no data to lose yet.
-            false => replica.host != NodeState::Ready && self.has_spare,
+            false => replica.host != NodeState::Ready && self.has_spare && !replica.lacks_spare_in_zone,
         };
         let lost = self.replicas.iter().filter(|replica| replica.node.is_some()).find(is_lost);
         lost.map(|replica| Step::Replace(replica.number))

@@ -5,7 +5,7 @@
 //! stalls a rollout, so the operator must not depend on those fields being present in other releases.
 
 use serde::Deserialize;
-use status::admin::JobReport;
+use status::admin::{JobReport, NodeReport};
 use status::partitions::PartitionsReport;
 use status::problem::Problem;
 use status::{DiskState, ReplicaReport, UpState};
@@ -51,6 +51,10 @@ pub struct Placement {
     pub draining_disks: Vec<Uuid>,
     /// Disks that are drained and kept empty.
     pub drained_disks: Vec<Uuid>,
+    /// The storage nodes.
+    pub nodes: Vec<NodeReport>,
+    /// The state of stretch mode, if it is on.
+    pub stretch: Option<Box<status::stretch::StretchReport>>,
 }
 
 /// A subset of [`status::MetadataReport`].
@@ -141,6 +145,7 @@ mod tests {
             jobs: jobs.clone(),
             draining_disks: draining_disks.clone(),
             drained_disks: drained_disks.clone(),
+            ..Placement::default()
         };
         let placement = PlacementReport { jobs, draining_disks, drained_disks, ..PlacementReport::default() };
         assert_eq!(serde_json::from_value::<Placement>(json!(placement)).expect("placement"), expected);

@@ -52,6 +52,18 @@ pub async fn roll_out(
             apply_owned(operator, plan.cluster, build::stateful_set(plan)).await?;
         } else {
             let mut set = build::daemon_set(plan, part);
+            // Without a report, `stretch::check` cannot tell whether a change of the zones would stop agents that have data.
+            let is_unchecked =
+                part == Component::Agent && plan.cluster.spec.stretch.is_some() && report.is_none();
+            if is_unchecked
+                && plan.initialized
+                && before.exists
+                && changes_template(plan, &set, operator).await?
+            {
+                is_turn = false;
+                rollouts.push(Rollout { is_due: true, ..before });
+                continue;
+            }
             let needs_care = before.exists && (!before.away.is_empty() || !may_restart);
             if needs_care && (before.is_on_delete || changes_template(plan, &set, operator).await?) {
                 set.spec.get_or_insert_default().update_strategy.get_or_insert_default().type_ =

@@ -199,11 +199,14 @@ fn agents(observed: &Observed) -> Option<&Rollout> {
     observed.rollouts.iter().find(|set| set.name.ends_with("-agent"))
 }
 
-/// The default redundancy: from the spec, or else one copy per node up to the maximum. It is frozen once a volume
+/// The default redundancy: from the spec, that of stretch mode, or else one copy per node up to the maximum. That is frozen once a volume
 /// exists.
 fn redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<String> {
     if let Some(asked) = &cluster.spec.redundancy {
         return Some(asked.clone());
+    }
+    if cluster.spec.stretch.is_some() {
+        return Some(format!("replica:{}", ::status::stretch::Stretch::COPIES));
     }
     let decided = cluster.status.as_ref().and_then(|status| status.redundancy.clone());
     let computed = (nodes > 0).then(|| format!("replica:{}", nodes.min(COPIES_DEFAULT_MAX)));
@@ -273,6 +276,11 @@ fn assess(cluster: &Cluster, observed: &Observed) -> Assessment {
             message,
             Some(next.unwrap_or_else(restore)),
         );
+    }
+    if let Some(down) =
+        report.problems.iter().find(|problem| problem.code == ::status::problem::Code::ZoneDown)
+    {
+        return assessment(ClusterPhase::Degraded, "ZoneDown", down.message.clone(), None);
     }
     if let Some(degraded) = quorum::degraded(&observed.group) {
         return degraded;

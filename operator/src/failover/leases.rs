@@ -22,7 +22,7 @@ const DURATION: Duration = Duration::from_secs(40);
 const GAP_MAX: Duration = Duration::from_secs(8);
 
 /// The most nodes that can be lost at once, in percent. If more are silent, the fault lies in the network, in the API server or on this
-/// side of a partition. One node can always be lost.
+/// side of a partition. One node can always be lost, and in stretch mode one whole data center besides.
 const LOST_PERCENT_MAX: usize = 30;
 
 /// The fields of a Lease that its kubelet writes.
@@ -64,6 +64,8 @@ pub struct Leases {
     /// The last answer of the API server.
     answered: Option<Instant>,
     nodes: BTreeMap<String, Heartbeat>,
+    /// In stretch mode, the names of the nodes in each data center.
+    pub(super) data_centers: Vec<BTreeSet<String>>,
 }
 
 /// The state of all nodes, by their Leases.
@@ -116,7 +118,8 @@ impl Leases {
 
     /// Starts anew, after a request that failed. Returns whether anything was known.
     pub fn forget(&mut self) -> bool {
-        std::mem::take(self).answered.is_some()
+        self.nodes.clear();
+        self.answered.take().is_some()
     }
 
     /// The state at `now`; empty if the last answer is too old.
@@ -128,14 +131,27 @@ impl Leases {
             self.nodes.iter().filter(|(_, beat)| which(beat)).map(|(node, _)| node.clone()).collect()
         };
         let alive = named(&|beat| beat.has_moved && beat.age() <= beat.period_max());
-        let (all, silent) = (self.nodes.len(), named(&Heartbeat::is_silent).len());
+        let silent_zone = self.silent_data_center();
+        let counted = || {
+            let is_counted = move |node: &String| silent_zone.is_none_or(|zone| !zone.contains(node));
+            self.nodes.iter().filter(move |(node, _)| is_counted(node)).map(|(_, beat)| beat)
+        };
+        let (all, silent) = (counted().count(), counted().filter(|beat| beat.is_silent()).count());
         let most = (all * LOST_PERCENT_MAX / 100).max(1);
         let too_many = (silent > most).then_some((silent, all));
         // The last renewals of nodes that fail together are up to a period apart. So a silent node counts as lost only once the others have
         // renewed their Leases after that.
-        let unheard = |since: Instant| self.nodes.values().filter(|beat| beat.since <= since).count();
+        let unheard = |since: Instant| counted().filter(|beat| beat.since <= since).count();
         let lost = named(&|beat| beat.is_silent() && unheard(beat.since + beat.period_max()) <= most);
         Nodes { lost, alive, too_many }
+    }
+
+    /// The nodes of a data center, if all of them are silent. They do not count toward the limit.
+    fn silent_data_center(&self) -> Option<&BTreeSet<String>> {
+        self.data_centers.iter().find(|nodes| {
+            let mut beats = nodes.iter().filter_map(|node| self.nodes.get(node)).peekable();
+            beats.peek().is_some() && beats.all(Heartbeat::is_silent)
+        })
     }
 }
 

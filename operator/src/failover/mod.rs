@@ -12,6 +12,7 @@ mod pods;
 mod rounds;
 mod taint;
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,6 +35,11 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub struct NodeLeases(Mutex<Leases>);
 
 impl NodeLeases {
+    /// Sets the names of the nodes in each data center of stretch mode.
+    pub fn set_data_centers(&self, data_centers: Vec<BTreeSet<String>>) {
+        self.leases().data_centers = data_centers;
+    }
+
     fn leases(&self) -> MutexGuard<'_, Leases> {
         self.0.lock()
     }

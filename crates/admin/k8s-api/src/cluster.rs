@@ -68,6 +68,11 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
+    /// Two data centers with a witness. The default redundancy is then `replica:4`, and there are five metadata replicas.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stretch: Option<crate::Stretch>,
+
     /// Settings of the scrub, which reads all data regularly to find and repair bad copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<Scrub>,

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication`, `backup_plan` | the resources |
 //! | `backup`, `backup_target`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: metadata backups; the buckets of volume backups; drains, jobs and the scrub; the bucket; RDMA devices |
+//! | `stretch` | the zones of a `Cluster` in two data centers |
 //! | `condition`, `resources`, `toleration`, `exposure` | Kubernetes' own types: conditions, quantities, tolerations and Services |
 //! | `option_fields` | the fields of a `Volume` that come from the table of volume options |
 //! | `spelling` | other spellings of redundancies and sizes |
@@ -27,6 +28,7 @@ mod resources;
 mod site;
 mod snapshot;
 mod spelling;
+mod stretch;
 mod toleration;
 mod volume;
 
@@ -49,6 +51,7 @@ pub use replication::{ReplicatedClaim, Replication, ReplicationSpec, Replication
 pub use resources::{Quantity, Resources};
 pub use site::{Replicator, Site, SiteSpec, SiteStatus};
 pub use snapshot::{Snapshot, SnapshotMember, SnapshotPhase, SnapshotSpec, SnapshotStatus};
+pub use stretch::Stretch;
 pub use toleration::Toleration;
 pub use volume::{
     AccessMode, RestoreSource, RollbackPhase, RollbackStatus, Volume, VolumePhase, VolumeSpec, VolumeStatus,

@@ -19,6 +19,7 @@ const REFUSED: &[(&str, &[&str])] = &[
         "networkPolicy: {metricsFrom: [{podSelector: {}}]}",
         &["networkPolicy.metricsFrom", "networkPolicy.create"],
     ),
+    ("cluster: {stretch: {zones: [a, b]}}", &["cluster.stretch.witnessZone"]),
     ("sambaImage: {name: x}", &["/sambaImage", "'name'"]),
     ("cluster: {replicator: {service: {type: Ingress}}}", &["/cluster/replicator/service/type"]),
     (

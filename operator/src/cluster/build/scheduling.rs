@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::{Component, selector};
-use crate::cluster::nodes::HOSTNAME;
+use crate::cluster::nodes::{HOSTNAME, ZONE};
 use crate::settings::Settings;
 
 /// The node label that contains the architecture, in Go's spelling (`amd64`).
@@ -79,6 +79,18 @@ pub fn schedule(pod: &mut PodSpec, cluster: &Cluster, component: Component, sett
     }
     pod.priority_class_name = priority_class(cluster, component);
     pod.node_selector = options.selector.filter(|labels| !labels.is_empty()).cloned();
+    if let Some(stretch) = cluster.spec.stretch.as_ref().filter(|_| component == Component::Agent) {
+        let affinity = pod.affinity.iter_mut().flat_map(|affinity| &mut affinity.node_affinity);
+        let required =
+            affinity.flat_map(|affinity| &mut affinity.required_during_scheduling_ignored_during_execution);
+        for term in required.flat_map(|required| &mut required.node_selector_terms) {
+            term.match_expressions.get_or_insert_default().push(requirement(
+                ZONE,
+                "In",
+                stretch.zones.clone(),
+            ));
+        }
+    }
     if is_metadata {
         let other_replicas = PodAffinityTerm {
             label_selector: Some(selector(cluster, component.as_str())),
@@ -90,6 +102,17 @@ pub fn schedule(pod: &mut PodSpec, cluster: &Cluster, component: Component, sett
             ..PodAntiAffinity::default()
         });
     }
+}
+
+/// Whether a node with these labels is in the zones to which [`schedule`] has confined a pod, if it has.
+pub fn is_in_zones_of(pod: &PodSpec, labels: &BTreeMap<String, String>) -> bool {
+    let affinity = pod.affinity.iter().flat_map(|affinity| &affinity.node_affinity);
+    let required =
+        affinity.flat_map(|affinity| &affinity.required_during_scheduling_ignored_during_execution);
+    let terms = required.flat_map(|required| &required.node_selector_terms);
+    let mut zones =
+        terms.flat_map(|term| term.match_expressions.iter().flatten()).filter(|one| one.key == ZONE);
+    zones.all(|one| one.values.iter().flatten().any(|zone| labels.get(ZONE) == Some(zone)))
 }
 
 /// The priority class of a component's pods.

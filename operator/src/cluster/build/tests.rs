@@ -46,6 +46,20 @@ fn container(workload: &Value) -> &Value {
 }
 
 #[test]
+fn stretch_mode_keeps_only_the_agents_out_of_the_witness_zone() {
+    let spec = serde_json::from_value(json!({"stretch": {"zones": ["a", "b"], "witnessZone": "c"}}))
+        .expect("a spec");
+    with_plan(spec, |plan| {
+        let runs = |part, zone: &str| {
+            let pod = daemon_set(plan, part).spec.and_then(|set| set.template.spec).expect("a pod");
+            super::is_in_zones_of(&pod, &[("topology.kubernetes.io/zone".to_owned(), zone.to_owned())].into())
+        };
+        assert_eq!(["a", "b", "c"].map(|zone| runs(Component::Agent, zone)), [true, true, false]);
+        assert!(runs(Component::Client, "c"));
+    });
+}
+
+#[test]
 fn every_part_is_a_kind_that_kubernetes_knows() {
     with_plan(ClusterSpec::default(), |plan| {
         let set: StatefulSet =
