@@ -8,6 +8,7 @@ mod changes;
 mod classes;
 mod error;
 mod hints;
+mod homes;
 mod jobs;
 mod options;
 mod publish;

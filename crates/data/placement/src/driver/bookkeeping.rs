@@ -15,6 +15,7 @@ impl Driver {
     /// The caller holds `changing`.
     pub(super) async fn update_records(&self) -> Result<(), DriverError> {
         let view = self.view();
+        self.publish_stand_ins(&view);
         self.record_classes(&view).await?;
         if view.level == 0 || !view.is_cluster {
             return Ok(());
@@ -35,7 +36,8 @@ impl Driver {
         for name in stale {
             self.write_record(&node_key(&name), None).await?;
         }
-        self.grant_drains().await
+        self.grant_drains().await?;
+        self.record_homes(&view).await
     }
 
     async fn record_disk(&self, view: &View, disk: &DiskView) -> Result<(), DriverError> {

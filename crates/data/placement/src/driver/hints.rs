@@ -1,6 +1,6 @@
 //! State that the background tasks share. It is kept only in memory; a new leader reconstructs it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use extents::Group;
@@ -47,6 +47,10 @@ pub(crate) struct Hints {
     pub(crate) wrong_redundancy: BTreeSet<VolumeId>,
     /// Volumes whose files may have wrong labels now, after a rollback or a replicated move.
     pub(crate) to_review: BTreeSet<VolumeId>,
+    /// The pools whose class has too few nodes left, so that groups of other disks stand in for them.
+    pub(super) short_pools: Vec<crate::demand::Pool>,
+    /// The nodes that were last chosen for volumes with one copy, the oldest first.
+    pub(super) recent_homes: VecDeque<String>,
     /// See [`Driver::set_meter`].
     pub(crate) meter: Option<Meter>,
     /// Outside a search, data that has moved since a restored backup was found, and its group has no space for it.

@@ -1,14 +1,18 @@
 //! The groups as readers and writers see them.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use extents::{BadCopy, Group, Placement, Slot};
+use extents::{BadCopy, Group, GroupPlace, Placement, Slot};
+use namespace::PlacementState;
 use store::{DiskId, StoreFuture};
 use types::{Epoch, GroupId};
 
 use super::Driver;
+use crate::records::class_of;
+use crate::view::View;
 
 /// A writer retries after this time. A disk that did not answer the writer may recover without the driver ever seeing
 /// it absent.
@@ -38,7 +42,8 @@ impl Driver {
     pub(super) fn publish(&self) {
         self.published.send_if_modified(|published| {
             let state = self.state();
-            let groups = extents::join(state.groups.clone(), &self.stores());
+            let mut groups = extents::join(state.groups.clone(), &self.stores());
+            self.set_places(&state, &mut groups);
             if are_same(&groups, &self.snapshot()) {
                 return false;
             }
@@ -52,6 +57,38 @@ impl Driver {
             *published = Arc::new(for_writers);
             true
         });
+    }
+
+    /// Fills in where each group is, and for which classes it stands in.
+    fn set_places(&self, state: &PlacementState, groups: &mut [Group]) {
+        let (short, is_stretched) = (self.hints().short_pools.clone(), self.is_stretched());
+        let disks: BTreeMap<_, _> = {
+            let (records, presence) = (self.records(), self.presence());
+            let locate = |disk: DiskId| {
+                let node = presence.node(disk).or_else(|| Some(records.disks.get(&disk)?.node.as_str()));
+                (disk, (node.map(Arc::<str>::from), class_of(&records, &presence, disk)))
+            };
+            state.disks.iter().map(|row| locate(DiskId(row.disk))).collect()
+        };
+        for group in groups {
+            let (is_pinned, scheme) = (state.pinned.binary_search(&group.id).is_ok(), group.redundancy());
+            let own = group.slots.iter().map(|slot| disks.get(&slot.disk).cloned().unwrap_or_default());
+            group.place = GroupPlace::of(is_pinned, own);
+            group.place.is_stretched = is_stretched;
+            let short = short.iter().filter(|pool| !is_pinned && pool.scheme == scheme);
+            group.place.stands_in_for = short.filter_map(|pool| pool.class).collect();
+        }
+    }
+
+    /// Lets other groups stand in for the classes that have too few nodes left, so that their volumes stay writable. An erasure code
+    /// needs no stand-in, because writers fall back to whole copies.
+    pub(super) fn publish_stand_ins(&self, view: &View) {
+        let pools = view.pools.iter().copied();
+        let short: Vec<_> = pools.filter(|pool| !pool.scheme.is_coded() && view.is_short(*pool)).collect();
+        let before = std::mem::replace(&mut self.hints().short_pools, short.clone());
+        if before != short {
+            self.publish();
+        }
     }
 
     /// The number of reads and writes so far.
@@ -144,7 +181,7 @@ fn are_same(one: &[Group], other: &[Group]) -> bool {
     let address = |slot: &Slot| slot.store.as_ref().map(|store| Arc::as_ptr(store).cast::<()>());
     let same_slot = |(a, b): (&Slot, &Slot)| (a.disk, a.state, address(a)) == (b.disk, b.state, address(b));
     let same = |(a, b): (&Group, &Group)| {
-        (a.id, a.epoch) == (b.id, b.epoch) && a.slots.iter().zip(&b.slots).all(same_slot)
+        (a.id, a.epoch, &a.place) == (b.id, b.epoch, &b.place) && a.slots.iter().zip(&b.slots).all(same_slot)
     };
     one.len() == other.len() && one.iter().zip(other).all(same)
 }
