@@ -18,6 +18,7 @@ mod cluster;
 mod conflict;
 mod console;
 mod csi;
+mod devices;
 mod disk;
 mod doctor;
 mod export;
@@ -54,6 +55,7 @@ pub use cluster::{AgentArgs, ClusterArgs, EnrollArgs};
 pub use conflict::{ConflictArgs, ConflictWhat, KeepArg};
 pub use console::ConsoleArgs;
 pub use csi::CsiDriverArgs;
+pub use devices::DeviceArgs;
 pub use disk::{DiskArgs, DiskWhat, NodeArgs, NodeWhat, StretchArgs};
 pub use doctor::{DoctorArgs, SupportBundleArgs};
 pub use export::ExportArgs;
@@ -126,7 +128,7 @@ pub enum Command {
     /// Serve this node's disks to a cluster.
     ///
     /// Runs until it receives SIGINT or SIGTERM.
-    Agent(AgentArgs),
+    Agent(Box<AgentArgs>),
     /// Serve volumes over S3, NFS or SMB.
     ///
     /// Runs until it receives SIGINT or SIGTERM.

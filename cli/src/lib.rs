@@ -8,6 +8,7 @@
 //! | `args` | commands, flags, help and examples |
 //! | `up` | `holdfast up`: the holder process, and the engine process that combines metadata, disks and mounts |
 //! | `serve` | `holdfast metadata serve`, `holdfast agent` and `holdfast replicator` |
+//! | `devices` | `holdfast agent --list-devices` |
 //! | `sizing` | `--threads` and `--memory` of all servers |
 //! | `gateway` | `holdfast gateway`: its volumes, its stop and restart, and the wiring of each protocol |
 //! | `cert`, `operator`, `status`, `top`, `volume`, `snapshot`, `locks`, `quota`, `session`, `sync`, `bench` | the commands of these names |
@@ -46,6 +47,7 @@ mod confirm;
 mod conflict;
 pub mod console;
 pub mod damage;
+mod devices;
 pub mod disk;
 pub mod doctor;
 pub mod dump;
@@ -106,7 +108,7 @@ pub fn run() -> ExitCode {
         Command::Holder(args) => up::hold(&args),
         Command::Engine(args) => up::serve(&args),
         Command::Client(args) => upgrade::run(&args.what),
-        Command::Agent(args) => serve::agent(args),
+        Command::Agent(args) => serve::agent(*args),
         Command::Gateway(args) => gateway::run(&args.what),
         Command::Cert(args) => cert::run(&args.what),
         Command::Token(args) => token::run(&args),

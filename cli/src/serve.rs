@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use daemon::member::{ClusterOptions, EnrollOptions};
 use identity::Role;
 use status::replication::REPLICATOR_PORT;
@@ -33,11 +33,18 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         joining,
         listen,
         advertise,
+        storage_network,
         metrics,
         store,
         cache,
         sizing: _,
     } = args;
+    let (is_dry_run, json) = (devices.list_devices, devices.json);
+    let devices = devices.options()?;
+    if is_dry_run {
+        return crate::devices::list(&devices, &disks, data.as_deref(), json).map(|()| ExitCode::SUCCESS);
+    }
+    let data = data.context("--data is required")?;
     must_have_no_metadata(&data)?;
     let joined = || join::prepare(&data, &joining, Role::Agent).map(ClusterOptions::Joined);
     let to_bind = |at| cluster.as_ref().map_or(at, |cluster| cluster.enroll.listening_address(at));
@@ -53,6 +60,7 @@ pub fn agent(args: AgentArgs) -> anyhow::Result<ExitCode> {
         cluster,
         listen,
         advertise,
+        storage_network,
         metrics,
         bucket: crate::bucket::options(&store, None, Some(&cache))?,
     };

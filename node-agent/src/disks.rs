@@ -54,18 +54,6 @@ pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow
     Ok(())
 }
 
-/// Checks that a disk which is new to this data directory is blank or belongs to its cluster. Changes
-/// nothing.
-pub async fn can_be_taken(path: &Path, dir: &DataDir, tuning: &Tuning) -> anyhow::Result<()> {
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let cluster = ClusterId(*dir.identity().cluster.as_bytes());
-    let options = crate::Options { cluster, read_only: true, device: tuning.device() };
-    match NodeAgent::open(&[path.to_path_buf()], &clock, options).await {
-        Ok(agent) => agent.close().await.context("cannot close the disk"),
-        Err(error) => unless_blank(path, error),
-    }
-}
-
 /// Returns the error from opening a disk, unless it only means that the disk is blank.
 fn unless_blank(path: &Path, error: crate::OpenError) -> anyhow::Result<()> {
     match error {
@@ -75,7 +63,7 @@ fn unless_blank(path: &Path, error: crate::OpenError) -> anyhow::Result<()> {
             ..
         } => {
             bail!(
-                "{}: {source}; choose another disk, or erase it first (wipefs --all, or a new file)",
+                "{}: {source}; choose another disk, or erase it first (zero its first and last MiB, or use a new file)",
                 path.display()
             )
         }
@@ -97,7 +85,7 @@ pub async fn open(
 ) -> anyhow::Result<NodeAgent> {
     let cluster = ClusterId(*dir.identity().cluster.as_bytes());
     let device = tuning.device();
-    let mut records = Vec::new();
+    let mut records: Vec<(PathBuf, Option<Uuid>)> = Vec::new();
     for plan in plans {
         let (path, resize) = match plan {
             DiskPlan::Make(path, bytes) => {
@@ -134,6 +122,13 @@ pub async fn open(
             true => None,
             false => Some(take_new(dir, &path, cluster, resize, tuning).await?),
         };
+        if let Some((first, _)) = records.iter().find(|(_, other)| uuid.is_some() && *other == uuid) {
+            bail!(
+                "{} is the same disk as {}, or a copy of it; use only one",
+                path.display(),
+                first.display()
+            );
+        }
         records.push((path, uuid));
     }
     note(dir, copies, &records)?;
@@ -179,7 +174,7 @@ pub async fn forget(
         None => Ok(()),
         Some(path) => bail!(
             "disk {} was retired and its data is on other disks; omit it, or erase it to use it as a new \
-             disk (wipefs --all, or a new file)",
+             disk (zero its first and last MiB, or use a new file)",
             path.display()
         ),
     }
@@ -206,7 +201,7 @@ fn make_file(
 
 /// Adds a disk to this data directory: a disk of this cluster is kept, a blank one is formatted, and any other is
 /// rejected. A file is first grown to the requested size.
-async fn take_new(
+pub(crate) async fn take_new(
     dir: &DataDir,
     path: &Path,
     cluster: ClusterId,

@@ -6,14 +6,16 @@
 //! | module | has |
 //! |---|---|
 //! | `server` | the agent process: startup, the RPC and HTTP servers, shutdown |
-//! | `plan`, `devices` | which disks to use, from `--disk` and `--capacity`; which of `--device` |
+//! | `plan`, `devices` | which disks to use, from `--disk` and `--capacity`; which of `--device` and of the device sets |
+//! | `sysfs` | the class of a device, and what it is part of |
+//! | `storage_network` | the agent's second address |
 //! | `disks` | creates, formats, grows and opens the planned disks |
 //! | `agent`, `driving`, `hang` | the open disks, their I/O threads, and detection of hung I/O |
 //! | `report` | the disks in the status document |
 //! | `offline` | read-only access to the disks of a stopped data directory |
 
 mod agent;
-mod devices;
+pub mod devices;
 pub mod disks;
 mod driving;
 mod hang;
@@ -21,7 +23,10 @@ pub mod offline;
 pub mod plan;
 mod report;
 pub mod server;
+mod storage_network;
+mod sysfs;
 #[cfg(test)]
 mod tests;
 
 pub use agent::{CloseError, Disk, DiskStatus, FormatError, NodeAgent, OpenError, Options, format};
+pub use sysfs::detect_class;

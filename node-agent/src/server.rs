@@ -21,17 +21,20 @@ use daemon::stdout::notify;
 use daemon::stream::Streamed;
 use daemon::tuning::Tuning;
 use identity::{Credentials, Role};
+use ipnet::IpNet;
 use remote::{AgentServer, DiskCounters, announce};
 use rpc::Limits;
+use status::devices::DeviceSet;
 use status::problem::{Code, Problem};
 use status::quota::{Page, QuotaRequest};
 use status::{DiskReport, DiskState, Report, UpState};
 use tokio::sync::RwLock;
-use types::ByteSize;
+use types::{ByteSize, DeviceClass};
 use uuid::Uuid;
 
+use crate::devices::{self, Device, DeviceOptions};
 use crate::plan::{self, DiskOptions, DiskPlan};
-use crate::{NodeAgent, devices, disks};
+use crate::{NodeAgent, disks, storage_network};
 
 /// A replica count above 1, which makes the agent skip disks that cannot be opened. The placement driver
 /// restores their data's redundancy.
@@ -40,6 +43,9 @@ const OTHERS_HAVE_COPIES: u8 = 2;
 /// How long startup waits to detect a rejected certificate.
 const MET_WITHIN: Duration = Duration::from_secs(2);
 
+/// How often an agent without disks checks whether its device sets have changed.
+const SETS_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The options of the agent process.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
@@ -47,8 +53,8 @@ pub struct ServerOptions {
     pub data: PathBuf,
     /// Block devices and files to store data on.
     pub disks: Vec<PathBuf>,
-    /// Block devices to use only if they exist on this node and are blank.
-    pub devices: Vec<PathBuf>,
+    /// Block devices to use only if they exist on this node and are blank, and the classes of all disks.
+    pub devices: DeviceOptions,
     /// The size of each disk file.
     pub capacity: Option<ByteSize>,
     /// The cluster to join.
@@ -57,6 +63,8 @@ pub struct ServerOptions {
     pub listen: SocketAddr,
     /// The address that other nodes connect to, if it differs from `listen`.
     pub advertise: Option<SocketAddr>,
+    /// The network in which the disks are served too, for the callers that are on it.
+    pub storage_network: Option<IpNet>,
     /// The address of `/metrics`, `/healthz` and `/readyz`.
     pub metrics: Option<SocketAddr>,
     /// The bucket that this agent uploads to and reads from, if any.
@@ -86,11 +94,15 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let mut dir = open_data_dir(&options.data, member.name(), member.node())?;
     let starting = Starting::announce(&dir, "opening the disks");
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let (plans, refused) = plans(options, &dir, &tuning).await?;
+    let sets = options.devices.sets()?;
+    let (plans, devices) = plans(options, &sets, &mut dir, &tuning).await?;
     let agent = disks::open(&mut dir, OTHERS_HAVE_COPIES, &plans, &clock, &tuning).await?;
     if dir.identity().state == SetupState::Creating {
         dir.update(|identity| identity.state = SetupState::Ready)?;
     }
+    let has_disks = !agent.disks().is_empty();
+    let refused =
+        if options.devices.has_sets() { devices::warnings(&devices, has_disks) } else { Vec::new() };
     let refusals = Arc::new(Refusals::default());
     let counted = Arc::clone(&refusals);
     let who = Arc::clone(member.credentials());
@@ -99,6 +111,17 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     if let Some(bucket) = &options.bucket {
         stores.set_mover(bucket.mover(dir.identity().cluster, dir.path(), Arc::clone(&clock)));
     }
+    let mut classes = Vec::new();
+    for disk in agent.disks() {
+        let class = options.devices.class_of(disk.path(), &devices);
+        if let Some((class, is_stated)) = class {
+            stores.status().add_class(disk.store().disk(), class, is_stated);
+        }
+        classes.push(class.map(|(class, _)| class));
+    }
+    let attaching = options.storage_network.map(|network| {
+        tokio::spawn(storage_network::serve(network, at, Arc::clone(&stores), Arc::clone(&who)))
+    });
     let serving = tokio::spawn(rpc::serve(listener, who, Limits::default().for_disks(), stores.clone()));
     let announcing = tokio::spawn(announce(
         Arc::clone(member.metadata()),
@@ -117,6 +140,7 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     let pages = Arc::new(AgentPages {
         agent,
         stores,
+        classes,
         skipped: refused,
         refusals,
         who: Arc::clone(member.credentials()),
@@ -129,9 +153,14 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     drop(starting);
     let (node, took) = (member.name().node.clone(), began.elapsed().as_secs_f64());
     notify(&format!("ready: {count} disks of {node} on {at} (started in {took:.1} s)"));
-    let signal = signals.next().await;
-    tracing::info!(signal, "stopping");
-    for task in servers.iter().chain([&announcing, &reporting, &serving]) {
+    // Both waits are cancel safe. Only Kubernetes changes the sets, and it restarts the agent.
+    tokio::select! {
+        signal = signals.next() => tracing::info!(signal, "stopping"),
+        () = sets_change(&options.devices, &sets), if !has_disks => {
+            tracing::info!("the device sets of this node have changed; stopping, so that the next start uses them");
+        }
+    }
+    for task in servers.iter().chain([&announcing, &reporting, &serving]).chain(&attaching) {
         task.abort();
     }
     let closed = match pages.agent.write().await.take() {
@@ -143,29 +172,36 @@ async fn serve(options: &ServerOptions) -> anyhow::Result<()> {
     closed
 }
 
-/// Returns the plans for the disks to open, and the reason for each skipped device.
+/// Formats the blank devices of `sets`. Returns the plans for the disks to open, and what became of each device.
 async fn plans(
     options: &ServerOptions,
-    dir: &DataDir,
+    sets: &[DeviceSet],
+    dir: &mut DataDir,
     tuning: &Tuning,
-) -> anyhow::Result<(Vec<DiskPlan>, Vec<String>)> {
-    let wanted = |disks| DiskOptions {
-        allow_missing: false,
-        data: options.data.clone(),
-        disks,
-        capacity: options.capacity,
-        redundancy: None,
+) -> anyhow::Result<(Vec<DiskPlan>, Vec<Device>)> {
+    let plan = |disks: Vec<PathBuf>, dir: &DataDir| {
+        // An empty list would stand for the default disk file, or for all recorded disks.
+        if disks.is_empty() && options.devices.has_sets() {
+            return Ok(Vec::new());
+        }
+        let (data, capacity) = (options.data.clone(), options.capacity);
+        plan::agent_disks(&DiskOptions { allow_missing: false, data, disks, capacity, redundancy: None }, dir)
     };
-    if options.devices.is_empty() {
-        return Ok((plan::agent_disks(&wanted(options.disks.clone()), dir)?, Vec::new()));
+    if !options.devices.has_sets() {
+        return Ok((plan(options.disks.clone(), dir)?, Vec::new()));
     }
-    let (disks, refused) = devices::choose(&options.devices, &options.disks, dir, tuning).await;
-    // Do not plan with an empty list, because that would create a default disk file.
-    let plans = match disks.is_empty() {
-        true => Vec::new(),
-        false => plan::agent_disks(&wanted(disks), dir)?,
-    };
-    Ok((plans, refused))
+    let mut devices = devices::choose(sets, &options.disks, dir);
+    // Invalid flags must fail before anything is formatted.
+    plan(devices::paths(&devices, &options.disks, dir), dir)?;
+    devices::prepare(&mut devices, dir, tuning).await?;
+    Ok((plan(devices::paths(&devices, &options.disks, dir), dir)?, devices))
+}
+
+/// Returns when this node's sets differ from `sets`, as when a new node gets its labels after its agent has started.
+async fn sets_change(options: &DeviceOptions, sets: &[DeviceSet]) {
+    while !options.sets().is_ok_and(|now| now != sets) {
+        tokio::time::sleep(SETS_INTERVAL).await;
+    }
 }
 
 /// Returns the disk counters to send in a heartbeat. The list is empty while the agent is stopping.
@@ -184,6 +220,8 @@ fn counters(agent: &RwLock<Option<NodeAgent>>) -> Vec<DiskCounters> {
 struct AgentPages {
     agent: Arc<RwLock<Option<NodeAgent>>>,
     stores: Arc<AgentServer>,
+    /// The class of each disk, in the order of the disks.
+    classes: Vec<Option<DeviceClass>>,
     /// The reason for each skipped device.
     skipped: Vec<String>,
     refusals: Arc<Refusals>,
@@ -204,7 +242,10 @@ impl StatusSource for AgentPages {
     fn gather(&self) -> Later<'_, Option<StatusSnapshot>> {
         Box::pin(async {
             let agent = self.agent.read().await;
-            let disks = agent.as_ref()?.disk_reports();
+            let mut disks = agent.as_ref()?.disk_reports();
+            for (disk, class) in disks.iter_mut().zip(&self.classes) {
+                disk.class = class.map(|class| class.to_string());
+            }
             let failed = disks.iter().filter(|disk| disk.state == DiskState::Failed);
             let failed = failed.map(|disk| {
                 Problem::new(Code::DiskFailed, format!("disk {} failed", disk.path.display()))

@@ -4,9 +4,10 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Parser;
+use ipnet::IpNet;
 use types::ByteSize;
 
-use super::parse::{Advertised, address, advertised, host_and_port, hosts_and_ports};
+use super::parse::{Advertised, address, advertised, host_and_port, hosts_and_ports, network};
 
 /// The flags with which a process finds its cluster and authenticates to it.
 #[derive(clap::Args, Clone, Debug)]
@@ -65,9 +66,9 @@ pub struct AgentArgs {
     /// Data directory of this agent; created if missing.
     ///
     /// Each process needs its own data directory. Without --disk or --device, the agent creates a disk file
-    /// here.
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
+    /// here. Required unless you give --list-devices.
+    #[arg(long, value_name = "DIR", required_unless_present = "list_devices")]
+    pub data: Option<PathBuf>,
 
     /// Store data on this block device or file; can be repeated.
     ///
@@ -76,12 +77,9 @@ pub struct AgentArgs {
     #[arg(long = "disk", value_name = "FILE_OR_DEVICE")]
     pub disks: Vec<PathBuf>,
 
-    /// Use this block device if it exists on this node and is blank; can be repeated.
-    ///
-    /// Unlike --disk, a device that is missing, contains other data or is smaller than 256MiB is skipped, so
-    /// all nodes can share one list. With this flag, the agent creates no disk file in its data directory.
-    #[arg(long = "device", value_name = "DEVICE")]
-    pub devices: Vec<PathBuf>,
+    /// The devices.
+    #[command(flatten)]
+    pub devices: super::DeviceArgs,
 
     /// Size of each disk file, for example 100GiB; allocated immediately.
     ///
@@ -110,6 +108,13 @@ pub struct AgentArgs {
     /// IP address and port at which other nodes reach this agent [default: the --listen address].
     #[arg(long, value_name = "ADDR", value_parser = advertised)]
     pub advertise: Option<Advertised>,
+
+    /// Serve file data on this machine's address in this network too, for example 192.168.50.0/24.
+    ///
+    /// Clients and agents with an address in the network send file data there, to the port of --listen. Others
+    /// use the primary address, as all do while the network fails.
+    #[arg(long, value_name = "CIDR", value_parser = network)]
+    pub storage_network: Option<IpNet>,
 
     /// Serve /metrics, /healthz and /readyz on this address, for example 127.0.0.1:7490.
     #[arg(long, value_name = "ADDR", value_parser = address)]

@@ -40,6 +40,12 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
         .map_err(|_| "expected an IP address and port, for example 127.0.0.1:7490 or [::1]:7490".to_string())
 }
 
+pub(super) fn network(text: &str) -> anyhow::Result<ipnet::IpNet> {
+    let network = text.trim().parse::<ipnet::IpNet>().ok().filter(|network| network.prefix_len() > 0);
+    let network = network.map(|network| network.trunc());
+    network.ok_or_else(|| anyhow::anyhow!("expected a network, for example 192.168.50.0/24 or fd00:50::/64"))
+}
+
 /// The value of an agent's `--advertise`.
 #[derive(Clone, Copy, Debug)]
 pub struct Advertised {

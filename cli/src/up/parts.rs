@@ -239,6 +239,11 @@ impl Start<'_> {
             false => Driver::start(service.clone(), agent.stores(), usize::from(copies)).await,
         };
         let driver = started.context("cannot start data placement on the disks")?;
+        for disk in agent.disks() {
+            if let Some(class) = node_agent::detect_class(disk.path()) {
+                driver.0.note_class(disk.store().disk(), class, false);
+            }
+        }
         if is_new {
             // There is no earlier release to roll back to.
             driver.0.raise_level(namespace::FEATURE_LEVEL).await.context("cannot set the feature level")?;

@@ -17,6 +17,7 @@
 //! | `location` | where the data of a volume is, and the space of each device class |
 //! | `bucket` | the state of the bucket, and the temperature of data |
 //! | `certificate` | the state of a process's certificate |
+//! | `devices` | the device sets that the operator passes to agents; the rules for patterns of devices |
 //! | `network` | the connections of a process, and their transports |
 //! | `sizing` | the threads and the memory budget of a process |
 //! | `sessions`, `locks` | entries of the session and lock listings |
@@ -48,6 +49,7 @@ pub mod ca;
 mod certificate;
 pub mod conflict;
 pub mod damage;
+pub mod devices;
 pub mod finding;
 pub mod kubernetes;
 mod leases;
