@@ -91,7 +91,7 @@ impl Vfs {
         if len < SHARE_MIN || (len <= BYTES_MAX && self.arena.covers(source.ino, from.offset, len)) {
             return Ok(0);
         }
-        if !self.volume.has_same_redundancy(source.ino, target.ino).await? {
+        if !self.volume.has_same_labels(source.ino, target.ino).await? {
             return Ok(0);
         }
         // The copy must include all writes to the source that returned before this call.

@@ -176,7 +176,7 @@ impl Vfs {
     ) -> Result<Outcome, Errno> {
         self.volume.check_not_broken()?;
         check_name(&name)?;
-        if !self.volume.has_same_redundancy(ino, parent).await? {
+        if !self.volume.has_same_labels(ino, parent).await? {
             return Err(Errno::EXDEV);
         }
         let (node, directory) = (self.node(ino), self.node(parent));
@@ -200,7 +200,7 @@ impl Vfs {
     pub async fn publish(&self, publish: Publish) -> Result<(Attr, Option<Attr>), Errno> {
         self.volume.check_not_broken()?;
         let Publish { ino, parent, .. } = publish;
-        if !self.volume.has_same_redundancy(ino, parent).await? {
+        if !self.volume.has_same_labels(ino, parent).await? {
             return Err(Errno::EXDEV);
         }
         let (node, directory) = (self.node(ino), self.node(parent));

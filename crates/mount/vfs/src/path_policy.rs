@@ -121,27 +121,28 @@ impl Volume {
         }
     }
 
-    /// Whether two inodes have the same redundancy, so that data can move between them without being
+    /// Whether two inodes have the same redundancy and device class, so that data can move between them without being
     /// rewritten.
-    pub(crate) async fn has_same_redundancy(&self, one: Ino, other: Ino) -> Result<bool, Errno> {
-        if one == other || self.extents.paths().schemes.is_empty() {
+    pub(crate) async fn has_same_labels(&self, one: Ino, other: Ino) -> Result<bool, Errno> {
+        let paths = self.extents.paths();
+        if one == other || paths.schemes.is_empty() && paths.classes.is_empty() {
             return Ok(true);
         }
         let (one, other) = (Box::pin(self.policy_of(one)).await?, Box::pin(self.policy_of(other)).await?);
-        Ok(one.redundancy == other.redundancy)
+        Ok(one.labels() == other.labels())
     }
 }
 
 impl Vfs {
-    /// Fails with `EXDEV` if a rename would change the redundancy of stored data; mv(1) then copies it.
+    /// Fails with `EXDEV` if a rename would change the redundancy or the device class of stored data; mv(1) then copies it.
     /// Returns whether the two directories have different policies.
     pub(crate) async fn check_move(&self, (from, name): (Ino, &[u8]), to: Ino) -> Result<bool, Errno> {
         let volume = &self.volume;
         let Some((_, own)) = volume.path_policies().await?.filter(|_| from != to) else { return Ok(false) };
         let (old, new) = (volume.policy_of(from).await?, volume.policy_of(to).await?);
-        if old.redundancy != new.redundancy
+        if old.labels() != new.labels()
             && let Some(moved) = self.named(from, name).await?
-            && own.get(&moved).is_none_or(|own| own.redundancy.is_none())
+            && own.get(&moved).is_none_or(|own| own.or(old).labels() != own.or(new).labels())
         {
             return Err(Errno::EXDEV);
         }

@@ -50,7 +50,7 @@ impl Replicator {
         let (has_gaps, is_repair) =
             (gaps::first_unreadable(&records).is_some(), next.as_ref() == Some(&cursor));
         let mut result = Ok(());
-        if has_data || has_gaps || intents::has_decrypted(&records) || paths.has_redundancies() {
+        if has_data || has_gaps || intents::has_decrypted(&records) || paths.has_labels() {
             let writer = writer.get_or_try_init(|| self.attach(group, volume)).await?;
             if intents::has_decrypted(&records) {
                 intents::encrypt(&writer.intake.extents, &mut records)?;
@@ -71,7 +71,7 @@ impl Replicator {
             if writer.intake.is_at_level_2() {
                 chunks.share_recent(&writer.recent());
             }
-            if paths.has_redundancies() {
+            if paths.has_labels() {
                 result = writer.moves.lock().await.note(&paths, cursor.is_empty(), &records).await;
             }
         }
@@ -94,7 +94,7 @@ impl Replicator {
         result?;
         writer.has_all_names.fetch_or(has_data && !is_repair, Relaxed);
         paths.assume(BTreeMap::new());
-        if is_last && paths.has_redundancies() && writer.moves.lock().await.need_review(&paths).await {
+        if is_last && paths.has_labels() && writer.moves.lock().await.need_review(&paths).await {
             writer.intake.request_review().await;
         }
         Ok(())

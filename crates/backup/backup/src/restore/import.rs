@@ -131,7 +131,7 @@ impl<'a> Importer<'a> {
             .try_for_each(|()| ready(Ok(())))
             .await?;
         // A new volume has no path policies, but an administrator may have set some in the meantime.
-        if Paths::read(self.site, self.volume()).await?.has_redundancies() {
+        if Paths::read(self.site, self.volume()).await?.has_labels() {
             self.intake.request_review().await;
         }
         Ok(())

@@ -50,9 +50,9 @@ impl Paths {
         self.own.is_empty()
     }
 
-    /// Whether some path has a redundancy of its own.
-    pub fn has_redundancies(&self) -> bool {
-        self.own.values().any(|policy| policy.redundancy.is_some())
+    /// Whether some path has a redundancy or a device class of its own.
+    pub fn has_labels(&self) -> bool {
+        self.own.values().any(|policy| policy.labels() != (None, None))
     }
 
     /// Forgets the tree as it was, and assumes that some inodes are in other directories.

@@ -1,18 +1,18 @@
-//! Notices when a transfer moves files to a path with another redundancy. Their data is not sent again, so a job must convert it.
+//! Notices when a transfer moves files to a path with another redundancy or class. Their data is not sent again, so a job must convert it.
 
 use std::collections::BTreeMap;
 
 use namespace::replication::Record;
-use types::{Ino, Redundancy};
+use types::{Ino, Labels};
 
 use crate::{Error, Paths};
 
 /// With more inodes than this, the leader reviews the volume in any case.
 const UNLINKED_MAX: usize = 1 << 16;
 
-/// The inodes that have lost a name, each with its former redundancy. `None` unless all pages so far were seen.
+/// The inodes that have lost a name, each with its former labels. `None` unless all pages so far were seen.
 #[derive(Default)]
-pub(super) struct Moves(Option<BTreeMap<Ino, Option<Redundancy>>>);
+pub(super) struct Moves(Option<BTreeMap<Ino, Labels>>);
 
 impl Moves {
     /// Looks at a page just before it is applied.
@@ -28,7 +28,7 @@ impl Moves {
             match record {
                 Record::Unlink { dir, name } => {
                     if let Some(ino) = paths.lookup(*dir, name).await? {
-                        unlinked.entry(ino).or_insert(paths.policy(ino).await?.redundancy);
+                        unlinked.entry(ino).or_insert(paths.policy(ino).await?.labels());
                     }
                 }
                 Record::Remove { ino } => _ = unlinked.remove(ino),
@@ -39,11 +39,11 @@ impl Moves {
         Ok(())
     }
 
-    /// Whether a file may have another redundancy than its path asks for, after the last page.
+    /// Whether a file may have another redundancy or class than its path asks for, after the last page.
     pub(super) async fn need_review(&self, paths: &Paths) -> bool {
         let Some(unlinked) = &self.0 else { return true };
         for (ino, former) in unlinked {
-            if !paths.policy(*ino).await.is_ok_and(|policy| policy.redundancy == *former) {
+            if !paths.policy(*ino).await.is_ok_and(|policy| policy.labels() == *former) {
                 return true;
             }
         }

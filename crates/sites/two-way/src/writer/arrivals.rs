@@ -76,10 +76,10 @@ impl Writer {
 
     async fn misplaces(&self, page: &Page, step: &Step) -> Result<bool, Error> {
         let paths = self.paths(page).await?;
-        if !paths.has_redundancies() {
+        if !paths.has_labels() {
             return Ok(false);
         }
-        let of = async |dir| paths.policy(dir).await.map(|policy| policy.redundancy).map_err(unavailable);
+        let of = async |dir| paths.policy(dir).await.map(PathPolicy::labels).map_err(unavailable);
         match step {
             Step::Move(_, from, to) => Ok(of(from.parent).await? != of(to.parent).await?),
             // The data may have arrived before its directory, or come from another file.
@@ -91,8 +91,7 @@ impl Writer {
                 else {
                     return Ok(false);
                 };
-                let is_wrong =
-                    |source: &Source| matches!(source, Source::Extent(row, _) if row.codec.label() != wanted);
+                let is_wrong = |source: &Source| matches!(source, Source::Extent(row, _) if row.codec.labels() != wanted);
                 Ok(pieces.iter().any(|piece| is_wrong(&piece.source)))
             }
             _ => Ok(false),
