@@ -107,6 +107,7 @@ async fn disks(
             true => record.map(|record| dir.disk_path(record)).unwrap_or_default(),
             false => known.path.clone(),
         };
+        known.class = backend.driver.class_of(id).map(|class| class.to_string()).or(known.class);
         let RemoteDisk { node, free, counters } = elsewhere(id);
         if let Some(DiskCounters { fragments, withheld, checkpoints, .. }) = counters {
             (known.fragments, known.withheld_bytes, known.checkpoints) = (fragments, withheld, checkpoints);

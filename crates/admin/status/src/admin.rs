@@ -73,6 +73,13 @@ pub enum AdminRequest {
         /// Retire the disk even if some data exists nowhere else. Otherwise the job fails in that case.
         accept_data_loss: bool,
     },
+    /// Overrides the class that a disk's agent reports: [`AdminAnswer::Done`].
+    SetDiskClass {
+        /// The disk.
+        disk: Uuid,
+        /// `nvme`, `ssd` or `hdd`; or `auto`, which removes the override.
+        class: String,
+    },
     /// Evens out the usage of the disks: [`AdminAnswer::Job`].
     Rebalance,
     /// Changes options of a volume or its size: [`AdminAnswer::Job`] if data is converted, or else [`AdminAnswer::Done`]. It replaces

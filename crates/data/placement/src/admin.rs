@@ -1,5 +1,6 @@
 //! Administrative requests: they are validated, and recorded as jobs or states that the background tasks act on.
 
+mod classes;
 mod disks;
 mod modify;
 mod nodes;
@@ -76,6 +77,7 @@ impl Driver {
             AdminRequest::FailDisk { disk, accept_data_loss } => {
                 self.fail_disk(id(disk), accept_data_loss, by).await
             }
+            AdminRequest::SetDiskClass { disk, class } => self.set_disk_class(id(disk), &class).await,
             AdminRequest::Rebalance => self.start_rebalance(by).await,
             AdminRequest::ModifyVolume(_)
             | AdminRequest::SetRedundancy { .. }

@@ -12,7 +12,7 @@
 //! | `plan` | the decisions: groups, rebuilds, moves, node drains, balance and tiers |
 //! | `paths`, `family` | the policies of directories and files; the redundancy of data that clones share |
 //! | `offload`, `temperature` | the border to the bucket sync; the temperature of extents |
-//! | `demand`, `provisioner` | the groups that volumes need; defaults and groups for new volumes |
+//! | `demand`, `feasibility`, `provisioner` | the groups that volumes need; whether the disks allow a placement; checks, defaults and groups for new volumes |
 //! | `backfill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
@@ -31,6 +31,7 @@ mod copies;
 mod demand;
 mod driver;
 mod family;
+mod feasibility;
 mod jobs;
 mod offload;
 mod paths;
@@ -56,6 +57,7 @@ pub use backfill::{Backfill, BackfillError, BackfillStep};
 pub use background::{Background, Pace};
 pub use cleanup::SweepError;
 pub use driver::{Driver, DriverError};
+pub use feasibility::Unplaceable;
 pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use provisioner::GroupProvisioner;

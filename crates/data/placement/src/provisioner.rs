@@ -1,17 +1,17 @@
-//! A wrapper of the metadata service that creates placement groups for the redundancy of new volumes.
+//! A wrapper of the metadata service through which every new volume passes. It refuses a placement that the disks do not allow, makes
+//! the volume narrow by default, and creates its placement groups.
 //!
-//! It also keeps options that release 0.1 cannot read out of the log while that release is in use.
+//! It also keeps options that an older release cannot read out of the log while that release is in use.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meta_client::{CallError, MetaFuture, MetaService};
 use namespace::{Answer, Command, Envelope, PolicyChange, Query, Reply, SnapshotChange, VolumeInfo};
-use types::{Errno, Redundancy};
+use types::{Errno, VolumeOptions};
 
-use crate::Driver;
+use crate::{Driver, DriverError};
 
-/// Wraps the metadata service so that a new volume has placement groups for its redundancy, and is writable at once.
+/// Wraps the metadata service so that a new volume has placement groups, and is writable at once.
 pub struct GroupProvisioner {
     service: Arc<dyn MetaService>,
     driver: Arc<Driver>,
@@ -24,10 +24,10 @@ impl GroupProvisioner {
         driver: Arc<Driver>,
         volumes: &[VolumeInfo],
     ) -> Arc<GroupProvisioner> {
-        let schemes: BTreeSet<Redundancy> =
-            volumes.iter().flat_map(|volume| volume.options.redundancies().flatten()).collect();
-        for redundancy in schemes {
-            provide(&driver, redundancy).await;
+        let existing = volumes.iter().filter(|volume| volume.holds_data()).map(|volume| &volume.options);
+        let existing: Vec<_> = existing.filter(|options| options.redundancy.is_some()).collect();
+        if !existing.is_empty() {
+            provide(&driver, &existing).await;
         }
         Arc::new(GroupProvisioner::new(service, driver))
     }
@@ -65,10 +65,11 @@ impl GroupProvisioner {
                 _ => None,
             };
             let envelope = Envelope { slot: None, command: Command::Snapshot(change) };
-            let reply = match (is_supported, is_promised) {
-                (false, _) => Ok(Reply::Failed(Errno::EOPNOTSUPP)),
-                (true, false) => service.call(envelope).await,
-                (true, true) => service.call_promised(envelope).await,
+            let send =
+                |envelope| if is_promised { service.call_promised(envelope) } else { service.call(envelope) };
+            let reply = match is_supported {
+                true => admit(&driver, envelope, send).await,
+                false => Ok(Reply::Failed(Errno::EOPNOTSUPP)),
             };
             driver.hints().to_review.extend(rolls_back);
             reply
@@ -76,20 +77,70 @@ impl GroupProvisioner {
     }
 }
 
-async fn provide(driver: &Driver, redundancy: Redundancy) {
-    if let Err(error) = driver.provide(redundancy).await {
-        tracing::warn!(%redundancy, %error, "cannot create placement groups for this redundancy yet");
+async fn provide(driver: &Driver, volumes: &[&VolumeOptions]) {
+    if let Err(error) = driver.provide_for_all(volumes).await {
+        tracing::warn!(%error, "cannot create the placement groups of a volume yet");
     }
 }
 
-async fn make(
-    service: MetaFuture<Reply>,
-    driver: Arc<Driver>,
-    redundancy: Redundancy,
+/// The name and the options of the volume or clone that a command creates.
+fn new_volume(command: &Command) -> Option<(String, VolumeOptions)> {
+    let (name, options) = match command {
+        Command::CreateVolume { name, .. } => (name, VolumeOptions::default()),
+        Command::CreateWithOptions { name, options, .. }
+        | Command::Snapshot(SnapshotChange::Clone { name, options, .. }) => (name, options.clone()),
+        _ => return None,
+    };
+    Some((String::from_utf8_lossy(name).into_owned(), options))
+}
+
+/// The same creation with other options.
+fn with_options(command: Command, options: VolumeOptions) -> Command {
+    match command {
+        Command::CreateVolume { name, limit, hash_key, mode, cred }
+        | Command::CreateWithOptions { name, limit, hash_key, mode, cred, .. } => {
+            Command::CreateWithOptions { options, name, limit, hash_key, mode, cred }
+        }
+        Command::Snapshot(SnapshotChange::Clone { source, name, limit, .. }) => {
+            Command::Snapshot(SnapshotChange::Clone { source, name, limit, options })
+        }
+        other => other,
+    }
+}
+
+/// Sends a command. If it creates a volume, that is checked first, gets the cluster's defaults, and has groups on return.
+async fn admit(
+    driver: &Driver,
+    envelope: Envelope,
+    send: impl Fn(Envelope) -> MetaFuture<Reply>,
 ) -> Result<Reply, CallError> {
-    let reply = service.await?;
-    if matches!(reply, Reply::Volume(_)) {
-        provide(&driver, redundancy).await;
+    let Some((name, options)) = new_volume(&envelope.command) else { return send(envelope).await };
+    if options.check_placement().is_err() {
+        return Ok(Reply::Failed(Errno::EINVAL));
+    }
+    let is_clone = matches!(envelope.command, Command::Snapshot(_));
+    if let Err(why) = driver.check_new_volume(&options, is_clone) {
+        // A repeated request finds its volume, even if the node has filled up since.
+        return match driver.volume_by_name(&name).await {
+            Ok(Some(_)) => send(envelope).await,
+            Err(DriverError::Ask(error)) => Err(error),
+            _ => Ok(Reply::Failed(why.errno())),
+        };
+    }
+    let mut narrow = options.clone();
+    narrow.set_cluster_defaults(None);
+    let is_supported = driver.presence().is_cluster() && driver.level() >= narrow.level();
+    let mut reply = Reply::Failed(Errno::EOPNOTSUPP);
+    if narrow != options && is_supported && options_blocker(driver, narrow.level()).await.is_none() {
+        let command = with_options(envelope.command.clone(), narrow);
+        reply = send(Envelope { command, ..envelope.clone() }).await?;
+    }
+    // The volume stays wide also if only its partition has not reached the feature level yet.
+    if reply == Reply::Failed(Errno::EOPNOTSUPP) {
+        reply = send(envelope).await?;
+    }
+    if matches!(reply, Reply::Volume(_)) && !options.is_read_only {
+        provide(driver, &[&options]).await;
     }
     Ok(reply)
 }
@@ -115,11 +166,11 @@ impl MetaService for GroupProvisioner {
         if self.lacks_bucket(&envelope.command) {
             return Box::pin(std::future::ready(Ok(Reply::Failed(Errno::ENODEV))));
         }
-        let (redundancy, level) = match &envelope.command {
-            Command::CreateWithOptions { options, .. } => (options.redundancy, options.level()),
-            Command::CreateVolume { .. } => (None, 0),
+        let level = match &envelope.command {
+            Command::CreateWithOptions { options, .. } => options.level(),
+            Command::CreateVolume { .. } => 0,
             Command::Snapshot(change) => return self.snapshot(change.clone(), false),
-            Command::Policy(_, _, PolicyChange::CheckOptions) => (None, 1),
+            Command::Policy(_, _, PolicyChange::CheckOptions) => 1,
             // The state machine would raise the generation of the policies, which restarts a running review.
             Command::Policy(volume, _, PolicyChange::ReviewPaths) => {
                 self.driver.hints().to_review.insert(*volume);
@@ -128,16 +179,14 @@ impl MetaService for GroupProvisioner {
             _ => return self.service.call(envelope),
         };
         let (service, driver) = (Arc::clone(&self.service), Arc::clone(&self.driver));
-        let redundancy = redundancy.unwrap_or_else(|| Redundancy::copies(driver.default_copies()));
-        if level == 0 {
-            return Box::pin(make(service.call(envelope), driver, redundancy));
-        }
         Box::pin(async move {
-            if let Some(why) = options_blocker(&driver, level).await {
+            if level > 0
+                && let Some(why) = options_blocker(&driver, level).await
+            {
                 tracing::warn!(why, "cannot give a volume new options yet");
                 return Ok(Reply::Failed(Errno::EOPNOTSUPP));
             }
-            make(service.call(envelope), driver, redundancy).await
+            admit(&driver, envelope, |envelope| service.call(envelope)).await
         })
     }
 

@@ -13,7 +13,7 @@ use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
 use types::{ByteSize, COPIES_MAX, Redundancy, VolumeChanges, VolumeId, VolumeOptions};
 use volume_api::{ErrorCode, Refusal, Settings};
 
-use crate::create::{make_volume, volume_named};
+use crate::create::{checked_placement, make_volume, volume_named};
 use crate::sessions;
 use crate::size::{FixedSizes, capacity_for, in_blocks, size_of};
 use crate::snapshots::catalog::Entry;
@@ -198,6 +198,7 @@ impl VolumeAdmin<'_> {
         options.iter().try_for_each(|(name, value)| wanted.set(name, value))?;
         ensure!(!wanted.is_read_only, "only a clone can be read-only");
         ensure!(wanted.paths.generation == 0, "a new volume has no path policies");
+        let wanted = checked_placement(wanted)?;
         let partition = if let Affinity::Partition(number) = affinity { Some(number) } else { None };
         let bytes = bytes.map(in_blocks).transpose()?;
         let is_new = volume_named(self.service, name).await?.is_none();

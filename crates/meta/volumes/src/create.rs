@@ -6,7 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use meta_client::{Affinity, MetaService};
 use namespace::{Answer, Command, Cred, Envelope, Query, Reply, VolumeInfo};
-use types::{Errno, VolumeId, VolumeOptions};
+use placement::Unplaceable;
+use status::problem::Code;
+use types::{Errno, Redundancy, VolumeId, VolumeLocality, VolumeOptions};
+use volume_api::{ErrorCode, Refusal};
 
 use crate::size::capacity_for;
 
@@ -20,13 +23,33 @@ pub(crate) struct UpgradePending;
 impl fmt::Display for UpgradePending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "cannot create a volume with these options yet: release 0.1 cannot read them; upgrade all \
+            "cannot create a volume with these options yet: an older release cannot read them; upgrade all \
              metadata replicas, agents and clients first (the metadata leader's log says what is missing)",
         )
     }
 }
 
 impl std::error::Error for UpgradePending {}
+
+/// Gives a strict volume its one copy, unless it asks for another redundancy, and refuses options that contradict each other.
+pub(crate) fn checked_placement(mut options: VolumeOptions) -> Result<VolumeOptions, Refusal> {
+    if options.locality() == VolumeLocality::Strict {
+        options.redundancy.get_or_insert(Redundancy::copies(1));
+    }
+    options.check_placement().map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
+    Ok(options)
+}
+
+/// The refusal that `errno` stands for, if the cluster cannot place a new volume with these options.
+pub(crate) fn unplaceable(errno: Errno, options: &VolumeOptions) -> Option<Refusal> {
+    let why = Unplaceable::of(errno)?;
+    let kind = match why.code() {
+        Code::Unavailable => ErrorCode::Later,
+        Code::Full => ErrorCode::Full,
+        _ => ErrorCode::Invalid,
+    };
+    Some(Refusal::new(kind, format!("cannot create the volume: {}", why.explain(options))))
+}
 
 /// The volume that an earlier engine has opened.
 pub async fn find_volume(service: &dyn MetaService, name: &str) -> anyhow::Result<VolumeId> {
@@ -58,8 +81,9 @@ pub async fn open_volume(
     if let Some(volume) = volume_named(service, name).await? {
         return Ok(volume.id);
     }
-    let (mut options, copies) = (options.clone(), options.copies().unwrap_or(0));
-    let redundancy = types::Redundancy::copies(copies);
+    let mut options = checked_placement(options.clone())?;
+    let copies = options.copies().unwrap_or(0);
+    let redundancy = Redundancy::copies(copies);
     if is_alone {
         // On one machine the data directory sets the number of copies for all volumes.
         options.redundancy = None;
@@ -88,6 +112,7 @@ pub async fn make_volume(
     options: VolumeOptions,
     affinity: Affinity,
 ) -> anyhow::Result<VolumeId> {
+    let options = checked_placement(options)?;
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).context("cannot generate a random key")?;
     let cred = Cred { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw() };
@@ -95,7 +120,7 @@ pub async fn make_volume(
     // Volumes without options keep the oldest command, which every release reads.
     let command = match options.is_default() {
         true => Command::CreateVolume { name, limit, hash_key, mode, cred },
-        false => Command::CreateWithOptions { options, name, limit, hash_key, mode, cred },
+        false => Command::CreateWithOptions { options: options.clone(), name, limit, hash_key, mode, cred },
     };
     match service
         .create_volume(Envelope { slot: None, command }, affinity)
@@ -109,7 +134,10 @@ pub async fn make_volume(
             "cannot create the volume in that metadata partition: it must be one that `holdfast metadata partitions` shows \
              as serving, and below feature level 2 it must be 0 for a volume that uses the bucket"
         ),
-        Reply::Failed(errno) => bail!("cannot create the volume: {errno}"),
+        Reply::Failed(errno) => match unplaceable(errno, &options) {
+            Some(refusal) => Err(refusal.into()),
+            None => bail!("cannot create the volume: {errno}"),
+        },
         other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),
     }
 }

@@ -13,7 +13,7 @@ use types::{ByteSize, Errno, OptionStorage, VolumeId, VolumeOptions};
 use volume_api::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Settings, Volume};
 
 use crate::calls::disk_rows;
-use crate::create::{UpgradePending, make_volume};
+use crate::create::{UpgradePending, checked_placement, make_volume, volume_named};
 use crate::sessions::close_left;
 use crate::size::{in_blocks, set_size};
 use crate::snapshots::catalog::Entry;
@@ -134,6 +134,8 @@ impl Volumes<'_> {
         if !is_volume_name(name.as_bytes()) {
             return Err(Refusal::new(ErrorCode::Invalid, format!("{name:?} is not a valid volume name")));
         }
+        let options = &checked_placement(options.clone())?;
+        self.check_node_size(name, bytes, options).await?;
         let room = self.room_for_copies().await.map_err(failed)?;
         if let Some(redundancy) =
             options.redundancies().flatten().find(|redundancy| redundancy.width() > room)
@@ -147,7 +149,7 @@ impl Volumes<'_> {
         let volume = make_volume(self.service, name, bytes, options.clone(), affinity).await;
         let volume = volume.map_err(|error| match error.is::<UpgradePending>() {
             true => Refusal::new(ErrorCode::Later, error),
-            false => failed(error),
+            false => error.downcast().unwrap_or_else(failed),
         })?;
         let there = self.find(volume).await?;
         if there.limit != bytes {
@@ -169,6 +171,23 @@ impl Volumes<'_> {
             ));
         }
         Ok(Answer::Volume(self.tell(&there)))
+    }
+
+    /// Refuses a new strict volume that is larger than its node, so that Kubernetes tries another node.
+    async fn check_node_size(&self, name: &str, bytes: u64, options: &VolumeOptions) -> Result<(), Refusal> {
+        let capacity = self.driver.and_then(|driver| driver.strict_capacity(options));
+        let Some(capacity) = capacity.filter(|capacity| *capacity < bytes && !options.tier.offloads()) else {
+            return Ok(());
+        };
+        if volume_named(self.service, name).await.map_err(failed)?.is_some() {
+            return Ok(());
+        }
+        let (node, wanted, capacity) =
+            (options.node().unwrap_or_default(), ByteSize(bytes), ByteSize(capacity));
+        let why = format!(
+            "node {node} has no room for {wanted}: its disks hold {capacity} in all; choose another node or a smaller size"
+        );
+        Err(Refusal::new(ErrorCode::Full, why))
     }
 
     /// How many copies can lie apart from each other.

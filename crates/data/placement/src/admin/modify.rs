@@ -41,6 +41,7 @@ impl Driver {
         }
         let volume = self.volume_named(name).await?;
         let new = changes.applied_to(&volume.options);
+        self.check_new_placement(name, &volume, &new).await?;
         let conversion = match changes.get(VolumeOptions::REDUNDANCY).and(new.redundancy) {
             Some(wanted) => self.check_conversion(&volume, wanted).await?,
             None => Conversion::Needless,
@@ -53,6 +54,10 @@ impl Driver {
             }
         }
 
+        if new.classes().ne(volume.options.classes()) {
+            // Mounts need groups of the new class as soon as they see the change.
+            self.provide_for(&new).await?;
+        }
         let answer = self.convert(name, &volume, conversion, by).await?;
         if level.is_some() {
             self.set_options(name, &changes, by).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use namespace::{PlacementChange, VolumeInfo};
 use status::admin::{AdminAnswer, JobReport, JobState};
 use status::problem::Problem;
-use types::Redundancy;
+use types::{Redundancy, VolumeOptions};
 
 use super::{Answered, later, not_found, refused};
 use crate::copies::fragments;
@@ -82,7 +82,7 @@ impl Driver {
         let job = self.start_job(goal, name.to_owned(), bytes, started).await?;
         drop(changing);
         // Mounts need groups of the new redundancy as soon as they see the change.
-        self.provide(wanted).await?;
+        self.provide_for(&VolumeOptions { redundancy: Some(wanted), ..volume.options.clone() }).await?;
         let _changing = self.lock_changes().await;
         if self.records().active_jobs().any(|active| active.id() == job.id) {
             self.change(PlacementChange::set_redundancy(volume.id, wanted)).await?;
@@ -97,7 +97,10 @@ impl Driver {
         from: Redundancy,
         to: Redundancy,
     ) -> Result<(), Problem> {
-        if self.level() >= 2 { Ok(()) } else { self.check_relatives(volume, from, to).await }
+        match self.level() {
+            2.. => self.check_strict_sources(volume, to).await,
+            _ => self.check_relatives(volume, from, to).await,
+        }
     }
 
     /// Refuses a change after which a clone would ask to survive more losses than the volume that wrote its data.

@@ -21,29 +21,15 @@ impl Driver {
         }
         let before = self.class_of(disk);
         self.presence().set_class(disk, report);
-        self.follow_class(disk, before);
+        if self.class_of(disk) != before {
+            self.publish();
+        }
     }
 
     /// The class of a disk, if it is known.
     pub fn class_of(&self, disk: DiskId) -> Option<DeviceClass> {
         let records = self.records();
         records::class_of(&records, &self.presence(), disk)
-    }
-
-    /// If a disk no longer has the class `before`, tells the writers, and has the volumes of that class checked for misplaced data.
-    pub(crate) fn follow_class(&self, disk: DiskId, before: Option<DeviceClass>) {
-        if self.class_of(disk) == before {
-            return;
-        }
-        self.publish();
-        if before.is_some() {
-            let schemes = self.schemes();
-            let affected =
-                schemes.volumes.iter().filter(|(_, options)| options.classes().any(|class| class == before));
-            let affected: Vec<_> = affected.map(|(volume, _)| *volume).collect();
-            drop(schemes);
-            self.hints().wrong_redundancy.extend(affected);
-        }
     }
 
     /// Records the reported classes. One machine needs that only once its volumes use classes, because its first plan runs before

@@ -150,6 +150,9 @@ impl Driver {
         if self.patience.is_none() && (self.level() == 0 || demand.pools.is_empty()) {
             demand.add_pool(Pool::any(Redundancy::of_group(self.copies, 1)));
         }
+        if self.is_stretched() {
+            demand.add_pool(Pool::any(Redundancy::copies(Stretch::COPIES)));
+        }
         if self.is_restoring() {
             self.hints().found_schemes.iter().for_each(|scheme| demand.add_pool(Pool::any(*scheme)));
         }

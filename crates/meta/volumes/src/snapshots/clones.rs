@@ -5,11 +5,12 @@ use std::time::Duration;
 use meta_client::MetaService;
 use namespace::replication::{ReplicationAnswer, ReplicationQuery};
 use namespace::{Answer, CLONE_DEPTH_MAX, Reply, SnapshotAnswer, SnapshotChange, SnapshotId};
-use types::{ByteSize, Errno, VolumeId, VolumeOptions};
+use types::{ByteSize, Errno, VolumeId, VolumeLocality, VolumeOptions};
 use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
 use super::{Done, check_name, refused, run, taking, unavailable, unexpected};
+use crate::create::{checked_placement, unplaceable};
 
 /// The snapshots from which the present content of a volume is cloned have names that start with this.
 pub(super) const TEMPORARY: &str = "auto-clone-";
@@ -65,6 +66,7 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
     let VolumeOptions { redundancy, encryption, .. } = source.volume.options;
     let options =
         VolumeOptions { redundancy: new.options.redundancy.or(redundancy), encryption, ..new.options };
+    let options = checked_placement(on_node_of(source, options)?)?;
     if let Some(number) = new.snapshot {
         let limit = checked_size(source.snapshot_numbered(number)?.size, new.bytes)?;
         return from_snapshot(service, SnapshotId { volume: source.volume.id, number }, name, limit, options)
@@ -99,6 +101,25 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
     taking::delete(service, id).await.and(cloned)
 }
 
+/// Binds a strict clone to the node of its source, because the data that they share stays there.
+fn on_node_of(source: &Entry, mut options: VolumeOptions) -> Done<VolumeOptions> {
+    if options.locality() != VolumeLocality::Strict {
+        return Ok(options);
+    }
+    let (of, theirs) = (source.name(), &source.volume.options);
+    let why = match theirs.node().filter(|_| theirs.locality() == VolumeLocality::Strict) {
+        Some(node) if options.node().is_none_or(|wanted| wanted == node) => {
+            options
+                .set(VolumeOptions::NODE, node)
+                .map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
+            return Ok(options);
+        }
+        Some(node) => format!("a strict clone shares the data of {of}, so it must be on node {node} too"),
+        None => format!("a strict clone needs a strict source, but the data of {of} may be on any node"),
+    };
+    Err(Refusal::new(ErrorCode::Invalid, format!("{why}; copy the files to a new volume instead")))
+}
+
 /// The last complete snapshot of a replication secondary.
 async fn last_complete(service: &dyn MetaService, volume: VolumeId) -> Done<Option<SnapshotId>> {
     match service.read(ReplicationQuery::LastComplete(volume).into()).await.map_err(unavailable)? {
@@ -131,7 +152,9 @@ async fn from_snapshot(
     limit: u64,
     options: VolumeOptions,
 ) -> Done<VolumeId> {
-    match run(service, SnapshotChange::Clone { source, name: name.into(), limit, options }).await? {
+    match run(service, SnapshotChange::Clone { source, name: name.into(), limit, options: options.clone() })
+        .await?
+    {
         Ok(Reply::Volume(id)) => Ok(id),
         Ok(other) => Err(unexpected(other)),
         Err(Errno::EEXIST) => Err(exists(name)),
@@ -147,7 +170,7 @@ async fn from_snapshot(
                 "the source is the last of {CLONE_DEPTH_MAX} nested clones; try again when it has been flattened"
             ),
         )),
-        Err(errno) => Err(refused("create the clone", errno)),
+        Err(errno) => Err(unplaceable(errno, &options).unwrap_or_else(|| refused("create the clone", errno))),
     }
 }
 

@@ -1,0 +1,167 @@
+//! The request that sets the class of a disk, and the checks of a volume's new placement.
+
+use status::admin::AdminAnswer;
+use status::problem::{Code, Problem};
+use store::DiskId;
+use types::{DeviceClass, OptionError, PathPolicy, Redundancy, VolumeOptions};
+
+use super::{Answered, refused};
+use crate::demand::{Demand, Pool, strict_node};
+use crate::driver::{Driver, DriverError};
+use crate::feasibility::{self, Unplaceable};
+use crate::paths::Paths;
+use crate::plan::can_form_group;
+use crate::records::{DiskRecord, disk_key};
+use crate::view::View;
+
+/// The word that returns a disk to the class that its agent reports.
+const AUTO: &str = "auto";
+
+/// Refuses to give the disk at `at` another class if volumes could then no longer be written to its old one.
+fn check_loss_of_class(
+    mut view: View,
+    at: usize,
+    new: Option<DeviceClass>,
+    demand: &Demand,
+) -> Result<(), Problem> {
+    let (id, node, old) = (view.disks[at].id, view.disks[at].node, view.disks[at].class);
+    let Some(class) = old.filter(|_| old != new) else { return Ok(()) };
+    let pools = demand.pools.iter().copied().filter(|pool| pool.class == old && can_form_group(&view, *pool));
+    let pools: Vec<Pool> = pools.collect();
+    view.disks[at].class = new;
+    let is_last_of_node =
+        !view.disks.iter().any(|disk| disk.node == node && disk.class == old && !disk.is_retired);
+    let is_strict = node.is_some_and(|node| demand.strict.contains(&(view.nodes[node].name.clone(), old)));
+    let volumes = match pools.into_iter().find(|pool| !can_form_group(&view, *pool)) {
+        Some(pool) => format!("volumes with {}", pool.scheme),
+        None if is_strict && is_last_of_node => "the strict volumes of its node".to_owned(),
+        None => return Ok(()),
+    };
+    Err(refused(format!(
+        "without disk {id}, too few {class} disks would be left for {volumes}; add one, or first change the class of these volumes \
+         with `holdfast policy set`, and purge those in the trash"
+    )))
+}
+
+/// The options of a volume as they apply to a path with this policy.
+fn for_path(options: &VolumeOptions, policy: PathPolicy) -> Result<VolumeOptions, OptionError> {
+    let mut options =
+        VolumeOptions { redundancy: policy.redundancy.or(options.redundancy), ..options.clone() };
+    if let Some(class) = policy.device_class {
+        options.set(VolumeOptions::DEVICE_CLASS, class.as_str())?;
+    }
+    Ok(options)
+}
+
+fn invalid(name: &str, error: &OptionError) -> Problem {
+    Problem::new(Code::Invalid, format!("cannot change volume {name}: {error}"))
+}
+
+fn unplaceable(name: &str, why: Unplaceable, options: &VolumeOptions) -> Problem {
+    Problem::new(why.code(), format!("cannot change volume {name}: {}", why.explain(options)))
+}
+
+impl Driver {
+    /// Data that the new class misplaces is found and moved in the background.
+    pub(super) async fn set_disk_class(&self, id: DiskId, text: &str) -> Answered {
+        let chosen = DeviceClass::parse(text);
+        if chosen.is_none() && !text.trim().eq_ignore_ascii_case(AUTO) {
+            return Err(Problem::new(
+                Code::Invalid,
+                format!("invalid device class {text:?}; use nvme, ssd, hdd or {AUTO}"),
+            ));
+        }
+        self.view().find_disk(id).ok_or(DriverError::NoDisk(id))?;
+        self.require_level_of(Driver::CLASSES_LEVEL).await?;
+        let changing = self.lock_changes().await;
+        self.learn_schemes().await?;
+        let view = self.view();
+        let at = view.find_disk(id).ok_or(DriverError::NoDisk(id))?;
+        if view.disks[at].is_retired {
+            return Err(DriverError::Retired(id).into());
+        }
+        let mut record = DiskRecord {
+            class_override: chosen.map(|class| class.to_string()),
+            ..self.disk_record(&view, &view.disks[at])
+        };
+        let reported = self.presence().class(id).filter(|_| chosen.is_none());
+        record.class = reported.map(|report| report.class.to_string()).or(record.class);
+        let (mut demand, default) = (Demand::default(), Redundancy::copies(self.default_copies()));
+        self.schemes().volumes.values().for_each(|options| demand.add_volume(options, default));
+        check_loss_of_class(
+            view,
+            at,
+            chosen.or(record.class.as_deref().and_then(DeviceClass::parse)),
+            &demand,
+        )?;
+        self.put_record(&disk_key(id), &record).await?;
+        drop(changing);
+        // This also tells the writers.
+        self.provide_for_all(&[]).await?;
+        Ok(AdminAnswer::Done)
+    }
+
+    /// Refuses new options of a volume that contradict each other or its old ones, or for which there are no disks.
+    pub(super) async fn check_new_placement(
+        &self,
+        name: &str,
+        volume: &namespace::VolumeInfo,
+        new: &VolumeOptions,
+    ) -> Result<(), Problem> {
+        let old = &volume.options;
+        old.check_placement_change(new).map_err(|error| invalid(name, &error))?;
+        if new.node() != old.node() {
+            feasibility::check_node(&self.view(), new).map_err(|why| unplaceable(name, why, new))?;
+        }
+        let pools = |of: &VolumeOptions| {
+            (of.redundancy, of.cold_redundancy, of.device_class(), of.cold_device_class())
+        };
+        if pools(old) == pools(new) || new.classes().all(|class| class.is_none()) {
+            return Ok(());
+        }
+        let policies = Paths::of(self, volume.id).await?.own;
+        let view = self.view();
+        let mut policies = [PathPolicy::INHERIT].into_iter().chain(policies.into_values());
+        policies.try_for_each(|policy| self.check_policy(&view, name, new, policy))
+    }
+
+    /// Refuses the policy of a path, together with what it inherits from the directories above it.
+    pub(super) fn check_policy(
+        &self,
+        view: &View,
+        name: &str,
+        options: &VolumeOptions,
+        policy: PathPolicy,
+    ) -> Result<(), Problem> {
+        let options = for_path(options, policy).map_err(|error| invalid(name, &error))?;
+        options.check_placement().map_err(|error| invalid(name, &error))?;
+        if view.is_cluster
+            && view.level < Driver::CLASSES_LEVEL
+            && options.classes().any(|class| class.is_some())
+        {
+            return Err(DriverError::LevelTooLow.into());
+        }
+        feasibility::check_classes(view, &options, Redundancy::copies(self.default_copies()))
+            .map_err(|why| unplaceable(name, why, &options))
+    }
+
+    /// Refuses more copies for a clone that may share data with a strict volume. That data cannot leave its node.
+    pub(super) async fn check_strict_sources(
+        &self,
+        volume: &namespace::VolumeInfo,
+        to: Redundancy,
+    ) -> Result<(), Problem> {
+        if to.width() == 1 || self.schemes().demand.strict.is_empty() {
+            return Ok(());
+        }
+        let ancestors = self.ancestors(volume.id).await?;
+        let schemes = self.schemes();
+        match ancestors.iter().find_map(|id| strict_node(schemes.volumes.get(id)?)) {
+            Some(node) => Err(refused(format!(
+                "volume {} shares data with a strict volume, which keeps one copy on node {node}; for {to}, copy the files to a new volume",
+                String::from_utf8_lossy(&volume.name)
+            ))),
+            None => Ok(()),
+        }
+    }
+}

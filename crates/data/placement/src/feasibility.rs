@@ -1,0 +1,223 @@
+//! Decides whether the cluster's disks allow the placement that a volume asks for.
+//!
+//! Contradictions among the options need no cluster, and are found by [`VolumeOptions::check_placement`].
+
+use extents::Room;
+use status::admin::NodeState;
+use status::problem::Code;
+use types::{Errno, Redundancy, VolumeOptions};
+
+use crate::demand::{Pool, strict_node};
+use crate::driver::Driver;
+use crate::plan::{can_form_group, groups_max};
+use crate::view::{DiskView, View};
+
+/// Why the cluster cannot place a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unplaceable {
+    /// A new leader has not heard from the disks that would decide it.
+    Unsettled,
+    /// The volume names a node, and the installation is one machine.
+    NoNodes,
+    /// Its node has no working disk, or none of a class that it asks for.
+    NodeWithoutDisk,
+    /// Its node is being drained.
+    NodeLeaving,
+    /// The disks of its node are nearly full.
+    NodeFull,
+    /// Its class is on too few nodes, or in too few zones.
+    ClassTooSmall,
+    /// The same for the class of its cold data.
+    ColdClassTooSmall,
+    /// It needs new groups, and the cluster has the most that it can have.
+    TooManyGroups,
+    /// Its redundancy cannot be divided between two data centers.
+    NotStretchable,
+}
+
+impl Unplaceable {
+    /// The metadata service replies to a new volume with an error number alone. It uses these for no other refusal of one.
+    const ERRNOS: [(Unplaceable, Errno); 9] = [
+        (Unplaceable::Unsettled, Errno::EINTR),
+        (Unplaceable::NoNodes, Errno::ENOTTY),
+        (Unplaceable::NodeWithoutDisk, Errno::ENODATA),
+        (Unplaceable::NodeLeaving, Errno::EPIPE),
+        (Unplaceable::NodeFull, Errno::ETXTBSY),
+        (Unplaceable::ClassTooSmall, Errno::ENXIO),
+        (Unplaceable::ColdClassTooSmall, Errno::ERANGE),
+        (Unplaceable::TooManyGroups, Errno::ENFILE),
+        (Unplaceable::NotStretchable, Errno::ESPIPE),
+    ];
+
+    pub(crate) fn errno(self) -> Errno {
+        Self::ERRNOS.into_iter().find(|(why, _)| *why == self).map_or(Errno::EINVAL, |(_, errno)| errno)
+    }
+
+    /// The reason for which a [`GroupProvisioner`](crate::GroupProvisioner) has refused a volume or a clone with this number.
+    pub fn of(errno: Errno) -> Option<Unplaceable> {
+        Self::ERRNOS.into_iter().find(|(_, own)| *own == errno).map(|(why, _)| why)
+    }
+
+    /// [`Code::Full`] if more disks or another node would help.
+    pub fn code(self) -> Code {
+        match self {
+            Unplaceable::Unsettled => Code::Unavailable,
+            Unplaceable::NoNodes | Unplaceable::NotStretchable => Code::Invalid,
+            _ => Code::Full,
+        }
+    }
+
+    /// The reason and the advice, for a volume with these options.
+    pub fn explain(self, options: &VolumeOptions) -> String {
+        let node = options.node().unwrap_or_default();
+        let too_few = |class: Option<types::DeviceClass>, redundancy: Option<Redundancy>| {
+            let needs = match redundancy {
+                Some(redundancy) if redundancy.width() == 1 => format!("{redundancy} needs one"),
+                Some(redundancy) => {
+                    format!("{redundancy} needs {}, spread over nodes and zones", redundancy.width())
+                }
+                None => "each copy needs one, on a node of its own".to_owned(),
+            };
+            format!(
+                "too few {} disks are available: {needs}; add disks or choose another class, or correct a class in `holdfast disk \
+                 list` with `holdfast disk class`",
+                class.map_or("", types::DeviceClass::as_str)
+            )
+        };
+        match self {
+            Unplaceable::Unsettled => "the metadata leader has not heard from all disks yet; try again".into(),
+            Unplaceable::NoNodes => "one machine has no nodes, and all its data is local; leave out strict locality and the node".into(),
+            Unplaceable::NodeWithoutDisk => {
+                let classes = options.classes().flatten().filter(|_| strict_node(options).is_some());
+                let classes: Vec<&str> = classes.map(|class| class.as_str()).collect();
+                let of_class = if classes.is_empty() { String::new() } else { format!(" of class {}", classes.join(" or ")) };
+                format!("node {node:?} has no working disk{of_class}; `holdfast disk list` shows the disks and their nodes")
+            }
+            Unplaceable::NodeLeaving => format!("node {node} is being drained; choose another node, or return it to service"),
+            Unplaceable::NodeFull => format!("node {node} has no room: its disks are at least 85% full; choose another node, or add a disk"),
+            Unplaceable::ClassTooSmall => too_few(options.device_class(), options.redundancy),
+            Unplaceable::ColdClassTooSmall => {
+                let class = options.cold_device_class().or(options.device_class());
+                format!("for its cold data, {}", too_few(class, options.cold_redundancy.or(options.redundancy)))
+            }
+            Unplaceable::TooManyGroups => format!(
+                "it needs new placement groups, but the cluster has reached the limit of {}; use a redundancy and a class that \
+                 other volumes have",
+                namespace::GROUPS_MAX
+            ),
+            Unplaceable::NotStretchable => {
+                "in stretch mode, half of the copies must fit in each data center, and erasure codes are not supported; use replica:4".into()
+            }
+        }
+    }
+}
+
+/// The disks of a node that can get data.
+fn disks_of<'a>(view: &'a View, node: &str) -> impl Iterator<Item = &'a DiskView> {
+    let node = view.find_node(node);
+    let is_usable = |disk: &DiskView| disk.works && !disk.is_leaving() && view.is_in_data_zone(disk);
+    view.disks.iter().filter(move |disk| node.is_some() && disk.node == node && is_usable(disk))
+}
+
+/// A lack of disks is certain only once all have reported.
+fn if_settled(view: &View, why: Unplaceable) -> Unplaceable {
+    if view.is_settled { why } else { Unplaceable::Unsettled }
+}
+
+fn check_group_limit(view: &View) -> Result<(), Unplaceable> {
+    if view.groups.len() < groups_max(view) { Ok(()) } else { Err(Unplaceable::TooManyGroups) }
+}
+
+/// Checks that the option `node` names a storage node. That node may be away.
+pub(crate) fn check_node(view: &View, options: &VolumeOptions) -> Result<(), Unplaceable> {
+    match options.node() {
+        Some(_) if !view.is_cluster => Err(Unplaceable::NoNodes),
+        Some(node) if view.find_node(node).is_none() => Err(if_settled(view, Unplaceable::NodeWithoutDisk)),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that there are disks for the volume's class and its cold class. `default` is its redundancy if it sets none.
+pub(crate) fn check_classes(
+    view: &View,
+    options: &VolumeOptions,
+    default: Redundancy,
+) -> Result<(), Unplaceable> {
+    if let Some(node) = strict_node(options) {
+        let has_all = options
+            .classes()
+            .flatten()
+            .all(|class| disks_of(view, node).any(|disk| disk.class == Some(class)));
+        return if has_all { Ok(()) } else { Err(if_settled(view, Unplaceable::NodeWithoutDisk)) };
+    }
+    let own = Pool { scheme: options.redundancy.unwrap_or(default), class: options.device_class() };
+    let cold = Pool {
+        scheme: options.cold_redundancy.unwrap_or(own.scheme),
+        class: options.cold_device_class().or(own.class),
+    };
+    for (pool, why) in [(own, Unplaceable::ClassTooSmall), (cold, Unplaceable::ColdClassTooSmall)] {
+        // A class that has groups takes new volumes also while one of its nodes reboots.
+        if pool.class.is_none()
+            || (view.groups_of(pool).any(|group| !group.is_closed) && !view.is_short(pool))
+        {
+            continue;
+        }
+        if !can_form_group(view, pool) {
+            return Err(if_settled(view, why));
+        }
+        if view.groups_of(pool).next().is_none() {
+            check_group_limit(view)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a node can take a new strict volume.
+fn check_strict_node(view: &View, node: &str, options: &VolumeOptions) -> Result<(), Unplaceable> {
+    check_node(view, options)?;
+    let is_of_class = |disk: &&DiskView| options.device_class().is_none_or(|class| disk.class == Some(class));
+    let disks: Vec<&DiskView> = disks_of(view, node).filter(is_of_class).collect();
+    let first = disks.first().ok_or(if_settled(view, Unplaceable::NodeWithoutDisk))?;
+    if view.node_state(first) != NodeState::Active {
+        return Err(Unplaceable::NodeLeaving);
+    }
+    if !disks.iter().any(|disk| !disk.is_full && Room::of(disk.space) == Room::Ample) {
+        return Err(Unplaceable::NodeFull);
+    }
+    if disks.iter().any(|disk| disk.pinned_slots > 0) { Ok(()) } else { check_group_limit(view) }
+}
+
+impl Driver {
+    /// Checks the placement of a new volume. A clone inherits the node of its source, which may be gone by now.
+    pub(crate) fn check_new_volume(
+        &self,
+        options: &VolumeOptions,
+        is_clone: bool,
+    ) -> Result<(), Unplaceable> {
+        if options.is_read_only {
+            return Ok(());
+        }
+        if options.redundancies().flatten().any(|redundancy| self.check_stretch(redundancy).is_err()) {
+            return Err(Unplaceable::NotStretchable);
+        }
+        if options.node().is_none() && options.classes().all(|class| class.is_none()) {
+            return Ok(());
+        }
+        let view = self.view();
+        match strict_node(options) {
+            Some(node) => check_strict_node(&view, node, options)?,
+            None if is_clone => {}
+            None => check_node(&view, options)?,
+        }
+        check_classes(&view, options, Redundancy::copies(self.default_copies()))
+    }
+
+    /// The total size of the disks that a strict volume with these options may use. `None` for other volumes, and if there are no
+    /// such disks.
+    pub fn strict_capacity(&self, options: &VolumeOptions) -> Option<u64> {
+        let (node, view) = (strict_node(options)?, self.view());
+        let is_used =
+            |disk: &&DiskView| options.classes().any(|class| class.is_none() || class == disk.class);
+        disks_of(&view, node).filter(is_used).map(|disk| disk.space.total).reduce(u64::saturating_add)
+    }
+}
