@@ -14,7 +14,7 @@
 //! | `path_policy` | the storage policy of a file, and renames between policies |
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
 //! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
-//! | `space`, `charge`, `quota`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
+//! | `space`, `charge`, `quota`, `reservations`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
 //! | `owner_quota`, `allowances` | user and group quotas: setting them, and chown(2); the bytes that each owner may still write |
 //! | `memory` | the memory budget of all mounts |
 //! | `compact`, `dedupe` | compaction; deduplication |
@@ -59,6 +59,7 @@ mod read;
 mod read_ahead;
 mod replay;
 mod resent;
+mod reservations;
 mod resume;
 mod room;
 mod seal;
@@ -92,6 +93,6 @@ pub use read::{Abandonment, Chunks};
 pub use read_ahead::ReadAheadStats;
 pub use resent::StaleKernelState;
 
+pub use reservations::DiskReservations;
 pub use shared::{Backlog, LockLoss, Loss, LossError};
-pub use space::DiskReservations;
 pub use vfs::{Parts, Vfs, VfsStats};

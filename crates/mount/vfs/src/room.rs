@@ -7,7 +7,7 @@ use store::Space;
 use types::{BLOCK, Ino};
 
 use crate::op::StatFs;
-use crate::space::DiskReservations;
+use crate::reservations::{DiskReservations, Scope};
 use crate::statfs::room_on;
 
 /// Reserves space on disks that other mounts write to as well. It respects what those mounts have reserved
@@ -19,12 +19,13 @@ pub(crate) struct DiskRoom(Arc<DiskReservations>);
 #[derive(Debug)]
 pub(crate) struct TakenRoom {
     of: Arc<DiskReservations>,
+    scope: Scope,
     bytes: u64,
 }
 
 impl Drop for TakenRoom {
     fn drop(&mut self) {
-        self.of.give_back(self.bytes);
+        self.of.shared().remove(self.scope, self.bytes);
     }
 }
 
@@ -40,19 +41,19 @@ impl DiskRoom {
     }
 
     /// Reserves space for an extent of `len` bytes. `None` if `disks` has too little.
-    pub(crate) fn take(&self, len: u64, disks: impl FnOnce() -> Space) -> Option<TakenRoom> {
+    pub(crate) fn take(&self, scope: Scope, len: u64, disks: impl FnOnce() -> Space) -> Option<TakenRoom> {
         let bytes = footprint(len);
-        self.0.set_aside(bytes, disks).then(|| TakenRoom { of: Arc::clone(&self.0), bytes })
+        self.0.set_aside(scope, bytes, disks).then(|| TakenRoom { of: Arc::clone(&self.0), scope, bytes })
     }
 
     /// How much must be free on disks of `total` bytes to reserve an extent of `len` bytes.
-    pub(crate) fn needs(&self, len: u64, total: u64) -> u64 {
-        self.0.needs(footprint(len), total)
+    pub(crate) fn needs(&self, scope: Scope, len: u64, total: u64) -> u64 {
+        self.0.needs(scope, footprint(len), total)
     }
 
     /// How much file data fits on `disks` once `coming` more bytes are freed.
-    pub(crate) fn left(&self, disks: Space, coming: u64) -> u64 {
-        room_on(disks, self.0.needs(0, 0), coming)
+    pub(crate) fn left(&self, scope: Scope, disks: Space, coming: u64) -> u64 {
+        room_on(disks, self.0.needs(scope, 0, 0), coming)
     }
 }
 
@@ -87,16 +88,16 @@ impl StatFs {
 
 #[cfg(test)]
 mod tests {
-    use super::{BLOCK, DiskRoom, Space};
+    use super::{BLOCK, DiskRoom, Scope, Space};
 
     #[test]
     fn taken_room_is_reserved_until_it_is_given_back() {
-        let room = DiskRoom::default();
+        let (room, scope) = (DiskRoom::default(), Scope::default());
         let disks = || Space { total: 8 * BLOCK, free: 8 * BLOCK };
-        let taken = room.take(3 * BLOCK, disks).expect("there is room");
-        assert!(room.clone().take(3 * BLOCK, disks).is_none(), "a part of the disk is kept free");
+        let taken = room.take(scope, 3 * BLOCK, disks).expect("there is room");
+        assert!(room.clone().take(scope, 3 * BLOCK, disks).is_none(), "a part of the disk is kept free");
         drop(taken);
-        assert!(room.take(3 * BLOCK, disks).is_some());
-        assert_eq!(room.left(disks(), 0), 7 * BLOCK - 8 * BLOCK / 64);
+        assert!(room.take(scope, 3 * BLOCK, disks).is_some());
+        assert_eq!(room.left(scope, disks(), 0), 7 * BLOCK - 8 * BLOCK / 64);
     }
 }

@@ -111,6 +111,7 @@ impl Vfs {
             Answer::Volume(volume) => {
                 self.volume.extents.follow(&volume.options);
                 self.volume.extents.note_stored(volume.used);
+                self.space.follow(&volume.options);
                 Ok(volume)
             }
             other => Err(errno::of_wrong_answer(&other)),
@@ -128,7 +129,11 @@ impl Vfs {
         self.complete_commits();
         let room = match volume.options.tier.offloads() {
             true => u64::MAX,
-            false => self.room.left(self.volume.extents.grown_space(), volume.leaving + volume.dead),
+            false => self.room.left(
+                self.space.scope(),
+                self.volume.extents.grown_space(),
+                volume.leaving + volume.dead,
+            ),
         };
         StatFs::of(volume, quotas, room, self.space.charged().growth, |_| 0)
     }

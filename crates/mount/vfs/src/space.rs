@@ -23,11 +23,12 @@ use std::time::Duration;
 use extents::margin_of;
 use namespace::{Answer, Query, VolumeInfo};
 use parking_lot::{Mutex, MutexGuard};
-use types::{BLOCK, EXTENT_MAX, Errno, Ino};
+use types::{BLOCK, EXTENT_MAX, Errno, Ino, VolumeOptions};
 
 use crate::allowances::Owners;
 use crate::errno;
 use crate::layout::block_bytes;
+use crate::reservations::{DiskReservations, Scope};
 use crate::shared::credit_for;
 use crate::volume::Volume;
 
@@ -43,47 +44,6 @@ pub(crate) const RECLAIM_WAIT: Duration = Duration::from_millis(100);
 
 /// The most compaction walks that a write waits for. While others write, compaction might find work forever.
 pub(crate) const WALKS_MAX: u64 = 8;
-
-/// The disk space reservations of all mounts that use the same disks.
-#[derive(Debug, Default)]
-pub struct DiskReservations(Mutex<Shared>);
-
-#[derive(Debug, Default)]
-struct Shared {
-    /// The bytes reserved by all mounts together.
-    bytes: u64,
-    /// Counts deletions whose space will be reclaimed.
-    shrinks: u64,
-}
-
-impl DiskReservations {
-    fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock()
-    }
-
-    /// Reserves disk space. Fails if it would take space that is already reserved, or the safety margin.
-    pub(crate) fn set_aside(&self, bytes: u64, disks: impl FnOnce() -> store::Space) -> bool {
-        let mut shared = self.shared();
-        // Read the free space under the lock, as for every other charge.
-        let disks = disks();
-        let needs = shared.bytes.saturating_add(bytes).saturating_add(margin_of(disks.total));
-        let fits = needs <= disks.free;
-        if fits {
-            shared.bytes += bytes;
-        }
-        fits
-    }
-
-    /// Releases a reservation, because the space is now allocated or not needed.
-    pub(crate) fn give_back(&self, bytes: u64) {
-        self.shared().bytes -= bytes;
-    }
-
-    /// How much must be free on disks of `total` bytes to reserve `bytes` more.
-    pub(crate) fn needs(&self, bytes: u64, total: u64) -> u64 {
-        self.shared().bytes.saturating_add(bytes).saturating_add(margin_of(total))
-    }
-}
 
 /// The mount's view of its volume's usage and limit, and its reservations.
 pub(crate) struct Space {
@@ -104,6 +64,8 @@ struct Known {
     used: u64,
     /// The space reserved for buffered writes.
     charged: Charge,
+    /// The disks on which that space is reserved.
+    scope: Scope,
     /// How often `used` changed.
     moves: u64,
     /// Something was deleted since the last [`Space::take_shrank`].
@@ -184,7 +146,7 @@ impl Space {
     pub(crate) fn charge(&self, charge: Charge, new: u64, disks: impl FnOnce() -> store::Space) -> bool {
         let (mut known, mut reservations) = (self.known(), self.reservations.shared());
         debug_assert!(
-            reservations.bytes >= known.charged.disk,
+            reservations.counted(known.scope) >= known.charged.disk,
             "the shared reservations include this mount's"
         );
         // Read the free space under the lock, so that it reflects the data of every charge that was released
@@ -192,26 +154,40 @@ impl Space {
         let disks = disks();
         let reserve = margin_of(disks.total);
         let fits = known.used.saturating_add(known.charged.growth).saturating_add(new) <= known.limit;
-        let room = reservations.bytes.saturating_add(charge.disk).saturating_add(reserve) <= disks.free;
+        let room = reservations.counted(known.scope).saturating_add(charge.disk).saturating_add(reserve)
+            <= disks.free;
         if fits && room {
             known.charged.add(charge);
-            reservations.bytes += charge.disk;
+            reservations.add(known.scope, charge.disk);
         }
         fits && room
     }
 
     /// How much must be free on disks of `total` bytes for a charge of `disk` bytes.
     fn needs(&self, disk: u64, total: u64) -> u64 {
-        self.reservations.needs(disk, total)
+        self.reservations.needs(self.scope(), disk, total)
+    }
+
+    /// The disks to which the volume is confined.
+    pub(crate) fn scope(&self) -> Scope {
+        self.known().scope
+    }
+
+    /// Moves this mount's reservations to the disks that these options allow.
+    pub(crate) fn follow(&self, options: &VolumeOptions) {
+        let (mut known, mut reservations) = (self.known(), self.reservations.shared());
+        reservations.remove(known.scope, known.charged.disk);
+        known.scope = Scope::of(options);
+        reservations.add(known.scope, known.charged.disk);
     }
 
     /// Lends unreserved disk space, which may include the safety margin.
     pub(crate) fn lend(&self, disk: u64, disks: impl FnOnce() -> store::Space) -> Option<Lent<'_>> {
         let (mut known, mut reservations) = (self.known(), self.reservations.shared());
-        let fits = reservations.bytes.saturating_add(disk) <= disks().free;
+        let fits = reservations.counted(known.scope).saturating_add(disk) <= disks().free;
         if fits {
             known.charged.disk += disk;
-            reservations.bytes += disk;
+            reservations.add(known.scope, disk);
         }
         drop((known, reservations));
         // Not `then_some`: it would create and drop a `Lent` on failure, releasing bytes that were never
@@ -235,13 +211,13 @@ impl Space {
         );
         charged.growth -= charge.growth;
         charged.disk -= charge.disk;
-        self.reservations.shared().bytes -= charge.disk;
+        self.reservations.shared().remove(known.scope, charge.disk);
     }
 
     /// Whether other mounts have disk reservations, which may turn out larger than they need.
     pub(crate) fn has_rivals(&self) -> bool {
         let known = self.known();
-        self.reservations.shared().bytes > known.charged.disk
+        self.reservations.shared().counted(known.scope) > known.charged.disk
     }
 
     /// Updates the cached usage after a file has changed its allocation from `before` to `after` bytes.
@@ -271,6 +247,7 @@ impl Space {
                 other => return Err(errno::of_wrong_answer(&other)),
             };
             volume.extents.follow(&info.options);
+            self.follow(&info.options);
             volume.allowances.follow(info.options.accounting, epoch);
             let mut known = self.known();
             looks += 1;
@@ -347,14 +324,35 @@ impl Space {
 impl Drop for Space {
     /// Releases the mount's remaining disk reservations.
     fn drop(&mut self) {
-        self.reservations.shared().bytes -= self.known().charged.disk;
+        let known = self.known();
+        self.reservations.shared().remove(known.scope, known.charged.disk);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Charge, DiskReservations, Space};
+    use super::{Charge, DiskReservations, Scope, Space, VolumeOptions};
     use std::sync::Arc;
+
+    #[test]
+    fn a_volume_of_one_class_ignores_the_reservations_of_volumes_that_use_other_disks() {
+        let reservations: Arc<DiskReservations> = Arc::default();
+        let [ssd, other_ssd, hdd, any] = ["ssd", "ssd", "hdd", "any"].map(|class| {
+            let (space, mut options) = (Space::new(Arc::clone(&reservations)), VolumeOptions::default());
+            options.set(VolumeOptions::DEVICE_CLASS, class).expect("a class");
+            space.follow(&options);
+            space
+        });
+        let disks = |free| move || store::Space { total: free, free };
+        let charge = Charge { disk: 600, ..Charge::default() };
+        assert!(any.charge(charge, 0, disks(2000)) && hdd.charge(charge, 0, disks(1000)));
+        assert!(ssd.charge(charge, 0, disks(1000)) && !other_ssd.charge(charge, 0, disks(1000)));
+        assert!(!any.charge(charge, 0, disks(2000)));
+        ssd.follow(&VolumeOptions::default());
+        assert!(other_ssd.charge(charge, 0, disks(1000)));
+        ssd.release(charge);
+        assert_eq!(reservations.shared().counted(Scope::default()), 1800);
+    }
 
     #[test]
     fn mounts_on_the_same_disks_are_not_promised_the_same_bytes() {
@@ -370,10 +368,10 @@ mod tests {
         one.release(charge);
         assert!(other.charge(charge, 300, disks) && !other.has_rivals());
         drop(one.lend(400, disks).expect("that much is left"));
-        assert_eq!(reservations.shared().bytes, 600);
+        assert_eq!(reservations.shared().counted(Scope::default()), 600);
         one.shrank();
         assert!(other.others_shrank() && !other.others_shrank() && !one.others_shrank());
         drop(other);
-        assert_eq!(reservations.shared().bytes, 0);
+        assert_eq!(reservations.shared().counted(Scope::default()), 0);
     }
 }

@@ -25,9 +25,10 @@ use crate::orphans::Orphans;
 use crate::pending_commits::PendingCommits;
 use crate::quota::Quotas;
 use crate::read_ahead::{ReadAhead, ReadAheadStats};
+use crate::reservations::DiskReservations;
 use crate::room::DiskRoom;
 use crate::shared::{Pieces, Unreported};
-use crate::space::{DiskReservations, Space};
+use crate::space::Space;
 use crate::table::{NodeRef, Table};
 use crate::volume::{Volume, succeeded};
 

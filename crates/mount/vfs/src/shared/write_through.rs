@@ -137,9 +137,11 @@ impl Vfs {
         loop {
             // The authentication tags of an encrypted extent take up to a block.
             let len = data.len() as u64 + u64::from(self.is_encrypted()) * BLOCK;
-            let error = match self.room.take(len, || extents.space()) {
+            let error = match self.room.take(self.space.scope(), len, || extents.space()) {
                 None if growths < GROWTHS_MAX
-                    && extents.make_free(self.room.needs(len, extents.space().total)).await =>
+                    && extents
+                        .make_free(self.room.needs(self.space.scope(), len, extents.space().total))
+                        .await =>
                 {
                     growths += 1;
                     continue;

@@ -85,7 +85,9 @@ impl Vfs {
                 plain.extend_from_slice(&read);
             }
         }
-        let Some(_room) = self.room.take(plain.len() as u64, || self.volume.extents.space()) else {
+        let Some(_room) =
+            self.room.take(self.space.scope(), plain.len() as u64, || self.volume.extents.space())
+        else {
             return Ok(());
         };
         let policy = self.volume.policy_for_write(ino).await;
