@@ -143,6 +143,8 @@ cluster:
   # Number of data copies for volumes whose StorageClass sets none, from `replica:1` to `replica:8`.
   # If empty, one copy per storage node, up to 3.
   redundancy: ""
+  # Class of the disks for new volumes whose StorageClass sets no `deviceClass`: `nvme`, `ssd` or `hdd`. If empty, any disks.
+  deviceClass: ""
   # ID of a previous cluster whose data to adopt. Needed only if several clusters have left data on the nodes.
   # Cannot be changed later.
   clusterID: ""

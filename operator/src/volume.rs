@@ -19,7 +19,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use types::{ByteSize, Consistency, Redundancy, VolumeOptions, copies};
+use types::{ByteSize, Consistency, DeviceClass, Redundancy, VolumeOptions, copies};
 use volume_api::{Answer, ErrorCode, Refusal, Request};
 
 use crate::api::{ApiError, get, reason, set, set_ready, set_status};
@@ -161,6 +161,10 @@ async fn provision(
                 (None, Some(source)) => restore::run(volume, source, bytes, service, operator).await?,
                 (Some(source), _) => {
                     let (source, snapshot) = handle::parse(&service.cluster_id(), source)?;
+                    let options = with_default_class(
+                        options,
+                        own_cluster(&service.cluster_id(), operator).await?.as_ref(),
+                    );
                     let (name, claim, access_modes) = (volume.name_any(), None, Vec::new());
                     let request =
                         Request::Clone { source, snapshot, name, bytes, options, claim, access_modes };
@@ -186,9 +190,11 @@ async fn create(
     if volume.spec.is_strict() {
         options.redundancy.get_or_insert(Redundancy::copies(1));
     }
+    let cluster = own_cluster(&service.cluster_id(), operator).await?;
     if options.redundancy.is_none() {
-        options.redundancy = Some(Redundancy::copies(default_copies(&service.cluster_id(), operator).await?));
+        options.redundancy = Some(Redundancy::copies(default_copies(cluster.as_ref())?));
     }
+    let options = with_default_class(options, cluster.as_ref());
     if !options.extensions().is_empty() {
         require_level(service.feature_level().await?)?;
     }
@@ -237,18 +243,41 @@ fn require_level(level: u32) -> Result<(), Refusal> {
     if level >= 1 { Ok(()) } else { Err(Refusal::new(ErrorCode::Later, why)) }
 }
 
-/// The default number of copies in the cluster with this ID. While it is unknown no volume can be created, because the
-/// metadata service would fall back to its own default of one copy.
-async fn default_copies(id: &str, operator: &Operator) -> Result<u8, MetadataError> {
+/// The Cluster with this ID, which has the defaults of new volumes.
+async fn own_cluster(id: &str, operator: &Operator) -> Result<Option<Cluster>, MetadataError> {
     let api: Api<Cluster> = Api::namespaced(operator.client.clone(), &operator.settings.namespace);
-    let unknown = |why: &str| MetadataError::unavailable(format!("its default redundancy is unknown: {why}"));
-    let all = api.list(&ListParams::default()).await;
-    let all = all.map_err(|why| unknown(&format!("cannot list the Clusters: {}", reason(&why))))?;
-    let default = all.items.into_iter().find_map(|cluster| {
-        let status = cluster.status.filter(|status| status.cluster_id.as_deref() == Some(id))?;
-        copies(&cluster.spec.redundancy.or(status.redundancy)?)
+    let all = api.list(&ListParams::default()).await.map_err(|why| {
+        MetadataError::unavailable(format!(
+            "the defaults of new volumes are unknown: cannot list the Clusters: {}",
+            reason(&why)
+        ))
+    })?;
+    let has_id = |cluster: &Cluster| {
+        cluster.status.as_ref().is_some_and(|status| status.cluster_id.as_deref() == Some(id))
+    };
+    Ok(all.items.into_iter().find(has_id))
+}
+
+/// The default number of copies. While it is unknown no volume can be created, because the metadata service would fall
+/// back to its own default of one copy.
+fn default_copies(cluster: Option<&Cluster>) -> Result<u8, MetadataError> {
+    let default = cluster.and_then(|cluster| {
+        copies(cluster.spec.redundancy.as_ref().or(cluster.status.as_ref()?.redundancy.as_ref())?)
     });
-    default.ok_or_else(|| unknown("the Cluster has no storage nodes yet"))
+    default.ok_or_else(|| {
+        MetadataError::unavailable(
+            "its default redundancy is unknown: the Cluster has no storage nodes yet".to_owned(),
+        )
+    })
+}
+
+/// Adds the Cluster's device class to options that name none, not even `any`.
+fn with_default_class(mut options: VolumeOptions, cluster: Option<&Cluster>) -> VolumeOptions {
+    let default = cluster.and_then(|cluster| DeviceClass::parse(cluster.spec.device_class.as_deref()?));
+    if let Some(class) = default.filter(|_| options.get(VolumeOptions::DEVICE_CLASS).is_none()) {
+        options.set(VolumeOptions::DEVICE_CLASS, class.as_str()).expect("every class is a valid value");
+    }
+    options
 }
 
 async fn find(service: &MetadataClient, name: &str) -> Result<Option<volume_api::Volume>, MetadataError> {
@@ -401,7 +430,7 @@ fn next_action(kind: ErrorCode) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterInfo, default_copies, require_level, status};
+    use super::{ClusterInfo, default_copies, own_cluster, require_level, status, with_default_class};
     use crate::metadata_client::MetadataError;
     use crate::mock_api::MockApi;
     use k8s_api::{Volume, VolumePhase};
@@ -488,8 +517,8 @@ mod tests {
     #[tokio::test]
     async fn no_volume_is_created_until_the_default_redundancy_is_known() {
         let (api, operator) = MockApi::start().await;
-        let waits =
-            async || matches!(default_copies("C", &operator).await, Err(MetadataError::Unavailable(_)));
+        let copies = async || default_copies(own_cluster("C", &operator).await?.as_ref());
+        let waits = async || matches!(copies().await, Err(MetadataError::Unavailable(_)));
         api.fail("GET clusters");
         assert!(waits().await);
         let cluster = |id: &str, redundancy: Option<&str>| {
@@ -503,7 +532,21 @@ mod tests {
         api.list("clusters", json!([cluster("other", Some("replica:1")), cluster("C", None)]));
         assert!(waits().await);
         api.list("clusters", json!([cluster("other", Some("replica:1")), cluster("C", Some("replica:3"))]));
-        assert_eq!(default_copies("C", &operator).await.expect("a default"), 3);
+        assert_eq!(copies().await.expect("a default"), 3);
+    }
+
+    #[test]
+    fn the_class_of_the_cluster_applies_unless_a_volume_names_one() {
+        let mut cluster = k8s_api::Cluster::default();
+        cluster.spec.device_class = Some("ssd".into());
+        for (own, expected) in [(None, "ssd"), (Some("any"), "any"), (Some("hdd"), "hdd")] {
+            let mut options = types::VolumeOptions::default();
+            own.into_iter().for_each(|own| options.set("deviceClass", own).expect("a class"));
+            assert_eq!(
+                with_default_class(options, Some(&cluster)).get("deviceClass").as_deref(),
+                Some(expected)
+            );
+        }
     }
 
     #[test]

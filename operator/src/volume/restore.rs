@@ -18,7 +18,7 @@ use status::volume_backup::{
 use types::{Encryption, OptionStorage, Redundancy, VolumeOption, VolumeOptions};
 use volume_api::{BACKUP_SCHEDULE, BACKUP_TARGET, ErrorCode, PartitionChoice, Refusal};
 
-use super::{default_copies, find, is_new, partition};
+use super::{default_copies, find, is_new, own_cluster, partition};
 use crate::admin::objects::{own_classes, parameter};
 use crate::api::{ApiError, get, set, string_map};
 use crate::metadata_client::{MetadataClient, MetadataError, VolumeService as _};
@@ -53,11 +53,15 @@ pub async fn run(
                 key_secret(operator)?;
             }
             let mut spec = request(volume, source, bytes, partition::choose(volume, operator).await?);
+            let cluster = own_cluster(&service.cluster_id(), operator).await?;
+            if let Some(class) = cluster.as_ref().and_then(|cluster| cluster.spec.device_class.clone()) {
+                spec.options.entry(VolumeOptions::DEVICE_CLASS.to_owned()).or_insert(class);
+            }
             if volume.spec.redundancy().is_none() {
                 // If this cluster has too few nodes for the backup's redundancy, the leader would fall back to one copy.
                 let copies = match volume.spec.is_strict() {
                     true => Redundancy::copies(1),
-                    false => Redundancy::copies(default_copies(&service.cluster_id(), operator).await?),
+                    false => Redundancy::copies(default_copies(cluster.as_ref())?),
                 };
                 spec.options.insert(VolumeOptions::REDUNDANCY.to_owned(), copies.to_string());
             }

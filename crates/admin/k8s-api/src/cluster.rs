@@ -54,6 +54,12 @@ pub struct ClusterSpec {
     #[schemars(regex(pattern = "(?i)^ *replicas? *[:=-]? *[1-8] *$"))]
     pub redundancy: Option<String>,
 
+    /// Class of the disks for new volumes that set no `deviceClass`: `nvme`, `ssd` or `hdd`. Existing volumes keep
+    /// theirs. Default: any disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^(nvme|ssd|hdd)$"))]
+    pub device_class: Option<String>,
+
     /// The `status.clusterID` of a previous cluster whose data to adopt. Immutable. Default: the previous
     /// cluster if exactly one left data, or a new ID if none did.
     #[serde(rename = "clusterID", default, skip_serializing_if = "Option::is_none")]

@@ -131,7 +131,8 @@ async fn admit(
     narrow.set_cluster_defaults(None);
     let is_supported = driver.presence().is_cluster() && driver.level() >= narrow.level();
     let mut reply = Reply::Failed(Errno::EOPNOTSUPP);
-    if narrow != options && is_supported && options_blocker(driver, narrow.level()).await.is_none() {
+    if is_supported && options_blocker(driver, narrow.level()).await.is_none() {
+        driver.choose_home(&mut narrow);
         let command = with_options(envelope.command.clone(), narrow);
         reply = send(Envelope { command, ..envelope.clone() }).await?;
     }

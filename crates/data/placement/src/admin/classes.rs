@@ -122,17 +122,18 @@ impl Driver {
         let policies = Paths::of(self, volume.id).await?.own;
         let view = self.view();
         let mut policies = [PathPolicy::INHERIT].into_iter().chain(policies.into_values());
-        policies.try_for_each(|policy| self.check_policy(&view, name, new, policy))
+        policies.try_for_each(|policy| self.check_policy(&view, name, new, policy).map(drop))
     }
 
-    /// Refuses the policy of a path, together with what it inherits from the directories above it.
+    /// Checks the policy of a path, together with what it inherits from the directories above it. Returns the options that then apply
+    /// to the path.
     pub(super) fn check_policy(
         &self,
         view: &View,
         name: &str,
         options: &VolumeOptions,
         policy: PathPolicy,
-    ) -> Result<(), Problem> {
+    ) -> Result<VolumeOptions, Problem> {
         let options = for_path(options, policy).map_err(|error| invalid(name, &error))?;
         options.check_placement().map_err(|error| invalid(name, &error))?;
         if view.is_cluster
@@ -142,7 +143,8 @@ impl Driver {
             return Err(DriverError::LevelTooLow.into());
         }
         feasibility::check_classes(view, &options, Redundancy::copies(self.default_copies()))
-            .map_err(|why| unplaceable(name, why, &options))
+            .map_err(|why| unplaceable(name, why, &options))?;
+        Ok(options)
     }
 
     /// Refuses more copies for a clone that may share data with a strict volume. That data cannot leave its node.

@@ -45,7 +45,7 @@ impl Driver {
                 redundancy: policy.redundancy.map(|redundancy| redundancy.to_string()),
                 compression: policy.compression.map(|method| method.to_string()),
                 dedupe: policy.dedupe,
-                device_class: None,
+                device_class: policy.device_class.map(|class| class.to_string()),
             }));
         }
         rules.sort_by(|a, b| a.path.cmp(&b.path));
@@ -76,7 +76,9 @@ impl Driver {
             return Ok(AdminAnswer::Done);
         }
         let own = self.redundancy_or_default(&volume);
-        let outer = paths.policy(paths.parent(ino).await?).await?.redundancy.unwrap_or(own);
+        let inherited = paths.policy(paths.parent(ino).await?).await?;
+        let outer = inherited.redundancy.unwrap_or(own);
+        let options = self.check_policy(&self.view(), name, &volume.options, changed(old).or(inherited))?;
         let (from, to) = (old.redundancy.unwrap_or(outer), changed(old).redundancy.unwrap_or(outer));
         let moves_data = asked.redundancy.is_some() || old.redundancy != changed(old).redundancy;
         let mut bytes = 0;
@@ -85,10 +87,12 @@ impl Driver {
             self.check_redundancy(to).await?;
             bytes = self.check_space(volume.id, (own, with_policy(paths.own, ino, changed(old))), to).await?;
         }
-        if let Some(why) = options_blocker(self, 1).await {
+        if let Some(why) =
+            options_blocker(self, if asked.device_class.is_some() { Driver::CLASSES_LEVEL } else { 1 }).await
+        {
             return Err(later(format!("cannot change the policy yet: {why}")));
         }
-        self.provide(to).await?;
+        self.provide_for(&options).await?;
 
         let changing = self.lock_changes().await;
         let policies = Paths::of(self, volume.id).await?.in_use().await?;
@@ -111,7 +115,7 @@ impl Driver {
         self.learn_schemes().await?;
         drop(changing);
         if moves_data {
-            self.provide(to).await?;
+            self.provide_for(&options).await?;
             return Ok(AdminAnswer::Job(job));
         }
         self.end_job(job.id, JobState::Done, None).await?;

@@ -101,19 +101,18 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
     taking::delete(service, id).await.and(cloned)
 }
 
-/// Binds a strict clone to the node of its source, because the data that they share stays there.
+/// Gives a clone with one copy the node of its source, because the data that they share stays there. A strict clone must have it.
 fn on_node_of(source: &Entry, mut options: VolumeOptions) -> Done<VolumeOptions> {
+    let (of, theirs) = (source.name(), &source.volume.options);
+    let has_one_copy = options.redundancy.is_some_and(|redundancy| redundancy.width() == 1);
+    if let Some(node) = theirs.home().filter(|_| has_one_copy && options.node().is_none()) {
+        options.set(VolumeOptions::NODE, node).map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
+    }
     if options.locality() != VolumeLocality::Strict {
         return Ok(options);
     }
-    let (of, theirs) = (source.name(), &source.volume.options);
     let why = match theirs.node().filter(|_| theirs.locality() == VolumeLocality::Strict) {
-        Some(node) if options.node().is_none_or(|wanted| wanted == node) => {
-            options
-                .set(VolumeOptions::NODE, node)
-                .map_err(|error| Refusal::new(ErrorCode::Invalid, error))?;
-            return Ok(options);
-        }
+        Some(node) if options.node().is_none_or(|wanted| wanted == node) => return Ok(options),
         Some(node) => format!("a strict clone shares the data of {of}, so it must be on node {node} too"),
         None => format!("a strict clone needs a strict source, but the data of {of} may be on any node"),
     };
