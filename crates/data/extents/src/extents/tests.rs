@@ -19,6 +19,7 @@ use crate::placement::{FixedPlacement, Group, Slot};
 
 mod coded;
 mod moved;
+mod placed;
 mod selection;
 mod spread;
 
