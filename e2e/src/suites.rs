@@ -119,6 +119,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("policies::zstd", Full, system::policies::beside_zstd),
         suite("placement::classes", Full, system::placement::classes::run),
         suite("placement::locality", Full, system::placement::locality::run),
+        suite("placement::stretch", Full, system::placement::stretch::run),
         suite("placement::upgrade", Full, system::placement::upgrade::run),
         suite("export::sources", Gate, system::export::run),
         suite("export::duckdb", Full, system::export::queries::run),

@@ -4,6 +4,7 @@
 mod disk;
 mod lab;
 mod net;
+mod wan;
 
 use std::path::PathBuf;
 
@@ -12,6 +13,7 @@ use tooling::tree;
 
 pub use disk::end_disks;
 pub use lab::{Lab, SHARED_VOLUME, Shape, Target, faketime};
+pub use wan::Wan;
 
 /// Arguments of `cluster`.
 #[derive(clap::Args, Clone, Debug)]

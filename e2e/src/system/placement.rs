@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `classes`, `locality`, `upgrade` | device classes; volumes near their mount or on one node; an upgrade that moves nothing |
 //! | `cluster` | what those three share |
+//! | `stretch` | two data centers and a witness, through the loss of each and of their link |
 
 pub mod classes;
 mod cluster;
 pub mod locality;
+pub mod stretch;
 pub mod upgrade;

@@ -68,6 +68,22 @@ impl Net {
         PathBuf::from("/run/netns").join(self.name(host))
     }
 
+    /// Where the network of the bridges is found.
+    pub fn hub(&self) -> PathBuf {
+        PathBuf::from("/run/netns").join(&self.prefix)
+    }
+
+    /// Creates another bridge, and moves these processes to it. [`Net::heal`] would move one back.
+    pub fn add_bridge(&self, bridge: &str, hosts: &[String]) -> anyhow::Result<()> {
+        ip(&["-n", &self.prefix, "link", "add", "name", bridge, "up", "type", "bridge"])?;
+        hosts.iter().try_for_each(|host| self.attach(&self.port(host), bridge))
+    }
+
+    /// Connects a device to a bridge.
+    pub fn attach(&self, device: &str, bridge: &str) -> anyhow::Result<()> {
+        ip(&["-n", &self.prefix, "link", "set", device, "master", bridge, "up"])
+    }
+
     /// Takes the network of a process away.
     pub fn remove_one(&self, host: &str) {
         // It may be gone already.

@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tooling::shell;
 
 use super::{BESIDE, LEADER, Lab, PORT, Part, Shape, Target, address, disk, gone, replicas};
+use crate::harness::cluster::Wan;
 use crate::harness::wait::until_some;
 
 /// On a busy machine, an election can happen without a fault.
@@ -200,6 +201,15 @@ impl Lab {
     /// Adds the network of a server that is no part of the cluster. Returns the path of its namespace.
     pub fn add_outsider(&self, address: std::net::Ipv4Addr) -> anyhow::Result<PathBuf> {
         self.net.add(super::OUTSIDER, address).map(|()| self.net.path(super::OUTSIDER))
+    }
+
+    /// Puts these processes into two zones, and the rest into a third. See [`Wan::start`].
+    pub fn divide_into_zones(
+        &self,
+        zones: [&[String]; 2],
+        round_trips: [Duration; 2],
+    ) -> anyhow::Result<Wan> {
+        Wan::start(&self.net, zones, round_trips)
     }
 
     /// SIGKILL, and no new start.
