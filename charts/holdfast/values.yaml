@@ -185,7 +185,7 @@ cluster:
   storage:
     # Nodes that store data. If empty, all nodes do.
     nodeSelector: {}
-    # The disk file under `/var/lib/holdfast` on each storage node. It is used when `cluster.storage.devices` is empty.
+    # The disk file under `/var/lib/holdfast` on each storage node. It is used when there are no devices or device sets.
     directory:
       # Size of the file, for example `100Gi`; allocated immediately. If empty, the file grows on demand, up to half of
       # the space that was free when it was created.
@@ -193,6 +193,10 @@ cluster:
     # Block devices to use instead of a disk file, for example `[/dev/disk/by-id/...]`. Each node uses the listed devices
     # that it has and that are blank.
     devices: []
+    # Block devices by node, pattern and size, for example
+    # `[{nodeSelector: {disks: fast}, paths: ["/dev/disk/by-id/nvme-Samsung_*"], minSize: 500Gi, maxSize: 4Ti, class: nvme}]`.
+    # Only `paths` is required. Blank devices are formatted, and those with other data are skipped.
+    deviceSets: []
     # Disks to move all data off and keep empty: disk IDs, or node names for all disks of a node.
     drain: []
     # Worker threads of each agent, from 2 to 256. If empty, the cores that it may use, from 2 to 32.
@@ -281,6 +285,14 @@ cluster:
       - operator: Exists
     # Priority class of the client pods.
     priorityClassName: system-node-critical
+  # A separate network for file data, which needs Multus. It is enabled by `attachment` and `cidr` together.
+  network:
+    # The NetworkAttachmentDefinition, as `NAME` or `NAMESPACE/NAME`.
+    attachment: ""
+    # The range of the addresses that the pods get in it, for example `192.168.50.0/24`.
+    cidr: ""
+    # The pods that are attached: `agent`, `client`, `gateway` or `replicator`. Agents always are. Empty means all four.
+    components: []
   # The RDMA devices to request for the pods.
   rdma:
     # The resource of an RDMA device plugin, for example `rdma/hca_shared_devices_a`. Pods stay pending on nodes that lack it.

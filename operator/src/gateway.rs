@@ -222,13 +222,14 @@ impl Context<'_> {
         let (server, port) = observe::cluster_address(server)
             .zip(observe::node_port(&service))
             .ok_or_else(|| SyncError::blocked("NoAddress", "the Services have no addresses yet"))?;
-        let mut pod = pods::data_server(gateway, installation, exports, &server, port);
-        if !installation.is_updated {
-            let running = get::<DaemonSet>(&operator.api(), &servers.name()).await?;
-            workload::keep_image(&mut pod, running.and_then(|set| Some(set.spec?.template)));
-        }
-        let status =
-            apply_owned(operator, gateway, servers.daemon_set(pod)).await?.status.unwrap_or_default();
+        let mut set = servers.daemon_set(pods::data_server(gateway, installation, exports, &server, port));
+        let running = match installation.is_updated {
+            true => None,
+            false => get::<DaemonSet>(&operator.api(), &servers.name()).await?,
+        };
+        let template = &mut set.spec.get_or_insert_default().template;
+        workload::follow_cluster(template, installation, running.and_then(|set| Some(set.spec?.template)));
+        let status = apply_owned(operator, gateway, set).await?.status.unwrap_or_default();
         let count = Count(status.number_ready, status.desired_number_scheduled);
         observed.data_servers = Some(count);
         if observed.shortage.is_none() {

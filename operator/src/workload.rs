@@ -9,12 +9,12 @@ pub mod observe;
 use identity::Role;
 use k8s_api::Condition;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Pod, PodSpec, PodTemplateSpec, Secret};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Secret};
 use kube::ResourceExt;
 
 use crate::Operator;
 use crate::api::{self, ApiError, Object, apply_owned};
-use crate::cluster::Installation;
+use crate::cluster::{Installation, network};
 use crate::metadata_client::MetadataError;
 
 /// The label that contains a pod's component.
@@ -141,26 +141,47 @@ impl SyncError {
     }
 }
 
-/// Applies the StatefulSet of a workload. It keeps its image until the cluster itself is updated.
+/// Applies the StatefulSet of a workload. It keeps its image and its networks until the cluster itself is updated.
 pub async fn apply_set(
     operator: &Operator,
     installation: &Installation,
     owner: &impl Object,
     mut set: StatefulSet,
 ) -> Result<StatefulSet, ApiError> {
-    if let Some(pod) = set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())
-        && !installation.is_updated
-    {
-        let name = set.metadata.name.as_deref().unwrap_or_default();
-        let running = api::get::<StatefulSet>(&operator.api(), name).await?;
-        keep_image(pod, running.and_then(|set| Some(set.spec?.template)));
+    let running = match installation.is_updated {
+        true => None,
+        false => api::get::<StatefulSet>(&operator.api(), &set.name_any()).await?,
+    };
+    if let Some(spec) = &mut set.spec {
+        follow_cluster(&mut spec.template, installation, running.and_then(|set| Some(set.spec?.template)));
     }
     apply_owned(operator, owner, set).await
 }
 
-/// Gives a pod the image of the running template, so that an image that stops the cluster's update does not reach it.
-pub fn keep_image(pod: &mut PodSpec, running: Option<PodTemplateSpec>) {
-    if let Some(container) = running.and_then(|template| template.spec?.containers.into_iter().next()) {
+/// Attaches a workload to the storage network. Pass `running` while the cluster is being updated: the workload then keeps that
+/// template's image and networks, so that a change that stops the update does not reach it.
+pub fn follow_cluster(
+    template: &mut PodTemplateSpec,
+    installation: &Installation,
+    running: Option<PodTemplateSpec>,
+) {
+    let labels = template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref());
+    let kind = labels.and_then(|labels| Kind::parse(labels.get(COMPONENT)?));
+    let networks = match (&running, kind) {
+        (Some(running), _) => network::attached(running),
+        (None, Some(Kind::Gateway | Kind::DataServer)) => {
+            network::attachment(&installation.cluster, "gateway")
+        }
+        (None, Some(Kind::Replicator)) => network::attachment(&installation.cluster, "replicator"),
+        // Samba's data passes through the client of its node.
+        (None, _) => None,
+    };
+    if let Some(networks) = networks {
+        network::attach(template, networks);
+    }
+    if let Some(container) = running.and_then(|template| template.spec?.containers.into_iter().next())
+        && let Some(pod) = &mut template.spec
+    {
         pod.containers[0].image = container.image;
     }
 }
@@ -178,5 +199,30 @@ pub async fn require_secret(operator: &Operator, name: &str, entries: &[&str]) -
             Err(SyncError::blocked("SecretMissing", format!("Secret {name} has no entry {entry}; add it")))
         }
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_api::Cluster;
+    use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
+    use serde_json::json;
+
+    use super::objects::Workload;
+    use super::{Installation, Kind, follow_cluster, network};
+
+    #[test]
+    fn a_workload_joins_the_storage_network_after_the_cluster() {
+        let spec = json!({"network": {"attachment": "storage", "cidr": "192.0.2.0/24"}});
+        let cluster = Cluster::new("hf", serde_json::from_value(spec).expect("a spec"));
+        let installation = Installation { cluster, ..Installation::default() };
+        let is_attached = |kind, running| {
+            let set = Workload { owner: "a".into(), kind }.stateful_set(PodSpec::default(), 1);
+            let mut template = set.spec.expect("a spec").template;
+            follow_cluster(&mut template, &installation, running);
+            network::attached(&template) == Some("storage")
+        };
+        assert_eq!(Kind::ALL.map(|kind| is_attached(kind, None)), [true, true, false, false, true]);
+        assert!(!is_attached(Kind::Gateway, Some(PodTemplateSpec::default())));
     }
 }

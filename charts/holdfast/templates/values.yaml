@@ -16,6 +16,10 @@ before other templates can fail with a less helpful error.
 {{- fail (printf "the value %s is empty; set it, or remove the key to use the default" $path) }}
 {{- end }}
 {{- end }}
+{{- $network := .Values.cluster.network | default dict }}
+{{- if and (or $network.attachment $network.cidr $network.components) (not (and $network.attachment $network.cidr)) }}
+{{- fail "the storage network needs both cluster.network.attachment and cluster.network.cidr" }}
+{{- end }}
 {{- if and (.Values.networkPolicy).metricsFrom (not .Values.networkPolicy.create) }}
 {{- fail "networkPolicy.metricsFrom has no effect without policies; also set networkPolicy.create=true" }}
 {{- end }}

@@ -18,8 +18,8 @@ pub fn capacity_warning(report: &Report) -> Option<(String, bool)> {
 pub fn about_disks(report: &Report, cluster: &Cluster) -> Option<String> {
     released::refused_disks(&report.problems, report.why.as_deref()).first().map(|_| {
         format!(
-            "remove the device from spec.storage.devices; or, if its contents can be destroyed, run \
-             `wipefs --all DEVICE` on its node and then: kubectl -n {} rollout restart daemonset \
+            "correct spec.storage.devices or deviceSets; or, if the device's contents can be destroyed, erase it \
+             as in docs/operate/devices.md and then: kubectl -n {} rollout restart daemonset \
              {}-agent",
             cluster.namespace().unwrap_or_default(),
             cluster.name_any()

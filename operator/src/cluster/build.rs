@@ -3,8 +3,10 @@
 //! A change to a pod template restarts pods on upgrade. `golden_tests.rs` compares the objects with those of the last release.
 
 mod backups;
+pub mod device_sets;
 mod guards;
 mod installation;
+pub mod network;
 mod object_store;
 mod pods;
 mod rdma;

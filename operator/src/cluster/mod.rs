@@ -60,7 +60,7 @@ pub use crate::cluster::report::Report;
 use crate::cluster::status::{Blocked, Observed};
 pub use crate::cluster::{
     advice::next_action,
-    build::{GUARDS, Installation, METRICS_PORT, add_web_identity_token, host_and_port},
+    build::{GUARDS, Installation, METRICS_PORT, add_web_identity_token, host_and_port, network},
     daemons::ready_seconds,
     metadata_volumes::CLUSTER as CLUSTER_LABEL,
     nodes::is_node_ready,
@@ -196,7 +196,14 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         .iter()
         .map(|at| at.parse().with_context(|| format!("invalid metadata replica address {at}")));
     service.set_addresses(places.collect::<anyhow::Result<_>>()?);
+    let invalid_devices = validate::devices(cluster);
+    // New nodes need their sets even while something else is blocked.
+    if let Some(sets) = build::device_sets::config_map(cluster, &nodes).filter(|_| invalid_devices.is_none())
+    {
+        apply_owned(operator, cluster, sets).await?;
+    }
     let mut blocked = validate::selectors(cluster, &nodes, settings).or_else(|| validate::memory(cluster));
+    blocked = blocked.or(invalid_devices).or_else(|| validate::network(cluster));
     if blocked.is_none() {
         blocked = backup_claim::check(cluster, pods.max(wanted), operator).await?;
     }

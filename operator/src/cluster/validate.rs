@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use k8s_api::{Cluster, ClusterSpec};
+use ipnet::IpNet;
+use k8s_api::{Cluster, ClusterSpec, Quantity};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use status::devices::check_pattern;
 use status::sizing::MEMORY;
 
 use crate::Operator;
@@ -86,6 +88,36 @@ pub fn memory(cluster: &Cluster) -> Option<Blocked> {
             cluster,
         ))
     })
+}
+
+/// Rejects a pattern with which the agents would not start, and a size limit that they would ignore or no device can meet.
+pub fn devices(cluster: &Cluster) -> Option<Blocked> {
+    let storage = cluster.spec.storage.as_ref()?;
+    let invalid_path = |field: &str, paths: &[String]| {
+        let why = |path: &String| {
+            Some(format!("{field} has {path:?}, but {}", check_pattern(path.as_ref()).err()?))
+        };
+        paths.iter().find_map(why)
+    };
+    let of_sets = storage.device_sets.iter().enumerate().find_map(|(index, set)| {
+        let field = format!("spec.storage.deviceSets[{index}]");
+        let [min, max] = [&set.min_size, &set.max_size].map(|size| size.as_ref().map(Quantity::bytes));
+        match (min, max) {
+            (Some(None), _) => Some(format!("{field}.minSize is not a size, such as 500Gi")),
+            (_, Some(None)) => Some(format!("{field}.maxSize is not a size, such as 500Gi")),
+            (Some(min), Some(max)) if min > max => Some(format!("{field}.minSize is larger than maxSize")),
+            _ => invalid_path(&format!("{field}.paths"), &set.paths),
+        }
+    });
+    invalid_path("spec.storage.devices", &storage.devices).or(of_sets).map(|why| correct_field(why, cluster))
+}
+
+/// Rejects a storage network with which the agents would not start.
+pub fn network(cluster: &Cluster) -> Option<Blocked> {
+    let cidr = &cluster.spec.network.as_ref()?.cidr;
+    let message = format!("spec.network.cidr is {cidr:?}, which is not a network such as 192.168.50.0/24");
+    (!cidr.parse::<IpNet>().is_ok_and(|network| network.prefix_len() > 0))
+        .then(|| correct_field(message, cluster))
 }
 
 /// Explains why the API server rejected an object built from the spec. Its message for an invalid quantity omits the
@@ -192,6 +224,27 @@ mod tests {
             );
         }
         assert!(problem("5Gi").ends_with("exceeds spec.storage.resources.limits.memory"));
+    }
+
+    #[test]
+    fn invalid_devices_and_networks_are_named_with_their_fields() {
+        let field = |spec: serde_json::Value| {
+            let cluster = Cluster::new("c", serde_json::from_value(spec).expect("a spec"));
+            let blocked = super::devices(&cluster).or_else(|| super::network(&cluster))?;
+            blocked.message.split(' ').next().map(|field| field.replace("spec.storage.", ""))
+        };
+        let good = json!({"paths": ["/dev/sdb", "/dev/disk/by-id/a*"], "minSize": "1T", "maxSize": "1Ti"});
+        for (set, expected) in [
+            (good.clone(), None),
+            (json!({"paths": ["/dev/sd*"]}), Some("deviceSets[1].paths")),
+            (json!({"paths": [], "maxSize": "much"}), Some("deviceSets[1].maxSize")),
+            (json!({"paths": [], "minSize": "1Ti", "maxSize": "1T"}), Some("deviceSets[1].minSize")),
+        ] {
+            assert_eq!(field(json!({"storage": {"deviceSets": [good, set]}})).as_deref(), expected);
+        }
+        assert_eq!(field(json!({"storage": {"devices": ["/dev/sd?"]}})).as_deref(), Some("devices"));
+        let network = |cidr| field(json!({"network": {"attachment": "a", "cidr": cidr}})).is_none();
+        assert_eq!(["fd00::/64", "10.0.0.0/33", "0.0.0.0/0"].map(network), [true, false, false]);
     }
 
     #[test]

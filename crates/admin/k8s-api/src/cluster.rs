@@ -96,6 +96,10 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
 
+    /// A separate network for file data. Default: the pod network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<crate::Network>,
+
     /// The RDMA devices to request for the pods. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rdma: Option<crate::Rdma>,
@@ -163,7 +167,11 @@ pub struct Storage {
     #[schemars(length(max = 64))]
     #[schemars(inner(regex(pattern = "^/dev/.+$")))]
     pub devices: Vec<String>,
-    /// The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` is empty.
+    /// Block devices by node, pattern and size, beside those of `devices`. A device belongs to the first set that accepts it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    pub device_sets: Vec<crate::DeviceSet>,
+    /// The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` and `deviceSets` are empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<Directory>,
     /// Disks to move all data off and keep empty: disk IDs, or node names for all disks of a node. A disk

@@ -8,6 +8,7 @@
 //! | `cluster`, `volume`, `snapshot`, `gateway`, `site`, `replication`, `backup_plan` | the resources |
 //! | `backup`, `backup_target`, `maintenance`, `object_store`, `rdma` | parts of a `Cluster`: metadata backups; the buckets of volume backups; drains, jobs and the scrub; the bucket; RDMA devices |
 //! | `stretch` | the zones of a `Cluster` in two data centers |
+//! | `device_set`, `network` | parts of a `Cluster`: the devices of some nodes; the storage network |
 //! | `condition`, `resources`, `toleration`, `exposure` | Kubernetes' own types: conditions, quantities, tolerations and Services |
 //! | `option_fields` | the fields of a `Volume` that come from the table of volume options |
 //! | `spelling` | other spellings of redundancies and sizes |
@@ -17,9 +18,11 @@ mod backup_plan;
 mod backup_target;
 mod cluster;
 mod condition;
+mod device_set;
 mod exposure;
 mod gateway;
 mod maintenance;
+mod network;
 mod object_store;
 mod option_fields;
 mod rdma;
@@ -39,11 +42,13 @@ pub use cluster::{
     Client, Cluster, ClusterPhase, ClusterSpec, ClusterStatus, Directory, Metadata, ReplicaStatus, Storage,
 };
 pub use condition::{Condition, set_condition};
+pub use device_set::DeviceSet;
 pub use exposure::{Exposure, ServiceType};
 pub use gateway::{
     Export, ExportStatus, Gateway, GatewaySpec, GatewayStatus, NfsOptions, Protocol, S3Options, SmbOptions,
 };
 pub use maintenance::{DiskDrainStatus, DrainStatus, JobStatus, Scrub};
+pub use network::Network;
 pub use object_store::ObjectStore;
 pub use option_fields::OptionFields;
 pub use rdma::Rdma;

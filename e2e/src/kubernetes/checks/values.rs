@@ -32,6 +32,12 @@ const REFUSED: &[(&str, &[&str])] = &[
     ),
     ("operator: {nodeselector: {a: b}}", &["/operator", "nodeselector"]),
     ("cluster: {storage: {devices: /dev/sdb}}", &["/cluster/storage/devices", "want array"]),
+    (
+        "cluster: {storage: {deviceSets: [{paths: [\"/dev/sd*\"]}]}}",
+        &["/cluster/storage/deviceSets/0/paths/0"],
+    ),
+    ("cluster: {storage: {deviceSets: [{class: ssd}]}}", &["/cluster/storage/deviceSets/0", "paths"]),
+    ("cluster: {network: {attachment: storage}}", &["cluster.network.cidr"]),
     ("cluster: {storage: {dir: {size: 1Gi}}}", &["/cluster/storage", "'dir'"]),
     ("cluster: {storage: {directory: {size: 100g}}}", &["/cluster/storage/directory/size", "100g"]),
     ("cluster: {metadata: {backup: {hostPath: backups}}}", &["/cluster/metadata/backup/hostPath"]),

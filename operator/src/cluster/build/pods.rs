@@ -43,7 +43,11 @@ const NONROOT_USER: i64 = 65532;
 pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
     let (cluster, is_client) = (plan.cluster, component == Component::Client);
     let has_devices = component == Component::Agent
-        && cluster.spec.storage.as_ref().is_some_and(|storage| !storage.devices.is_empty());
+        && cluster
+            .spec
+            .storage
+            .as_ref()
+            .is_some_and(|storage| !storage.devices.is_empty() || !storage.device_sets.is_empty());
     let (volumes, mounts) = volumes(plan, component, has_devices);
     let options = pod_options(&cluster.spec, component);
     let mut container = Container {

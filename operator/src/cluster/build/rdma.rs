@@ -6,9 +6,6 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::Component;
 
-/// The annotation from which Multus reads a pod's further networks.
-const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
-
 /// Requests the device for a component's pods, if the cluster names one. No flag is needed: the process finds it.
 pub fn add(template: &mut PodTemplateSpec, cluster: &Cluster, component: Component) {
     let Some(Rdma { resource, network, components }) = &cluster.spec.rdma else { return };
@@ -16,8 +13,7 @@ pub fn add(template: &mut PodTemplateSpec, cluster: &Cluster, component: Compone
         return;
     }
     if let Some(network) = network {
-        let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
-        annotations.insert(NETWORKS.into(), network.clone());
+        super::network::attach(template, network);
     }
     let container = &mut template.spec.get_or_insert_default().containers[0];
     // Kubernetes sets the request of an extended resource to its limit. The spec's own amount takes precedence.
@@ -31,32 +27,19 @@ pub fn add(template: &mut PodTemplateSpec, cluster: &Cluster, component: Compone
 
 #[cfg(test)]
 mod tests {
-    use k8s_api::ClusterSpec;
     use serde_json::{Value, json};
 
-    use super::super::tests::with_plan;
-    use super::super::{Component, daemon_set, stateful_set};
+    use super::super::network::NETWORKS;
 
-    /// The pod templates of the metadata service, the agents and the clients.
     fn templates(rdma: Value) -> Vec<Value> {
-        let spec =
-            ClusterSpec { rdma: serde_json::from_value(rdma).expect("a spec"), ..ClusterSpec::default() };
-        with_plan(spec, |plan| {
-            let sets =
-                [Component::Agent, Component::Client].map(|component| json!(daemon_set(plan, component)));
-            [json!(stateful_set(plan))]
-                .iter()
-                .chain(&sets)
-                .map(|set| set["spec"]["template"].clone())
-                .collect()
-        })
+        super::super::tests::templates(json!({"rdma": rdma}))
     }
 
     #[test]
     fn the_pods_get_the_device_its_network_and_nothing_else() {
         let mut expected = templates(Value::Null);
         for (template, is_privileged) in expected.iter_mut().zip([false, false, true]) {
-            template["metadata"]["annotations"][super::NETWORKS] = json!("fabric/roce");
+            template["metadata"]["annotations"][NETWORKS] = json!("fabric/roce");
             let container = &mut template["spec"]["containers"][0];
             container["resources"]["limits"] = json!({"rdma/hca": "1"});
             if !is_privileged {

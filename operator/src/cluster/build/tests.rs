@@ -41,6 +41,14 @@ fn workload(plan: &Plan<'_>, component: Component) -> Value {
     }
 }
 
+/// The pod templates of the metadata service, the agents and the clients.
+pub(super) fn templates(spec: Value) -> Vec<Value> {
+    with_plan(serde_json::from_value(spec).expect("a spec"), |plan| {
+        let all = [Component::Metadata, Component::Agent, Component::Client];
+        all.map(|component| workload(plan, component)["spec"]["template"].clone()).to_vec()
+    })
+}
+
 fn container(workload: &Value) -> &Value {
     &workload["spec"]["template"]["spec"]["containers"][0]
 }

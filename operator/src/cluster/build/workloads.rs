@@ -80,6 +80,8 @@ fn template(plan: &Plan<'_>, component: Component) -> PodTemplateSpec {
     };
     let mut template = PodTemplateSpec { metadata: Some(metadata), spec: Some(pod(plan, component)) };
     super::rdma::add(&mut template, plan.cluster, component);
+    super::network::add(&mut template, plan.cluster, component);
+    super::device_sets::add(&mut template, plan.cluster, component);
     template
 }
 
