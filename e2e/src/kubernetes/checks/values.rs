@@ -41,6 +41,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("cluster: {storage: {dir: {size: 1Gi}}}", &["/cluster/storage", "'dir'"]),
     ("cluster: {storage: {directory: {size: 100g}}}", &["/cluster/storage/directory/size", "100g"]),
     ("cluster: {metadata: {backup: {hostPath: backups}}}", &["/cluster/metadata/backup/hostPath"]),
+    ("cluster: {deviceClass: flash}", &["/cluster/deviceClass", "nvme"]),
     ("cluster: {redundancy: 2}", &["/cluster/redundancy", "want string"]),
     ("cluster: {redundancy: \"replica:0\"}", &["/cluster/redundancy", "replica:0"]),
     ("cluster: {create: \"false\"}", &["/cluster/create", "want boolean"]),

@@ -76,8 +76,9 @@ impl Jobs {
     /// Why a disk without slots is still needed. Its old copies are deleted once the new ones are verified.
     async fn leftovers(&self, view: &View, disk: &DiskView) -> Result<Option<String>, SweepError> {
         let Some(store) = disk.store.as_ref().filter(|_| disk.works) else {
+            let mut shared = view.groups.iter().filter(|group| !group.place.is_pinned);
             let is_rebuilding =
-                view.groups.iter().any(|group| group.receivers().next().is_some() && !view.is_whole(group));
+                shared.any(|group| group.receivers().next().is_some() && !view.is_whole(group));
             return Ok(
                 is_rebuilding.then(|| "the disk is unavailable, and its copies are being rebuilt".into())
             );
@@ -130,12 +131,17 @@ fn obstacle(view: &View, at: usize, groups: &[&GroupView]) -> Option<String> {
             && group_instead_of(view, group).is_none()
     };
     groups.iter().find(is_stuck).map(|group| {
+        let class = view.kept_class(group).map(|class| format!("{class} ")).unwrap_or_default();
         match (view.is_cluster, group.slots.len(), fragments(group.redundancy())) {
-            (_, 1, _) => "no other disk has space for its data; add a disk".to_owned(),
+            _ if group.place.is_pinned => format!(
+                "strict volumes stay on their node, which has no other {class}disk with space; add a disk to the node, or delete \
+                 these volumes and purge them from the trash"
+            ),
+            (_, 1, _) => format!("no other {class}disk has space for its data; add a disk"),
             (true, width, what) => {
-                format!("{what} need {width} nodes with space on other disks; add a disk or a node")
+                format!("{what} need {width} nodes with space on other {class}disks; add a disk or a node")
             }
-            (false, width, what) => format!("{what} need {width} other disks with space; add a disk"),
+            (false, width, what) => format!("{what} need {width} other {class}disks with space; add a disk"),
         }
     })
 }

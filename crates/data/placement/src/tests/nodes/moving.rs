@@ -3,6 +3,7 @@
 mod policies;
 
 mod full;
+mod groups;
 mod readability;
 mod restore;
 
