@@ -97,7 +97,10 @@ impl Driver {
 
         let released: u64 = moves.released.values().sum();
         let mut nodes = BTreeMap::<Option<usize>, u64>::new();
-        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk)) {
+        let classes: Vec<_> =
+            self.schemes().volumes.get(&volume).map_or(vec![None], |options| options.classes().collect());
+        let is_allowed = |disk: &DiskView| classes.contains(&None) || classes.contains(&disk.class);
+        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && is_allowed(disk)) {
             let released = moves.released.get(&disk.node).copied().unwrap_or(0);
             *nodes.entry(disk.node).or_insert(released) += room_for_copies(disk);
         }

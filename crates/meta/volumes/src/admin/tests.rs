@@ -101,6 +101,32 @@ async fn a_volume_is_created_once_and_other_settings_are_refused() {
 }
 
 #[tokio::test]
+async fn a_strict_volume_has_one_copy_and_its_strict_clones_stay_on_its_node() {
+    let bench = Bench::new(None);
+    let raise = namespace::PlacementChange::RaiseLevel { level: 2 };
+    assert_eq!(bench.service.run(Command::Placement(raise)), Reply::Done);
+    let strict_on = |node: &str| {
+        [("locality".to_owned(), "strict".to_owned()), ("node".to_owned(), node.to_owned())].into()
+    };
+    let strict =
+        |copies| Create { bytes: None, copies, consistency: None, options: strict_on("a"), partition: None };
+    let clone = |source: &str, node| VolumeChange::Clone {
+        source: source.into(),
+        snapshot: None,
+        bytes: None,
+        consistency: None,
+        read_only: false,
+        placement: strict_on(node),
+    };
+    bench.refuses("v", strict(Some(2)), "needs replica:1").await;
+    assert_eq!(bench.volume("v", strict(None)).await.redundancy, "replica:1");
+    bench.volume("plain", create(None, Some(1))).await;
+    bench.refuses("w", clone("v", "b"), "must be on node a").await;
+    bench.refuses("w", clone("plain", "a"), "needs a strict source").await;
+    bench.volume("w", clone("v", "a")).await;
+}
+
+#[tokio::test]
 async fn refusals_have_exact_codes() {
     let bench = Bench::new(None);
     bench.volume("v", create(None, None)).await;
