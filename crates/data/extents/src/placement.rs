@@ -280,7 +280,10 @@ impl Group {
 
     /// Returns the minimum number of present slots that the group needs to accept writes.
     pub fn min_present(&self) -> usize {
-        min_present(self.redundancy())
+        match self.place.is_stretched {
+            true => min_present_stretched(self.redundancy()),
+            false => min_present(self.redundancy()),
+        }
     }
 
     /// Returns the ID of an extent's fragment in the slot at `index`.

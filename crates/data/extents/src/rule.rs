@@ -32,7 +32,7 @@ pub struct GroupPlace {
     pub class: Option<DeviceClass>,
     /// Whether it stays on its node, and holds only the data of strict volumes.
     pub is_pinned: bool,
-    /// Whether its copies are divided between two data centres.
+    /// Whether the cluster is in stretch mode, where half of the slots are enough for a write.
     pub is_stretched: bool,
     /// The nodes of its disks, as far as they are known.
     pub nodes: Vec<Arc<str>>,

@@ -15,7 +15,7 @@ use tooling::tree;
 
 use self::ledger::Ledger;
 use crate::harness::cluster::{Lab, Shape, Wan};
-use crate::harness::wait::{Schedule, every};
+use crate::harness::wait::{Schedule, every, until_some};
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 
@@ -119,6 +119,14 @@ fn turn_on(lab: &mut Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn print_pause(zone: usize, since: Instant, after: &str) {
+    println!(
+        "placement: writes in zone {} resumed {:.1} s after {after}",
+        ZONES[zone],
+        since.elapsed().as_secs_f64()
+    );
+}
+
 struct Cluster {
     lab: Lab,
     wan: Wan,
@@ -180,11 +188,7 @@ impl Cluster {
     /// Waits until a data center's writer syncs files again, and prints how long that took.
     fn resumes(&self, zone: usize, since: Instant, after: &str) -> anyhow::Result<()> {
         self.ledgers[zone].advances(DEADLINE)?;
-        println!(
-            "placement: writes in zone {} resumed {:.1} s after {after}",
-            ZONES[zone],
-            since.elapsed().as_secs_f64()
-        );
+        print_pause(zone, since, after);
         Ok(())
     }
 
@@ -212,11 +216,13 @@ fn cut_link(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.write()?;
     cluster.leading_zone()?;
     cluster.wan.cut(0, 1);
-    let cut = Instant::now();
-    let report = cluster.wait_for("a cut link", |report| report.is_link_cut)?;
-    let winner = report.zones.iter().position(|zone| zone.leads).context("the witness leads")?;
+    let (cut, goals) = (Instant::now(), cluster.ledgers.each_ref().map(Ledger::goal));
+    let has_resumed = |zone: &usize| cluster.ledgers[*zone].synced() >= goals[*zone];
+    let winner = until_some(DEADLINE, "writes on one side", || Ok((0..2).find(has_resumed)))?;
+    print_pause(winner, cut, "the link was cut");
+    cluster.wait_for("a cut link", |report| report.is_link_cut && report.zones[winner].leads)?;
     let (loser, synced) = (1 - winner, cluster.ledgers[1 - winner].synced());
-    cluster.resumes(winner, cut, "the link was cut")?;
+    ensure!(synced < goals[loser], "both sides have gone on");
     print!("{}", cluster.lab.ask_leader(&["node", "stretch"])?);
     cluster.take_over(loser)?;
 

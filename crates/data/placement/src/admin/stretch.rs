@@ -188,6 +188,7 @@ impl Driver {
                 self.delete_record(Driver::STRETCH_RECORD).await?;
                 drop(changing);
                 tracing::info!(by, "stretch mode is off");
+                self.reconcile().await?;
             }
             _ => {}
         }

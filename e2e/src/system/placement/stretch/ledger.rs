@@ -59,9 +59,14 @@ impl Ledger {
         self.writer.get_or_insert_with(|| (is_stopped, thread::spawn(write)));
     }
 
-    /// Waits until a file of each size has been begun and acknowledged.
+    /// The count at which a file of each size will have been begun and acknowledged from now on.
+    pub fn goal(&self) -> u64 {
+        self.synced() + 1 + SIZES.len() as u64
+    }
+
+    /// Waits until the [goal](Ledger::goal) is reached.
     pub fn advances(&self, within: Duration) -> anyhow::Result<()> {
-        let goal = self.synced() + 1 + SIZES.len() as u64;
+        let goal = self.goal();
         until(within, "synced more files", || {
             ensure!(!self.has_ended(), "the writer has got an error");
             Ok(self.synced() >= goal)

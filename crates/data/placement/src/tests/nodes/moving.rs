@@ -6,6 +6,7 @@ mod full;
 mod groups;
 mod readability;
 mod restore;
+mod stretch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,0 +1,156 @@
+//! Stretch mode. The nodes 1 to 4 are in zone `a`, and the nodes 5 to 7 in zone `b`.
+
+use extents::Placement;
+use namespace::SlotState::{Absent, In};
+use status::admin::{AdminAnswer, AdminRequest, JobState};
+use status::stretch::{Stretch, StretchChange, StretchReport};
+
+use super::super::{MINUTE, Nodes, SECOND, id};
+
+const ZONE_A: [u8; 4] = [10, 20, 30, 40];
+
+fn on(second_zone: &str) -> AdminRequest {
+    let stretch = Stretch { zones: ["a".into(), second_zone.into()], witness_zone: "c".into() };
+    AdminRequest::Stretch { change: Some(StretchChange::On(stretch)) }
+}
+
+fn set(redundancy: &str) -> AdminRequest {
+    AdminRequest::SetRedundancy { volume: "v".into(), redundancy: redundancy.into() }
+}
+
+impl Nodes {
+    /// Raises the feature level, and gives the nodes their zones.
+    async fn set_zones(&self) {
+        self.driver.raise_level(2).await.expect("raised");
+        for disk in self.disks.keys() {
+            self.update(disk / 10, None, Some(if *disk < 50 { "a" } else { "b" })).await;
+        }
+    }
+
+    async fn stretch(&self) {
+        self.set_zones().await;
+        let answer = self.ask(on("b")).await;
+        assert!(matches!(answer, AdminAnswer::Stretch { report: Some(_) }), "{answer:?}");
+    }
+
+    fn stretch_report(&self) -> StretchReport {
+        *self.driver.stretch_report().expect("stretch mode")
+    }
+
+    async fn refusal(&self, request: AdminRequest) -> String {
+        match self.ask(request).await {
+            AdminAnswer::Refused { why, .. } => why,
+            answer => panic!("not refused: {answer:?}"),
+        }
+    }
+
+    /// Lets the timeouts of absent disks pass, and plans once more.
+    async fn outlast_timeouts(&self) {
+        self.pass(6 * SECOND).await;
+        self.clock.advance(11 * MINUTE);
+        self.run(2 * SECOND).await;
+    }
+
+    /// Whether each group has two slots in each zone.
+    fn is_divided(&self) -> bool {
+        let in_a = |slots: &Vec<(u8, _)>| slots.iter().filter(|(disk, _)| *disk < 50).count();
+        self.groups().iter().all(|slots| slots.len() == 4 && in_a(slots) == 2)
+    }
+}
+
+#[tokio::test]
+async fn existing_copies_are_divided_between_the_data_centers() {
+    let (mut nodes, mount, rows) = Nodes::with_files(4, &ZONE_A, 5).await;
+    for disk in [50, 60] {
+        nodes.add(disk, 64 << 20).await;
+    }
+    nodes.stretch().await;
+    assert!(nodes.stretch_report().misplaced_groups > 0);
+    nodes.run(25 * SECOND).await;
+    assert_eq!((nodes.stretch_report().misplaced_groups, nodes.disks[&50].fragments()), (0, rows.len()));
+    nodes.assert_intact(&mount, &rows, 4).await;
+}
+
+#[tokio::test]
+async fn one_data_center_takes_writes_and_does_not_rebuild_the_other() {
+    let nodes = Nodes::new(1, &[10, 20, 30, 40, 50, 60]).await;
+    nodes.stretch().await;
+    nodes.run(3 * SECOND).await;
+    let mount = nodes.mount().await;
+    mount.extents.follow(&types::VolumeOptions::with_copies(Some(4)));
+    assert_eq!(nodes.driver.redundancy_of(nodes.cluster.volume), Some(types::Redundancy::copies(4)));
+
+    nodes.driver.left_all(&[id(50), id(60)]);
+    nodes.outlast_timeouts().await;
+    let row = mount.seal().await;
+    mount.file("alone", &row).await;
+    assert!(nodes.is_divided(), "{:?}", nodes.groups());
+    assert!(nodes.state(50).iter().all(|state| *state == Absent));
+    assert_eq!(nodes.stretch_report().zones.map(|zone| zone.is_behind), [false, true]);
+
+    // The sides change before the second one has caught up. Its slots must not become the complete ones.
+    nodes.driver.left_all(&ZONE_A.map(id));
+    nodes.arrive(50).await;
+    nodes.arrive(60).await;
+    nodes.outlast_timeouts().await;
+    let takes_writes =
+        |group: &extents::Group| group.is_reachable() && group.present().count() >= group.min_present();
+    assert!(!nodes.driver.groups().iter().any(takes_writes));
+    assert!(ZONE_A.iter().flat_map(|disk| nodes.state(*disk)).all(|state| state == In));
+
+    nodes.arrive_all().await;
+    nodes.run(3 * SECOND).await;
+    assert!(nodes.is_whole() && nodes.is_divided());
+    nodes.assert_intact(&mount, &[row], 4).await;
+}
+
+#[tokio::test]
+async fn a_lost_node_is_rebuilt_in_its_data_center_until_stretch_mode_is_off() {
+    let (mut nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 3).await;
+    nodes.stretch().await;
+    // The second one has no zone.
+    for disk in [30, 90] {
+        nodes.add(disk, 64 << 20).await;
+    }
+    nodes.update(3, None, Some("a")).await;
+    nodes.destroy(60);
+    nodes.outlast_timeouts().await;
+    assert!(nodes.is_divided() && !nodes.is_whole() && nodes.state(90).is_empty(), "{:?}", nodes.groups());
+    assert_eq!(nodes.stretch_report().outside_nodes, ["node9"]);
+    nodes.add(70, 64 << 20).await;
+    nodes.update(7, None, Some("b")).await;
+    nodes.run(3 * SECOND).await;
+    assert!(nodes.is_divided() && nodes.is_whole(), "{:?}", nodes.groups());
+
+    nodes.destroy(70);
+    nodes.outlast_timeouts().await;
+    assert!(!nodes.is_whole());
+    let off = nodes.ask(AdminRequest::Stretch { change: Some(StretchChange::Off) }).await;
+    assert_eq!(off, AdminAnswer::Stretch { report: None });
+    nodes.run(3 * SECOND).await;
+    assert!(nodes.is_whole() && nodes.driver.groups().iter().all(|group| group.min_present() == 3));
+}
+
+#[tokio::test]
+async fn what_cannot_be_divided_is_refused() {
+    let (mut nodes, _, _) = Nodes::with_files(2, &[10, 20, 50], 0).await;
+    assert!(nodes.refusal(on("b")).await.contains("cannot turn on stretch mode yet"));
+    nodes.set_zones().await;
+    assert!(nodes.refusal(on("x")).await.contains("no storage node is in zone \"x\" (their zones: a, b)"));
+    assert!(nodes.refusal(on("c")).await.contains("three different zones"));
+    assert!(nodes.refusal(on("b")).await.contains("zone b has 1 storage node"));
+    nodes.add(60, 64 << 20).await;
+    nodes.set_zones().await;
+    nodes.add(30, 64 << 20).await;
+    assert!(nodes.refusal(on("b")).await.contains("neither data center (node3)"));
+    nodes.set_zones().await;
+    assert_eq!(nodes.job(set("ec:2+1"), 20 * SECOND).await.state, JobState::Done);
+    assert!(nodes.refusal(on("b")).await.contains("erasure codes, which some volumes use (v)"));
+    assert_eq!(nodes.driver.stretch(), None);
+
+    assert_eq!(nodes.job(set("replica:2"), 20 * SECOND).await.state, JobState::Done);
+    nodes.stretch().await;
+    assert_eq!(nodes.stretch_report().volumes_with_fewer_copies, 1);
+    assert!(nodes.refusal(set("ec:2+2")).await.contains("does not support erasure codes"));
+    assert!(nodes.refusal(set("replica:6")).await.contains("they have 3 and 2 storage nodes"));
+}
