@@ -114,6 +114,26 @@ impl Machines {
         self.switch.ip(&format!("link set {} {master}", self.all[index].name))
     }
 
+    /// Connects the first `count` machines to a second switch, `br1`. Machine N gets the address 10.1.0.N on `eth1`.
+    pub fn add_second_network(&self, count: usize) -> anyhow::Result<()> {
+        self.switch.ip("link add name br1 type bridge\nlink set br1 up")?;
+        for (index, machine) in self.all[..count].iter().enumerate() {
+            let pid = machine.namespaces.0.id();
+            self.switch.ip(&format!("link add name second-{index} type veth peer name eth1 netns {pid}"))?;
+            self.set_second_port(index, "master br1 up")?;
+            // A bridge applies no MTU to packets that are still to be segmented.
+            machine
+                .namespaces
+                .ip(&format!("addr add 10.1.0.{}/24 dev eth1\nlink set eth1 gso_max_segs 1 up", index + 1))?;
+        }
+        Ok(())
+    }
+
+    /// Changes a machine's port on the second switch, with arguments of `ip link set`.
+    pub fn set_second_port(&self, index: usize, settings: &str) -> anyhow::Result<()> {
+        self.switch.ip(&format!("link set second-{index} {settings}"))
+    }
+
     /// Installs a shell script as a command on every machine.
     pub fn install(&self, name: &str, script: &str) -> anyhow::Result<()> {
         self.all.iter().try_for_each(|machine| {

@@ -4,10 +4,13 @@
 //! |---|---|
 //! | `classes`, `locality`, `upgrade` | device classes; volumes near their mount or on one node; an upgrade that moves nothing |
 //! | `cluster` | what those three share |
+//! | `devices`, `network` | patterns of block devices; the storage network and its failures |
 //! | `stretch` | two data centers and a witness, through the loss of each and of their link |
 
 pub mod classes;
 mod cluster;
+pub mod devices;
 pub mod locality;
+pub mod network;
 pub mod stretch;
 pub mod upgrade;
