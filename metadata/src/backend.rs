@@ -24,7 +24,7 @@ use daemon::tuning::Tuning;
 use lease_server::LeaseServer;
 use meta_client::MetaService;
 use placement::check::Monitoring;
-use placement::{Background, Driver, GroupProvisioner, Pace, Scrubbing};
+use placement::{Background, Driver, GroupProvisioner, Scrubbing};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use volumes::{InstallationInfo, Keeper, Meter};
@@ -78,7 +78,7 @@ impl Backend {
     ) -> Backend {
         let routed = driver.shared_service();
         let background =
-            Background::start(driver.clone(), bad_copies, routed.clone(), clock.clone(), Pace::default());
+            Background::start(driver.clone(), bad_copies, routed.clone(), clock.clone(), tuning.pace());
         let path = dir.path().join("scrub.json");
         let scrub = Scrubbing::start(driver.clone(), routed, clock.clone(), path, scrub_days);
         let window = tuning.rollback_ms.map_or(level::ROLLBACK_WINDOW, Duration::from_millis);

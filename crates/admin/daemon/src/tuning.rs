@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use device::{Backend, OpenOptions};
-use placement::AbsenceTimeouts;
+use placement::{AbsenceTimeouts, Pace};
 
 /// The values, each `None` where the default holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -33,6 +33,8 @@ pub struct Tuning {
     pub cold_ms: Option<u64>,
     /// Milliseconds after which other disks take over from one that is away.
     pub away_ms: Option<u64>,
+    /// Milliseconds after which a volume with preferred locality follows its mount to another node.
+    pub follow_ms: Option<u64>,
     /// Bytes of intents per second that the metadata service admits; 0 disables the intent log.
     pub intent_rate: Option<u64>,
     /// Milliseconds after which an upgraded machine raises its feature level.
@@ -62,6 +64,12 @@ impl Tuning {
         }
     }
 
+    /// The intervals of the placement driver's background tasks.
+    pub fn pace(&self) -> Pace {
+        let usual = Pace::default();
+        Pace { follow_after: self.follow_ms.map_or(usual.follow_after, Duration::from_millis), ..usual }
+    }
+
     /// How disks are driven.
     pub fn device(&self) -> OpenOptions {
         let backend = if self.threads == Some(1) { Backend::Threads } else { Backend::Auto };
@@ -85,6 +93,7 @@ impl Tuning {
                 "readers" => &mut tuning.readers,
                 "cold_ms" => &mut tuning.cold_ms,
                 "away_ms" => &mut tuning.away_ms,
+                "follow_ms" => &mut tuning.follow_ms,
                 "intent_rate" => &mut tuning.intent_rate,
                 "rollback_ms" => &mut tuning.rollback_ms,
                 "bucket_grace_ms" => &mut tuning.bucket_grace_ms,

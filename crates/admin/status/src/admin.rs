@@ -323,6 +323,8 @@ states! {
         Rebalance = "rebalance",
         /// Changes the redundancy of a volume.
         Redundancy = "redundancy",
+        /// Moves a volume's data to the class, the node and the groups that its options ask for.
+        Placement = "placement",
         /// Changes the compression or the deduplication of a volume's new data.
         Reduction = "reduction",
         /// Changes where a volume's data lives. The data follows in the background.

@@ -19,6 +19,17 @@ states! {
         /// It has not been checked since it was taken, or since the disks changed.
         Unchecked = "unchecked",
     }
+    /// Whether a volume's data can be read. It is unknown while a new leader waits for the disks to report.
+    Condition {
+        /// All of it can, and has all its copies.
+        Healthy = "healthy",
+        /// Its files can be read, but some data lacks a copy, or a snapshot is damaged.
+        Degraded = "degraded",
+        /// Some data is only on disks that are away. That includes a destroyed node until it is removed.
+        Unavailable = "unavailable",
+        /// Some data of its files is lost.
+        Lost = "lost",
+    }
 }
 
 impl SnapshotData {
@@ -218,6 +229,10 @@ pub struct StoredData {
     pub has_offloaded: bool,
     /// What cannot be read.
     pub damage: Option<VolumeDamage>,
+    /// Its state with the disks as they are now, even if the check is older. `None` from an older server.
+    pub condition: Option<Condition>,
+    /// The first few nodes that hold some of its data on disks that do not work.
+    pub away_nodes: Vec<String>,
     /// Where the data is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<crate::location::DataLocation>,

@@ -45,6 +45,8 @@ pub struct DataLocation {
     pub inherited_bytes: u64,
     /// Whether a job is moving the volume's data.
     pub is_moving: bool,
+    /// Why the misplaced data stays where it is, once the leader has tried to move it.
+    pub obstacle: Option<String>,
 }
 
 impl DataLocation {

@@ -41,6 +41,8 @@ pub struct Pace {
     pub yields: u32,
     /// The backoff after a failure.
     pub after_failure: Duration,
+    /// How long an exclusive mount must stay on another node until a volume with preferred locality follows it.
+    pub follow_after: Duration,
 }
 
 impl Default for Pace {
@@ -52,6 +54,7 @@ impl Default for Pace {
             between_steps: Duration::from_millis(10),
             yields: 3,
             after_failure: Duration::from_secs(5),
+            follow_after: Duration::from_secs(300),
         }
     }
 }
@@ -79,7 +82,7 @@ impl Background {
         let reclaim = Reclaim::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&stats));
         let sweep = Sweep::new(Arc::clone(&driver), Arc::clone(&stats));
         let strays = StrayFragments::new(Arc::clone(&driver), Arc::clone(&stats));
-        let jobs = Jobs::new(Arc::clone(&driver), Arc::clone(&stats));
+        let jobs = Jobs::new(Arc::clone(&driver), Arc::clone(&stats)).following_after(pace.follow_after);
         let recovery = Recovery::new(Arc::clone(&driver), Arc::clone(&stats));
         let fill = Backfill::new(Arc::clone(&driver), Arc::clone(&service), Arc::clone(&stats));
         let repair = Repair::new(Arc::clone(&driver), service, Arc::clone(&stats));

@@ -13,12 +13,14 @@
 //! | `corrupt` | the corrupt fragments that could not be replaced |
 //! | `files` | the files and snapshots that use faulty extents |
 //! | `monitor`, `tally` | the leader's check in the background; its result for one volume |
+//! | `location` | where a volume's data is, and what an outage means for it |
 //! | [`offline`] | the same answers for rows and disks that no server has open |
 
 mod blobs;
 pub(crate) mod corrupt;
 mod files;
 mod health;
+mod location;
 pub(crate) mod monitor;
 pub mod offline;
 mod tally;
@@ -26,8 +28,8 @@ mod tally;
 use std::collections::BTreeMap;
 
 use namespace::{
-    Answer, Catalog, ExtentUse, MapPosition, PlacementAnswer, PlacementQuery, Query, SnapshotAnswer,
-    SnapshotQuery, VolumeInfo,
+    Answer, Catalog, ExtentRow, ExtentUse, MapPosition, PlacementAnswer, PlacementQuery, Query,
+    SnapshotAnswer, SnapshotQuery, VolumeInfo,
 };
 use serde::{Deserialize, Serialize};
 use status::admin::{CheckPage, FileFault};
@@ -206,7 +208,8 @@ impl Check<'_> {
 
     async fn extents(&mut self, volume: &VolumeInfo) -> Result<(), DriverError> {
         let after = self.cursor.after.as_ref().map(ExtentId::from_bytes);
-        let (health, next) = next_extents(&self.probe, volume.id, after).await?;
+        let (rows, next) = next_extents(self.probe.driver, volume.id, after).await?;
+        let health = self.probe.health(rows).await?;
         self.rows += health.len();
         let backups = damaged_backups(self.probe.driver, volume.id, &health).await?;
         self.bytes += BACKUP_BYTES * backups.len();
@@ -265,19 +268,19 @@ impl Check<'_> {
     }
 }
 
-/// The health of the next live extents that a volume has written, and the cursor unless this is the end.
+/// The next live extents that a volume has written, and the cursor unless this is the end.
 async fn next_extents(
-    probe: &Probe<'_>,
+    driver: &Driver,
     volume: VolumeId,
     after: Option<ExtentId>,
-) -> Result<(BTreeMap<ExtentId, Health>, Option<ExtentId>), DriverError> {
+) -> Result<(Vec<ExtentRow>, Option<ExtentId>), DriverError> {
     let query = PlacementQuery::Extents { volume, after, look: LOOK };
-    let PlacementAnswer::Extents { rows, next } = probe.driver.ask(query).await? else {
+    let PlacementAnswer::Extents { rows, next } = driver.ask(query).await? else {
         return Err(DriverError::Protocol);
     };
     // The rows are read on this thread.
     tokio::task::yield_now().await;
-    Ok((probe.health(rows).await?, next))
+    Ok((rows, next))
 }
 
 /// The protected backups for which any faulty one of these extents is held.

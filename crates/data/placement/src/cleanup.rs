@@ -25,6 +25,7 @@ use types::{ExtentId, FragmentId, FragmentKind, GroupId, LayoutId};
 
 use crate::copies;
 use crate::driver::{Driver, DriverError};
+use crate::extent_policy::ExtentPolicies;
 use crate::stats::{PlacementStats, add};
 use crate::view::above_reserve;
 
@@ -173,7 +174,7 @@ impl Cleanup<'_> {
         let is_home = |fragment: FragmentId, row: &ExtentRow| {
             copies::is_at(fragment, row) && Some(fragment.index) == own_slot
         };
-        self.note_redundancy(
+        self.note_policies(
             group.as_ref(),
             live.iter().filter(|(fragment, row)| is_home(fragment.id, row)).map(|(_, row)| row),
         );
@@ -271,14 +272,15 @@ impl Cleanup<'_> {
         Ok(())
     }
 
-    /// Reports volumes that ask for another redundancy: a mount was slow to notice a change, or found no whole group of a code.
-    fn note_redundancy<'a>(&self, group: Option<&Group>, rows: impl Iterator<Item = &'a ExtentRow>) {
-        let Some(has) = group.map(Group::redundancy) else { return };
+    /// Reports extents that break the policy of their volume: a mount was slow to notice a change or found no whole group of a
+    /// code, or a slot was rebuilt on another class or node.
+    fn note_policies<'a>(&self, group: Option<&Group>, rows: impl Iterator<Item = &'a ExtentRow>) {
+        let (Some(group), mut policies) = (group, ExtentPolicies::new(self.driver)) else { return };
         for row in rows {
-            if self.driver.scheme_for(row).is_some_and(|wanted| wanted != has)
-                && !self.driver.is_cold_scheme(row, has)
-            {
+            if self.driver.has_wrong_redundancy(row, group.redundancy()) {
                 self.driver.hints().wrong_redundancy.insert(row.id.volume);
+            } else {
+                policies.report(row, group);
             }
         }
     }

@@ -32,7 +32,7 @@ use types::{Redundancy, VolumeId};
 pub use error::DriverError;
 use hints::Hints;
 pub(crate) use jobs::{BY_CLUSTER, Progress};
-pub(crate) use options::TierMap;
+pub(crate) use options::{Cold, TierMap};
 
 use crate::demand::{Demand, Pool};
 use crate::plan::{self, Step};
@@ -94,6 +94,8 @@ pub(crate) struct Schemes {
     pub(crate) of_clones: BTreeMap<VolumeId, BTreeSet<Redundancy>>,
     /// A counter that increases whenever the fields above change.
     pub(crate) version: u64,
+    /// The allocated bytes of each volume's files, on which the number of a narrow volume's groups depends.
+    pub(crate) used: BTreeMap<VolumeId, u64>,
     /// See [`Driver::mirrored`].
     pub(crate) mirrored: BTreeSet<VolumeId>,
     pub(crate) tiers: options::Tiers,

@@ -3,9 +3,12 @@
 //! Slots are moved by `plan` and `backfill`; here such jobs are only watched. Extents are relocated from here.
 
 mod bucket_waits;
+mod corrections;
 mod drain;
 mod emptying;
+mod follow;
 pub(crate) mod labels;
+mod placement;
 mod rebalance;
 mod redundancy;
 mod tiering;
@@ -15,21 +18,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use types::VolumeId;
 
+use crate::background::Pace;
 use crate::cleanup::SweepError;
+use crate::destinations::STEP_BYTES;
 use crate::driver::Driver;
 use crate::plan::moves;
-use crate::plan::targets::{Targets, best_group, group_instead_of};
+use crate::plan::targets::{Targets, best_substitute, group_instead_of, open_groups, room, room_in_exchange};
 use crate::records::Goal;
 use crate::relocate::Relocator;
 use crate::stats::PlacementStats;
 use crate::view::{GroupView, View};
 use bucket_waits::BucketWaits;
-use emptying::Emptying;
-
-/// Bytes that one step relocates to one group.
-const STEP_BYTES: u64 = 16 << 20;
+use emptying::{Emptying, Purpose, Request};
 
 /// The most groups that are emptied at a time because no disk has space for a whole slot.
 const EMPTIED_MAX: usize = 4;
@@ -48,6 +50,8 @@ pub(crate) struct Jobs {
     emptying: Emptying,
     rebalance: rebalance::State,
     passes: BTreeMap<u64, redundancy::Pass>,
+    placement: placement::State,
+    follow: follow::State,
     tiering: tiering::State,
     bucket_waits: BucketWaits,
     upkeep: upkeep::State,
@@ -60,11 +64,18 @@ impl Jobs {
             emptying: Emptying::default(),
             rebalance: rebalance::State::new(driver.elapsed()),
             passes: BTreeMap::new(),
+            placement: placement::State::default(),
+            follow: follow::State::new(Pace::default().follow_after),
             tiering: tiering::State::default(),
             bucket_waits: BucketWaits::default(),
             upkeep: upkeep::State::default(),
             driver,
         }
+    }
+
+    /// Sets [`Pace::follow_after`].
+    pub(crate) fn following_after(self, after: Duration) -> Jobs {
+        Jobs { follow: follow::State::new(after), ..self }
     }
 
     /// The time since the last call that steps spent on failed reads from the bucket.
@@ -90,7 +101,10 @@ impl Jobs {
         let mut outcomes = vec![emptied, self.tier(&view).await.map_err(SweepError::from)];
         outcomes.push(self.prune_policies().await.map_err(SweepError::from));
         outcomes.push(self.review_policies().await.map_err(SweepError::from));
+        outcomes.push(self.follow_mounts().await.map_err(SweepError::from));
+        outcomes.push(self.start_placements(&view).await.map(|()| JobsStep::Idle).map_err(SweepError::from));
         let jobs = self.driver.active_jobs();
+        self.placement.runs.retain(|id, _| jobs.iter().any(|job| job.id() == *id));
         self.passes.retain(|id, _| jobs.iter().any(|job| job.id() == *id));
         for job in jobs.iter().filter(|job| job.is_running()) {
             let view = self.driver.view();
@@ -98,7 +112,10 @@ impl Jobs {
                 Goal::Drain { retire, .. } => self.drain(&view, job, retire, trouble.clone()).await,
                 Goal::Rebalance => self.rebalance(&view, job).await,
                 Goal::Redundancy { volume, to, .. } => {
-                    self.redundancy(&view, job, types::VolumeId(volume), to).await
+                    self.redundancy(&view, job, VolumeId(volume), to).await
+                }
+                Goal::Placement { volume, narrows } => {
+                    self.place(&view, job, VolumeId(volume), narrows).await.map_err(SweepError::from)
                 }
                 Goal::Reduction { .. } | Goal::Tier { .. } | Goal::Options { .. } => {
                     self.driver.end_job(job.id(), status::admin::JobState::Done, None).await?;
@@ -128,23 +145,29 @@ impl Jobs {
         let stuck = stuck.filter(|group| {
             moves::needs_emptying(view, &targets, group) && !(is_throttled && is_drain(group))
         });
-        // Small extents may fit where a large one does not.
-        let target =
-            |from: &GroupView| group_instead_of(view, from).or_else(|| best_group(view, from.redundancy()));
-        let mut stuck: Vec<_> = stuck.filter_map(|from| Some((from, target(from)?))).collect();
-        stuck.sort_by_key(|(from, _)| view.copies_held(from));
+        let mut stuck: Vec<&GroupView> = stuck.collect();
+        // Without any room, a scan would read the group's rows for nothing.
+        stuck.retain(|from| {
+            let has_room = |to: &GroupView| {
+                room(view, to) > 0 || room_in_exchange(view, to, |disk| from.has_disk(disk)) > 0
+            };
+            open_groups(view, from.redundancy()).any(has_room)
+        });
+        stuck.sort_by_key(|from| view.copies_held(from));
         stuck.truncate(EMPTIED_MAX);
         let share = stuck.len() as u64;
-        let steps = stuck.iter().map(|(from, (to, room))| {
-            self.emptying.step(&self.driver, &self.relocator, view, from, to, (room / share).min(STEP_BYTES))
+        let requests = stuck.into_iter().map(|from| {
+            // Small extents may fit where a large one does not.
+            let proposal = group_instead_of(view, from).or_else(|| best_substitute(view, from));
+            let proposal = proposal.map(|(to, room)| (to, room / share));
+            Request { from, purpose: Purpose::Evacuate, proposal, limit: STEP_BYTES }
         });
-        let steps = join_all(steps).await;
-        let mut step = JobsStep::Idle;
-        for ((from, _), emptied) in stuck.iter().zip(steps) {
-            let emptied = emptied?;
-            self.driver.charge(if is_drain(from) { emptied.bytes } else { 0 });
-            step = step.max(self.emptying.note(from.id, emptied, self.driver.elapsed()));
+        let requests: Vec<Request<'_>> = requests.collect();
+        let moved = self.emptying.step(&self.driver, &self.relocator, view, &requests).await;
+        for (request, bytes) in requests.iter().zip(moved) {
+            let bytes = bytes?;
+            self.driver.charge(if is_drain(request.from) { bytes } else { 0 });
         }
-        Ok(step)
+        Ok(if requests.is_empty() { JobsStep::Idle } else { JobsStep::More })
     }
 }

@@ -15,6 +15,7 @@
 //! | `demand`, `feasibility`, `provisioner` | the groups that volumes need; whether the disks allow a placement; checks, defaults and groups for new volumes |
 //! | `backfill`, `audit` | rebuilds and slot moves; the comparison of complete slots after a restart |
 //! | `admin`, `jobs`, `relocate` | administrative requests; the jobs that move data; moving extents between groups |
+//! | `extent_policy`, `destinations` | where an extent belongs, and whether it is there; the groups that receive moved extents |
 //! | `recovery` | groups without a complete slot, the search after a restore, and the removal of empty groups |
 //! | `scrub`, `repair` | scrub: every copy is read within a period, to find bit rot; bad copies are replaced by good ones |
 //! | `reclaim`, `cleanup`, `sweep`, `strays` | garbage collection: dead extents; which other fragments may go; the tasks that look for those |
@@ -29,7 +30,9 @@ pub mod check;
 mod cleanup;
 mod copies;
 mod demand;
+mod destinations;
 mod driver;
+mod extent_policy;
 mod family;
 mod feasibility;
 mod jobs;

@@ -133,6 +133,12 @@ pub(crate) enum Goal {
         #[serde(with = "stored_redundancy")]
         to: Redundancy,
     },
+    /// Moves a volume's extents to the class and the node that it asks for. Needs feature level 2.
+    Placement {
+        volume: u32,
+        /// Whether the extents are also gathered in the few groups of a narrow volume.
+        narrows: bool,
+    },
     /// A change of compression or deduplication. It moves nothing, and is a job only for the audit trail.
     Reduction {
         volume: u32,
@@ -156,6 +162,15 @@ impl Goal {
         }
     }
 
+    /// The volume whose extents it moves, for their redundancy or their placement.
+    pub(crate) fn moved_volume(self) -> Option<VolumeId> {
+        match self {
+            Goal::Placement { volume, .. } => Some(VolumeId(volume)),
+            goal => goal.volume(),
+        }
+    }
+
+    /// The volume whose redundancy it changes.
     pub(crate) fn volume(self) -> Option<VolumeId> {
         match self {
             Goal::Redundancy { volume, .. } => Some(VolumeId(volume)),
@@ -168,7 +183,7 @@ impl Goal {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
     pub(crate) goal: Goal,
-    /// The last extent that a change of redundancy has dealt with.
+    /// The last extent that a change of redundancy or placement has dealt with.
     #[serde(default)]
     pub(crate) cursor: Option<[u8; 16]>,
     pub(crate) report: JobReport,

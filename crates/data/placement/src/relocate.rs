@@ -35,6 +35,16 @@ pub(crate) struct Relocated {
     pub(crate) deferred: usize,
 }
 
+impl std::iter::Sum for Relocated {
+    fn sum<I: Iterator<Item = Relocated>>(all: I) -> Relocated {
+        all.fold(Relocated::default(), |sum, one| Relocated {
+            bytes: sum.bytes + one.bytes,
+            lost: sum.lost + one.lost,
+            deferred: sum.deferred + one.deferred,
+        })
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Copied {
     Done,

@@ -302,6 +302,10 @@ impl View {
         disk.node.map_or(NodeState::Active, |node| self.nodes[node].record.state)
     }
 
+    pub(crate) fn is_on(&self, disk: &DiskView, node: &str) -> bool {
+        disk.node.is_some_and(|at| self.nodes[at].name == node)
+    }
+
     pub(crate) fn zone(&self, disk: usize) -> Option<usize> {
         self.nodes[self.disks[disk].node?].zone
     }

@@ -1,10 +1,10 @@
 //! The request to change the options in a volume's row, or the policy of one of its paths.
 //!
-//! Every check comes before the first change, so a refused request changes nothing. A new redundancy starts a job that converts the
-//! data. All other options are only stored: mounts and the background tasks follow them, and a finished job records the change.
+//! Every check comes before the first change, so a refused request changes nothing. A new redundancy or placement starts a job that moves
+//! the data. All other options are only stored: mounts and the background tasks follow them, and a finished job records the change.
 
 use namespace::{BucketChange, PlacementChange, SET_OPTIONS_LEVEL, VolumeInfo};
-use status::admin::JobState;
+use status::admin::{AdminAnswer, JobReport, JobState};
 use status::modify::ModifyVolume;
 use status::problem::{Code, Problem};
 use types::{Errno, OptionStorage, Redundancy, Tier, VolumeChanges, VolumeId, VolumeOption, VolumeOptions};
@@ -59,10 +59,9 @@ impl Driver {
             self.provide_for(&new).await?;
         }
         let answer = self.convert(name, &volume, conversion, by).await?;
-        if level.is_some() {
-            self.set_options(name, &changes, by).await?;
-        }
-        Ok(answer)
+        let placement = if level.is_some() { self.set_options(name, &changes, by).await? } else { None };
+        // A placement job waits for the conversion, so it ends last.
+        Ok(placement.map_or(answer, AdminAnswer::Job))
     }
 
     /// Refuses options that this cluster cannot honor.
@@ -91,12 +90,30 @@ impl Driver {
         Ok(())
     }
 
-    /// Stores the changes other than the redundancy, and records them in the history of jobs.
-    async fn set_options(&self, name: &str, changes: &VolumeChanges, by: &str) -> Result<(), Problem> {
+    /// Stores the changes other than the redundancy, and records them in the history of jobs. Returns the job of a new placement.
+    async fn set_options(
+        &self,
+        name: &str,
+        changes: &VolumeChanges,
+        by: &str,
+    ) -> Result<Option<JobReport>, Problem> {
         let changing = self.lock_changes().await;
-        let VolumeInfo { id, options: old, .. } = self.volume_named(name).await?;
+        let VolumeInfo { id, options: old, used, .. } = self.volume_named(name).await?;
         let new = changes.applied_to(&old);
         let changed = changed(&old, &new);
+        let is_placement = |option: &VolumeOption| VolumeOptions::PLACEMENT.contains(&option.name);
+        let describe = |is_meant: &dyn Fn(&VolumeOption) -> bool| {
+            let meant = changed.iter().filter(|option| is_meant(option));
+            let actions = meant
+                .map(|option| format!("{} {} to {}", option.label(), old.value(option), new.value(option)));
+            actions.reduce(|all, next| format!("{all}, {next}"))
+        };
+        // Record this job first, so that a leader failure cannot leave a new placement without it.
+        let (mut placement, action) = (None, describe(&is_placement));
+        if let Some(action) = action {
+            let narrows = old.spread() != new.spread();
+            placement = Some(self.start_placement((id, name), narrows, used, (by, action)).await?);
+        }
         self.store_options(id, &changed, &new).await?;
         self.learn_schemes().await?;
         if old.cold_redundancy.is_some() && old.cold_redundancy != new.cold_redundancy {
@@ -106,26 +123,16 @@ impl Driver {
         for goal in
             [Goal::Reduction { volume: id.0 }, Goal::Tier { volume: id.0 }, Goal::Options { volume: id.0 }]
         {
-            let mut actions = Vec::new();
-            for option in &changed {
-                if goal_of(option, id) == goal {
-                    actions.push(format!(
-                        "{} {} to {}",
-                        option.label(),
-                        old.value(option),
-                        new.value(option)
-                    ));
-                }
-            }
-            if !actions.is_empty() {
-                jobs.push(self.start_job(goal, name.to_owned(), 0, (by, actions.join(", "))).await?.id);
+            let action = describe(&|option| goal_of(option, id) == goal && !is_placement(option));
+            if let Some(action) = action {
+                jobs.push(self.start_job(goal, name.to_owned(), 0, (by, action)).await?.id);
             }
         }
         drop(changing);
         for job in jobs {
             self.end_job(job, JobState::Done, None).await?;
         }
-        Ok(())
+        Ok(placement)
     }
 
     async fn store_options(

@@ -106,18 +106,24 @@ impl Driver {
         // Record the job first, so that a leader failure cannot leave a policy change without its conversion job.
         let root = if deleted.is_some() && path.starts_with('@') { "" } else { "/" };
         let action = format!("{root}{}: {old} to {}", path.trim_start_matches('/'), changed(old));
-        let goal = match moves_data {
-            true => self.replace_conversion(&volume, own, by).await?,
-            false => Goal::Reduction { volume: volume.id.0 },
-        };
-        let job = self.start_job(goal, name.to_owned(), bytes, (by, action)).await?;
+        let mut job = None;
+        if moves_data {
+            let goal = self.replace_conversion(&volume, own, by).await?;
+            job = Some(self.start_job(goal, name.to_owned(), bytes, (by, action.clone())).await?);
+        }
+        if old.device_class != changed(old).device_class {
+            job = Some(self.start_placement((volume.id, name), false, 0, (by, action.clone())).await?);
+        }
         self.change(PlacementChange::SetPathPolicies { volume: volume.id, policies }).await?;
         self.learn_schemes().await?;
-        drop(changing);
-        if moves_data {
+        if let Some(job) = job {
+            drop(changing);
             self.provide_for(&options).await?;
             return Ok(AdminAnswer::Job(job));
         }
+        let job =
+            self.start_job(Goal::Reduction { volume: volume.id.0 }, name.to_owned(), 0, (by, action)).await?;
+        drop(changing);
         self.end_job(job.id, JobState::Done, None).await?;
         Ok(AdminAnswer::Done)
     }

@@ -16,16 +16,19 @@ use meta_client::VolumeWatch;
 use namespace::VolumeInfo;
 use parking_lot::Mutex;
 use status::admin::{CheckPage, FileFault};
-use status::damage::{DamagedBackup, Readability, SnapshotData, StoredData, VolumeDamage};
+use status::damage::{Condition, DamagedBackup, Readability, SnapshotData, StoredData, VolumeDamage};
+use status::location::DataLocation;
 use status::snapshot::SnapshotReport;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use types::{ObjectId, VolumeId};
 
 use super::health::Probe;
+use super::location::{self, Disks, Impact, Outage};
 use super::tally::{self, Checked};
 use crate::driver::{Driver, DriverError};
 use crate::offload::Ownership;
+use crate::records::Job;
 
 /// The pause after a pass: a base time, plus a time for each row read. It is cut to a tenth if the disks change, if a
 /// fragment cannot be repaired, or while any volume has a fault.
@@ -56,6 +59,11 @@ struct Situation {
 #[derive(Default)]
 struct State {
     situation: Option<Situation>,
+    /// What does not work in this situation.
+    outage: Outage,
+    /// Whether the disks have had the time to report to this leader.
+    has_waited: bool,
+    disks: Arc<Disks>,
     /// Counts the changes of the situation.
     generation: u64,
     /// Each result with the generation in which its check began.
@@ -79,6 +87,44 @@ impl State {
             && self.by_name.get(&old.name) == Some(&id)
         {
             self.by_name.remove(&old.name);
+        }
+    }
+
+    /// A volume's condition with the disks as they are now, and the nodes whose absence is the reason.
+    fn condition(&self, checked: &Checked, is_current: bool) -> (Condition, Vec<String>) {
+        let Impact { condition: of_groups, mut away_nodes } = match &checked.used_groups {
+            Some(groups) => self.outage.impact(groups.iter(), &self.disks),
+            None => {
+                let ancestors = checked.ancestors.iter().filter_map(|(id, _)| Some(&self.volumes.get(id)?.1));
+                self.outage
+                    .impact(ancestors.chain([checked]).flat_map(|owner| &owner.own_groups), &self.disks)
+            }
+        };
+        // The check may be older than all data of a strict volume, but its node is known.
+        let away_home = checked.strict_node.as_ref().filter(|node| self.outage.lacks_node(node));
+        away_nodes.extend(away_home.filter(|node| !away_nodes.contains(node)).cloned());
+        let [lost, missing, unavailable] = checked.files;
+        let is_cut_off = if is_current {
+            unavailable > 0
+        } else {
+            of_groups == Condition::Unavailable && !checked.is_mirrored
+        };
+        let has_damage =
+            checked.stored.damage.as_ref().is_some_and(|damage| is_shown(damage.fault, is_current));
+        let condition = if lost > 0 {
+            Condition::Lost
+        } else if missing > 0 || is_cut_off || away_home.is_some() {
+            Condition::Unavailable
+        } else if has_damage || of_groups != Condition::Healthy || is_current && checked.is_degraded {
+            Condition::Degraded
+        } else {
+            Condition::Healthy
+        };
+        match condition {
+            Condition::Degraded | Condition::Unavailable if !self.has_waited => {
+                (Condition::Unknown, Vec::new())
+            }
+            condition => (condition, away_nodes),
         }
     }
 
@@ -106,6 +152,8 @@ pub(crate) struct Backlog {
     watch: VolumeWatch,
     volumes: BTreeMap<VolumeId, VolumeInfo>,
     changed: BTreeSet<VolumeId>,
+    /// The disks as the last pass knew them.
+    disks: Arc<Disks>,
 }
 
 /// The latest results for all volumes.
@@ -180,11 +228,14 @@ impl Monitor {
             let offload = self.driver.offload();
             (offload.is_configured, offload.ownership, offload.damaged.clone())
         };
+        let has_waited = self.driver.presence().has_waited(self.driver.elapsed());
         let mut state = self.state.lock();
+        state.has_waited |= has_waited;
         let is_same = |known: &Situation| {
             Arc::ptr_eq(&known.groups, &groups) && known.may_return == may_return && known.bucket == bucket
         };
         if !state.situation.as_ref().is_some_and(is_same) {
+            state.outage = Outage::of(&groups);
             state.situation = Some(Situation { groups, may_return, bucket });
             state.generation += 1;
         }
@@ -209,6 +260,10 @@ impl Monitor {
                 backlog.changed.remove(&id);
                 self.state.lock().forget(id);
             }
+        }
+        let disks = self.learn_disks();
+        if std::mem::replace(&mut backlog.disks, Arc::clone(&disks)) != disks {
+            backlog.changed.extend(backlog.volumes.keys());
         }
         let suspects = std::mem::take(&mut self.driver.hints().lacks_fragments);
         let (mut rows, mut skipped) = (0, 0);
@@ -238,11 +293,18 @@ impl Monitor {
         Ok(rows)
     }
 
+    fn learn_disks(&self) -> Arc<Disks> {
+        let disks = Arc::new(location::disks(&self.driver));
+        self.state.lock().disks = Arc::clone(&disks);
+        disks
+    }
+
     async fn check(&self, volume: &VolumeInfo, is_exact: bool) -> Result<usize, DriverError> {
         let (generation, probe) = (self.state.lock().generation, Probe::new(&self.driver, None));
         let tally_of =
             |id: VolumeId| self.state.lock().volumes.get(&id).map(|(_, checked)| checked.own.clone());
-        let checked = tally::check(&probe, volume, tally_of, is_exact).await?;
+        let disks = Arc::clone(&self.state.lock().disks);
+        let checked = tally::check(&probe, volume, &disks, tally_of, is_exact).await?;
         let (rows, mut state) = (checked.rows, self.state.lock());
         state.forget(volume.id);
         state.by_name.insert(checked.name.clone(), volume.id);
@@ -253,6 +315,7 @@ impl Monitor {
     /// Checks a volume now if that is quick. Otherwise its last result stays.
     pub async fn refresh(&self, volume: &VolumeInfo) {
         self.observe();
+        self.learn_disks();
         let known = self.state.lock().volumes.get(&volume.id).map(|(_, checked)| checked.rows);
         if known.is_none_or(|rows| rows <= ON_DEMAND_ROWS_MAX)
             && let Ok(Err(error)) = timeout(ON_DEMAND_TIME, self.check(volume, true)).await
@@ -267,7 +330,29 @@ impl Monitor {
         let (generation, checked) = state.volumes.get(&volume)?;
         let is_current = *generation == now;
         let damage = checked.stored.damage.clone().filter(|damage| is_shown(damage.fault, is_current));
-        Some(StoredData { is_current, damage, ..checked.stored.clone() })
+        let (condition, away_nodes) = state.condition(checked, is_current);
+        let mut stored = StoredData {
+            is_current,
+            damage,
+            condition: Some(condition),
+            away_nodes,
+            ..checked.stored.clone()
+        };
+        drop(state);
+        stored.location = stored.location.map(|location| self.with_jobs(volume, location));
+        Some(stored)
+    }
+
+    /// Adds whether a job is moving the volume's data, or else why its misplaced data stays.
+    fn with_jobs(&self, volume: VolumeId, location: DataLocation) -> DataLocation {
+        let is_own = |job: &&Job| job.goal.moved_volume() == Some(volume);
+        let job = self.driver.records().active_jobs().find(is_own).map(|job| (job.id(), job.is_running()));
+        let obstacle = match job {
+            _ if location.wrong_class_bytes + location.remote_bytes == 0 => None,
+            Some((id, is_running)) => (!is_running).then(|| format!("job {id} is paused")),
+            None => self.driver.hints().obstacles.get(&volume).cloned(),
+        };
+        DataLocation { is_moving: job.is_some_and(|(_, is_running)| is_running), obstacle, ..location }
     }
 
     /// Fills in whether these snapshots can be read.
@@ -309,8 +394,14 @@ impl Monitor {
             ..Readability::default()
         };
         let (mut damaged, mut reasons) = (Vec::new(), BTreeSet::new());
-        for (generation, checked) in state.volumes.values() {
+        for (id, (generation, checked)) in &state.volumes {
             let is_current = *generation == state.generation;
+            let misplaced =
+                checked.stored.location.as_ref().filter(|at| at.wrong_class_bytes + at.remote_bytes > 0);
+            if misplaced.is_some_and(|location| self.with_jobs(*id, location.clone()).is_stuck()) {
+                report.misplaced_volumes += 1;
+                report.misplaced.extend((report.misplaced.len() < LISTED_MAX).then(|| checked.name.clone()));
+            }
             report.backups.extend(checked.backups.iter().filter(|backup| is_shown(backup.fault, is_current)));
             reasons.extend(&checked.may_return);
             let shown = |damage: &&VolumeDamage| is_shown(damage.fault, is_current);

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use namespace::{MapPosition, PlacementAnswer, VolumeInfo};
 use status::admin::{FaultyFile, FileFault};
 use status::damage::{DamagedBackup, StoredData, VolumeDamage};
-use types::{Redundancy, VolumeId};
+use status::location::DataLocation;
+use types::{GroupId, Redundancy, VolumeId};
 
 use super::files::{self, Names};
 use super::health::{Health, Probe};
+use super::location::{Disks, Usage};
 use super::{Uses, catalog, damaged_backups, next_extents, next_uses};
 use crate::driver::DriverError;
 use crate::records::Goal;
@@ -54,6 +56,16 @@ pub(super) struct Checked {
     /// The volumes whose extents it may share, with their tallies at the time.
     pub(super) ancestors: Vec<(VolumeId, Option<Tally>)>,
     pub(super) stored: StoredData,
+    /// The groups of the extents that it has written.
+    pub(super) own_groups: Vec<GroupId>,
+    /// The groups that its files and snapshots read, if those were walked. Otherwise they are among its own and its ancestors'.
+    pub(super) used_groups: Option<Vec<GroupId>>,
+    /// Its node, if it is strict.
+    pub(super) strict_node: Option<String>,
+    /// Whether the bucket has its data too, apart from the newest.
+    pub(super) is_mirrored: bool,
+    /// Whether some of its data lacks a copy.
+    pub(super) is_degraded: bool,
     /// Its present files that are lost, missing and unavailable.
     pub(super) files: [u64; 3],
     /// The first few of those files.
@@ -78,6 +90,7 @@ pub(super) struct Checked {
 pub(super) async fn check(
     probe: &Probe<'_>,
     volume: &VolumeInfo,
+    disks: &Disks,
     tally_of: impl Fn(VolumeId) -> Option<Tally>,
     is_exact: bool,
 ) -> Result<Checked, DriverError> {
@@ -87,8 +100,11 @@ pub(super) async fn check(
     let converts = |goal: Goal| goal.volume().is_some_and(is_related);
     let is_converting = driver.records().active_jobs().any(|job| converts(job.goal));
     let (mut own, mut rows, mut after, mut backups) = (Tally::default(), 0, None, Vec::new());
+    let mut usage = Usage::default();
     loop {
-        let (health, next) = next_extents(probe, volume.id, after).await?;
+        let (extents, next) = next_extents(driver, volume.id, after).await?;
+        usage.add(driver, &extents);
+        let health = probe.health(extents).await?;
         rows += health.len();
         backups.extend(damaged_backups(driver, volume.id, &health).await?);
         backups = DamagedBackup::merged(backups);
@@ -110,13 +126,17 @@ pub(super) async fn check(
     let (mut used, mut faults, mut snapshots) = (Tally::default(), BTreeMap::new(), BTreeMap::new());
     let mut from = (own.has_faults || (is_exact && !ancestors.is_empty()) || inherited().any(differs))
         .then_some(MapPosition::START);
-    let mut named = Vec::new();
+    let (mut named, mut inherited_bytes) = (Vec::new(), 0);
+    let mut used_groups = from.map(|_| BTreeSet::new());
     if from.is_none() {
         inherited().chain([&own]).for_each(|tally| used.join(tally));
     }
     while let Some(position) = from {
         let Uses { uses, health, next } = next_uses(probe, volume.id, position).await?;
         health.values().for_each(|health| used.add(*health));
+        used_groups.iter_mut().for_each(|groups| groups.extend(uses.iter().map(|one| one.extent.group)));
+        let shared = uses.iter().filter(|one| one.snapshots.is_none() && one.extent.id.volume != volume.id);
+        inherited_bytes += shared.map(|one| one.len).sum::<u64>();
         let faulty = files::faulty(&uses, |id| health.get(&id)?.fault());
         for one in faulty.iter().filter(|one| one.snapshots.is_none()) {
             let known: &mut FileFault = faults.entry(one.ino).or_insert(one.fault);
@@ -162,8 +182,14 @@ pub(super) async fn check(
             is_below_policy: is_below && !is_converting,
             has_offloaded: used.has_offloaded,
             damage,
-            location: None,
+            location: Some(DataLocation { inherited_bytes, ..usage.location(driver, disks) }),
+            ..StoredData::default()
         },
+        own_groups: usage.groups(),
+        used_groups: used_groups.map(Vec::from_iter),
+        strict_node: crate::demand::strict_node(&volume.options).map(str::to_owned),
+        is_mirrored: volume.options.tier.uploads_all(),
+        is_degraded,
         files: [FileFault::Lost, FileFault::Missing, FileFault::Unavailable]
             .map(|fault| faults.values().filter(|has| **has == fault).count() as u64),
         may_return: if is_missing { probe.reasons() } else { Vec::new() },

@@ -21,6 +21,7 @@ const CLIENTS_QUIET: Duration = Duration::from_secs(3);
 const CLIENTS_WAIT_MAX: Duration = Duration::from_secs(30);
 
 type Meter = Box<dyn Fn(VolumeId) -> Option<u64> + Send>;
+type NodeNames = std::sync::Arc<dyn Fn(u64) -> Option<String> + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Hints {
@@ -45,6 +46,12 @@ pub(crate) struct Hints {
     pub(crate) unsettled_layout: Option<LayoutId>,
     /// Volumes with extents in groups of another redundancy than they ask for.
     pub(crate) wrong_redundancy: BTreeSet<VolumeId>,
+    /// Extents that were found on another class or node than their volumes ask for.
+    pub(crate) misplaced: crate::extent_policy::Samples,
+    /// Why the misplaced data of volumes was not moved.
+    pub(crate) obstacles: BTreeMap<VolumeId, String>,
+    /// See [`Driver::set_node_names`].
+    pub(crate) node_names: Option<NodeNames>,
     /// Volumes whose files may have wrong labels now, after a rollback or a replicated move.
     pub(crate) to_review: BTreeSet<VolumeId>,
     /// The pools whose class has too few nodes left, so that groups of other disks stand in for them.

@@ -65,7 +65,8 @@ impl Driver {
         }
     }
 
-    /// Records a node for the volumes that have none, or whose node has left. The caller holds `changing`.
+    /// Records a node for the volumes that have none, or whose node has left. The monitor and the sweep then find
+    /// the data that has to follow. The caller holds `changing`.
     pub(super) async fn record_homes(&self, view: &View) -> Result<(), DriverError> {
         if !view.is_settled {
             return Ok(());
@@ -94,7 +95,6 @@ impl Driver {
                 done => done?,
             }
             tracing::info!(%volume, node = home, "a volume with one copy has a new node");
-            self.hints().wrong_redundancy.insert(volume);
         }
         Ok(())
     }

@@ -50,6 +50,7 @@ impl Driver {
             Goal::Fail { .. } => JobKind::Fail,
             Goal::Rebalance => JobKind::Rebalance,
             Goal::Redundancy { .. } => JobKind::Redundancy,
+            Goal::Placement { .. } => JobKind::Placement,
             Goal::Reduction { .. } => JobKind::Reduction,
             Goal::Tier { .. } => JobKind::Tier,
             Goal::Options { .. } => JobKind::Options,

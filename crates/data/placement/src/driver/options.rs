@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use meta_client::VolumeWatch;
 use namespace::{PlacementChange, VolumeInfo};
 use status::stretch::Stretch;
-use types::{Errno, Redundancy, Tier, VolumeId, VolumeOptions};
+use types::{DeviceClass, Errno, Redundancy, Tier, VolumeId, VolumeOptions};
 
 use super::{Driver, DriverError, Schemes};
 use crate::demand::{Demand, Pool};
@@ -20,14 +20,21 @@ const READS_AT_ONCE: usize = 64;
 /// How long a class keeps its groups open after the last volume has stopped asking for it. Mounts notice a change a little later.
 const CLASS_KEPT_FOR: Duration = Duration::from_secs(30);
 
-/// The tier and the cold redundancy of volumes, as they apply to the extents that each has written.
-pub(crate) type TierMap = BTreeMap<VolumeId, (Tier, Option<Redundancy>)>;
+/// How a volume stores cold data that stays on the disks. The default is like all other data.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Cold {
+    pub(crate) redundancy: Option<Redundancy>,
+    pub(crate) class: Option<DeviceClass>,
+}
+
+/// The tier and the storage of cold data of volumes, as they apply to the extents that each has written.
+pub(crate) type TierMap = BTreeMap<VolumeId, (Tier, Cold)>;
 
 /// The tiers of all volumes, in the forms that each step of tiering needs.
 #[derive(Clone, Default)]
 pub(crate) struct Tiers {
     pub(crate) all: Arc<TierMap>,
-    /// The tiers of the volumes that have a cold redundancy.
+    /// The tiers of the volumes that have a cold redundancy or a cold class.
     pub(crate) cold: Arc<TierMap>,
     /// The ancestors of mirrored clones. What they have in the bucket stays there, because a clone may share it.
     pub(crate) shared: Arc<BTreeSet<VolumeId>>,
@@ -77,8 +84,12 @@ impl Driver {
     async fn follow(&self, followed: &mut Followed) -> Result<(), DriverError> {
         followed.is_ahead |= followed.volumes.is_empty();
         for (id, volume) in followed.watch.changed(self.service()).await? {
-            let mut now = None;
-            if let Some(VolumeInfo { options, .. }) = volume.filter(VolumeInfo::holds_data) {
+            let (mut now, volume) = (None, volume.filter(VolumeInfo::holds_data));
+            match &volume {
+                Some(volume) => self.schemes().used.insert(id, volume.used),
+                None => self.schemes().used.remove(&id),
+            };
+            if let Some(VolumeInfo { options, .. }) = volume {
                 let ancestors = followed.volumes.get(&id).map(|(_, ancestors)| ancestors.clone());
                 followed.unread.extend(ancestors.is_none().then_some(id));
                 now = Some((options, ancestors.unwrap_or_default()));
@@ -215,14 +226,15 @@ impl Followed {
         }
         let tier = |(id, options): (&VolumeId, &VolumeOptions)| {
             let is_shared_with_a_mirror = options.tier == Tier::Local && shared.contains(id);
-            (
-                *id,
-                (if is_shared_with_a_mirror { Tier::Mirror } else { options.tier }, options.cold_redundancy),
-            )
+            let cold = Cold { redundancy: options.cold_redundancy, class: options.cold_device_class() };
+            (*id, (if is_shared_with_a_mirror { Tier::Mirror } else { options.tier }, cold))
         };
         let all: TierMap = schemes.volumes.iter().map(tier).collect();
-        let cold =
-            all.iter().filter(|(_, (_, cold))| cold.is_some()).map(|(id, tier)| (*id, *tier)).collect();
+        let cold = all
+            .iter()
+            .filter(|(_, (_, cold))| *cold != Cold::default())
+            .map(|(id, tier)| (*id, *tier))
+            .collect();
         schemes.tiers = Tiers { all: Arc::new(all), cold: Arc::new(cold), shared: Arc::new(shared) };
     }
 }

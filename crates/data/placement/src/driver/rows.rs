@@ -140,6 +140,14 @@ impl Driver {
         Ok(volumes)
     }
 
+    /// One of [`Driver::volumes`].
+    pub(crate) async fn volume_with_data(&self, volume: VolumeId) -> Result<Option<VolumeInfo>, DriverError> {
+        Ok(match self.service.read(Query::Volume { volume }).await? {
+            Answer::Volume(volume) => Some(volume).filter(VolumeInfo::holds_data),
+            _ => None,
+        })
+    }
+
     /// The first of [`Driver::volumes`] with a larger ID. Fails unless every metadata partition answers.
     pub(crate) async fn volume_after(&self, after: VolumeId) -> Result<Option<VolumeInfo>, DriverError> {
         Ok(self.volumes_after(after, 1).await?.pop())

@@ -51,7 +51,7 @@ impl Jobs {
         };
         let remaining: u64 = groups.iter().map(left).sum();
         let waits_for = match groups.is_empty() {
-            false => obstacle(view, at, &groups).or(trouble),
+            false => self.blocker(&groups).await?.or_else(|| obstacle(view, at, &groups)).or(trouble),
             true => self.leftovers(view, disk).await?,
         };
         let is_done = disk.slots == 0 && waits_for.is_none();
@@ -71,6 +71,25 @@ impl Jobs {
             self.driver.end_job(job.id(), JobState::Done, Some(result.into())).await?;
         }
         Ok(JobsStep::Idle)
+    }
+
+    /// Names a volume whose placement keeps its data in one of these groups.
+    async fn blocker(&self, groups: &[&GroupView]) -> Result<Option<String>, SweepError> {
+        let Some(volume) = groups.iter().find_map(|group| self.emptying.blocker(group.id)) else {
+            return Ok(None);
+        };
+        Ok(self.driver.volume_with_data(volume).await?.map(|volume| {
+            let name = String::from_utf8_lossy(&volume.name);
+            match crate::demand::strict_node(&volume.options) {
+                Some(node) => format!(
+                    "volume {name} must stay on node {node}, where no other disk has space for it; add a disk to that node"
+                ),
+                None => format!(
+                    "too few other disks of its device class have space for volume {name}; add a disk of that class, or \
+                     change the volume's class"
+                ),
+            }
+        }))
     }
 
     /// Why a disk without slots is still needed. Its old copies are deleted once the new ones are verified.

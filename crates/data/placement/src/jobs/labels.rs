@@ -1,7 +1,7 @@
-//! Labels extents with the redundancy that their files ask for, before a job moves them.
+//! Labels extents with the redundancy and the class that their files ask for, before a job moves them.
 //!
 //! The job's volume comes first, and may lower the labels of its own extents. Its clones then raise those that they share,
-//! in their files and in their snapshots.
+//! in their files and in their snapshots. A class is decided only by the files of the volume that wrote the extent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use namespace::{
     Answer, ExtentRow, MapPosition, PlacementAnswer, PlacementChange, PlacementQuery, Query, Relabel,
     SnapshotAnswer, SnapshotQuery,
 };
-use types::{ExtentId, Ino, Redundancy, VolumeId};
+use types::{DeviceClass, ExtentId, Ino, Redundancy, VolumeId, VolumeOptions, label_bits};
 
 use crate::driver::{Driver, DriverError};
 use crate::family::{Rules, Walk};
@@ -144,7 +144,7 @@ fn exactly(rules: &Rules, Wish { row, label, references }: &Wish) -> Option<Rela
     let is_lower = rules.scheme(*label).tolerated() < rules.scheme(row.codec.label()).tolerated();
     (*label != row.codec.label()).then(|| Relabel {
         extent: row.id,
-        label: Redundancy::to_bits(*label),
+        label: label_bits((*label, row.codec.class())),
         references: is_lower.then_some(*references),
     })
 }
@@ -159,9 +159,41 @@ fn at_least(walk: &Walk, owner: &Rules, wish: &Wish) -> Option<Relabel> {
     let label = if is_enough(wish.label) { wish.label } else { Some(wanted) };
     (!is_enough(wish.row.codec.label())).then(|| Relabel {
         extent: wish.row.id,
-        label: Redundancy::to_bits(label),
+        label: label_bits((label, wish.row.codec.class())),
         references: None,
     })
+}
+
+/// The class labels that have to change in a page of a volume's map rows, and the next page. An extent that several files share
+/// gets the fastest of their classes, and a slower one only if all its references are in the page.
+pub(super) async fn class_corrections(
+    driver: &Driver,
+    (volume, options): (VolumeId, &VolumeOptions),
+    from: Position,
+) -> Result<(Vec<Relabel>, Option<Position>), DriverError> {
+    let Position::Files(ino, offset) = from else { return Ok((Vec::new(), None)) };
+    let PlacementAnswer::Parts { parts, next } =
+        driver.ask(PlacementQuery::Parts { volume, from: (ino, offset), look: LOOK }).await?
+    else {
+        return Err(DriverError::Protocol);
+    };
+    let slowness = |label: Option<DeviceClass>| options.class_for(label).map_or(u8::MAX, |class| class as u8);
+    let (mut paths, mut wishes) = (Paths::of(driver, volume).await?, BTreeMap::new());
+    for part in parts.into_iter().filter(|part| part.extent.id.volume == volume) {
+        let class = paths.policy(part.ino).await?.device_class;
+        let (_, fastest, references) = wishes.entry(part.extent.id).or_insert((part.extent.codec, class, 0));
+        *references += 1;
+        if slowness(class) < slowness(*fastest) {
+            *fastest = class;
+        }
+    }
+    let corrections = wishes.into_iter().filter(|(_, (codec, class, _))| codec.class() != *class);
+    let corrections = corrections.map(|(extent, (codec, class, references))| Relabel {
+        extent,
+        label: label_bits((codec.label(), class)),
+        references: (slowness(class) > slowness(codec.class())).then_some(references),
+    });
+    Ok((corrections.collect(), next.map(|(ino, offset)| Position::Files(ino, offset))))
 }
 
 /// How far a job has come with its walks. A walk whose rules have changed is repeated.

@@ -1,16 +1,19 @@
 //! The rebalance job: evens out the usage of disks, merges surplus groups, and waits for misplaced slots to move.
 //!
 //! It is done only when no move would help. It waits for disks that are away, and fails if data should move but cannot.
+//!
+//! The placement of volumes may hold data on full disks. That shows only when a group's extents are read, so the job remembers such
+//! groups and skips them. Other moves may make room for their data, so it tries them again, but only a few times.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use namespace::{Command, PlacementChange, Successor};
 use status::admin::JobState;
 use store::DiskId;
 use types::GroupId;
 
+use super::emptying::{Purpose, Request};
 use super::{Jobs, JobsStep, STEP_BYTES};
 use crate::cleanup::SweepError;
 use crate::driver::{BY_CLUSTER, Progress};
@@ -33,7 +36,20 @@ const SAFE_BYTES: u64 = 4 << 30;
 /// How long the job waits for space, or for data to become movable. It outlasts the time for which a disk counts as full.
 const PATIENCE: Duration = Duration::from_secs(45);
 
+/// How many times a job tries the held groups again.
+const RETRIES_MAX: u32 = 3;
+
+/// A job's current attempt at the groups whose data is held by its placement.
+#[derive(Clone, Copy)]
+struct Attempt {
+    job: u64,
+    retries: u32,
+    /// The job's progress when the attempt began.
+    done: u64,
+}
+
 pub(super) struct State {
+    attempt: Option<Attempt>,
     next_check: Duration,
     next_step: Duration,
     /// The job that has been unable to move anything, and since when.
@@ -47,7 +63,14 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(now: Duration) -> State {
         let next_check = now + CHECK_EVERY;
-        State { next_check, next_step: now, stalled: None, moving: BTreeMap::new(), disks_at_end: None }
+        State {
+            attempt: None,
+            next_check,
+            next_step: now,
+            stalled: None,
+            moving: BTreeMap::new(),
+            disks_at_end: None,
+        }
     }
 
     /// Follows the slots that move for this job, and returns the bytes that were copied since the last call.
@@ -106,11 +129,16 @@ impl Jobs {
             return Ok(());
         }
         self.rebalance.next_check = now + CHECK_EVERY;
+        let has_grown = self.rebalance.disks_at_end.is_some_and(|then| then < disks_in_use(view));
+        if has_grown {
+            self.emptying.release();
+        }
+        let held = self.emptying.held();
         let reason = match () {
             () if moves::misplaced(view).next().is_some() => "copies are not spread over nodes and zones",
             () if is_in_flux(view) => return Ok(()),
-            () if balance::is_uneven(view) => "the usage of the disks differs",
-            () if balance::has_too_many_closed(view) => "there are too many placement groups",
+            () if balance::is_uneven(view, &held) => "the usage of the disks differs",
+            () if balance::has_too_many_closed(view, &held) => "there are too many placement groups",
             () => return Ok(()),
         };
         let _changing = self.driver.lock_changes().await;
@@ -127,7 +155,6 @@ impl Jobs {
                 JobState::Canceled => ago < AFTER_CANCEL,
                 JobState::Done if last.done_bytes > 0 => false,
                 JobState::Done | JobState::Failed => {
-                    let has_grown = self.rebalance.disks_at_end.is_some_and(|then| then < disks_in_use(view));
                     ago < AFTER_IDLE && !has_grown && moves::misplaced(view).next().is_none()
                 }
                 state => state.is_active(),
@@ -140,13 +167,25 @@ impl Jobs {
         Ok(())
     }
 
+    /// The job's current attempt. A job that a user has started trusts nothing that an earlier one has found.
+    fn attempt(&mut self, job: &Job) -> Attempt {
+        if let Some(attempt) = self.rebalance.attempt.filter(|attempt| attempt.job == job.id()) {
+            return attempt;
+        }
+        if job.report.history.first().is_some_and(|event| event.by != BY_CLUSTER) {
+            self.emptying.release();
+        }
+        *self.rebalance.attempt.insert(Attempt { job: job.id(), retries: 0, done: job.report.done_bytes })
+    }
+
     pub(super) async fn rebalance(&mut self, view: &View, job: &Job) -> Result<JobsStep, SweepError> {
         if self.driver.elapsed() < self.rebalance.next_step || self.driver.is_throttled() {
             return Ok(JobsStep::Idle);
         }
-        let exhausted = self.emptying.exhausted();
+        let attempt = self.attempt(job);
+        let skipped = &self.emptying.exhausted() | &self.emptying.held();
         let (mut is_busy, copied) = (is_in_flux(view), self.rebalance.follow_slots(view));
-        let mut transfers = if is_busy { Vec::new() } else { balance::transfers(view, &exhausted) };
+        let mut transfers = if is_busy { Vec::new() } else { balance::transfers(view, &skipped) };
         // During the search after a restore, a slot may be full of unreferenced data that cannot be deleted yet.
         let wants_slot = !is_busy
             && transfers.iter().all(|transfer| transfer.is_tight(view))
@@ -159,37 +198,45 @@ impl Jobs {
             (transfers, is_busy) = (Vec::new(), true);
         }
         let is_delicate = transfers.iter().any(|transfer| transfer.bytes < SAFE_BYTES);
+        let mut purpose = Purpose::Balance;
         if transfers.is_empty() && self.rebalance.moving.is_empty() {
-            transfers.extend(balance::merge(view, &exhausted));
+            transfers.extend(balance::merge(view, &skipped));
+            purpose = Purpose::Merge;
         }
         if self.driver.record::<u64>(RATE_LIMIT).is_some() {
             transfers.truncate(1);
         }
-        let steps = transfers.iter().map(|transfer| {
-            let limit = transfer.bytes.min(if is_delicate { 4 * STEP_BYTES } else { STEP_BYTES });
-            self.emptying.step(&self.driver, &self.relocator, view, transfer.from, transfer.to, limit)
+        let limit = if is_delicate { 4 * STEP_BYTES } else { STEP_BYTES };
+        let requests = transfers.iter().map(|transfer| Request {
+            from: transfer.from,
+            purpose,
+            proposal: Some((transfer.to, transfer.bytes)),
+            limit,
         });
-        let steps = join_all(steps).await;
-        let (mut moved, mut step) = (0, JobsStep::Idle);
-        for (transfer, emptied) in transfers.iter().zip(steps) {
-            let emptied = emptied?;
-            moved += emptied.bytes;
-            step = step.max(self.emptying.note(transfer.from.id, emptied, self.driver.elapsed()));
-        }
+        let requests: Vec<Request<'_>> = requests.collect();
+        let moved = self.emptying.step(&self.driver, &self.relocator, view, &requests).await;
+        let moved = moved.into_iter().sum::<Result<u64, SweepError>>()?;
+        let step = if requests.is_empty() { JobsStep::Idle } else { JobsStep::More };
         self.driver.charge(moved);
         if is_delicate && moved > 0 {
             self.rebalance.next_step = self.driver.elapsed() + REPORT_DELAY;
         }
         let spreading: Vec<u64> = moves::misplaced(view).map(|group| group.bytes).collect();
         let has_moves = !(transfers.is_empty() && spreading.is_empty() && self.rebalance.moving.is_empty());
-        let obstacle = if has_moves || is_busy { None } else { balance::obstacle(view) };
+        let (held, done) = (self.emptying.held(), job.report.done_bytes + moved + copied);
+        if !(has_moves || is_busy || held.is_empty()) && done > attempt.done && attempt.retries < RETRIES_MAX
+        {
+            self.emptying.release();
+            self.rebalance.attempt = Some(Attempt { retries: attempt.retries + 1, done, ..attempt });
+            return Ok(JobsStep::More);
+        }
+        let obstacle = if has_moves || is_busy { None } else { balance::obstacle(view, &held) };
         let waits_for = match obstacle {
             None if is_busy && !has_moves => Some("rebuilds and drains go first".to_owned()),
             obstacle => obstacle.map(explain),
         };
         let is_done = !has_moves && waits_for.is_none();
         let uneven = if is_done { 0 } else { balance::excess(view) };
-        let done = job.report.done_bytes + moved + copied;
         let remaining = uneven + spreading.iter().sum::<u64>();
         self.driver.note_progress(job.id(), Progress { done, remaining, cursor: None, waits_for }).await?;
         // Attempts that move nothing do not end a stall.
@@ -201,7 +248,8 @@ impl Jobs {
             (JobState::Failed, obstacle.map(explain))
         } else if is_done {
             let rest = balance::large_spread(view).map(|points| {
-                format!("the usage of the disks still differs by {points} percentage points, which no move would reduce")
+                let allowed = if held.is_empty() { "" } else { " that the placement of the volumes allows" };
+                format!("the usage of the disks still differs by {points} percentage points, which no move{allowed} would reduce")
             });
             (JobState::Done, rest)
         } else {

@@ -4,10 +4,11 @@
 //! the change. Extents of a mount that was even slower are found by the sweep, which starts another job.
 //!
 //! The pass of a clone includes the extents of its sources, which it only ever gives a higher redundancy. Only the owner's job lowers
-//! one, and only after all its clones have labeled what they need.
+//! one, and only after all its clones have labeled what they need. Each extent goes to a group that its owner's placement favors.
 
 use std::time::Duration;
 
+use extents::Rule;
 use futures_util::future::join_all;
 use namespace::{ExtentRow, PlacementAnswer, PlacementChange, PlacementQuery, VolumeInfo};
 use status::admin::JobState;
@@ -18,9 +19,12 @@ use super::{Jobs, JobsStep, STEP_BYTES};
 use crate::admin::space::{FILLED_MAX_PERCENT, room_for_copies, stored_size};
 use crate::cleanup::SweepError;
 use crate::copies::fragments;
+use crate::demand::Pool;
+use crate::destinations::Destinations;
 use crate::driver::{BY_CLUSTER, Driver, DriverError, Progress};
+use crate::extent_policy::{ExtentPolicies, ExtentPolicy};
 use crate::family::Family;
-use crate::plan::targets::{best_groups, roomiest_group};
+use crate::plan::targets::{first_apart, roomiest_among};
 use crate::records::{Goal, Job, RATE_LIMIT};
 use crate::relocate::{Relocated, footprint};
 use crate::view::{GroupView, View};
@@ -32,7 +36,7 @@ const LOOK: u32 = 2_048;
 const TARGETS_MAX: usize = 32;
 
 /// The time that mounts get to notice the change, and to commit what they wrote before.
-const MOUNTS_FOLLOW: Duration = Duration::from_secs(10);
+pub(super) const MOUNTS_FOLLOW: Duration = Duration::from_secs(10);
 
 /// After a job has found unreadable extents, none starts by itself for this many seconds.
 const AFTER_LOSS: u64 = 86_400;
@@ -168,7 +172,8 @@ impl Jobs {
         Ok(if is_end || is_blocked { JobsStep::Idle } else { JobsStep::More })
     }
 
-    async fn note(
+    /// Adds the bytes of a step to the progress of a job that walks over a volume.
+    pub(super) async fn note(
         &self,
         job: &Job,
         moved: u64,
@@ -212,48 +217,63 @@ impl Jobs {
             !row.is_offloaded()
                 && has(row).is_none_or(|has| differs(has) && !self.driver.is_cold_scheme(row, has))
         });
-        // A page may have small extents, which become copies, and large ones. Each step moves only those that are like its first.
-        let scheme = rows.first().map_or(rules.own, scheme_of);
-        let other = rows.iter().position(|row| scheme_of(row) != scheme).map(|at| rows[at - 1].id);
-        rows.retain(|row| scheme_of(row) == scheme);
+        // A page may have small extents, which become copies, and large ones, and extents of several classes. Each step moves only
+        // those that are like its first.
+        let mut policies = ExtentPolicies::new(&self.driver);
+        let kind_of = |row: &ExtentRow| {
+            let policy = policies.of(row);
+            let is_cold = view.find_group(row.group).is_some_and(|from| policy.is_cold(&from.place));
+            (scheme_of(row), row.codec.class(), is_cold)
+        };
+        let kinds: Vec<_> = rows.iter().map(kind_of).collect();
+        let other = kinds.iter().position(|kind| *kind != kinds[0]).map(|at| rows[at - 1].id);
+        let alike = rows.into_iter().zip(&kinds).filter(|(_, kind)| **kind == kinds[0]);
+        let rows: Vec<ExtentRow> = alike.map(|(row, _)| row).collect();
+        let Some(first) = rows.first() else {
+            return Ok(Moved { relocated: Relocated::default(), next, obstacle: None });
+        };
+        let (scheme, policy) = (scheme_of(first), policies.of(first));
         let grows = rows
             .iter()
             .any(|row| has(row).is_some_and(|has| stored_size(row, has) < stored_size(row, scheme)));
         let most = if self.driver.record::<u64>(RATE_LIMIT).is_some() { 1 } else { TARGETS_MAX };
-        let targets = if rows.is_empty() { Vec::new() } else { best_groups(view, scheme, most) };
+        let (mut destinations, mut has_targets) = (Destinations::new(view), false);
         let (mut batches, mut rest) = (Vec::new(), rows.as_slice());
-        for &(to, room) in &targets {
-            let limits = to.disks().filter(|_| grows).map(|disk| room_for_copies(&view.disks[disk]));
-            let batch;
-            (batch, rest) =
-                rest.split_at(count_within(rest, scheme, limits.fold(room.min(STEP_BYTES), u64::min)));
-            batches.extend((!batch.is_empty()).then(|| (batch, view.joined(to))));
+        for rule in rules_for(view, &policy, first, scheme) {
+            let favored = destinations.favored(&rule);
+            for (to, room) in first_apart(view, &favored, most) {
+                let limits = to.disks().filter(|_| grows).map(|disk| room_for_copies(&view.disks[disk]));
+                let batch;
+                (batch, rest) =
+                    rest.split_at(count_within(rest, scheme, limits.fold(room.min(STEP_BYTES), u64::min)));
+                batches.extend((!batch.is_empty()).then(|| (batch, view.joined(to))));
+                has_targets = true;
+            }
+            if batches.is_empty()
+                && !grows
+                && let Some((count, to)) = exchange(view, &favored, rest, scheme)
+            {
+                batches.push((&rest[..count], view.joined(to)));
+                rest = &rest[count..];
+            }
+            if !batches.is_empty() {
+                break;
+            }
         }
-        if batches.is_empty()
-            && !grows
-            && let Some((count, to)) = exchange(view, rest, scheme)
-        {
-            batches.push((&rest[..count], view.joined(to)));
-            rest = &rest[count..];
-        }
+        let class = policy.class().map(|class| format!(" on {class} disks")).unwrap_or_default();
         let unit = if view.is_cluster { "nodes" } else { "disks" };
-        let obstacle = (batches.is_empty() && !rest.is_empty()).then(|| match grows && !targets.is_empty() {
+        let obstacle = (batches.is_empty() && !rest.is_empty()).then(|| match grows && has_targets {
             true => format!(
-                "no space for the additional copies, which may fill a disk to {FILLED_MAX_PERCENT}%; add disks, free \
+                "no space for the additional copies{class}, which may fill a disk to {FILLED_MAX_PERCENT}%; add disks, free \
                  space, or change the policy back"
             ),
-            false => format!("{} need {} available {unit} with free space", fragments(scheme), scheme.width()),
+            false => format!("{} need {} available {unit} with free space{class}", fragments(scheme), scheme.width()),
         });
         if let Some((batch, _)) = batches.last().filter(|_| !rest.is_empty()) {
             next = batch.last().map(|row| row.id);
         }
-        let mut relocated = Relocated::default();
-        for batch in join_all(batches.iter().map(|(batch, to)| self.relocator.relocate(batch, to))).await {
-            let batch = batch?;
-            relocated.bytes += batch.bytes;
-            relocated.lost += batch.lost;
-            relocated.deferred += batch.deferred;
-        }
+        let moves = join_all(batches.iter().map(|(batch, to)| self.relocator.relocate(batch, to))).await;
+        let relocated = moves.into_iter().sum::<Result<Relocated, DriverError>>()?;
         Ok(Moved { relocated, next: [next, other].into_iter().flatten().min(), obstacle })
     }
 
@@ -286,14 +306,28 @@ impl Jobs {
     }
 }
 
+/// The rules under which an extent gets a redundancy, best first. The redundancy goes before a class with too few nodes for it,
+/// which a clone may ask for.
+fn rules_for(view: &View, policy: &ExtentPolicy, row: &ExtentRow, scheme: Redundancy) -> Vec<Rule> {
+    let mut rules = policy.required_rules(scheme, view.find_group(row.group).map(|from| &from.place));
+    let is_short = view.is_short(Pool { scheme, class: policy.class() });
+    rules.extend(is_short.then(|| policy.last_resort(scheme)));
+    rules
+}
+
 /// For full disks: how many leading rows can move, and to which group, by reusing the space that their old fragments
 /// free.
-fn exchange<'a>(view: &'a View, rows: &[ExtentRow], scheme: Redundancy) -> Option<(usize, &'a GroupView)> {
+fn exchange<'a>(
+    view: &View,
+    favored: &[&'a GroupView],
+    rows: &[ExtentRow],
+    scheme: Redundancy,
+) -> Option<(usize, &'a GroupView)> {
     let from = view.find_group(rows.first()?.group)?;
     let frees = |row: &&ExtentRow| {
         row.group == from.id && footprint(row, scheme) <= footprint(row, from.redundancy())
     };
-    let (to, room) = roomiest_group(view, scheme, |disk| from.has_disk(disk))?;
+    let (to, room) = roomiest_among(view, favored.iter().copied(), |disk| from.has_disk(disk))?;
     let count = count_within(&rows[..rows.iter().take_while(frees).count()], scheme, room.min(STEP_BYTES));
     (count > 0).then_some((count, to))
 }

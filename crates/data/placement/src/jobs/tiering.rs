@@ -1,9 +1,9 @@
-//! Moves extents between the disks, the bucket and the cold redundancy, as their volume's tier and their temperature ask.
+//! Moves extents between the disks, the bucket, the cold redundancy and the cold class, as their volume's tier and their temperature ask.
 //!
 //! A pass reads the extent rows once an hour, and sooner when something has changed. Extents that were just uploaded, or have turned hot
 //! in the bucket, need not wait for it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +14,13 @@ use store::BucketError;
 use types::{ExtentId, ObjectId, Redundancy, Tier, VolumeId};
 
 use super::{Jobs, JobsStep, STEP_BYTES};
-use crate::driver::{DriverError, TierMap};
+use crate::admin::space::FILLED_MAX_PERCENT;
+use crate::destinations::{Batch, Destinations};
+use crate::driver::{Cold, DriverError, TierMap};
+use crate::extent_policy::{ExtentPolicies, ExtentPolicy};
 use crate::offload::Ownership;
-use crate::plan::targets::best_group;
-use crate::plan::tiers::{Move, Place, decide};
-use crate::view::View;
+use crate::plan::tiers::{Move, Place, decide, rules_after};
+use crate::view::{GroupView, View};
 use crate::{copies, temperature};
 
 /// The time between two passes: usually, and if something is left to do.
@@ -41,12 +43,15 @@ const PRESSED: u64 = 70;
 const RELIEVED: u64 = 60;
 const FULL: u64 = 95;
 
+/// Hot data returns from the cold class until the disks of its own class are this full. The rest is for new data.
+const REHEATED_MAX_PERCENT: u64 = 80;
+
 /// What a pass depends on.
 type Inputs = (Arc<TierMap>, BTreeSet<ObjectId>, bool);
 
 /// Whether a change needs a pass. Volumes that are gone, and new ones that keep all data on the disks, need none.
 fn needs_pass(old: &Inputs, new: &Inputs) -> bool {
-    let differs = |(volume, tier)| old.0.get(volume).unwrap_or(&(Tier::Local, None)) != tier;
+    let differs = |(volume, tier)| old.0.get(volume).unwrap_or(&(Tier::Local, Cold::default())) != tier;
     (&old.1, old.2) != (&new.1, new.2) || !Arc::ptr_eq(&old.0, &new.0) && new.0.iter().any(differs)
 }
 
@@ -188,7 +193,9 @@ impl Jobs {
         let in_both = rows.iter().filter(in_both).copied().collect();
         let missing = copies::missing(&self.driver, in_both).await;
         let by_heat = |row: &ExtentRow| {
-            tiers.get(&row.id.volume).is_some_and(|(tier, cold)| *tier == Tier::Tier || cold.is_some())
+            tiers
+                .get(&row.id.volume)
+                .is_some_and(|(tier, cold)| *tier == Tier::Tier || *cold != Cold::default())
         };
         let (asked, others): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| by_heat(row) && !row.is_offloaded());
@@ -198,9 +205,11 @@ impl Jobs {
         rows.sort_by_key(|(row, _)| row.id);
 
         let (mut work, mut last) = (Work::default(), None);
+        let driver = Arc::clone(&self.driver);
+        let (mut policies, mut destinations) = (ExtentPolicies::new(&driver), Destinations::new(view));
         for (row, temperature) in rows {
             if work.reads() >= READS_MAX {
-                return self.carry_out(view, work).await.map(|()| last);
+                return self.carry_out(view, work, destinations.take_batches()).await.map(|()| last);
             }
             last = Some(row.id);
             let Some((tier, cold)) = tiers.get(&row.id.volume).copied() else { continue };
@@ -233,28 +242,60 @@ impl Jobs {
                 }
                 Some(Move::Recall) if self.tiering.is_full => self.tiering.is_unfinished = true,
                 Some(step @ (Move::Recall | Move::Cool | Move::Reheat)) => {
-                    work.relocate_to(row, self.scheme_after(step, &row, cold));
+                    let policy = policies.of(&row);
+                    if let Some(to) = self.destination(view, &mut destinations, step, (&row, &policy), cold) {
+                        destinations.add(row, to);
+                        work.relocated += 1;
+                    }
                 }
                 Some(Move::Upload) | None => {}
             }
         }
-        self.carry_out(view, work).await.map(|()| None)
+        self.carry_out(view, work, destinations.take_batches()).await.map(|()| None)
     }
 
-    /// The redundancy to which an extent is relocated, unless it has that already. A path's own policy goes before the cold redundancy.
-    fn scheme_after(&self, step: Move, row: &ExtentRow, cold: Option<Redundancy>) -> Option<Redundancy> {
-        let usual = self.driver.scheme_for(row).unwrap_or(Redundancy::copies(self.driver.default_copies()));
-        let cold = cold.filter(|_| row.codec.label().is_none()).map(|cold| cold.for_extent(row.stored_len));
-        let wanted = match step {
-            Move::Cool => cold?,
-            Move::Reheat => cold.map(|_| usual)?,
-            _ => return Some(usual),
+    /// The group to which an extent is relocated, unless it is in the right kind of group already, or there is no room.
+    fn destination<'a>(
+        &mut self,
+        view: &'a View,
+        destinations: &mut Destinations<'a>,
+        step: Move,
+        (row, policy): (&ExtentRow, &ExtentPolicy),
+        cold: Cold,
+    ) -> Option<&'a GroupView> {
+        let usual =
+            || self.driver.scheme_for(row).unwrap_or(Redundancy::copies(self.driver.default_copies()));
+        let rules = if step == Move::Recall {
+            policy.required_rules(usual(), None)
+        } else {
+            let from = view.find_group(row.group)?;
+            // A path's own redundancy goes before the cold one.
+            let scheme = match cold.redundancy.filter(|_| row.codec.label().is_none()) {
+                Some(cold) if step == Move::Cool => cold.for_extent(row.stored_len),
+                Some(_) => usual(),
+                None => from.redundancy(),
+            };
+            rules_after(step, policy, from, scheme)
         };
-        Some(wanted)
-            .filter(|wanted| self.driver.group(row.group).is_some_and(|group| group.redundancy() != *wanted))
+        let has_limit = step != Move::Recall && policy.cold_class.is_some();
+        let percent = if step == Move::Cool { FILLED_MAX_PERCENT } else { REHEATED_MAX_PERCENT };
+        let to = destinations
+            .find(row, &rules, |planned, to| !has_limit || planned.stays_below(row, to, |_| percent));
+        if to.is_none() && !rules.is_empty() {
+            // A full class is a lasting state, for which the next regular pass is soon enough. Disks that are away are not.
+            let needs_groups = step == Move::Cool || policy.class().is_some();
+            self.tiering.is_unfinished |=
+                !has_limit || needs_groups && rules.iter().all(|rule| destinations.favored(rule).is_empty());
+        }
+        to
     }
 
-    async fn carry_out(&mut self, view: &View, mut work: Work) -> Result<(), DriverError> {
+    async fn carry_out(
+        &mut self,
+        view: &View,
+        mut work: Work,
+        batches: Vec<Batch<'_>>,
+    ) -> Result<(), DriverError> {
         let is_owned = {
             let mut offload = self.driver.offload();
             self.tiering.is_unfinished |= offload.wanted.len() >= WANTED_MAX || !work.upload.is_empty();
@@ -312,12 +353,8 @@ impl Jobs {
         if is_owned && !work.evict.is_empty() {
             self.tiering.is_unfinished |= !self.relocator.evict(&work.evict).await?;
         }
-        for (scheme, rows) in work.relocate {
+        for Batch { to, rows, .. } in batches {
             for rows in rows.chunks((STEP_BYTES / types::EXTENT_MAX) as usize) {
-                let Some((to, _)) = best_group(view, scheme) else {
-                    self.tiering.is_unfinished = true;
-                    continue;
-                };
                 let (began, is_recall) = (self.driver.elapsed(), rows.iter().any(ExtentRow::is_offloaded));
                 if is_recall && self.bucket_waits.is_paused(began) {
                     self.tiering.is_unfinished = true;
@@ -351,20 +388,12 @@ struct Work {
     lost: Vec<ExtentRow>,
     /// Extents that are read from the bucket, each with whether it is evicted then.
     verify: Vec<(ExtentRow, bool)>,
-    relocate: BTreeMap<Redundancy, Vec<ExtentRow>>,
+    /// The number of extents that go to another group.
+    relocated: usize,
 }
 
 impl Work {
     fn reads(&self) -> usize {
-        self.verify.len()
-            + self.detach.len()
-            + self.lost.len()
-            + self.relocate.values().map(Vec::len).sum::<usize>()
-    }
-
-    fn relocate_to(&mut self, row: ExtentRow, scheme: Option<Redundancy>) {
-        if let Some(scheme) = scheme {
-            self.relocate.entry(scheme).or_default().push(row);
-        }
+        self.verify.len() + self.detach.len() + self.lost.len() + self.relocated
     }
 }

@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::GROUPS_MAX;
-use types::{DeviceClass, Redundancy};
+use types::{DeviceClass, GroupId, Redundancy};
 
 use super::targets::{Purpose, Targets, best_substitute, open_groups, room_in_exchange};
 use crate::view::{DiskView, GroupView, View};
@@ -102,10 +102,9 @@ fn spread(view: &View) -> f64 {
     peers(view).map(among).fold(0.0, f64::max)
 }
 
-/// Whether the disks differ enough to start, and some move would help.
-pub(crate) fn is_uneven(view: &View) -> bool {
-    spread(view) >= START
-        && (!transfers_above(view, START, &BTreeSet::new()).is_empty() || slot_move(view).is_some())
+/// Whether the disks differ enough to start, and some move would help. `held` are groups whose data must stay where it is.
+pub(crate) fn is_uneven(view: &View, held: &BTreeSet<GroupId>) -> bool {
+    spread(view) >= START && (!transfers_above(view, START, held).is_empty() || slot_move(view).is_some())
 }
 
 /// The difference in percentage points, if it is large enough to start.
@@ -113,9 +112,9 @@ pub(crate) fn large_spread(view: &View) -> Option<u64> {
     Some(spread(view)).filter(|spread| *spread >= START).map(|spread| (spread * 100.0).round() as u64)
 }
 
-/// Explains why there are no [`transfers`]. Returns `None` if the cluster is as balanced as its redundancy schemes and
-/// nodes allow.
-pub(crate) fn obstacle(view: &View) -> Option<Obstacle> {
+/// Explains why there are no [`transfers`]. Returns `None` if the cluster is as balanced as its redundancy schemes, its
+/// nodes and the `held` groups allow.
+pub(crate) fn obstacle(view: &View, held: &BTreeSet<GroupId>) -> Option<Obstacle> {
     if let Some(disk) = view.disks.iter().find(|disk| !disk.works && disk.slots > 0 && view.is_in_use(disk)) {
         return Some(Obstacle::Away(disk.id));
     }
@@ -123,11 +122,15 @@ pub(crate) fn obstacle(view: &View) -> Option<Obstacle> {
     if view.groups.iter().any(|group| group.bytes > 0 && !group.place.is_pinned && !is_steady(view, group)) {
         return Some(Obstacle::Unsteady);
     }
-    if !transfers_above(view, START, &BTreeSet::new()).is_empty() {
+    if !transfers_above(view, START, held).is_empty() {
         return Some(Obstacle::Immovable);
     }
     let would_gain = |Exchange { givers, takers }: Exchange<'_>| {
-        givers.first().zip(takers.first()).is_some_and(|((high, _), (low, _))| high - low > START)
+        givers
+            .iter()
+            .find(|(_, from)| !held.contains(&from.id))
+            .zip(takers.first())
+            .is_some_and(|((high, _), (low, _))| high - low > START)
     };
     exchanges(view).any(would_gain).then_some(Obstacle::NoSpace)
 }
@@ -145,7 +148,7 @@ pub(crate) fn excess(view: &View) -> u64 {
 }
 
 /// The next transfers, which share no disks. `exhausted` are groups from which nothing can be moved.
-pub(crate) fn transfers<'a>(view: &'a View, exhausted: &BTreeSet<types::GroupId>) -> Vec<Transfer<'a>> {
+pub(crate) fn transfers<'a>(view: &'a View, exhausted: &BTreeSet<GroupId>) -> Vec<Transfer<'a>> {
     if spread(view) <= STOP { Vec::new() } else { transfers_above(view, STOP, exhausted) }
 }
 
@@ -170,22 +173,32 @@ struct Exchange<'a> {
     takers: Vec<(f64, &'a GroupView)>,
 }
 
-/// Divides the groups by their redundancy, their pinned node and the classes of their disks.
+/// What the groups of one [`Exchange`] have in common: their redundancy, their pinned node and the classes of their disks.
+fn kind(view: &View, group: &GroupView) -> (Redundancy, Option<usize>, Vec<Option<DeviceClass>>) {
+    let mut classes: Vec<_> = group.disks().map(|disk| balanced_class(view, &view.disks[disk])).collect();
+    classes.sort_unstable();
+    (group.redundancy(), view.pinned_node(group), classes)
+}
+
+/// Whether an open group could stand in for the target of a transfer out of `from`.
+pub(crate) fn may_transfer(view: &View, from: &GroupView, to: &GroupView) -> bool {
+    with_load(view, from).0 - with_load(view, to).0 > STOP
+        && is_steady(view, to)
+        && view.misplaced_slot(to).is_none()
+        && kind(view, from) == kind(view, to)
+}
+
+/// Divides the groups by their [`kind`].
 fn exchanges(view: &View) -> impl Iterator<Item = Exchange<'_>> {
-    let key = |group: &GroupView| {
-        let mut classes: Vec<_> = group.disks().map(|disk| balanced_class(view, &view.disks[disk])).collect();
-        classes.sort_unstable();
-        (group.redundancy(), view.pinned_node(group), classes)
-    };
     let mut all: BTreeMap<_, Exchange<'_>> = BTreeMap::new();
     for group in view.groups.iter().filter(|group| has_movable_data(view, group)) {
-        all.entry(key(group)).or_default().givers.push(with_load(view, group));
+        all.entry(kind(view, group)).or_default().givers.push(with_load(view, group));
     }
     let pinned = (!view.strict_nodes.is_empty()).then_some(Redundancy::copies(1));
     let schemes: BTreeSet<Redundancy> = view.schemes.iter().copied().chain(pinned).collect();
     let open = schemes.into_iter().flat_map(|scheme| open_groups(view, scheme));
     for group in open.filter(|group| is_steady(view, group) && view.misplaced_slot(group).is_none()) {
-        all.entry(key(group)).or_default().takers.push(with_load(view, group));
+        all.entry(kind(view, group)).or_default().takers.push(with_load(view, group));
     }
     all.into_values().map(|mut exchange| {
         exchange.givers.sort_by(|a, b| b.0.total_cmp(&a.0));
@@ -194,11 +207,7 @@ fn exchanges(view: &View) -> impl Iterator<Item = Exchange<'_>> {
     })
 }
 
-fn transfers_above<'a>(
-    view: &'a View,
-    gain_min: f64,
-    exhausted: &BTreeSet<types::GroupId>,
-) -> Vec<Transfer<'a>> {
+fn transfers_above<'a>(view: &'a View, gain_min: f64, exhausted: &BTreeSet<GroupId>) -> Vec<Transfer<'a>> {
     let (mut transfers, mut busy) = (Vec::new(), BTreeSet::new());
     for Exchange { givers, takers } in exchanges(view) {
         for (high, from) in givers {
@@ -248,7 +257,7 @@ pub(crate) fn slot_move(view: &View) -> Option<SlotMove<'_>> {
 /// A disk's fill ratio once it has deleted the leftover data of slots that moved away.
 fn fullness_without_strays(view: &View, at: usize) -> f64 {
     let disk = &view.disks[at];
-    let is_lost = |id: types::GroupId| view.find_group(id).is_some_and(|group| !group.has_disk(at));
+    let is_lost = |id: GroupId| view.find_group(id).is_some_and(|group| !group.has_disk(at));
     let usage = disk.usage.iter().flat_map(|usage| usage.iter());
     let strays: u64 = usage.filter(|(id, _)| is_lost(**id)).map(|(_, bytes)| bytes).sum();
     disk.used().saturating_sub(strays) as f64 / disk.space.total.max(1) as f64
@@ -269,12 +278,12 @@ fn closed_max(view: &View) -> usize {
 }
 
 /// Whether closed groups have piled up, and can be merged.
-pub(crate) fn has_too_many_closed(view: &View) -> bool {
-    closed_with_data(view).count() > closed_max(view) && merge(view, &BTreeSet::new()).is_some()
+pub(crate) fn has_too_many_closed(view: &View, held: &BTreeSet<GroupId>) -> bool {
+    closed_with_data(view).count() > closed_max(view) && merge(view, held).is_some()
 }
 
 /// The transfer that empties the smallest closed group. Returns `None` once closed groups are down to half their limit.
-pub(crate) fn merge<'a>(view: &'a View, exhausted: &BTreeSet<types::GroupId>) -> Option<Transfer<'a>> {
+pub(crate) fn merge<'a>(view: &'a View, exhausted: &BTreeSet<GroupId>) -> Option<Transfer<'a>> {
     if closed_with_data(view).count() <= closed_max(view) / 2 {
         return None;
     }

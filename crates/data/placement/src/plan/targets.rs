@@ -179,8 +179,7 @@ pub(crate) fn open_groups(view: &View, scheme: Redundancy) -> impl Iterator<Item
 
 /// The [`open_groups`] that have room, each with the bytes that it can take.
 pub(crate) fn receiving_groups(view: &View, scheme: Redundancy) -> impl Iterator<Item = (&GroupView, u64)> {
-    let room = |group: &GroupView| group.disks().map(|disk| view.disks[disk].room()).min().unwrap_or(0);
-    open_groups(view, scheme).map(move |group| (group, room(group))).filter(|(_, room)| *room > 0)
+    open_groups(view, scheme).map(move |group| (group, room(view, group))).filter(|(_, room)| *room > 0)
 }
 
 /// The bytes that a group can take at once, or 0 if an extent may not fit. `frees` are the disks on which the relocation
@@ -235,28 +234,28 @@ pub(crate) fn best_substitute<'a>(view: &'a View, from: &GroupView) -> Option<(&
     substitutes.min_by_key(|(group, _)| rank(view, group))
 }
 
-/// The best of the [`receiving_groups`] that are not pinned: on nodes that stay, and with the emptiest disks.
-pub(crate) fn best_group(view: &View, scheme: Redundancy) -> Option<(&GroupView, u64)> {
-    receiving_groups(view, scheme)
-        .filter(|(group, _)| !group.place.is_pinned)
-        .min_by_key(|(group, _)| rank(view, group))
-}
-
-/// The best receiving groups that share no disk, best first.
-pub(crate) fn best_groups(view: &View, scheme: Redundancy, most: usize) -> Vec<(&GroupView, u64)> {
-    let mut groups: Vec<(&GroupView, u64)> =
-        receiving_groups(view, scheme).filter(|(group, _)| !group.place.is_pinned).collect();
-    groups.sort_by_cached_key(|(group, _)| rank(view, group));
+/// The first `most` of these groups that have room and share no disk, each with the bytes that it can take.
+pub(crate) fn first_apart<'a>(
+    view: &View,
+    groups: &[&'a GroupView],
+    most: usize,
+) -> Vec<(&'a GroupView, u64)> {
     let mut busy = BTreeSet::new();
-    groups.retain(|(group, _)| {
-        let is_free = busy.len() < most * scheme.width() && group.disks().all(|disk| !busy.contains(&disk));
+    let is_free = |(group, room): &(&GroupView, u64)| {
+        let is_free = *room > 0 && group.disks().all(|disk| !busy.contains(&disk));
         busy.extend(group.disks().filter(|_| is_free));
         is_free
-    });
-    groups
+    };
+    groups.iter().map(|group| (*group, room(view, group))).filter(is_free).take(most).collect()
 }
 
-fn rank(view: &View, group: &GroupView) -> (usize, Option<u64>, u64) {
+/// The bytes that a group can take.
+pub(crate) fn room(view: &View, group: &GroupView) -> u64 {
+    group.disks().map(|disk| view.disks[disk].room()).min().unwrap_or(0)
+}
+
+/// Orders the groups that may receive extents: first those on nodes that stay, then those with the emptiest disks.
+pub(crate) fn rank(view: &View, group: &GroupView) -> (usize, Option<u64>, u64) {
     let disks = || group.disks().map(|disk| &view.disks[disk]);
     let fullness = || disks().map(|disk| (disk.fullness(disk.incoming) * 1e6) as u64);
     (disks().filter(|disk| !view.is_in_use(disk)).count(), fullness().max(), fullness().sum())

@@ -1,7 +1,11 @@
-//! Decides where an extent belongs: on the disks, in the bucket, or in both.
+//! Decides where an extent belongs: on the disks, in the bucket, or in both; and how cold data is stored on the disks.
 
+use extents::Rule;
 use heat::Temperature;
-use types::Tier;
+use types::{DeviceClass, Redundancy, Tier};
+
+use crate::extent_policy::ExtentPolicy;
+use crate::view::GroupView;
 
 /// Where an extent is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,7 +25,7 @@ pub(crate) enum Move {
     Recall,
     /// Drop the extent's reference to its copy in the bucket.
     Detach,
-    /// Convert the extent to the volume's cold redundancy. `Reheat` converts it back.
+    /// Give the extent the volume's cold redundancy and cold class. `Reheat` undoes that.
     Cool,
     Reheat,
 }
@@ -47,6 +51,32 @@ pub(crate) fn decide(
         (Tier::Tier, Place::Bucket, Temperature::Hot) if leaves_up_to == Temperature::Cold => {
             Some(Move::Recall)
         }
+        // New data that did not fit on its own class may be in the cold one.
+        (Tier::Tier, Place::Disks | Place::Both, Temperature::Hot) => Some(Move::Reheat),
         _ => None,
     }
+}
+
+/// The rules under which an extent that cools or reheats leaves `from`, best first. There are none if it has the redundancy
+/// `scheme` and the right class already.
+pub(crate) fn rules_after(
+    step: Move,
+    policy: &ExtentPolicy,
+    from: &GroupView,
+    scheme: Redundancy,
+) -> Vec<Rule> {
+    let classes: Vec<DeviceClass> = match (step, policy.is_cold(&from.place), policy.class()) {
+        (Move::Cool, false, _) => policy.cold_class.into_iter().collect(),
+        (Move::Reheat, true, Some(class)) if policy.cold_class != Some(class) => vec![class],
+        // A volume that may use any disk returns to any class that is faster.
+        (Move::Reheat, true, None) => {
+            DeviceClass::ALL.into_iter().rev().filter(|class| Some(*class) < policy.cold_class).collect()
+        }
+        _ => Vec::new(),
+    };
+    let mut rules: Vec<Rule> = classes.into_iter().map(|class| policy.rule(scheme, Some(class))).collect();
+    if from.redundancy() != scheme {
+        rules.extend(policy.required_rules(scheme, Some(&from.place)));
+    }
+    rules
 }

@@ -12,8 +12,10 @@ use store::Source;
 use types::{FragmentId, Redundancy};
 
 use crate::copies;
+use crate::destinations::Destinations;
 use crate::driver::{Driver, DriverError};
-use crate::plan::targets::{best_group, roomiest_group};
+use crate::extent_policy::ExtentPolicies;
+use crate::plan::targets::{room, roomiest_group};
 use crate::relocate::{Relocator, footprint};
 use crate::view::{GroupView, View};
 
@@ -40,13 +42,14 @@ pub(super) async fn rehome(
     let wanted = || driver.scheme_for(&row).unwrap_or(Redundancy::copies(driver.default_copies()));
     let own = home.map_or_else(wanted, GroupView::redundancy);
     let has_room = |(group, room): (&GroupView, u64)| footprint(&row, group.redundancy()) <= room;
-    let is_roomy = best_group(&view, own).is_some_and(has_room);
+    let is_roomy = best_group(driver, &view, &row, own).is_some();
     let scheme = if !is_roomy && may_keep(&view, home, &row, own, found).await { found } else { own };
     if scheme != own && driver.hints().found_schemes.insert(scheme) {
         driver.provide(scheme).await?;
         view = driver.view();
     }
-    let to = if is_roomy { best_group(&view, own) } else { roomiest_group(&view, scheme, |_| true) };
+    let to =
+        if is_roomy { best_group(driver, &view, &row, own) } else { roomiest_group(&view, scheme, |_| true) };
     // Each of the extent's strays gets here.
     let share = u64::from(row.stored_len).div_ceil(sources.len() as u64);
     let Some((to, _)) = to.filter(|to| has_room(*to)) else {
@@ -65,6 +68,21 @@ pub(super) async fn rehome(
         _ => unplaced.deferred += 1,
     }
     Ok(())
+}
+
+/// The best group that has room for an extent, and that room. Finding the data a home goes before its placement.
+fn best_group<'a>(
+    driver: &Driver,
+    view: &'a View,
+    row: &ExtentRow,
+    scheme: Redundancy,
+) -> Option<(&'a GroupView, u64)> {
+    let (policy, mut destinations) = (ExtentPolicies::new(driver).of(row), Destinations::new(view));
+    let rules = policy.required_rules(scheme, view.find_group(row.group).map(|home| &home.place));
+    rules.into_iter().chain([policy.last_resort(scheme)]).find_map(|rule| {
+        let favored = destinations.favored(&rule);
+        favored.iter().map(|to| (*to, room(view, to))).find(|(_, room)| footprint(row, scheme) <= *room)
+    })
 }
 
 /// The redundancy of which these are the fragments, or `None` if they are too few to be read.

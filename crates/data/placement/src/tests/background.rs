@@ -17,6 +17,7 @@ const PACE: Pace = Pace {
     between_steps: Duration::ZERO,
     yields: 1,
     after_failure: Duration::from_millis(1),
+    follow_after: Duration::from_secs(300),
 };
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {

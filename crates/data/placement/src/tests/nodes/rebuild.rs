@@ -29,6 +29,7 @@ const PACE: Pace = Pace {
     between_steps: Duration::ZERO,
     yields: 3,
     after_failure: Duration::ZERO,
+    follow_after: SECOND,
 };
 
 /// A disk on which each copy waits for a permit.

@@ -1,0 +1,131 @@
+//! Where a volume's data is, and what an outage of some disks means for it.
+//!
+//! A check counts the bytes of a volume in each group, and remembers the groups. When disks fail, a volume's condition then follows
+//! from its groups at once, long before a large cluster has been checked again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use extents::{Group, Slot, find_group};
+use namespace::{ExtentRow, SlotState};
+use status::damage::Condition;
+use status::location::{DataLocation, NodeShare};
+use store::DiskId;
+use types::{DeviceClass, GroupId, VolumeLocality};
+
+use crate::driver::Driver;
+use crate::extent_policy::{ExtentPolicies, Misplaced};
+
+/// The most nodes that are named as away.
+const AWAY_MAX: usize = 8;
+
+/// The node and the class of each disk. On one machine, the node is empty.
+pub(super) type Disks = BTreeMap<DiskId, (String, Option<DeviceClass>)>;
+
+pub(super) fn disks(driver: &Driver) -> Disks {
+    let view = driver.view();
+    let node = |at: Option<usize>| at.filter(|_| view.is_cluster).map(|at| view.nodes[at].name.clone());
+    view.disks.iter().map(|disk| (disk.id, (node(disk.node).unwrap_or_default(), disk.class))).collect()
+}
+
+/// The sums over the extents that a volume has written.
+#[derive(Default)]
+pub(super) struct Usage {
+    /// The bytes on each disk of each group.
+    groups: BTreeMap<GroupId, u64>,
+    wrong_class_bytes: u64,
+    remote_bytes: u64,
+}
+
+impl Usage {
+    /// Adds extents, and reports the misplaced ones to the jobs.
+    pub(super) fn add(&mut self, driver: &Driver, rows: &[ExtentRow]) {
+        let (groups, mut policies) = (driver.snapshot(), ExtentPolicies::new(driver));
+        for row in rows.iter().filter(|row| !row.is_offloaded()) {
+            let Some(group) = find_group(&groups, row.group) else { continue };
+            *self.groups.entry(group.id).or_default() +=
+                u64::from(group.redundancy().fragment_len(row.stored_len));
+            match policies.report(row, group) {
+                Some(Misplaced::Class) => self.wrong_class_bytes += u64::from(row.stored_len),
+                // A narrow volume with one copy may outgrow its node. It has not asked for locality.
+                Some(_) if policies.of(row).locality != VolumeLocality::None => {
+                    self.remote_bytes += u64::from(row.stored_len);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        self.groups.keys().copied().collect()
+    }
+
+    pub(super) fn location(&self, driver: &Driver, disks: &Disks) -> DataLocation {
+        let (groups, mut on_disks) = (driver.snapshot(), BTreeMap::<DiskId, u64>::new());
+        for (id, bytes) in &self.groups {
+            for (_, slot) in find_group(&groups, *id).into_iter().flat_map(Group::present) {
+                *on_disks.entry(slot.disk).or_default() += bytes;
+            }
+        }
+        let shares = on_disks.into_iter().map(|(disk, bytes)| {
+            let (node, class) = disks.get(&disk).cloned().unwrap_or_default();
+            NodeShare { node, class: class.map(|class| class.to_string()), bytes }
+        });
+        let (wrong_class_bytes, remote_bytes) = (self.wrong_class_bytes, self.remote_bytes);
+        DataLocation { wrong_class_bytes, remote_bytes, ..DataLocation::of(shares) }
+    }
+}
+
+/// What does not work in the cluster.
+#[derive(Default)]
+pub(super) struct Outage {
+    /// The groups that lack a copy, each with whether it can be read, and with its disks that do not work.
+    groups: BTreeMap<GroupId, (bool, Vec<DiskId>)>,
+    /// The nodes that have a working pinned group.
+    pinned_nodes: BTreeSet<Arc<str>>,
+}
+
+/// What an [`Outage`] means for one volume.
+pub(super) struct Impact {
+    /// The worst that its groups allow. Its extents may be better off: they may be in the bucket too, or deleted by now.
+    pub(super) condition: Condition,
+    pub(super) away_nodes: Vec<String>,
+}
+
+impl Outage {
+    pub(super) fn of(groups: &[Group]) -> Outage {
+        let works = |slot: &Slot| slot.store.as_ref().is_some_and(|store| !store.has_failed());
+        let mut outage = Outage::default();
+        for group in groups {
+            let complete =
+                group.slots.iter().filter(|slot| slot.state == SlotState::In && works(slot)).count();
+            if complete < group.slots.len() {
+                let away = group.slots.iter().filter(|slot| !works(slot)).map(|slot| slot.disk);
+                outage.groups.insert(group.id, (complete >= usize::from(group.needed), away.collect()));
+            } else if group.place.is_pinned {
+                outage.pinned_nodes.extend(group.place.nodes.iter().cloned());
+            }
+        }
+        outage
+    }
+
+    /// Whether a strict volume on this node can neither be read nor written.
+    pub(super) fn lacks_node(&self, node: &str) -> bool {
+        !self.pinned_nodes.contains(node)
+    }
+
+    /// The impact on a volume that has data in these groups.
+    pub(super) fn impact<'a>(&self, groups: impl Iterator<Item = &'a GroupId>, disks: &Disks) -> Impact {
+        let (mut condition, mut nodes) = (Condition::Healthy, BTreeSet::new());
+        for (is_readable, away) in
+            groups.take_while(|_| !self.groups.is_empty()).filter_map(|id| self.groups.get(id))
+        {
+            if condition != Condition::Unavailable {
+                condition = if *is_readable { Condition::Degraded } else { Condition::Unavailable };
+            }
+            nodes.extend(away.iter().filter_map(|disk| disks.get(disk)).map(|(node, _)| node));
+        }
+        let away_nodes = nodes.into_iter().filter(|node| !node.is_empty()).take(AWAY_MAX).cloned().collect();
+        Impact { condition, away_nodes }
+    }
+}

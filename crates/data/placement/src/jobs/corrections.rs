@@ -1,0 +1,129 @@
+//! Starts placement jobs that nobody has asked for: for volumes that have followed their mounts, and for misplaced data.
+//!
+//! The sweep and the monitor report samples of misplaced extents. A job starts only if such an extent could be moved now with some
+//! room to spare, so a class or a node that stays full starts none.
+
+use namespace::ExtentRow;
+use status::admin::JobState;
+use types::{VolumeId, VolumeLocality};
+
+use super::Jobs;
+use super::placement::{better_group, explain};
+use crate::destinations::Destinations;
+use crate::driver::{BY_CLUSTER, DriverError};
+use crate::extent_policy::{ExtentPolicies, Misplaced};
+use crate::records::{Goal, Job};
+use crate::view::View;
+
+/// The cluster starts no placement job while this many are running.
+const RUNNING_MAX: usize = 8;
+
+/// The samples that one step examines.
+const SAMPLES_PER_STEP: usize = 64;
+
+/// The percentage of a disk that must be free beyond what a job leaves free. Otherwise each deleted file would start a job.
+const MARGIN_PERCENT: u64 = 5;
+
+/// Seconds without a correction after the volume's last job was canceled, or was a correction that failed to move anything.
+const AFTER_CANCEL: u64 = 86_400;
+const AFTER_FAILURE: u64 = 3_600;
+
+impl Jobs {
+    pub(super) async fn start_placements(&mut self, view: &View) -> Result<(), DriverError> {
+        while self.may_start()
+            && let Some(volume) = self.placement.followers.first().copied()
+        {
+            self.start_for(volume, "the volume has followed its mount to another node").await?;
+            self.placement.followers.remove(&volume);
+        }
+        if self.placement.samples.is_empty() {
+            self.placement.samples = std::mem::take(&mut self.driver.hints().misplaced);
+            let with_obstacles = Vec::from_iter(self.driver.hints().obstacles.keys().copied());
+            for volume in with_obstacles {
+                if !self.driver.schemes().volumes.contains_key(&volume) {
+                    self.driver.hints().obstacles.remove(&volume);
+                }
+            }
+        }
+        for _ in 0..SAMPLES_PER_STEP {
+            if self.placement.samples.is_empty() || !self.may_start() {
+                break;
+            }
+            if let Some((_, row)) = self.placement.samples.pop_first()
+                && self.needs_job(view, &row).await?
+            {
+                self.start_for(row.id.volume, "some data is not where its policy wants it").await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn may_start(&self) -> bool {
+        let is_placing = |job: &&Job| job.is_running() && matches!(job.goal, Goal::Placement { .. });
+        self.driver.records().active_jobs().filter(is_placing).count() < RUNNING_MAX
+    }
+
+    /// Whether a job should start because of this extent. If there is no room for it, that is noted for the volume's status.
+    async fn needs_job(&self, view: &View, sample: &ExtentRow) -> Result<bool, DriverError> {
+        let (driver, volume) = (&self.driver, sample.id.volume);
+        let is_busy = driver.records().active_jobs().any(|job| job.goal.moved_volume() == Some(volume));
+        if is_busy || !driver.service().is_reachable(volume) {
+            return Ok(false);
+        }
+        // A job may have moved it since it was reported.
+        let rows = crate::copies::live_rows(driver.service(), [sample.id].into_iter()).await?;
+        let Some(row) = rows.get(&sample.id) else { return Ok(false) };
+        let Some(from) = view.find_group(row.group).filter(|from| !view.is_stranded(from)) else {
+            return Ok(false);
+        };
+        let policy = ExtentPolicies::new(driver).of(row);
+        let Some(why) = policy.misplaced(from.redundancy(), &from.place) else { return Ok(false) };
+        // Shared mounts write to their own nodes, and so does an exclusive one that the volume has yet to follow.
+        let is_mounted_at_home = self.follow.mounted.get(&volume).map(String::as_str) == policy.home();
+        if why == Misplaced::Home && policy.locality == VolumeLocality::Preferred && !is_mounted_at_home {
+            driver.hints().obstacles.remove(&volume);
+            return Ok(false);
+        }
+        let to = better_group(
+            view,
+            &mut Destinations::new(view),
+            (row, from),
+            (&policy, Some(why)),
+            MARGIN_PERCENT,
+        );
+        let obstacle =
+            if to.is_some() { self.pause_after_last_job(volume) } else { Some(explain(&policy, Some(why))) };
+        let Some(obstacle) = obstacle else { return Ok(true) };
+        driver.hints().obstacles.insert(volume, obstacle);
+        Ok(false)
+    }
+
+    /// Why the volume's last placement job holds back another one, if it does.
+    fn pause_after_last_job(&self, volume: VolumeId) -> Option<String> {
+        let (wall, records) = (self.driver.wall(), self.driver.records());
+        let is_own = |job: &&Job| matches!(job.goal, Goal::Placement { volume: id, .. } if id == volume.0);
+        let last = &records.jobs.values().rfind(is_own)?.report;
+        let (first, end) = (last.history.first()?, last.history.last()?);
+        let (pause, what) = match last.state {
+            JobState::Canceled => (AFTER_CANCEL, "was canceled; another one starts a day later"),
+            _ if first.by == BY_CLUSTER && last.done_bytes == 0 && last.state == JobState::Failed => {
+                (AFTER_FAILURE, "could not move it; another one starts an hour later")
+            }
+            _ => return None,
+        };
+        (wall.abs_diff(end.at) < pause).then(|| format!("job {} {what}", last.id))
+    }
+
+    /// Starts a job, unless the volume is gone. One that is active already notices a change of the options by itself.
+    async fn start_for(&self, volume: VolumeId, reason: &str) -> Result<(), DriverError> {
+        let Some(info) = self.driver.volume_with_data(volume).await? else { return Ok(()) };
+        let _changing = self.driver.lock_changes().await;
+        let is_own = |job: &Job| matches!(job.goal, Goal::Placement { volume: id, .. } if id == volume.0);
+        if !self.driver.records().active_jobs().any(is_own) {
+            let (name, started) =
+                (String::from_utf8_lossy(&info.name), (BY_CLUSTER, format!("started: {reason}")));
+            self.driver.start_placement((volume, &name), false, info.used, started).await?;
+        }
+        Ok(())
+    }
+}
