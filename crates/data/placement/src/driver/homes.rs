@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use extents::Room;
+use extents::{Room, Rule};
 use namespace::PlacementChange;
 use status::admin::NodeState;
 use store::Space;
 use types::{DeviceClass, Errno, VolumeId, VolumeLocality, VolumeOptions};
 
 use super::{Driver, DriverError};
+use crate::destinations::Destinations;
 use crate::view::{DiskView, View};
 
 /// A new volume avoids the nodes of this many volumes before it.
@@ -27,6 +28,12 @@ fn needs_home(options: &VolumeOptions) -> bool {
 
 fn suits(disk: &DiskView, class: Option<DeviceClass>) -> bool {
     class.is_none() || class == disk.class
+}
+
+/// Whether the option `node` can hold this name.
+fn is_valid(name: &str) -> bool {
+    let mut options = VolumeOptions::default();
+    options.set(VolumeOptions::NODE, name).is_ok() && options.node() == Some(name)
 }
 
 /// Whether a node can stay a volume's home. It can while it is away, because its data may return with it.
@@ -59,62 +66,10 @@ impl Driver {
         if !needs_home(options) || options.node().is_some() {
             return;
         }
-        let view = self.view();
-        if let Some(home) = self.next_home(&view, options.device_class(), &mut self.count_homes()) {
-            options.set(VolumeOptions::NODE, &home).expect("only valid names are chosen");
-        }
-    }
-
-    /// Records a node for the volumes that have none, or whose node has left. The monitor and the sweep then find
-    /// the data that has to follow. The caller holds `changing`.
-    pub(super) async fn record_homes(&self, view: &View) -> Result<(), DriverError> {
-        if !view.is_settled {
-            return Ok(());
-        }
-        let disks = view.disks_by_node();
-        let homeless = |(volume, options): (&VolumeId, &VolumeOptions)| {
-            let (class, node) =
-                (options.device_class(), options.node().and_then(|node| view.find_node(node)));
-            let has_home = node.is_some_and(|node| can_stay(view, &disks[node], class));
-            (needs_home(options) && !has_home).then_some((*volume, class))
-        };
-        let homeless: Vec<_> = self.schemes().volumes.iter().filter_map(homeless).collect();
-        if homeless.is_empty() {
-            return Ok(());
-        }
-        let (mut homes, mut left) = (self.count_homes(), PER_ROUND);
-        for (volume, class) in homeless {
-            if left == 0 || !self.service().is_reachable(volume) {
-                continue;
-            }
-            let Some(home) = self.next_home(view, class, &mut homes) else { continue };
-            left -= 1;
-            let changes = vec![(VolumeOptions::NODE.into(), home.clone().into_bytes())];
-            match self.change(PlacementChange::SetOptions { volume, changes }).await {
-                Err(DriverError::Refused(Errno::ENOENT)) => continue,
-                done => done?,
-            }
-            tracing::info!(%volume, node = home, "a volume with one copy has a new node");
-        }
-        Ok(())
-    }
-
-    /// The number of volumes that lie on each node.
-    fn count_homes(&self) -> BTreeMap<String, u64> {
-        let mut homes = BTreeMap::new();
+        let (view, class, mut homes) = (self.view(), options.device_class(), BTreeMap::new());
         for home in self.schemes().volumes.values().filter_map(VolumeOptions::home) {
             *homes.entry(home.to_owned()).or_default() += 1;
         }
-        homes
-    }
-
-    /// Chooses the node of one more volume, and counts it in `homes`.
-    fn next_home(
-        &self,
-        view: &View,
-        class: Option<DeviceClass>,
-        homes: &mut BTreeMap<String, u64>,
-    ) -> Option<String> {
         let mut spaces = vec![Space::default(); view.nodes.len()];
         for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && suits(disk, class))
         {
@@ -122,19 +77,45 @@ impl Driver {
             spaces[node].total += disk.space.total;
             spaces[node].free += disk.space.free;
         }
-        let is_valid = |name: &str| {
-            let mut options = VolumeOptions::default();
-            options.set(VolumeOptions::NODE, name).is_ok() && options.node() == Some(name)
-        };
         let nodes = view.nodes.iter().map(|node| node.name.as_str()).zip(spaces);
         let recent = &mut self.hints().recent_homes;
-        let home = choose(nodes.filter(|(name, _)| is_valid(name)), homes, recent)?.to_owned();
-        recent.push_back(home.clone());
+        let Some(home) = choose(nodes.filter(|(name, _)| is_valid(name)), &homes, recent) else { return };
+        options.set(VolumeOptions::NODE, home).expect("the name is valid");
+        recent.push_back(home.to_owned());
         if recent.len() > RECENT {
             recent.pop_front();
         }
-        *homes.entry(home.clone()).or_default() += 1;
-        Some(home)
+    }
+
+    /// Records a node for existing volumes that have none, or whose node has left. It is the one that the rule picks, because writers
+    /// and drains have already taken data there. The caller holds `changing`.
+    pub(super) async fn record_homes(&self, view: &View) -> Result<(), DriverError> {
+        if !view.is_settled {
+            return Ok(());
+        }
+        let disks = view.disks_by_node();
+        let homeless = |(volume, options): (&VolumeId, &VolumeOptions)| {
+            let node = options.node().and_then(|node| view.find_node(node));
+            let has_home = node.is_some_and(|node| can_stay(view, &disks[node], options.device_class()));
+            (needs_home(options) && !has_home).then(|| Rule::of(*volume, options, (None, None), 0))
+        };
+        let mut rules: Vec<Rule> = self.schemes().volumes.iter().filter_map(homeless).collect();
+        rules.retain(|rule| self.service().is_reachable(rule.likes.volume));
+        let with_home = |rule: &Rule| {
+            let home = Destinations::new(view).favored(rule).first()?.place.nodes.first()?.to_string();
+            is_valid(&home).then_some((rule.likes.volume, home))
+        };
+        let homes: Vec<_> = rules.iter().filter_map(with_home).take(PER_ROUND).collect();
+        for (volume, home) in homes {
+            let changes = vec![(VolumeOptions::NODE.into(), home.clone().into_bytes())];
+            match self.change(PlacementChange::SetOptions { volume, changes }).await {
+                Err(DriverError::Refused(Errno::ENOENT)) => continue,
+                done => done?,
+            }
+            tracing::info!(%volume, node = home, "a volume with one copy has a new node");
+            self.hints().wrong_redundancy.insert(volume);
+        }
+        Ok(())
     }
 }
 
