@@ -113,7 +113,6 @@ impl Driver {
                 done => done?,
             }
             tracing::info!(%volume, node = home, "a volume with one copy has a new node");
-            self.hints().wrong_redundancy.insert(volume);
         }
         Ok(())
     }

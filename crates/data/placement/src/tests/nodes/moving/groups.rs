@@ -277,6 +277,31 @@ async fn new_volumes_are_narrow_unless_they_or_an_old_client_object() {
 }
 
 #[tokio::test]
+async fn a_narrow_volume_with_one_copy_keeps_its_node_until_that_is_drained() {
+    let (mut nodes, mut volumes) = (cluster(&[10, 11, 20, 21, 30, 31]).await, Vec::new());
+    for node in ["node1", "node2", "node3"] {
+        let volume = create(&nodes, node, "redundancy=replica:1").await.expect("created");
+        assert_eq!(options_of(&nodes, volume).await.home(), Some(node));
+        volumes.push(volume);
+    }
+    let holders =
+        |nodes: &Nodes| BTreeSet::from_iter(used(nodes).into_iter().map(|disk| format!("node{}", disk / 10)));
+    write(&nodes, volumes[0], "a").await;
+    add(&mut nodes, 40, 64 << 30).await;
+    nodes.run(3 * SECOND).await;
+    write(&nodes, volumes[0], "b").await;
+    assert_eq!(Vec::from_iter(holders(&nodes)), ["node1"]);
+
+    nodes.drain(1).await;
+    for _ in 0..3 {
+        nodes.run(20 * SECOND).await;
+    }
+    let options = options_of(&nodes, volumes[0]).await;
+    let home = options.home().filter(|home| *home != "node1").expect("a new node");
+    assert_eq!(Vec::from_iter(holders(&nodes)), [home]);
+}
+
+#[tokio::test]
 async fn strict_data_moves_only_within_its_node() {
     let mut nodes = cluster(&[10, 20]).await;
     create(&nodes, "shared", "redundancy=replica:1").await.expect("created");
