@@ -44,6 +44,10 @@ impl Demand {
     /// Adds all that a volume may write with. `default` is its redundancy if it sets none.
     pub(crate) fn add_volume(&mut self, options: &VolumeOptions, default: Redundancy) {
         if let Some(node) = strict_node(options) {
+            // A clone may ask for more copies of the data that it shares. Those cannot be pinned.
+            for scheme in options.paths.schemes.iter().copied().filter(|scheme| scheme.width() > 1) {
+                options.classes().for_each(|class| self.add_pool(Pool { scheme, class }));
+            }
             return self.strict.extend(options.classes().map(|class| (node.to_owned(), class)));
         }
         let cold_class = options.cold_device_class();

@@ -4,6 +4,7 @@ mod policies;
 
 mod full;
 mod groups;
+mod placed;
 mod readability;
 mod restore;
 mod stretch;

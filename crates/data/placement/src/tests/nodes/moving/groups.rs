@@ -19,13 +19,13 @@ use crate::tests::CRED;
 use crate::{GroupProvisioner, Unplaceable};
 
 /// Options from words such as `spread=wide`.
-fn words(text: &str) -> BTreeMap<String, String> {
+pub(super) fn words(text: &str) -> BTreeMap<String, String> {
     let pairs = text.split(' ').filter_map(|word| word.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// A cluster at level 2 without volumes. The first disk of each node is an SSD, and the others are hard disks.
-async fn cluster(disks: &[u8]) -> Nodes {
+pub(super) async fn cluster(disks: &[u8]) -> Nodes {
     let mut nodes = Nodes::new(1, &[]).await;
     purge(&nodes, nodes.cluster.volume);
     nodes.driver.raise_level(2).await.expect("raised");
@@ -37,12 +37,12 @@ async fn cluster(disks: &[u8]) -> Nodes {
     nodes
 }
 
-async fn add(nodes: &mut Nodes, disk: u8, bytes: u64) {
+pub(super) async fn add(nodes: &mut Nodes, disk: u8, bytes: u64) {
     nodes.driver.note_class(id(disk), if disk.is_multiple_of(10) { Ssd } else { Hdd }, false);
     nodes.add(disk, bytes).await;
 }
 
-async fn create(nodes: &Nodes, name: &str, text: &str) -> Result<VolumeId, Option<Unplaceable>> {
+pub(super) async fn create(nodes: &Nodes, name: &str, text: &str) -> Result<VolumeId, Option<Unplaceable>> {
     let mut options = VolumeOptions::default();
     words(text).iter().for_each(|(name, value)| options.set(name, value).expect("a valid option"));
     let command = Command::CreateWithOptions {
@@ -61,7 +61,7 @@ async fn create(nodes: &Nodes, name: &str, text: &str) -> Result<VolumeId, Optio
     }
 }
 
-async fn options_of(nodes: &Nodes, volume: VolumeId) -> VolumeOptions {
+pub(super) async fn options_of(nodes: &Nodes, volume: VolumeId) -> VolumeOptions {
     match nodes.cluster.service().read(Query::Volume { volume }).await {
         Ok(Answer::Volume(volume)) => volume.options,
         other => panic!("{other:?}"),
@@ -93,7 +93,7 @@ fn purge(nodes: &Nodes, volume: VolumeId) {
 }
 
 /// The disks that have fragments.
-fn used(nodes: &Nodes) -> Vec<u8> {
+pub(super) fn used(nodes: &Nodes) -> Vec<u8> {
     nodes.disks.iter().filter(|(_, store)| store.fragments() > 0).map(|(disk, _)| *disk).collect()
 }
 
