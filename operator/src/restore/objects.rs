@@ -200,12 +200,6 @@ fn place(spec: &mut VolumeSpec, source: &BackedUpVolume, choices: &Choices) -> a
             choices.node.is_none(),
             "--node needs a StorageClass with strict locality; choose one with --storage-class"
         );
-        // The claim's class decides, and the node in the backup may be of another cluster.
-        for option in [VolumeOptions::LOCALITY, VolumeOptions::NODE] {
-            if source.options.contains_key(VolumeOptions::NODE) && spec.fields.get(option).is_none() {
-                spec.fields.set(option, Some("none"));
-            }
-        }
         return Ok(());
     }
     ensure!(

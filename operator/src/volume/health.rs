@@ -61,7 +61,7 @@ fn advice(health: VolumeHealth) -> Option<&'static str> {
             Some("`kubectl holdfast status` shows whether the copies are being rebuilt")
         }
         VolumeHealth::Unavailable => Some(
-            "bring the node or disk back; `kubectl holdfast doctor` says what to do if it is gone for good",
+            "bring the node or disk back; if it is gone for good, restore a backup or let the application rebuild its data in a new claim",
         ),
         VolumeHealth::Lost => {
             Some("restore a backup, or delete the claim so that the application rebuilds its data")

@@ -60,12 +60,11 @@ runs_beside_new_data() { [ "$(node_of "$1")" != "$2" ] && fill "$1" 8 && lies_on
 replace_members() {
     local node=$1
     manual 'Replace a lost member' '[12]'
-    await were_told VolumeLost "$node"
-    were_told VolumeUnavailable "$node"
-    [ -z "$(told VolumeDegraded)" ]
     for pod in $(members_on "$node"); do
         claim=data-$pod
         manual 'Replace a lost member' 3
         await runs_beside_new_data "$pod" "$node"
     done
+    were_told VolumeUnavailable "$node"
+    [ -z "$(told VolumeDegraded)$(told VolumeLost)" ]
 }
