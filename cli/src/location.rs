@@ -59,7 +59,10 @@ pub(crate) fn notes(stored: &StoredData) -> Vec<String> {
     let Some(location) = &stored.location else { return notes };
     notes.extend(location.misplacement().map(|what| match (location.is_moving, &location.obstacle) {
         (true, _) => format!("{what}; a job is moving it, as `holdfast job list` shows"),
-        (false, Some(why)) => format!("{what}: {why}; it moves when there is room"),
+        (false, Some(why)) => format!("{what}: {why}"),
+        (false, None) if location.wrong_class_bytes == 0 => {
+            format!("{what}; it follows an exclusive mount that has been on one node for 5 minutes")
+        }
         (false, None) => format!("{what}; no job is moving it yet"),
     }));
     if location.inherited_bytes > 0 {

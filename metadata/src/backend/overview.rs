@@ -29,6 +29,8 @@ struct Copies {
     redundancy: Redundancy,
     /// The working disks that hold one.
     disks: Vec<Uuid>,
+    /// Whether it holds the data of strict volumes, which no drain moves.
+    is_pinned: bool,
 }
 
 impl Copies {
@@ -37,7 +39,7 @@ impl Copies {
             slot.state == SlotState::In && slot.store.as_ref().is_some_and(|store| !store.has_failed())
         };
         let disks = group.slots.iter().filter(is_held).map(|slot| Uuid::from_bytes(slot.disk.0)).collect();
-        Copies { redundancy: group.redundancy(), disks }
+        Copies { redundancy: group.redundancy(), disks, is_pinned: group.place.is_pinned }
     }
 }
 

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use status::admin::{FileFault, JobKind, Policy};
-use status::damage::StoredData;
+use status::damage::{Condition, StoredData};
 use status::members::{Member, MemberRole, MountStats, STALLED_SECONDS};
 use status::overview::{Claim, ClaimMount, Health};
 use status::problem::{self, Code, Problem};
+use status::text::listed;
 use status::volume::VolumeReport;
 use status::{Report, UpState};
-use types::Redundancy;
+use types::{Redundancy, VolumeOptions};
 
 use super::{Copies, is_down, partitions, verdict};
 use crate::backend::safety::share;
@@ -25,6 +26,39 @@ fn stored_problem(stored: &StoredData) -> Option<(Health, Problem)> {
             let message = "some of its data has a lower redundancy than its policy";
             (Health::Degraded, Problem::new(Code::BelowPolicy, message))
         }),
+    }
+}
+
+/// Data that stays on the wrong node or class.
+fn placement_problem(stored: &StoredData) -> Option<(Health, Problem)> {
+    let message = stored.location.as_ref().filter(|location| location.is_stuck())?.misplacement()?;
+    Some((Health::Degraded, Problem::new(Code::Misplaced, message)))
+}
+
+/// Narrows `guess`, which follows from all groups of a volume's redundancies, to the groups that the volume uses.
+///
+/// An outdated check may lack groups that were written since, so it does not clear a volume. The exception is the failure of a narrow
+/// or strict volume: most groups are not its own, and one lost node would make all such volumes fail until the next check.
+pub(super) fn narrowed(guess: Option<(Health, Problem)>, policy: &Policy) -> Option<(Health, Problem)> {
+    let Some(stored) = &policy.stored else { return guess };
+    let has = |name: &str, value: &str| {
+        policy.options.as_ref().and_then(|options| options.get(name)).is_some_and(|has| has == value)
+    };
+    let is_confined = has(VolumeOptions::SPREAD, "narrow") || has(VolumeOptions::LOCALITY, "strict");
+    let would_fail = matches!(guess, Some((Health::Failed, _)));
+    let is_trusted = stored.is_current || is_confined && would_fail;
+    match stored.condition {
+        Some(Condition::Unavailable) if !stored.away_nodes.is_empty() => {
+            let message =
+                format!("some of its data is only on unreachable disks, on {}", listed(&stored.away_nodes));
+            Some((Health::Failed, Problem::new(Code::DataUnavailable, message)))
+        }
+        Some(Condition::Healthy) if is_trusted => None,
+        Some(Condition::Degraded) if is_trusted && would_fail => Some((
+            Health::Degraded,
+            Problem::new(Code::DataAtRisk, "some of its data or its snapshots lacks a copy"),
+        )),
+        _ => guess,
     }
 }
 
@@ -51,7 +85,7 @@ impl<'a> Facts<'a> {
                 facts.mounts.entry(&mount.volume).or_default().insert(&client.node, mount);
             }
         }
-        for Copies { redundancy, disks } in groups {
+        for Copies { redundancy, disks, .. } in groups {
             let held = facts.held.entry(*redundancy).or_insert(usize::MAX);
             *held = disks.len().min(*held);
         }
@@ -61,9 +95,10 @@ impl<'a> Facts<'a> {
     /// Describes a volume whose data has these redundancies.
     pub(super) fn claim(&self, details: VolumeReport, policy: Policy, schemes: &[Redundancy]) -> Claim {
         let mounts = self.mounts_of(&details);
-        let mut problems = Vec::from_iter(self.data_problem(&details.name, schemes));
+        let mut problems = Vec::from_iter(narrowed(self.data_problem(&details.name, schemes), &policy));
         let lacks_copies = !problems.is_empty();
         problems.extend(policy.stored.as_ref().and_then(stored_problem));
+        problems.extend(policy.stored.as_ref().and_then(placement_problem));
         problems.extend(mounts.iter().filter_map(|mount| self.mount_problem(mount)));
         if self.report.state == UpState::ReadOnly {
             problems

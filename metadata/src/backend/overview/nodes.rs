@@ -108,6 +108,7 @@ fn problems(members: &[Member], disks: &[DiskReport]) -> Vec<(Health, Problem)> 
 }
 
 /// The rule of a drain: without the node and those that are drained, each of its groups is readable and lacks at most one slot.
+/// A drain leaves the data of strict volumes on the node, so it stands for the administrator's consent to their outage.
 fn data_obstacle(node: &Node, drained: &BTreeSet<&Uuid>, groups: &[&Copies]) -> Option<&'static str> {
     if node.name == Survey::THIS_MACHINE {
         return Some("it is the only machine, so all volumes are unavailable while it is off");
@@ -115,12 +116,17 @@ fn data_obstacle(node: &Node, drained: &BTreeSet<&Uuid>, groups: &[&Copies]) -> 
     let is_here = |disk: &Uuid| node.disks.iter().any(|own| own.uuid == *disk);
     let left =
         |group: &Copies| group.disks.iter().filter(|disk| !is_here(disk) && !drained.contains(disk)).count();
+    let is_drained = node.storage.as_ref().is_some_and(|own| own.state == NodeState::Drained);
+    let (pinned, groups): (Vec<&Copies>, Vec<&Copies>) =
+        groups.iter().copied().partition(|group| group.is_pinned);
     if groups.iter().any(|group| left(group) < group.redundancy.needed()) {
         Some("some data would be unavailable; drain the node first")
     } else if groups.iter().any(|group| left(group) + 1 < group.redundancy.width()) {
         Some(
             "other copies of its data are missing, or on a drained node; wait for the rebuild, or bring that node back",
         )
+    } else if !pinned.is_empty() && !is_drained {
+        Some("its strict volumes would be unavailable; stop their applications, then drain the node")
     } else {
         node.storage
             .as_ref()

@@ -9,7 +9,7 @@ use status::overview::Health;
 use types::Redundancy;
 use uuid::Uuid;
 
-use super::claims::Facts;
+use super::claims::{Facts, narrowed};
 use super::{Copies, health, nodes};
 
 const NODES: [char; 3] = ['a', 'b', 'c'];
@@ -19,7 +19,11 @@ fn disk(node: char) -> Uuid {
 }
 
 fn group(copies: u8, nodes: &str) -> Copies {
-    Copies { redundancy: Redundancy::copies(copies), disks: nodes.chars().map(disk).collect() }
+    Copies {
+        redundancy: Redundancy::copies(copies),
+        disks: nodes.chars().map(disk).collect(),
+        is_pinned: false,
+    }
 }
 
 /// The processes of the `silent` nodes are not heard.
@@ -58,6 +62,37 @@ fn a_volume_is_affected_only_by_groups_of_its_redundancy() {
     let health = [1, 2, 3]
         .map(|copies| facts.data_problem("v", &[Redundancy::copies(copies)]).map(|(health, _)| health));
     assert_eq!(health, [Some(Health::Failed), None, Some(Health::Degraded)]);
+}
+
+#[test]
+fn a_lost_node_fails_only_the_volumes_that_have_data_on_it() {
+    let (report, members) = cluster("");
+    let facts = Facts::new(&report, &members, &[group(1, ""), group(1, "a")]);
+    for (spread, condition, is_current, expected) in [
+        ("narrow", Some("unavailable"), false, Some(Health::Failed)),
+        ("narrow", Some("healthy"), false, None),
+        ("wide", Some("healthy"), true, None),
+        ("wide", Some("healthy"), false, Some(Health::Failed)),
+        ("narrow", Some("unknown"), true, Some(Health::Failed)),
+        ("narrow", None, true, Some(Health::Failed)),
+    ] {
+        let policy = json!({"redundancy": "replica:1", "compression": "", "encryption": "", "dedupe": false,
+            "options": {"spread": spread}, "stored": {"condition": condition, "is_current": is_current, "away_nodes": ["b"]}});
+        let guess = facts.data_problem("v", &[Redundancy::copies(1)]);
+        let health = narrowed(guess, &serde_json::from_value(policy).unwrap()).map(|(health, _)| health);
+        assert_eq!(health, expected, "{spread} {condition:?} {is_current}");
+    }
+}
+
+#[test]
+fn a_node_with_strict_volumes_can_be_turned_off_once_it_is_drained() {
+    for (state, expected) in [("active", false), ("drained", true)] {
+        let (mut report, members) = cluster("");
+        let node = json!({"name": "a", "zone": "", "state": state, "online": true, "disks": [disk('a')], "has_data": true});
+        report.placement.get_or_insert_default().nodes.push(serde_json::from_value(node).unwrap());
+        let all = nodes::all(&report, &members, &[Copies { is_pinned: true, ..group(1, "a") }], &[]);
+        assert_eq!(all[0].can_turn_off, expected, "{:?}", all[0].turn_off_note);
+    }
 }
 
 #[test]
