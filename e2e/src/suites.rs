@@ -36,7 +36,7 @@ fn suites() -> Vec<(Suite, Body)> {
     let semantics = Suite { guards: system::semantics::names().collect(), ..Suite::new("semantics", Gate) };
     vec![
         suite("nodes::faults", Gate, nodes::on_one_cluster),
-        suite("nodes::heal", Gate, nodes::heal::run),
+        suite("nodes::heal", Full, nodes::heal::run),
         suite("nodes::replicas", Gate, nodes::replicas::run),
         suite("nodes::quorum", Gate, nodes::quorum::run),
         suite("nodes::leases", Gate, nodes::leases::run),
@@ -60,6 +60,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("shared::coherence", Gate, |run, tally| {
             shared::nodes::run(run, tally, shared::nodes::COHERENCE)
         }),
+        suite("shared::four-nodes", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::FOUR)),
         suite("shared::killed", Full, |run, tally| shared::nodes::run(run, tally, shared::nodes::KILLED)),
         suite("shared::cached", Full, |run, tally| {
             shared::nodes::run_in(run, tally, Some("cached"), shared::nodes::TIMED)

@@ -51,15 +51,17 @@ type Case = fn(&Run, &mut Lab) -> anyhow::Result<()>;
 
 /// The cases that share a cluster with one replica of the metadata.
 pub fn on_one_cluster(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
-    let cases: [(&str, Case); 7] = [
+    let mut cases: Vec<(&str, Case)> = vec![
         ("whatever part is killed, frozen or cut off, writers wait and see no error", faults),
         ("replies are lost again and again", lost::run),
         ("the clocks of nodes differ, and are set", clocks::run),
-        ("fsx and fio see no error whatever part fails", verified::run),
         ("strangers are turned away, and cost little", strangers),
         ("a volume leaves a client that is cut off, and nothing of that one comes later", fenced::run),
         ("all lose their power at once", power),
     ];
+    if run.full {
+        cases.insert(3, ("fsx and fio see no error whatever part fails", verified::run));
+    }
     let dir = run.scratch("nodes")?.join("lab");
     let mut lab = Lab::start(&dir, &tree::holdfast(), &Shape::for_tests())?;
     for (name, case) in cases {

@@ -74,7 +74,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     }
     let scratch = run.scratch("released")?;
     tally.test("released", "an upgraded machine gets the intent log", || gets_the_intent_log(&scratch));
-    for copies in [1, 2] {
+    for copies in run.size(2, 1, 1)..=2 {
         let scratch = run.scratch("released")?;
         let test = format!("this release killed as it wrote, with {copies} copies, as a cluster's");
         tally.test("released", &test, || moved::killed(&scratch, run.seed, copies));

@@ -23,11 +23,11 @@ const CLIENTS: u8 = 4;
 type Case = (&'static str, fn(&Run, &mut Lab) -> anyhow::Result<()>);
 
 /// Without faults.
-pub const COHERENCE: &[Case] = &[
-    ("two nodes show the same", two),
-    ("fsx finds no fault in one file from two nodes in turns", fsx),
-    ("four nodes show the same", four),
-];
+pub const COHERENCE: &[Case] =
+    &[("two nodes show the same", two), ("fsx finds no fault in one file from two nodes in turns", fsx)];
+
+/// Without faults, on all clients at once.
+pub const FOUR: &[Case] = &[("four nodes show the same", four)];
 
 /// With processes that come back at once.
 pub const KILLED: &[Case] = &[
