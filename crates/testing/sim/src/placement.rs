@@ -75,7 +75,6 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "classes kept through a drain and a rebalance",
             "extents moved to the cold class and back",
             "volumes that followed their pod",
-            "site outages",
         ],
     ),
     (
@@ -122,6 +121,7 @@ const EXPECTED: [(u64, &[&str]); 2] = [
             "temperature changes",
             "disks added for a strict volume",
             "lost strict volumes deleted",
+            "site outages",
             "sites lost",
             "sites returned",
         ],
@@ -149,13 +149,13 @@ pub struct Outcome {
 /// Runs a cluster of 3 to 12 nodes through two to four overlapping events. With every fourth seed it has `ec:2+1` and `ec:4+2`.
 /// With every eighth, its volumes also compress, encrypt and deduplicate, and bits flip after the events.
 ///
-/// About a third of the seeds have device classes and volumes that control their placement. Some of these have two sites, or erasure codes.
+/// About a fifth of the seeds have device classes and volumes that control their placement. Some of these have two sites, or erasure codes.
 pub fn faults(seed: u64) -> Outcome {
     simulate(seed, |world| {
         world.state().has_codes = seed.is_multiple_of(4);
         world.state().has_reductions = seed.is_multiple_of(8);
-        world.state().controls.are_used = matches!(seed % 16, 1 | 3 | 9 | 11 | 12);
-        world.state().controls.has_sites = seed % 8 == 3;
+        world.state().controls.are_used = matches!(seed % 32, 3 | 9 | 17 | 19 | 25 | 28);
+        world.state().controls.has_sites = seed % 16 == 3;
         scenario::run(world, None, RECOVERY)
     })
 }

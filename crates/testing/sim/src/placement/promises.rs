@@ -92,7 +92,8 @@ async fn stays_in_its_class(world: &Arc<World>) -> anyhow::Result<()> {
     let drained = run_job(world, AdminRequest::DrainDisk { disk: uuid(world, disk) }).await;
     ensure!(drained == Some(JobState::Done), "the drain of disk {disk} ended as {drained:?}");
     add_large_node(world, zone_of_any_node(world)).await;
-    run_job(world, AdminRequest::Rebalance).await;
+    // On disks this small, every new file shifts the balance, so the job would chase the writers for minutes.
+    world.within(Duration::from_secs(8), run_job(world, AdminRequest::Rebalance)).await;
     settle(world).await?;
     let mut state = world.state();
     state.controls.confined = None;

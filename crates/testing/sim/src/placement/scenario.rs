@@ -251,6 +251,7 @@ pub(super) async fn recover(
             }
             None => verdict::check_cluster(&world.state(), &report),
         };
+        tracing::debug!(at = ?world.clock.elapsed(), ?outcome, "a look at the recovery");
         if outcome.is_ok() || world.clock.elapsed() > began + limit {
             return outcome;
         }
