@@ -208,15 +208,17 @@ fn plan<'a>(
     destinations: &mut Destinations<'a>,
 ) {
     let (mut planned, mut volumes) = (0, BTreeSet::new());
+    let is_of_class = view.kept_class(request.from).is_some();
     scan.cursor = None;
     for (fragment, row) in listed {
         if let Some(row) = row {
             let bytes = footprint(row, request.from.redundancy());
             // The proposal is of the same kind as the source, so it is also right for a volume that is not known.
             let proposal = request.proposal.filter(|(to, room)| {
-                let is_usable =
-                    !to.place.is_pinned && (bytes <= *room || request.purpose != Purpose::Evacuate);
-                policies.known(row).is_none_or(|policy| policy.is_indifferent() && is_usable)
+                let is_usable = request.purpose != Purpose::Evacuate || bytes <= *room && !is_of_class;
+                policies
+                    .known(row)
+                    .is_none_or(|policy| policy.is_indifferent() && is_usable && !to.place.is_pinned)
             });
             let limit = proposal.map_or(request.limit, |(_, room)| room.min(request.limit));
             volumes.extend(proposal.is_none().then_some(row.id.volume));
@@ -268,6 +270,13 @@ fn choose<'a>(
     }
     let mut rules = policy.required_rules(scheme, Some(&from.place));
     rules.extend(lacks_copy_for_good(view, from).then(|| policy.last_resort(scheme)));
+    // Data that may be on any disk leaves the scarce room of the group's class to the data that needs it.
+    if let Some(class) =
+        view.kept_class(from).filter(|_| policy.class().is_none() && !policy.is_cold(&from.place))
+        && let Some(to) = destinations.find(row, &rules[..1], |_, to| to.place.class != Some(class))
+    {
+        return Some(to);
+    }
     // On full disks, the proposal may be the only group with room, because it shares disks with the source.
     destinations.find(row, &rules, |_, _| true).or_else(|| {
         let is_allowed = |to: &GroupView| rules.iter().any(|rule| rule.allows(to.redundancy(), &to.place));

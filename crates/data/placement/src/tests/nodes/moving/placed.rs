@@ -227,15 +227,18 @@ async fn a_rebalance_moves_what_it_may_and_does_not_start_again_for_the_rest() {
 #[tokio::test]
 async fn a_slot_that_fits_nowhere_is_divided_by_the_classes_of_its_volumes() {
     let mut nodes = small_cluster(&[10]).await;
-    let fast = Volume::new(&nodes, "a", "redundancy=replica:1 spread=wide deviceClass=ssd", 10).await;
     let any = Volume::new(&nodes, "b", "redundancy=replica:1 spread=wide", 40).await;
+    let fast = Volume::new(&nodes, "a", "redundancy=replica:1 spread=wide deviceClass=ssd", 10).await;
     add(&mut nodes, 21, DISK).await;
+    add(&mut nodes, 30, 8 * COPY).await;
     let job = nodes.job(AdminRequest::DrainDisk { disk: uuid(id(10)) }, 5 * SECOND).await;
     assert!(says(&job, JobState::Running, "space for volume a"), "{job:?}");
-    assert!(fast.is_on(&nodes, "node1").await && any.is_on(&nodes, "node2").await);
-    add(&mut nodes, 30, DISK).await;
+    assert!(any.is_on(&nodes, "node2").await);
+    assert_eq!((used(&nodes), nodes.disks[&21].fragments()), (vec![10, 21, 30], 40));
+    add(&mut nodes, 40, DISK).await;
     nodes.run(5 * SECOND).await;
-    assert!(nodes.latest(JobKind::Drain).state == JobState::Done && fast.is_on(&nodes, "node3").await);
+    assert_eq!((nodes.latest(JobKind::Drain).state, used(&nodes)), (JobState::Done, vec![21, 30, 40]));
+    assert!(fast.groups(&nodes).await.iter().all(|group| !group.place.has_node("node2")));
 }
 
 #[tokio::test]
