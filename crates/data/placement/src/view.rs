@@ -43,6 +43,8 @@ pub(crate) struct View {
     pub(crate) schemes: BTreeSet<Redundancy>,
     /// The nodes that have strict volumes.
     pub(crate) strict_nodes: BTreeSet<usize>,
+    /// The classes that strict volumes ask for, each with the node of such a volume.
+    strict_classes: BTreeSet<(usize, DeviceClass)>,
     /// The classes that volumes ask for.
     pub(crate) classes: BTreeSet<DeviceClass>,
     /// Sorted by ID.
@@ -169,6 +171,7 @@ impl View {
             pools: BTreeSet::new(),
             schemes: BTreeSet::new(),
             strict_nodes: BTreeSet::new(),
+            strict_classes: BTreeSet::new(),
             classes: BTreeSet::new(),
             disks,
             nodes,

@@ -16,6 +16,8 @@ impl View {
         self.pools = demand.pools.iter().copied().chain(stand_ins).collect();
         self.schemes = self.pools.iter().map(|pool| pool.scheme).collect();
         self.strict_nodes = demand.strict.iter().filter_map(|(node, _)| self.find_node(node)).collect();
+        self.strict_classes =
+            demand.strict.iter().filter_map(|(node, class)| self.find_node(node).zip(*class)).collect();
         let classes =
             demand.pools.iter().map(|pool| pool.class).chain(demand.strict.iter().map(|(_, class)| *class));
         self.classes = classes.flatten().collect();
@@ -55,7 +57,7 @@ impl View {
     /// The class of a group, if it may hold data that has to stay on this class.
     pub(crate) fn kept_class(&self, group: &GroupView) -> Option<DeviceClass> {
         group.place.class.filter(|class| match group.place.is_pinned {
-            true => self.classes.contains(class),
+            true => self.pinned_node(group).is_some_and(|node| self.strict_classes.contains(&(node, *class))),
             false => self.pools.contains(&Pool { scheme: group.redundancy(), class: Some(*class) }),
         })
     }

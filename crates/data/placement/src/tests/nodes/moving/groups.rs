@@ -304,7 +304,8 @@ async fn a_narrow_volume_with_one_copy_keeps_its_node_until_that_is_drained() {
 #[tokio::test]
 async fn strict_data_moves_only_within_its_node() {
     let mut nodes = cluster(&[10, 20]).await;
-    create(&nodes, "shared", "redundancy=replica:1").await.expect("created");
+    // The class of another volume does not keep the strict one from moving to a hard disk.
+    create(&nodes, "shared", "redundancy=replica:1 deviceClass=ssd").await.expect("created");
     let volume = create(&nodes, "a", STRICT).await.expect("created");
     write(&nodes, volume, "f").await;
     nodes.drain(1).await;
