@@ -1,6 +1,6 @@
 //! Clusters whose volumes control their placement: their disks and volumes, and the capacity that they need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meta_client::MetaService;
@@ -38,6 +38,8 @@ pub(super) struct Controls {
     pub(super) mounted_on: BTreeMap<VolumeId, usize>,
     /// The node of each strict volume.
     pub(super) pinned: BTreeMap<VolumeId, usize>,
+    /// The nodes on which a disk was given up. Strict data may leave them for a while, so that the disk can be retired.
+    pub(super) unpinned: BTreeSet<usize>,
     /// A volume of which no fragment may even be written to a disk of another class.
     pub(super) confined: Option<(VolumeId, DeviceClass)>,
     /// What disks report about an extent. All others are warm.

@@ -12,7 +12,8 @@ impl State {
     /// Judges a fragment as it is written, so that even a short stay on a wrong disk is caught.
     pub(super) fn check_put(&mut self, at: usize, id: FragmentId) {
         let (Disk { node, class, .. }, volume) = (&self.disks[at], id.extent.volume);
-        if self.controls.pinned.get(&volume).is_some_and(|home| home != node) {
+        let home = self.controls.pinned.get(&volume).filter(|home| !self.controls.unpinned.contains(home));
+        if home.is_some_and(|home| home != node) {
             self.violated(format!("misplaced: {id} of a strict volume was written to node {node}"));
         } else if self.controls.confined.is_some_and(|(it, wanted)| it == volume && *class != Some(wanted)) {
             self.violated(format!("misplaced: {id} was written to disk {at} of class {class:?}"));
@@ -32,6 +33,7 @@ impl State {
 
     /// Checks the requirements of all volumes in a cluster that has settled and has room in every class.
     pub(super) fn check_locations(&self) -> anyhow::Result<()> {
+        self.controls.pinned.iter().try_for_each(|(volume, node)| self.check_is_on(*volume, *node))?;
         for (volume, name) in &self.volumes {
             let options = self.options(*volume);
             let Some(class) = options.device_class() else { continue };
@@ -65,7 +67,7 @@ impl State {
     /// Checks that every extent of a volume has a copy on a node.
     pub(super) fn check_is_on(&self, volume: VolumeId, node: usize) -> anyhow::Result<()> {
         let mut away = self.readable(volume);
-        away.retain(|extent| self.disks_of(*extent).all(|disk| disk.node != node));
+        away.retain(|extent| self.model.copies(*extent).all(|(disk, _)| self.disks[disk].node != node));
         ensure!(away.is_empty(), "misplaced: the extents {away:?} have no copy on node {node}");
         Ok(())
     }

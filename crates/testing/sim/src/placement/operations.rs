@@ -119,7 +119,10 @@ async fn fail(world: &World, disk: usize) {
     let fault = world
         .state()
         .fault(if accept_data_loss { "disks given up with their data" } else { "disks given up" }, disk);
-    world.state().is_harmed |= accept_data_loss;
+    world.with(|state| {
+        state.is_harmed |= accept_data_loss;
+        state.controls.unpinned.insert(state.disks[disk].node);
+    });
     run_job(world, AdminRequest::FailDisk { disk: uuid(world, disk), accept_data_loss }).await;
     world.with(|state| {
         let is_unnoticed = state.last_release.is_some_and(|released| released + UNNOTICED > began);
