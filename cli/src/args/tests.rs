@@ -110,12 +110,15 @@ fn every_example_parses() {
     for Example { text, .. } in Example::all(&help::command()) {
         assert!(text.starts_with("# ") && text.lines().all(|line| line.len() <= 98), "{text}");
         assert!(!text.contains('{'), "a help template cannot contain braces: {text}");
+        let unquoted = |word: &'static str| {
+            word.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(word)
+        };
         assert!(
-            !help::words(text).any(|word| word.contains(['\'', '"'])),
-            "this test handles no quoting: {text}"
+            !help::words(text).map(unquoted).any(|word| word.contains(['\'', '"'])),
+            "this test handles quotes only around one word: {text}"
         );
         assert_eq!(help::words(text).next(), Some("holdfast"), "{text}");
-        parse(help::words(text)).unwrap_or_else(|error| panic!("{text}\n{error}"));
+        parse(help::words(text).map(unquoted)).unwrap_or_else(|error| panic!("{text}\n{error}"));
     }
 }
 
