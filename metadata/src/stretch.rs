@@ -55,7 +55,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 pub(crate) struct ReplicaZones {
     /// The zone of each replica's node, by the replica's address.
     pub(crate) zones: BTreeMap<String, String>,
-    /// The data center that lacks some data, if exactly one does.
+    /// The data center that lacks more data than the other, if one does.
     pub(crate) behind: Option<String>,
 }
 

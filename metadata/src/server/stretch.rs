@@ -143,16 +143,11 @@ async fn prepare(stretch: &Stretch, replica: &Replica, nodes: &Nodes) -> Result<
 async fn keep_recording(pages: Weak<MetadataPages>, witness_reaches: watch::Sender<Vec<String>>) {
     while let Some(pages) = pages.upgrade() {
         let nodes = pages.leading.read().await.as_ref().map(|leading| Arc::clone(&leading.nodes));
-        let led = nodes.and_then(|nodes| Some((nodes.driver().stretch_report()?, nodes)));
-        witness_reaches
-            .send_replace(led.as_ref().map(|(_, nodes)| reached_by_witness(nodes)).unwrap_or_default());
-        if let Some((report, nodes)) = led {
-            let [a, b] = &report.zones;
-            let behind = [a, b].into_iter().find(|zone| zone.is_behind && a.is_behind != b.is_behind);
-            let now = ReplicaZones {
-                zones: replica_zones(&pages.replica, &nodes),
-                behind: behind.map(|zone| zone.name.clone()),
-            };
+        let nodes = nodes.filter(|nodes| nodes.driver().is_stretched());
+        witness_reaches.send_replace(nodes.as_deref().map(reached_by_witness).unwrap_or_default());
+        if let Some(nodes) = nodes {
+            let zones = replica_zones(&pages.replica, &nodes);
+            let now = ReplicaZones { zones, behind: nodes.driver().zone_further_behind() };
             if nodes.driver().record::<ReplicaZones>(REPLICA_ZONES).as_ref() != Some(&now)
                 && let Err(error) = nodes.driver().put_record(REPLICA_ZONES, &now).await
             {

@@ -127,16 +127,18 @@ fn a_node_that_comes_back_is_alive_with_its_first_renewal() {
 }
 
 #[test]
-fn one_whole_data_center_can_be_lost_but_neither_most_of_one_nor_both() {
+fn one_whole_data_center_can_be_lost_but_not_both_or_parts_of_both() {
     let lost = |dead: &[usize], is_stretched: bool| {
         let nodes: Vec<_> = (0..7).map(|node| (node as u64, dead.contains(&node).then_some(36))).collect();
         let mut world = World::new(&nodes);
         let zones = [["n0", "n1", "n2"], ["n3", "n4", "n5"]].map(|zone| zone.map(String::from).into());
         world.leases.data_centers = if is_stretched { zones.into() } else { Vec::new() };
-        world.until_lost(0, 120).map(|(_, lost)| lost.join(" "))
+        let lost: std::collections::BTreeSet<String> =
+            (0..120).step_by(2).flat_map(|second| world.look(second).lost).collect();
+        Vec::from_iter(lost).join(" ")
     };
-    assert_eq!(lost(&[0, 1, 2], true).as_deref(), Some("n0 n1 n2"));
-    assert_eq!(lost(&[0, 1, 2], false), None);
-    assert_eq!(lost(&[0, 1, 3], true), None);
-    assert_eq!(lost(&[0, 1, 2, 3, 4, 5], true), None);
+    assert_eq!(lost(&[0, 1, 2], true), "n0 n1 n2");
+    assert_eq!(lost(&[0, 1, 2], false), "");
+    assert_eq!(lost(&[0, 1, 3], true), "");
+    assert_eq!(lost(&[0, 1, 2, 3, 4, 5], true), "");
 }

@@ -35,7 +35,7 @@ fn zone_report(view: &View, name: &str) -> ZoneReport {
         name: name.to_owned(),
         nodes: nodes.len(),
         nodes_online: nodes.iter().filter(|(_, disks)| disks.iter().any(|disk| disk.works)).count(),
-        is_behind: view.is_behind(name),
+        is_behind: view.groups_missing_in(name) > 0,
         ..ZoneReport::default()
     }
 }
@@ -90,6 +90,14 @@ impl Driver {
     /// Whether stretch mode is on.
     pub fn is_stretched(&self) -> bool {
         self.records().has(Driver::STRETCH_RECORD)
+    }
+
+    /// In stretch mode, the data center that lacks more groups than the other. Both can lack some after the leadership has changed
+    /// sides. A leader only completes slots on its own side, so it never makes that side the answer.
+    pub fn zone_further_behind(&self) -> Option<String> {
+        let (zones, view) = (self.stretch()?.zones, self.view());
+        let [a, b] = zones.map(|zone| (view.groups_missing_in(&zone), zone));
+        (a.0 != b.0).then(|| a.max(b).1)
     }
 
     /// The state of stretch mode without the metadata replicas, if it is on.

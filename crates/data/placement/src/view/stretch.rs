@@ -15,7 +15,8 @@
 //!    map cannot add an extent behind the back of the backfill.
 //! 4. A slot turns Absent only while a complete slot works (`plan/slots.rs`: `give_up`), and it returns as Filling. If the
 //!    leadership changes sides while the link is cut, the new leader finds its own slots incomplete and the complete ones out of
-//!    reach. Those stay In, so writers wait for them, and no second history begins.
+//!    reach. Those stay In, so writers wait for them. Its own slot becomes complete only if a salvage finds every committed extent of
+//!    the group on it (`recovery/salvage.rs`).
 //! 5. Extents never change, and a reader learns of them from the metadata. A disk that was cut off lacks some, but has no stale ones.
 //!
 //! The same argument has always allowed one slot of two. Its price is that new data has two copies while a data center is away.
@@ -57,12 +58,13 @@ impl View {
         self.is_in_data_zone(&self.disks[disk]) && (self.zone(disk) == self.zone(old) || may_cross())
     }
 
-    /// Whether some group has slots in this zone, none of them complete. This depends on the rows alone, so all leaders agree.
-    pub(crate) fn is_behind(&self, zone: &str) -> bool {
-        self.groups.iter().any(|group| {
+    /// The number of groups that have slots in this zone, none of them complete. It depends on the rows alone, so all leaders agree.
+    pub(crate) fn groups_missing_in(&self, zone: &str) -> usize {
+        let is_missing = |group: &&GroupView| {
             let mut here =
                 group.slots.iter().filter(|slot| self.zone_name(&self.disks[slot.disk]) == zone).peekable();
             here.peek().is_some() && here.all(|slot| slot.state != SlotState::In)
-        })
+        };
+        self.groups.iter().filter(is_missing).count()
     }
 }

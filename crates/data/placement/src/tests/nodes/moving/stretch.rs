@@ -87,16 +87,18 @@ async fn one_data_center_takes_writes_and_does_not_rebuild_the_other() {
     assert!(nodes.is_divided(), "{:?}", nodes.groups());
     assert!(nodes.state(50).iter().all(|state| *state == Absent));
     assert_eq!(nodes.stretch_report().zones.map(|zone| zone.is_behind), [false, true]);
+    assert_eq!(nodes.driver.zone_further_behind().as_deref(), Some("b"));
 
-    // The sides change before the second one has caught up. Its slots must not become the complete ones.
+    // The sides change before the second one has caught up. Only the groups that lack nothing there may go on.
     nodes.driver.left_all(&ZONE_A.map(id));
     nodes.arrive(50).await;
     nodes.arrive(60).await;
     nodes.outlast_timeouts().await;
-    let takes_writes =
-        |group: &extents::Group| group.is_reachable() && group.present().count() >= group.min_present();
-    assert!(!nodes.driver.groups().iter().any(takes_writes));
-    assert!(ZONE_A.iter().flat_map(|disk| nodes.state(*disk)).all(|state| state == In));
+    let group = nodes.driver.group(row.group).expect("its group");
+    assert!(
+        group.slots.iter().all(|slot| (slot.state == In) == (slot.disk.0[0] < 50)) && !group.is_reachable()
+    );
+    assert_eq!(nodes.stretch_report().zones.map(|zone| zone.is_behind), [true, true]);
 
     nodes.arrive_all().await;
     nodes.run(3 * SECOND).await;
