@@ -54,7 +54,22 @@ const WITH_FLAG_GROUPS: [&str; 9] = [
 /// Headings and their flags. A name that ends with a hyphen is a prefix.
 const FLAG_GROUPS: [(&str, &[&str]); 6] = [
     ("Mount options", &["shared", "consistency", "file-cache", "key-file"]),
-    ("Disk options", &["disk", "device", "capacity", "allow-missing-disks", "redundancy", "scrub-days"]),
+    (
+        "Disk options",
+        &[
+            "disk",
+            "device",
+            "min-size",
+            "max-size",
+            "device-sets",
+            "disk-class",
+            "list-devices",
+            "capacity",
+            "allow-missing-disks",
+            "redundancy",
+            "scrub-days",
+        ],
+    ),
     (
         "Cluster options",
         &["metadata", "certs", "join", "node", "enroll", "proof", "init", "ca", "replicas", "replica"],
