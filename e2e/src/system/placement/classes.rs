@@ -12,7 +12,7 @@ use crate::harness::cluster::Shape;
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 
-const CAPACITY: usize = 192 * MIB;
+const CAPACITY: usize = 256 * MIB;
 
 const FIRST: Marked = Marked { volume: "fast", path: "first", len: 64 * MIB };
 const SECOND: Marked = Marked { volume: "fast", path: "second", len: 16 * MIB };

@@ -11,7 +11,7 @@ use serde_json::Value;
 use status::admin::{JobReport, Policy};
 use status::location::DataLocation;
 use status::{DiskState, Report};
-use tooling::shell;
+use tooling::{shell, tree};
 
 use crate::harness::cluster::{Lab, Shape};
 use crate::harness::wait;
@@ -212,7 +212,9 @@ impl Cluster {
     pub fn fragments(&mut self, number: u8) -> anyhow::Result<Vec<Fragment>> {
         let name = format!("agent-{number}");
         self.lab.shut_down(&target(&name)?)?;
-        let map = self.lab.command(&name, &["dump", "--map", "--json"]);
+        // The command of release 0.2 refuses an agent's directory.
+        let mut dump = Command::new(tree::holdfast());
+        let map = shell::read(dump.args(["dump", "--map", "--json", "--data"]).arg(self.lab.data(&name)?));
         self.lab.resume(&target(&name)?)?;
         self.await_disks()?;
         let mut fragments: Vec<Fragment> = serde_json::from_str(&map?)?;
