@@ -124,6 +124,13 @@ localStorageClass:
   # Name of the StorageClass. If you change it, the old class remains for its claims.
   name: holdfast-local
 
+# CSI topology, which ties a volume with strict locality and its pods to one node. With it, a StorageClass that has
+# `WaitForFirstConsumer` can use only the key `topology.holdfast.io/node` in `allowedTopologies`.
+topology:
+  # Use topology. Without it, the chart does not create the local StorageClass. With `auto`, it is used unless Helm finds a class
+  # that has another key, and none with strict locality.
+  enabled: auto
+
 # Support for VolumeSnapshots. Their CRDs and snapshot-controller belong to the Kubernetes cluster; the chart installs neither.
 snapshots:
   # Run csi-snapshotter. With `auto`, it runs if the Kubernetes cluster has the API `snapshot.storage.k8s.io/v1`.

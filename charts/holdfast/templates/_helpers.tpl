@@ -168,9 +168,35 @@ lack sharedStorageClass.
 {{- end }}
 {{- end }}
 
-{{/* Likewise for the StorageClass of volumes with strict locality. */}}
+{{/*
+"true" if csi-provisioner uses topology, otherwise nothing. With topology, it refuses the claims of a WaitForFirstConsumer class
+whose allowedTopologies has a key that the driver does not report. So `auto` is off if such a class exists, unless a strict class
+already depends on topology. With `helm upgrade --reuse-values`, the values may lack topology.
+*/}}
+{{- define "holdfast.topology" -}}
+{{- $enabled := toString (.Values.topology).enabled }}
+{{- if has $enabled (list "true" "false") }}
+{{- if eq $enabled "true" }}true{{ end }}
+{{- else }}
+{{- $hasOtherKey := false }}
+{{- $hasStrict := false }}
+{{- range (lookup "storage.k8s.io/v1" "StorageClass" "" "").items }}
+{{- if and (eq .provisioner "csi.holdfast.io") (eq (toString .volumeBindingMode) "WaitForFirstConsumer") }}
+{{- $hasStrict = or $hasStrict (eq (toString (.parameters).locality) "strict") }}
+{{- range .allowedTopologies }}
+{{- range .matchLabelExpressions }}
+{{- $hasOtherKey = or $hasOtherKey (ne .key "topology.holdfast.io/node") }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if or $hasStrict (not $hasOtherKey) }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The name of the StorageClass for volumes with strict locality, or nothing if it is disabled. It needs topology. */}}
 {{- define "holdfast.localClass" -}}
-{{- if ne (toString (.Values.localStorageClass).create) "false" }}
+{{- if and (ne (toString (.Values.localStorageClass).create) "false") (include "holdfast.topology" .) }}
 {{- $name := (.Values.localStorageClass).name | default "holdfast-local" }}
 {{- if or (and .Values.storageClass.create (eq $name "holdfast")) (eq $name (include "holdfast.sharedClass" .)) }}
 {{- fail (printf "localStorageClass.name is %s, which is the name of another StorageClass of the chart; choose another name" $name) }}

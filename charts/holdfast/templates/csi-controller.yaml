@@ -152,10 +152,14 @@ spec:
             - --csi-address=/csi/csi.sock
             # Passes the claim's name to the driver, which records it in the Volume.
             - --extra-create-metadata
+            {{- if include "holdfast.topology" . }}
             # The driver needs only the node that the scheduler has selected. Classes with Immediate binding get no topology, so
             # they do not depend on any node's driver.
             - --strict-topology
             - --immediate-topology=false
+            {{- else }}
+            - --feature-gates=Topology=false
+            {{- end }}
             - --kube-api-qps=50
             - --kube-api-burst=100
             - --retry-interval-max=30s
