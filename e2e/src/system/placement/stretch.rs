@@ -68,6 +68,10 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
             return Ok(());
         }
     }
+    // `down` detaches only a volume that is mounted on `mnt` itself.
+    for zone in [0, 1] {
+        cluster.lab.shut_down(&target(&format!("client-{}", first_node(zone)))?)?;
+    }
     cluster.lab.down()
 }
 
