@@ -159,7 +159,10 @@ fn client(_: &Path, lab: &mut Lab, doctor: &Doctor) -> anyhow::Result<()> {
 fn upgrade(dir: &Path, old: &Path, shape: Shape) -> anyhow::Result<()> {
     let mut lab = Lab::start(&dir.join("old"), old, &Shape { metadata: 1, clients: 0, ..shape })?;
     let doctor = Doctor::of_data(dir, lab.data("metadata-1")?)?;
-    doctor.names("api", "some facts are missing", &[])?;
+    // Release 0.1 has no `doctor`, and lacks the overview that it reads.
+    if !std::process::Command::new(old).args(["doctor", "--help"]).output()?.status.success() {
+        doctor.names("api", "some facts are missing", &[])?;
+    }
     lab.set_program(&tree::holdfast())?;
     lab.restart(&target("node-1")?)?;
     doctor.names("versions", "ssh node-2 systemctl restart holdfast-agent", &[])?;
