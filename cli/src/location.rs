@@ -67,7 +67,8 @@ pub(crate) fn notes(stored: &StoredData) -> Vec<String> {
     }));
     if location.inherited_bytes > 0 {
         notes.push(format!(
-            "this clone shares {} with its source; that data follows the placement of the volume that wrote it",
+            "this clone shares {} with its source; that data follows the placement of the volume that wrote it, \
+             or that of its oldest clone once it is purged",
             size(location.inherited_bytes)
         ));
     }

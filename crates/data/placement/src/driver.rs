@@ -7,6 +7,7 @@ mod bookkeeping;
 mod changes;
 mod classes;
 mod error;
+mod heirs;
 mod hints;
 mod homes;
 mod jobs;
@@ -92,6 +93,8 @@ pub(crate) struct Schemes {
     pub(crate) unread: BTreeSet<VolumeId>,
     /// For each source, the labels that its clones ask for. They are also among the paths of its options.
     pub(crate) of_clones: BTreeMap<VolumeId, BTreeSet<Redundancy>>,
+    /// For each purged source, the clone whose placement it has in `volumes`.
+    pub(crate) heirs: BTreeMap<VolumeId, VolumeId>,
     /// A counter that increases whenever the fields above change.
     pub(crate) version: u64,
     /// The allocated bytes of each volume's files, on which the number of a narrow volume's groups depends.

@@ -101,6 +101,7 @@ impl Driver {
         };
         let mut rules: Vec<Rule> = self.schemes().volumes.iter().filter_map(homeless).collect();
         rules.retain(|rule| self.service().is_reachable(rule.likes.volume));
+        rules.retain(|rule| !self.schemes().heirs.contains_key(&rule.likes.volume));
         let with_home = |rule: &Rule| {
             let home = Destinations::new(view).favored(rule).first()?.place.nodes.first()?.to_string();
             is_valid(&home).then_some((rule.likes.volume, home))

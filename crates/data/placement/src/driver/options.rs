@@ -48,6 +48,10 @@ pub(super) struct Followed {
     volumes: BTreeMap<VolumeId, (VolumeOptions, Vec<VolumeId>)>,
     /// The volumes whose ancestors have not been read yet.
     unread: BTreeSet<VolumeId>,
+    /// The deleted volumes that have changed, and may have left the trash.
+    deleted: BTreeSet<VolumeId>,
+    /// The volumes that remain only for their clones and snapshots.
+    purged: BTreeSet<VolumeId>,
     /// The volumes without an explicit redundancy, which may need the default recorded.
     unset: BTreeSet<VolumeId>,
     /// What they need, and the default redundancy for which that was computed.
@@ -89,6 +93,12 @@ impl Driver {
                 Some(volume) => self.schemes().used.insert(id, volume.used),
                 None => self.schemes().used.remove(&id),
             };
+            if volume.as_ref().is_some_and(VolumeInfo::is_deleted) {
+                followed.deleted.insert(id);
+            } else {
+                followed.deleted.remove(&id);
+                followed.is_ahead |= followed.purged.remove(&id);
+            }
             if let Some(VolumeInfo { options, .. }) = volume {
                 let ancestors = followed.volumes.get(&id).map(|(_, ancestors)| ancestors.clone());
                 followed.unread.extend(ancestors.is_none().then_some(id));
@@ -106,6 +116,7 @@ impl Driver {
             followed.watch.done(id);
         }
         self.read_ancestors(followed).await?;
+        self.find_purged(followed).await;
         // In stretch mode, such a volume would prefer whole groups of one copy while a data center is away.
         let is_stretched = self.is_stretched() && self.default_copies() >= Stretch::COPIES;
         if is_stretched || (self.patience.is_none() && self.level() > 0) {
@@ -135,6 +146,20 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Tells the purged volumes from those in the trash. One that cannot be read now is tried again in the next round.
+    async fn find_purged(&self, followed: &mut Followed) {
+        let Followed { deleted, purged, is_ahead, .. } = followed;
+        let ids: Vec<_> = deleted.iter().copied().filter(|id| self.service().is_reachable(*id)).collect();
+        for ids in ids.chunks(READS_AT_ONCE) {
+            let answers = join_all(ids.iter().map(|id| self.is_purged(*id))).await;
+            for (id, answer) in ids.iter().zip(answers) {
+                let Ok(is_purged) = answer else { continue };
+                *is_ahead |= if is_purged { purged.insert(*id) } else { purged.remove(id) };
+                deleted.remove(id);
+            }
+        }
     }
 
     /// Records the default number of copies in volumes that have none. Such a volume would otherwise write to the
@@ -217,6 +242,7 @@ impl Followed {
                 labels.extend(options.paths.schemes.iter().copied().chain(has_more.then_some(own)));
             }
         }
+        schemes.choose_heirs(&self.purged);
         for (id, labels) in &schemes.of_clones {
             if let Some(options) = schemes.volumes.get_mut(id) {
                 options.paths.schemes.extend(labels);

@@ -151,7 +151,26 @@ pub(super) fn explain(policy: &ExtentPolicy, why: Option<Misplaced>) -> String {
 impl Driver {
     /// Starts the job that makes a volume's data follow its placement, in place of an active one. `narrows`: the job also gathers
     /// the data in the volume's few groups. `bytes` is an estimate of what it moves. The caller holds `changing`.
+    ///
+    /// Each purged source whose data follows the volume gets a job too.
     pub(crate) async fn start_placement(
+        &self,
+        (volume, name): (VolumeId, &str),
+        narrows: bool,
+        bytes: u64,
+        (by, action): (&str, String),
+    ) -> Result<JobReport, DriverError> {
+        let sources = self.schemes().sources_following(volume);
+        for source in sources {
+            let Some(info) = self.volume_with_data(source).await? else { continue };
+            let target = String::from_utf8_lossy(&info.name).into_owned();
+            let started = (by, format!("started: its data follows the placement of its clone {name}"));
+            self.replace_placement((source, &target), narrows, 0, started).await?;
+        }
+        self.replace_placement((volume, name), narrows, bytes, (by, action)).await
+    }
+
+    async fn replace_placement(
         &self,
         (volume, name): (VolumeId, &str),
         mut narrows: bool,
@@ -243,13 +262,16 @@ impl Jobs {
                 .filter(|node| options.home() != Some(node.as_str()))
                 .cloned(),
         };
+        // A purged volume has no paths from which to take labels.
+        let has_paths =
+            !options.paths.classes.is_empty() && !self.driver.schemes().heirs.contains_key(&volume);
         let runs = &mut self.placement.runs;
         if runs.get(&job.id()).is_none_or(|run| run.aim != aim) {
             let cursor = job.cursor().filter(|_| !runs.contains_key(&job.id()));
             let run = Run {
                 aim,
                 resume_at: self.driver.elapsed() + MOUNTS_FOLLOW,
-                labeling: (!options.paths.classes.is_empty()).then_some(labels::START),
+                labeling: has_paths.then_some(labels::START),
                 cursor,
                 passes: 0,
                 is_partial: cursor.is_some(),

@@ -81,13 +81,13 @@ async fn write(nodes: &Nodes, volume: VolumeId, prefix: &str) {
     reclaim(nodes, volume);
 }
 
-fn reclaim(nodes: &Nodes, volume: VolumeId) {
+pub(super) fn reclaim(nodes: &Nodes, volume: VolumeId) {
     for _ in 0..20 {
         nodes.cluster.service.run(Command::Reclaim { volume, steps: 1_000 });
     }
 }
 
-fn purge(nodes: &Nodes, volume: VolumeId) {
+pub(super) fn purge(nodes: &Nodes, volume: VolumeId) {
     assert_eq!(nodes.cluster.service.run(Command::DeleteVolume { volume }), Reply::Done);
     reclaim(nodes, volume);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use extents::{Extents, Group};
 use heat::Temperature;
 use meta_client::Session;
-use namespace::{Command, ExtentRow, PlacementChange};
+use namespace::{Command, ExtentRow, PlacementChange, Reply, SnapshotChange, SnapshotId};
 use status::admin::{AdminRequest, JobKind, JobState};
 use status::damage::Condition;
 use status::location::DataLocation;
@@ -16,7 +16,7 @@ use types::VolumeId;
 
 use super::super::{MINUTE, Mount, Nodes, SECOND, id};
 use super::full::{COPY, DISK, says};
-use super::groups::{add, cluster, create, options_of, used, words};
+use super::groups::{add, cluster, create, options_of, purge, reclaim, used, words};
 use crate::check::Monitor;
 use crate::check::monitor::Backlog;
 use crate::copies;
@@ -145,6 +145,37 @@ async fn a_job_without_room_ends_and_another_starts_when_there_is_room() {
     nodes.run(20 * SECOND).await;
     assert_eq!((nodes.latest(JobKind::Placement).state, used(&nodes)), (JobState::Done, vec![10, 20]));
     nodes.assert_intact(&volume.mount, &volume.rows, 1).await;
+}
+
+#[tokio::test]
+async fn the_data_of_a_purged_source_follows_its_clone() {
+    let nodes = cluster(&[10, 11, 20, 21]).await;
+    let source = Volume::new(&nodes, "b", "redundancy=replica:2 deviceClass=ssd", 8).await;
+    let (volume, options) = (source.id, options_of(&nodes, source.id).await);
+    let snapshot = SnapshotId { volume, number: 1 };
+    for command in [
+        Command::Snapshot(SnapshotChange::Create { name: "s".into(), volumes: vec![(volume, true)] }),
+        Command::Snapshot(SnapshotChange::Clone {
+            source: snapshot,
+            name: "a".into(),
+            limit: 1 << 30,
+            options,
+        }),
+        Command::CloseSession { volume, session: source.mount.session.info().session },
+    ] {
+        let reply = nodes.cluster.service.run(command);
+        assert!(!matches!(reply, Reply::Failed(_)), "{reply:?}");
+    }
+    nodes.job(modify(None, "deviceClass=hdd"), 20 * SECOND).await;
+    assert!(used(&nodes).iter().all(|disk| disk % 10 == 0), "its source has the say: {:?}", used(&nodes));
+    nodes.job(modify(None, "deviceClass=ssd"), 20 * SECOND).await;
+
+    reclaim(&nodes, volume);
+    purge(&nodes, volume);
+    nodes.run(SECOND).await;
+    nodes.job(modify(None, "deviceClass=hdd"), 30 * SECOND).await;
+    let classes = source.groups(&nodes).await.into_iter().map(|group| group.place.class);
+    assert_eq!(Vec::from_iter(classes), [Some(types::DeviceClass::Hdd); 8]);
 }
 
 #[tokio::test]
