@@ -5,7 +5,7 @@
 use extents::Room;
 use status::admin::NodeState;
 use status::problem::Code;
-use types::{Errno, Redundancy, VolumeOptions};
+use types::{DeviceClass, Errno, Redundancy, VolumeLocality, VolumeOptions};
 
 use crate::demand::{Pool, strict_node};
 use crate::driver::Driver;
@@ -70,7 +70,7 @@ impl Unplaceable {
     /// The reason and the advice, for a volume with these options.
     pub fn explain(self, options: &VolumeOptions) -> String {
         let node = options.node().unwrap_or_default();
-        let too_few = |class: Option<types::DeviceClass>, redundancy: Option<Redundancy>| {
+        let too_few = |class: Option<DeviceClass>, redundancy: Option<Redundancy>| {
             let needs = match redundancy {
                 Some(redundancy) if redundancy.width() == 1 => format!("{redundancy} needs one"),
                 Some(redundancy) => {
@@ -81,14 +81,19 @@ impl Unplaceable {
             format!(
                 "too few {} disks are available: {needs}; add disks or choose another class, or correct a class in `holdfast disk \
                  list` with `holdfast disk class`",
-                class.map_or("", types::DeviceClass::as_str)
+                class.map_or("", DeviceClass::as_str)
             )
         };
         match self {
             Unplaceable::Unsettled => "the metadata leader has not heard from all disks yet; try again".into(),
             Unplaceable::NoNodes => "one machine has no nodes, and all its data is local; leave out strict locality and the node".into(),
             Unplaceable::NodeWithoutDisk => {
-                let classes = options.classes().flatten().filter(|_| strict_node(options).is_some());
+                let is_needed = |class: &DeviceClass| match options.locality() {
+                    VolumeLocality::Strict => true,
+                    VolumeLocality::Preferred => false,
+                    VolumeLocality::None => options.device_class() == Some(*class),
+                };
+                let classes = options.classes().flatten().filter(is_needed);
                 let classes: Vec<&str> = classes.map(|class| class.as_str()).collect();
                 let of_class = if classes.is_empty() { String::new() } else { format!(" of class {}", classes.join(" or ")) };
                 format!("node {node:?} has no working disk{of_class}; `holdfast disk list` shows the disks and their nodes")
@@ -128,12 +133,31 @@ fn check_group_limit(view: &View) -> Result<(), Unplaceable> {
     if view.groups.len() < groups_max(view) { Ok(()) } else { Err(Unplaceable::TooManyGroups) }
 }
 
+/// Whether a node can stay a volume's home. It can while it is away, because its data may return with it.
+pub(crate) fn can_stay(view: &View, disks: &[&DiskView], class: Option<DeviceClass>) -> bool {
+    disks.iter().any(|disk| {
+        let has_left = matches!(view.node_state(disk), NodeState::Drained | NodeState::Removed);
+        (class.is_none() || class == disk.class) && !disk.is_retired && !disk.is_leaving() && !has_left
+    })
+}
+
 /// Checks that the option `node` names a storage node. That node may be away.
+///
+/// Without locality, the node must be able to keep the data. The leader would otherwise choose another one in its place.
 pub(crate) fn check_node(view: &View, options: &VolumeOptions) -> Result<(), Unplaceable> {
-    match options.node() {
-        Some(_) if !view.is_cluster => Err(Unplaceable::NoNodes),
-        Some(node) if view.find_node(node).is_none() => Err(if_settled(view, Unplaceable::NodeWithoutDisk)),
-        _ => Ok(()),
+    let Some(node) = options.node() else { return Ok(()) };
+    if !view.is_cluster {
+        return Err(Unplaceable::NoNodes);
+    }
+    let at = view.find_node(node).ok_or(if_settled(view, Unplaceable::NodeWithoutDisk))?;
+    if options.locality() != VolumeLocality::None
+        || can_stay(view, &view.disks_by_node()[at], options.device_class())
+    {
+        Ok(())
+    } else if view.nodes[at].record.state == NodeState::Drained {
+        Err(Unplaceable::NodeLeaving)
+    } else {
+        Err(if_settled(view, Unplaceable::NodeWithoutDisk))
     }
 }
 

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use extents::{Room, Rule};
 use namespace::PlacementChange;
-use status::admin::NodeState;
 use store::Space;
 use types::{DeviceClass, Errno, VolumeId, VolumeLocality, VolumeOptions};
 
 use super::{Driver, DriverError};
 use crate::destinations::Destinations;
+use crate::feasibility::can_stay;
 use crate::view::{DiskView, View};
 
 /// A new volume avoids the nodes of this many volumes before it.
@@ -34,14 +34,6 @@ fn suits(disk: &DiskView, class: Option<DeviceClass>) -> bool {
 fn is_valid(name: &str) -> bool {
     let mut options = VolumeOptions::default();
     options.set(VolumeOptions::NODE, name).is_ok() && options.node() == Some(name)
-}
-
-/// Whether a node can stay a volume's home. It can while it is away, because its data may return with it.
-fn can_stay(view: &View, disks: &[&DiskView], class: Option<DeviceClass>) -> bool {
-    disks.iter().any(|disk| {
-        let has_left = matches!(view.node_state(disk), NodeState::Drained | NodeState::Removed);
-        suits(disk, class) && !disk.is_retired && !disk.is_leaving() && !has_left
-    })
 }
 
 /// Chooses among nodes with these spaces: one with room, then one that was not chosen recently, then the one with the fewest volumes
