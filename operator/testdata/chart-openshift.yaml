@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum af2eaba5
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 70ecc5d2
 ---
 apiVersion: v1
 kind: Namespace
@@ -157,6 +157,25 @@ parameters:
 allowVolumeExpansion: true
 reclaimPolicy: Delete
 volumeBindingMode: Immediate
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: "holdfast-local"
+  labels:
+    app.kubernetes.io/name: holdfast
+    app.kubernetes.io/component: csi
+  annotations:
+    # Claims outlive the release, and need their class to be expanded.
+    helm.sh/resource-policy: keep
+provisioner: csi.holdfast.io
+parameters:
+  locality: strict
+  redundancy: replica:1
+allowVolumeExpansion: true
+reclaimPolicy: Delete
+# The volume is created on the node that the scheduler selects for its first pod.
+volumeBindingMode: WaitForFirstConsumer
 
 ---
 # The chart does not bind this role. Bind it to the operator in each namespace whose claims the console behind an Ingress may
@@ -173,7 +192,7 @@ rules:
     resources: [persistentvolumeclaims]
     verbs: [create, patch]
 ---
-# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver without topology or attachments.
+# The permissions that csi-provisioner 6.3, csi-resizer 2.2 and csi-snapshotter 8.7 need for a driver with topology and without attachments.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -194,8 +213,11 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create, update, patch]
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get, list, watch]
   - apiGroups: [storage.k8s.io]
-    resources: [storageclasses, volumeattributesclasses]
+    resources: [csinodes, storageclasses, volumeattributesclasses]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -220,9 +242,10 @@ rules:
   - apiGroups: [storage.k8s.io]
     resources: [csinodes]
     verbs: [list]
+  # The operator also tells claims about the health of their volumes.
   - apiGroups: [""]
     resources: [events]
-    verbs: [list]
+    verbs: [list, create]
   # The API shows the claims and pods of volumes.
   - apiGroups: [""]
     resources: [pods, persistentvolumeclaims]
@@ -254,9 +277,6 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [patch]
-  - apiGroups: [""]
-    resources: [events]
-    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -738,6 +758,10 @@ spec:
             - --csi-address=/csi/csi.sock
             # Passes the claim's name to the driver, which records it in the Volume.
             - --extra-create-metadata
+            # The driver needs only the node that the scheduler has selected. Classes with Immediate binding get no topology, so
+            # they do not depend on any node's driver.
+            - --strict-topology
+            - --immediate-topology=false
             - --kube-api-qps=50
             - --kube-api-burst=100
             - --retry-interval-max=30s
