@@ -364,6 +364,11 @@ spec:
                 nullable: true
                 pattern: ^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$
                 type: string
+              deviceClass:
+                description: 'Class of the disks for new volumes that set no `deviceClass`: `nvme`, `ssd` or `hdd`. Existing volumes keep theirs. Default: any disks.'
+                nullable: true
+                pattern: ^(nvme|ssd|hdd)$
+                type: string
               erase:
                 description: Set to `status.clusterID` to erase all data of this cluster. This cannot be undone. Deleting the Cluster, the Helm release or the namespace does not erase data.
                 nullable: true
@@ -489,6 +494,31 @@ spec:
                     maxItems: 32
                     nullable: true
                     type: array
+                type: object
+              network:
+                description: 'A separate network for file data. Default: the pod network.'
+                nullable: true
+                properties:
+                  attachment:
+                    description: The NetworkAttachmentDefinition, as `NAME` or `NAMESPACE/NAME`. A pod does not start where it cannot be attached.
+                    maxLength: 317
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                  cidr:
+                    description: The range of the addresses that the pods get in it, for example `192.168.50.0/24`.
+                    maxLength: 49
+                    pattern: ^[0-9a-fA-F.:]+/[0-9]+$
+                    type: string
+                  components:
+                    description: 'The pods that are attached: `agent`, `client`, `gateway` or `replicator`. Agents always are. Default: all four.'
+                    items:
+                      pattern: ^(agent|client|gateway|replicator)$
+                      type: string
+                    maxItems: 4
+                    type: array
+                required:
+                - attachment
+                - cidr
                 type: object
               objectStore:
                 description: 'The S3 bucket for cold data and recovery points. Default: none.'
@@ -736,6 +766,44 @@ spec:
                 description: Settings of the storage nodes and their agents.
                 nullable: true
                 properties:
+                  deviceSets:
+                    description: Block devices by node, pattern and size, beside those of `devices`. A device belongs to the first set that accepts it.
+                    items:
+                      description: Block devices on some nodes. A device is used if it is blank or a disk of this cluster, and skipped otherwise.
+                      properties:
+                        class:
+                          description: 'The class of the devices: `nvme`, `ssd` or `hdd`. Default: the class that the kernel reports.'
+                          nullable: true
+                          pattern: ^(nvme|ssd|hdd)$
+                          type: string
+                        maxSize:
+                          description: 'Skip new devices that are larger than this. Default: no limit.'
+                          maxLength: 64
+                          nullable: true
+                          x-kubernetes-int-or-string: true
+                        minSize:
+                          description: 'Skip new devices that are smaller than this, for example `500Gi`. Default: 256Mi.'
+                          maxLength: 64
+                          nullable: true
+                          x-kubernetes-int-or-string: true
+                        nodeSelector:
+                          additionalProperties:
+                            type: string
+                          description: 'Labels of the storage nodes to which the set applies. Default: all storage nodes.'
+                          type: object
+                        paths:
+                          description: Paths of devices, or patterns below `/dev/disk` such as `/dev/disk/by-id/nvme-Samsung_*`.
+                          items:
+                            pattern: ^/dev/.+$
+                            type: string
+                          maxItems: 64
+                          minItems: 1
+                          type: array
+                      required:
+                      - paths
+                      type: object
+                    maxItems: 32
+                    type: array
                   devices:
                     description: Paths of block devices, preferably under `/dev/disk/by-id`. Each node uses the listed devices that it has and that are blank. Devices with other data are skipped and reported in the status.
                     items:
@@ -744,7 +812,7 @@ spec:
                     maxItems: 64
                     type: array
                   directory:
-                    description: The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` is empty.
+                    description: The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` and `deviceSets` are empty.
                     nullable: true
                     properties:
                       size:
@@ -825,6 +893,28 @@ spec:
                     maxItems: 32
                     nullable: true
                     type: array
+                type: object
+              stretch:
+                description: 'Two data centers with a witness. The default redundancy is then `replica:4`, and there are five metadata replicas. Default: none.'
+                nullable: true
+                properties:
+                  witnessZone:
+                    description: The zone of the witness, the fifth metadata replica. It needs one node, and stores no file data on disks, but it has all metadata, including names and small files.
+                    maxLength: 63
+                    minLength: 1
+                    type: string
+                  zones:
+                    description: The two data centers. Each needs two nodes, and gets two metadata replicas and two copies of the data. Agents run only here.
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    maxItems: 2
+                    minItems: 2
+                    type: array
+                required:
+                - witnessZone
+                - zones
                 type: object
             type: object
             x-kubernetes-validations:
@@ -1952,6 +2042,9 @@ spec:
     - jsonPath: .spec.claim
       name: Claim
       type: string
+    - jsonPath: .status.health
+      name: Health
+      type: string
     - jsonPath: .status.message
       name: Message
       type: string
@@ -1985,6 +2078,12 @@ spec:
                 description: The PersistentVolumeClaim that is bound to the volume, or was last, as `namespace/name`. The operator keeps it current.
                 nullable: true
                 type: string
+              coldDeviceClass:
+                description: 'Class of the disks that store cold data: `nvme`, `ssd` or `hdd`, or `none` for that of all data. Data returns when it is hot. New data also goes to this class while the volume''s own class is full. Default: `none`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|nvme|ssd|hdd) *$
+                type: string
               coldRedundancy:
                 description: 'Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none` for that of all data. Default: `none`.'
                 maxLength: 32
@@ -2007,6 +2106,12 @@ spec:
                 description: 'Deduplicate new data, so that equal data is stored only once. Default: `false`.'
                 nullable: true
                 type: boolean
+              deviceClass:
+                description: 'Class of the disks that store the data: `nvme`, `ssd`, `hdd` or `any`. A change moves the existing data while the volume is in use. The default is `any`, unless the Cluster resource sets a class.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(any|nvme|ssd|hdd) *$
+                type: string
               encryption:
                 description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file` or from the Secret that the PersistentVolume names. A clone has the encryption of its source. Immutable. Default: `none`.'
                 maxLength: 32
@@ -2016,6 +2121,17 @@ spec:
               erase:
                 description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume. The operator removes the field while a PersistentVolume uses the volume.
                 type: boolean
+              locality:
+                description: 'Whether the data stays on the node that mounts the volume: `none`, `preferred` or `strict`. `preferred` keeps one copy there, and follows a pod that moves. `strict` keeps a `replica:1` volume on one node for good, and can be chosen only when the volume is created. Default: `none`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|preferred|strict) *$
+                type: string
+              node:
+                description: 'The node that holds the data of a volume with locality, or of a narrow volume with one copy. A strict volume needs it at creation, and keeps it. For the others, the cluster chooses it. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                type: string
               readOnly:
                 description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
                 type: boolean
@@ -2076,6 +2192,12 @@ spec:
                 nullable: true
                 pattern: ^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$
                 type: string
+              spread:
+                description: '`narrow` keeps the data on few disks, or on one node if it has one copy; `wide` uses all disks. Lost disks damage fewer volumes if these are narrow. By default, new volumes of a cluster are narrow.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(narrow|wide) *$
+                type: string
               tier:
                 description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`. Default: `local`.'
                 maxLength: 32
@@ -2129,6 +2251,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              coldDeviceClass:
+                description: The value of `coldDeviceClass` that is in effect.
+                nullable: true
+                type: string
               coldRedundancy:
                 description: The value of `coldRedundancy` that is in effect.
                 nullable: true
@@ -2180,8 +2306,16 @@ spec:
                 description: The value of `dedupe` that is in effect.
                 nullable: true
                 type: boolean
+              deviceClass:
+                description: The value of `deviceClass` that is in effect.
+                nullable: true
+                type: string
               encryption:
                 description: The value of `encryption` that is in effect.
+                nullable: true
+                type: string
+              health:
+                description: 'State of the data: `Healthy`, `Degraded` (some data lacks a copy), `Unavailable` (some data is only on disks that do not answer) or `Lost`. Each change is also an event of the claim. Absent until the cluster has feature level 2.'
                 nullable: true
                 type: string
               keyVersion:
@@ -2189,12 +2323,20 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              locality:
+                description: The value of `locality` that is in effect.
+                nullable: true
+                type: string
               message:
                 description: Human-readable description of a problem. Absent if there is none.
                 nullable: true
                 type: string
               nextAction:
                 description: What to do about the problem.
+                nullable: true
+                type: string
+              node:
+                description: The value of `node` that is in effect.
                 nullable: true
                 type: string
               observedGeneration:
@@ -2262,6 +2404,10 @@ spec:
                 type: string
               source:
                 description: Handle of the snapshot or volume from which this volume was cloned.
+                nullable: true
+                type: string
+              spread:
+                description: The value of `spread` that is in effect.
                 nullable: true
                 type: string
               stored:

@@ -1,4 +1,4 @@
-# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 3ff130b2
+# Holdfast for `kubectl apply`, after crds.yaml. `cargo xtask manifests` made it from the chart; sum 08e4eecb
 ---
 apiVersion: v1
 kind: Namespace

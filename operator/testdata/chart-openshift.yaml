@@ -1,4 +1,4 @@
-# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 70ecc5d2
+# The chart on OpenShift. `cargo xtask manifests` generated this file; sum 39dd5da9
 ---
 apiVersion: v1
 kind: Namespace

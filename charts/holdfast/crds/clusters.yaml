@@ -201,6 +201,11 @@ spec:
                 nullable: true
                 pattern: ^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$
                 type: string
+              deviceClass:
+                description: 'Class of the disks for new volumes that set no `deviceClass`: `nvme`, `ssd` or `hdd`. Existing volumes keep theirs. Default: any disks.'
+                nullable: true
+                pattern: ^(nvme|ssd|hdd)$
+                type: string
               erase:
                 description: Set to `status.clusterID` to erase all data of this cluster. This cannot be undone. Deleting the Cluster, the Helm release or the namespace does not erase data.
                 nullable: true
@@ -326,6 +331,31 @@ spec:
                     maxItems: 32
                     nullable: true
                     type: array
+                type: object
+              network:
+                description: 'A separate network for file data. Default: the pod network.'
+                nullable: true
+                properties:
+                  attachment:
+                    description: The NetworkAttachmentDefinition, as `NAME` or `NAMESPACE/NAME`. A pod does not start where it cannot be attached.
+                    maxLength: 317
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?/)?[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                  cidr:
+                    description: The range of the addresses that the pods get in it, for example `192.168.50.0/24`.
+                    maxLength: 49
+                    pattern: ^[0-9a-fA-F.:]+/[0-9]+$
+                    type: string
+                  components:
+                    description: 'The pods that are attached: `agent`, `client`, `gateway` or `replicator`. Agents always are. Default: all four.'
+                    items:
+                      pattern: ^(agent|client|gateway|replicator)$
+                      type: string
+                    maxItems: 4
+                    type: array
+                required:
+                - attachment
+                - cidr
                 type: object
               objectStore:
                 description: 'The S3 bucket for cold data and recovery points. Default: none.'
@@ -573,6 +603,44 @@ spec:
                 description: Settings of the storage nodes and their agents.
                 nullable: true
                 properties:
+                  deviceSets:
+                    description: Block devices by node, pattern and size, beside those of `devices`. A device belongs to the first set that accepts it.
+                    items:
+                      description: Block devices on some nodes. A device is used if it is blank or a disk of this cluster, and skipped otherwise.
+                      properties:
+                        class:
+                          description: 'The class of the devices: `nvme`, `ssd` or `hdd`. Default: the class that the kernel reports.'
+                          nullable: true
+                          pattern: ^(nvme|ssd|hdd)$
+                          type: string
+                        maxSize:
+                          description: 'Skip new devices that are larger than this. Default: no limit.'
+                          maxLength: 64
+                          nullable: true
+                          x-kubernetes-int-or-string: true
+                        minSize:
+                          description: 'Skip new devices that are smaller than this, for example `500Gi`. Default: 256Mi.'
+                          maxLength: 64
+                          nullable: true
+                          x-kubernetes-int-or-string: true
+                        nodeSelector:
+                          additionalProperties:
+                            type: string
+                          description: 'Labels of the storage nodes to which the set applies. Default: all storage nodes.'
+                          type: object
+                        paths:
+                          description: Paths of devices, or patterns below `/dev/disk` such as `/dev/disk/by-id/nvme-Samsung_*`.
+                          items:
+                            pattern: ^/dev/.+$
+                            type: string
+                          maxItems: 64
+                          minItems: 1
+                          type: array
+                      required:
+                      - paths
+                      type: object
+                    maxItems: 32
+                    type: array
                   devices:
                     description: Paths of block devices, preferably under `/dev/disk/by-id`. Each node uses the listed devices that it has and that are blank. Devices with other data are skipped and reported in the status.
                     items:
@@ -581,7 +649,7 @@ spec:
                     maxItems: 64
                     type: array
                   directory:
-                    description: The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` is empty.
+                    description: The disk file under `/var/lib/holdfast` on each storage node. It is used when `devices` and `deviceSets` are empty.
                     nullable: true
                     properties:
                       size:
@@ -662,6 +730,28 @@ spec:
                     maxItems: 32
                     nullable: true
                     type: array
+                type: object
+              stretch:
+                description: 'Two data centers with a witness. The default redundancy is then `replica:4`, and there are five metadata replicas. Default: none.'
+                nullable: true
+                properties:
+                  witnessZone:
+                    description: The zone of the witness, the fifth metadata replica. It needs one node, and stores no file data on disks, but it has all metadata, including names and small files.
+                    maxLength: 63
+                    minLength: 1
+                    type: string
+                  zones:
+                    description: The two data centers. Each needs two nodes, and gets two metadata replicas and two copies of the data. Agents run only here.
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    maxItems: 2
+                    minItems: 2
+                    type: array
+                required:
+                - witnessZone
+                - zones
                 type: object
             type: object
             x-kubernetes-validations:

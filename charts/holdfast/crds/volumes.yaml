@@ -33,6 +33,9 @@ spec:
     - jsonPath: .spec.claim
       name: Claim
       type: string
+    - jsonPath: .status.health
+      name: Health
+      type: string
     - jsonPath: .status.message
       name: Message
       type: string
@@ -66,6 +69,12 @@ spec:
                 description: The PersistentVolumeClaim that is bound to the volume, or was last, as `namespace/name`. The operator keeps it current.
                 nullable: true
                 type: string
+              coldDeviceClass:
+                description: 'Class of the disks that store cold data: `nvme`, `ssd` or `hdd`, or `none` for that of all data. Data returns when it is hot. New data also goes to this class while the volume''s own class is full. Default: `none`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|nvme|ssd|hdd) *$
+                type: string
               coldRedundancy:
                 description: 'Redundancy of cold data that stays on the disks, such as `ec:4+2`, or `none` for that of all data. Default: `none`.'
                 maxLength: 32
@@ -88,6 +97,12 @@ spec:
                 description: 'Deduplicate new data, so that equal data is stored only once. Default: `false`.'
                 nullable: true
                 type: boolean
+              deviceClass:
+                description: 'Class of the disks that store the data: `nvme`, `ssd`, `hdd` or `any`. A change moves the existing data while the volume is in use. The default is `any`, unless the Cluster resource sets a class.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(any|nvme|ssd|hdd) *$
+                type: string
               encryption:
                 description: 'Encryption of file data: `none` or `aes-256-gcm`. Mounts need the key, from `holdfast up --key-file` or from the Secret that the PersistentVolume names. A clone has the encryption of its source. Immutable. Default: `none`.'
                 maxLength: 32
@@ -97,6 +112,17 @@ spec:
               erase:
                 description: Set to true to move the volume to the trash and then delete this resource. After `trashRetention`, the data is gone for good. Deleting only the resource keeps the volume. The operator removes the field while a PersistentVolume uses the volume.
                 type: boolean
+              locality:
+                description: 'Whether the data stays on the node that mounts the volume: `none`, `preferred` or `strict`. `preferred` keeps one copy there, and follows a pod that moves. `strict` keeps a `replica:1` volume on one node for good, and can be chosen only when the volume is created. Default: `none`.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(none|preferred|strict) *$
+                type: string
+              node:
+                description: 'The node that holds the data of a volume with locality, or of a narrow volume with one copy. A strict volume needs it at creation, and keeps it. For the others, the cluster chooses it. Default: `none`.'
+                maxLength: 256
+                nullable: true
+                type: string
               readOnly:
                 description: Set to true, with `source`, for a clone that cannot be changed. It skips the trash. Immutable.
                 type: boolean
@@ -157,6 +183,12 @@ spec:
                 nullable: true
                 pattern: ^(v1[.][-0-9a-f]{36}|s1[.][-0-9a-f]{36}[.][0-9]+)[.][0-9]+$
                 type: string
+              spread:
+                description: '`narrow` keeps the data on few disks, or on one node if it has one copy; `wide` uses all disks. Lost disks damage fewer volumes if these are narrow. By default, new volumes of a cluster are narrow.'
+                maxLength: 32
+                nullable: true
+                pattern: (?i)^ *(narrow|wide) *$
+                type: string
               tier:
                 description: 'Which data goes to the bucket: `local` (none), `tier` (cold data), `mirror` (a copy of all) or `s3-only` (all). Existing data follows in the background, as `holdfast heat` shows. With `tier` and `s3-only`, the size `max` is 1PiB. Except in a Volume resource, `tiered` is another spelling of `tier`. Default: `local`.'
                 maxLength: 32
@@ -210,6 +242,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              coldDeviceClass:
+                description: The value of `coldDeviceClass` that is in effect.
+                nullable: true
+                type: string
               coldRedundancy:
                 description: The value of `coldRedundancy` that is in effect.
                 nullable: true
@@ -261,8 +297,16 @@ spec:
                 description: The value of `dedupe` that is in effect.
                 nullable: true
                 type: boolean
+              deviceClass:
+                description: The value of `deviceClass` that is in effect.
+                nullable: true
+                type: string
               encryption:
                 description: The value of `encryption` that is in effect.
+                nullable: true
+                type: string
+              health:
+                description: 'State of the data: `Healthy`, `Degraded` (some data lacks a copy), `Unavailable` (some data is only on disks that do not answer) or `Lost`. Each change is also an event of the claim. Absent until the cluster has feature level 2.'
                 nullable: true
                 type: string
               keyVersion:
@@ -270,12 +314,20 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              locality:
+                description: The value of `locality` that is in effect.
+                nullable: true
+                type: string
               message:
                 description: Human-readable description of a problem. Absent if there is none.
                 nullable: true
                 type: string
               nextAction:
                 description: What to do about the problem.
+                nullable: true
+                type: string
+              node:
+                description: The value of `node` that is in effect.
                 nullable: true
                 type: string
               observedGeneration:
@@ -343,6 +395,10 @@ spec:
                 type: string
               source:
                 description: Handle of the snapshot or volume from which this volume was cloned.
+                nullable: true
+                type: string
+              spread:
+                description: The value of `spread` that is in effect.
                 nullable: true
                 type: string
               stored:
