@@ -15,7 +15,7 @@ fn free() -> Envelope {
     Envelope { slot: None, command: Command::DeleteVolume { volume: VolumeId(1) } }
 }
 
-fn requests() -> [Request; 5] {
+fn requests() -> [Request; 6] {
     let ticket = Ticket { client: 0x0102_0304_0506_0708, number: 9 };
     [
         Request::Read(Query::Time),
@@ -23,6 +23,7 @@ fn requests() -> [Request; 5] {
         Request::Numbered(ticket, free()),
         Request::Room,
         Request::Reserve,
+        Request::ReadWithPlacement(Query::Volume { volume: VolumeId(1) }),
     ]
 }
 
