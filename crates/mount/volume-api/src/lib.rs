@@ -4,6 +4,12 @@
 //! Each [`Request`] is one JSON packet on a unix(7) socket, with a mount's device attached where needed, and receives one
 //! [`Answer`]. The driver's [`Client`] retries while an engine is being replaced; the engine listens with [`serve`].
 //! docs/FORMATS/control-protocol.md describes the protocol.
+//!
+//! | module | has |
+//! |---|---|
+//! | `request`, `options` | the requests and answers; a volume's options in them |
+//! | `packet`, `client`, `server` | the framing; the driver's end; the engine's end |
+//! | `snapshots`, `health`, `topology` | what the driver and the operator share: snapshot settings, a volume's health, a node's label |
 
 mod client;
 mod health;
