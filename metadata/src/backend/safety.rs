@@ -4,16 +4,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use extents::Group;
+use namespace::VolumeInfo;
 use status::admin::{JobKind, JobReport};
 use status::{DataReport, DiskReport, DiskState};
-use types::{ByteSize, Redundancy};
+use types::{ByteSize, Redundancy, VolumeId, VolumeLocality};
 
 use crate::backend::Backend;
 
 /// The redundancies that volumes need.
+#[derive(Default)]
 pub(super) struct Demand {
     /// For each redundancy, whether any volume that writes with it has data.
     schemes: BTreeMap<Redundancy, bool>,
+    /// The nodes of strict volumes.
+    strict_nodes: BTreeSet<String>,
     /// Whether a change of redundancy is unfinished, so that any group may hold data.
     converting: bool,
 }
@@ -21,26 +25,50 @@ pub(super) struct Demand {
 impl Demand {
     /// `jobs` are the active jobs.
     pub fn of(backend: &Backend, jobs: &[JobReport]) -> Demand {
-        let (mut schemes, default) = (BTreeMap::new(), Redundancy::copies(backend.driver.default_copies()));
+        let (mut demand, default) = (Demand::default(), Redundancy::copies(backend.driver.default_copies()));
+        let (mut in_use, mut purged) = (Vec::new(), Vec::new());
         let listed = backend.service.each_volume(|volume| {
             if !volume.holds_data() {
                 return;
             }
-            for redundancy in volume.options.redundancies() {
-                let has_data: &mut bool = schemes.entry(redundancy.unwrap_or(default)).or_default();
-                *has_data = *has_data
-                    || volume.used > 0
-                    || volume.is_deleted()
-                    || backend.snapshots.has_any(volume.id);
+            let has_snapshots = backend.snapshots.has_any(volume.id);
+            let is_unused = volume.is_deleted() && volume.inodes == 0 && !has_snapshots;
+            if is_unused && strict_node(volume).is_some() {
+                purged.push(volume.clone());
+            } else {
+                in_use.extend((!is_unused).then_some(volume.id));
+                demand.add(volume, default, has_snapshots);
             }
         });
-        for (redundancy, has_data) in schemes.clone() {
-            *schemes.entry(redundancy.as_copies()).or_default() |= has_data;
+        if !purged.is_empty() {
+            demand.add_purged(&purged, &backend.driver.ancestors_of(&in_use), default);
         }
-        Demand {
-            schemes,
-            converting: listed.is_err() || jobs.iter().any(|job| job.kind == JobKind::Redundancy),
+        demand.converting = listed.is_err() || jobs.iter().any(|job| job.kind == JobKind::Redundancy);
+        demand
+    }
+
+    fn add(&mut self, volume: &VolumeInfo, default: Redundancy, has_snapshots: bool) {
+        let has_data = volume.used > 0 || volume.is_deleted() || has_snapshots;
+        for redundancy in volume.options.redundancies().map(|redundancy| redundancy.unwrap_or(default)) {
+            for scheme in [redundancy, redundancy.as_copies()] {
+                *self.schemes.entry(scheme).or_default() |= has_data;
+            }
         }
+        self.strict_nodes.extend(strict_node(volume).map(str::to_owned));
+    }
+
+    /// Adds the purged strict volumes whose data clones still share. The others are of no use, but if they ever had a snapshot or a
+    /// clone, they claim to hold data until their extents are deleted, which waits for the disks of an absent node.
+    fn add_purged(&mut self, purged: &[VolumeInfo], shared: &BTreeSet<VolumeId>, default: Redundancy) {
+        for volume in purged.iter().filter(|volume| shared.contains(&volume.id)) {
+            self.add(volume, default, false);
+        }
+    }
+
+    /// Whether a group is pinned to a node that has no strict volume any more, so that it only awaits removal.
+    fn is_abandoned(&self, group: &Group) -> bool {
+        group.place.is_pinned
+            && group.place.nodes.first().is_some_and(|node| !self.strict_nodes.contains(&**node))
     }
 
     /// The fewest copies of any file, and how many that file should have. `groups` are the [relevant](Demand::relevant) ones, and
@@ -72,6 +100,7 @@ impl Demand {
             }
             match self.schemes.get(&scheme) {
                 _ if self.converting => true,
+                _ if self.is_abandoned(group) => false,
                 Some(true) => true,
                 // The group is empty. Its loss matters only if new files have nowhere else to go.
                 Some(false) => !group.is_closed() && (group.copies_held() > 0 || !working.contains(&scheme)),
@@ -80,6 +109,10 @@ impl Demand {
         };
         groups.iter().filter(matters).cloned().collect()
     }
+}
+
+fn strict_node(volume: &VolumeInfo) -> Option<&str> {
+    volume.options.node().filter(|_| volume.options.locality() == VolumeLocality::Strict)
 }
 
 /// Why some files have no reachable copy, and the way out.
@@ -139,10 +172,10 @@ mod tests {
     use extents::Group;
     use extents::memory::MemoryStore;
     use status::{DataReport, DiskReport, DiskState};
-    use types::{Epoch, GroupId};
+    use types::{Epoch, GroupId, Ino, Redundancy, VolumeId, VolumeOptions};
     use uuid::Uuid;
 
-    use super::{Demand, at_risk};
+    use super::{Demand, VolumeInfo, at_risk};
 
     /// A group on the disks 0 to `width - 1`, of which `held` are reachable.
     fn group(id: u32, width: usize, held: usize) -> Group {
@@ -172,8 +205,8 @@ mod tests {
             [group(1, 1, 0), group(2, 1, 1), closed(group(3, 2, 2)), group(4, 3, 3), closed(group(5, 3, 0))];
         let ids = |schemes: &[(usize, bool)], converting, groups: &[Group], disks: &[DiskReport]| {
             let schemes =
-                schemes.iter().map(|(copies, has_data)| (types::Redundancy::of_group(*copies, 1), *has_data));
-            let demand = Demand { schemes: schemes.collect(), converting };
+                schemes.iter().map(|(copies, has_data)| (Redundancy::of_group(*copies, 1), *has_data));
+            let demand = Demand { schemes: schemes.collect(), converting, ..Demand::default() };
             demand.relevant(groups, disks).iter().map(|group| group.id.0).collect::<Vec<_>>()
         };
         let disks = [disk];
@@ -186,12 +219,49 @@ mod tests {
     }
 
     #[test]
+    fn the_groups_of_a_lost_node_count_only_while_its_strict_data_is_in_use() {
+        let strict = |id, node, name: &str, used| {
+            let mut options = VolumeOptions::with_copies(Some(1));
+            options.set("locality", "strict").and(options.set("node", node)).expect("valid options");
+            VolumeInfo {
+                id: VolumeId(id),
+                name: name.into(),
+                limit: 1,
+                limit_inodes: 1,
+                used,
+                leaving: 0,
+                dead: 0,
+                inodes: used,
+                counting: Ino(0),
+                options,
+            }
+        };
+        let groups = [(1, "up", 1), (2, "lost", 0)].map(|(id, node, held)| {
+            let mut group = group(id, 1, held);
+            (group.place.is_pinned, group.place.nodes) = (true, vec![node.into()]);
+            group
+        });
+        let relevant = |shared: &[VolumeId]| {
+            let (mut demand, default) = (Demand::default(), Redundancy::copies(3));
+            demand.add(&strict(1, "up", "live", 1), default, false);
+            demand.add_purged(
+                &[strict(2, "lost", "purged~2", 0)],
+                &shared.iter().copied().collect(),
+                default,
+            );
+            demand.relevant(&groups, &[]).iter().map(|group| group.id.0).collect::<Vec<_>>()
+        };
+        assert_eq!(relevant(&[VolumeId(2)]), [1, 2], "a clone shares the data");
+        assert_eq!(relevant(&[]), [1]);
+    }
+
+    #[test]
     fn the_fewest_copies_are_those_of_a_file_and_not_of_an_empty_volume() {
         let fewest = |single_has_data, stored: &[u8], groups: &[Group]| {
-            let copies = types::Redundancy::copies;
+            let copies = Redundancy::copies;
             let demand = Demand {
                 schemes: [(copies(1), single_has_data), (copies(2), true)].into(),
-                converting: false,
+                ..Demand::default()
             };
             demand.fewest_copies(groups, &stored.iter().copied().map(copies).collect())
         };
