@@ -89,8 +89,16 @@ impl Admin {
         let failure_domains = self.driver.nodes().await.context("cannot list the disks")?;
         let (installation, default_copies) = (&self.installation, self.driver.default_copies());
         let disks = super::leases::disk_space(&self.driver);
-        let is_stretched = self.driver.is_stretched();
-        Ok(VolumeAdmin { service, installation, default_copies, failure_domains, is_stretched, disks })
+        let (is_stretched, driver) = (self.driver.is_stretched(), Some(self.driver.as_ref()));
+        Ok(VolumeAdmin {
+            service,
+            installation,
+            default_copies,
+            failure_domains,
+            is_stretched,
+            disks,
+            driver,
+        })
     }
 
     pub(super) async fn volume(&self, by: &str, request: VolumeRequest) -> AdminAnswer {

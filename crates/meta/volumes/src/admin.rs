@@ -15,7 +15,7 @@ use volume_api::{ErrorCode, Refusal, Settings};
 
 use crate::create::{checked_placement, make_volume, volume_named};
 use crate::sessions;
-use crate::size::{FixedSizes, capacity_for, in_blocks, size_of};
+use crate::size::{FixedSizes, allowed_capacity, capacity_for, in_blocks, size_of};
 use crate::snapshots::catalog::Entry;
 use crate::snapshots::clones::{self, NewClone};
 use crate::snapshots::early_purge::DiskSpace;
@@ -52,6 +52,8 @@ pub struct VolumeAdmin<'a> {
     pub is_stretched: bool,
     /// The state of the disks.
     pub disks: DiskSpace,
+    /// Knows the nodes and classes of the disks. Without it, the size `max` counts all disks.
+    pub driver: Option<&'a placement::Driver>,
 }
 
 impl VolumeAdmin<'_> {
@@ -291,7 +293,7 @@ impl VolumeAdmin<'_> {
         Ok((!is_alone || redundancy != default).then_some(redundancy))
     }
 
-    /// The requested size, or else the capacity of the disks.
+    /// The requested size, or else the capacity of the disks that the volume may use.
     async fn size(&self, bytes: Option<u64>, options: &VolumeOptions) -> anyhow::Result<u64> {
         if let Some(bytes) = bytes {
             return in_blocks(bytes);
@@ -300,6 +302,14 @@ impl VolumeAdmin<'_> {
             return Ok(crate::size::OFFLOADING_SIZE);
         }
         let redundancy = options.redundancy.unwrap_or(Redundancy::copies(self.default_copies));
+        // On one machine, `up` resizes a volume to all disks anyway.
+        if let Some(driver) = self.driver.filter(|_| self.installation.fixed_sizes.is_none()) {
+            let capacity = allowed_capacity(self.service, driver, options, redundancy).await?;
+            // Without any, the driver refuses a new volume and gives the exact reason.
+            if capacity > 0 {
+                return Ok(capacity);
+            }
+        }
         let capacity = capacity_for(self.service, redundancy).await?;
         ensure!(capacity > 0, "there are too few disks for {redundancy}; add disks, or give a size");
         Ok(capacity)

@@ -1,5 +1,6 @@
 //! The size of a volume, and the capacity of the disks from which the default size follows.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use meta_client::MetaService;
 use namespace::{Answer, Command};
-use types::VolumeId;
+use placement::Driver;
+use types::{DeviceClass, Redundancy, VolumeId, VolumeLocality, VolumeOptions};
 
 use crate::calls::{disk_rows, done};
 use crate::create::volume_named;
@@ -19,11 +21,35 @@ const CONTENT: (u64, u64) = (256, 257);
 pub(crate) const OFFLOADING_SIZE: u64 = 1 << 50;
 
 /// The usable capacity with a redundancy. Unavailable disks count, so that a disk failure does not shrink a volume.
-pub async fn capacity_for(service: &dyn MetaService, redundancy: types::Redundancy) -> anyhow::Result<u64> {
+pub async fn capacity_for(service: &dyn MetaService, redundancy: Redundancy) -> anyhow::Result<u64> {
     let disks = disk_rows(service).await?.into_iter().filter(|row| !row.retired);
-    let bytes = extents::capacity(disks.map(|row| row.bytes).collect(), redundancy.width().max(1));
+    Ok(capacity(disks.map(|row| row.bytes).collect(), redundancy))
+}
+
+/// As [`capacity_for`], on the disks that the classes and the strict node of a volume allow.
+pub(crate) async fn allowed_capacity(
+    service: &dyn MetaService,
+    driver: &Driver,
+    options: &VolumeOptions,
+    redundancy: Redundancy,
+) -> anyhow::Result<u64> {
+    let disks = driver.disk_nodes().await.context("cannot list the disks")?.into_iter();
+    let allowed = disks.filter(|(disk, node, _)| may_use(options, node.as_deref(), driver.class_of(*disk)));
+    let allowed: BTreeSet<_> = allowed.map(|(disk, ..)| disk.0).collect();
+    let rows = disk_rows(service).await?.into_iter().filter(|row| allowed.contains(&row.disk));
+    Ok(capacity(rows.map(|row| row.bytes).collect(), redundancy))
+}
+
+/// Whether a volume may store data on a disk of this node and class.
+fn may_use(options: &VolumeOptions, node: Option<&str>, class: Option<DeviceClass>) -> bool {
+    (options.locality() != VolumeLocality::Strict || options.node() == node)
+        && options.classes().any(|own| own.is_none() || own == class)
+}
+
+fn capacity(disks: Vec<u64>, redundancy: Redundancy) -> u64 {
+    let bytes = extents::capacity(disks, redundancy.width().max(1));
     let bytes = bytes.saturating_mul(redundancy.needed() as u64);
-    Ok(bytes / CONTENT.1 * CONTENT.0 / types::BLOCK * types::BLOCK)
+    bytes / CONTENT.1 * CONTENT.0 / types::BLOCK * types::BLOCK
 }
 
 /// The size of a volume regardless of its quota, or `None` if it no longer exists.
@@ -94,9 +120,7 @@ impl FixedSizes {
         if volume.options.tier.offloads() {
             return set_size(service, volume.id, OFFLOADING_SIZE).await;
         }
-        match capacity_for(service, volume.options.redundancy.unwrap_or(types::Redundancy::copies(copies)))
-            .await?
-        {
+        match capacity_for(service, volume.options.redundancy.unwrap_or(Redundancy::copies(copies))).await? {
             0 => Ok(()),
             bytes => set_size(service, volume.id, bytes).await,
         }
@@ -108,5 +132,34 @@ impl FixedSizes {
 
     fn path(&self, volume: VolumeId) -> PathBuf {
         self.0.join(volume.0.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::DeviceClass::{Hdd, Ssd};
+    use types::VolumeOptions;
+
+    #[test]
+    fn the_capacity_counts_the_classes_and_the_strict_node_of_a_volume() {
+        let disks = [("a", Some(Ssd)), ("a", Some(Hdd)), ("b", Some(Ssd)), ("b", None)];
+        for (text, expected) in [
+            ("spread=narrow node=a", [true, true, true, true]),
+            ("locality=preferred node=a", [true, true, true, true]),
+            ("deviceClass=ssd", [true, false, true, false]),
+            ("deviceClass=ssd coldDeviceClass=hdd", [true, true, true, false]),
+            ("locality=strict node=a", [true, true, false, false]),
+            ("locality=strict node=a deviceClass=ssd", [true, false, false, false]),
+        ] {
+            let mut options = VolumeOptions::default();
+            for (name, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
+                options.set(name, value).expect("a valid option");
+            }
+            assert_eq!(
+                disks.map(|(node, class)| super::may_use(&options, Some(node), class)),
+                expected,
+                "{text}"
+            );
+        }
     }
 }

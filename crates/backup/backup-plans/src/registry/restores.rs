@@ -171,6 +171,7 @@ impl Registry {
             is_stretched: self.driver.is_stretched(),
             failure_domains: self.driver.nodes().await.map_err(unavailable)?,
             disks: DiskSpace { available, has_all_disks, stalled: self.driver.stalled_volumes() },
+            driver: Some(&self.driver),
         };
         let mut refusal = unavailable("unexpected answer to the creation of the volume");
         for omission in OMISSIONS {

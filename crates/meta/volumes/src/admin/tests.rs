@@ -44,6 +44,7 @@ impl Bench {
             default_copies: 1,
             failure_domains: 2,
             is_stretched: false,
+            driver: None,
             disks,
         }
     }

@@ -363,6 +363,7 @@ async fn the_list_says_whether_a_volume_would_get_its_time_in_the_trash() {
             default_copies: 1,
             is_stretched: false,
             failure_domains: 1,
+            driver: None,
             disks,
         };
         let answer = admin.handle("test", VolumeRequest::List).await;
