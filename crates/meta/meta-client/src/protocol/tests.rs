@@ -23,7 +23,7 @@ fn requests() -> [Request; 6] {
         Request::Numbered(ticket, free()),
         Request::Room,
         Request::Reserve,
-        Request::ReadWithPlacement(Query::Volume { volume: VolumeId(1) }),
+        Request::ReadWithPlacement(Query::Time),
     ]
 }
 
@@ -74,8 +74,10 @@ fn a_command_has_a_slot_or_a_number() {
 /// Pins the encoding of version 1. If this test fails, different releases can no longer communicate.
 #[test]
 fn version_1_as_it_was_written() {
-    let [read, call, numbered, room, reserve] = requests().map(|request| hex::encode(request.to_bytes()));
+    let [read, call, numbered, room, reserve, placed] =
+        requests().map(|request| hex::encode(request.to_bytes()));
     assert_eq!(reserve, "0105");
+    assert_eq!(placed, "0107 012a".replace(' ', ""));
     assert_eq!(read, "0101 012a".replace(' ', ""));
     let slot = "01 01000000 0200000000000000 03000000 04 0500000000000000 25 0600000000000000";
     assert_eq!(call, format!("0102 01 {slot}").replace(' ', ""));
