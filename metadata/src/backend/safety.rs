@@ -26,7 +26,7 @@ impl Demand {
     /// `jobs` are the active jobs.
     pub fn of(backend: &Backend, jobs: &[JobReport]) -> Demand {
         let (mut demand, default) = (Demand::default(), Redundancy::copies(backend.driver.default_copies()));
-        let (mut in_use, mut purged) = (Vec::new(), Vec::new());
+        let (mut in_use, mut purged) = (BTreeSet::new(), Vec::new());
         let listed = backend.service.each_volume(|volume| {
             if !volume.holds_data() {
                 return;
@@ -41,7 +41,8 @@ impl Demand {
             }
         });
         if !purged.is_empty() {
-            demand.add_purged(&purged, &backend.driver.ancestors_of(&in_use), default);
+            let shared = backend.driver.ancestors_of(&in_use).into_values().flatten().collect();
+            demand.add_purged(&purged, &shared, default);
         }
         demand.converting = listed.is_err() || jobs.iter().any(|job| job.kind == JobKind::Redundancy);
         demand

@@ -11,12 +11,6 @@ use types::{Redundancy, VolumeId, VolumeLocality, VolumeOptions};
 use super::{Driver, DriverError, Schemes};
 
 impl Driver {
-    /// The volumes whose extents these volumes may share as clones.
-    pub fn ancestors_of(&self, volumes: &[VolumeId]) -> BTreeSet<VolumeId> {
-        let schemes = self.schemes();
-        volumes.iter().filter_map(|volume| schemes.ancestors.get(volume)).flatten().copied().collect()
-    }
-
     /// Whether a deleted volume has left the trash, or was never in it.
     pub(super) async fn is_purged(&self, volume: VolumeId) -> Result<bool, DriverError> {
         Ok(match self.service().read(Query::Snapshots(SnapshotQuery::Catalog(volume))).await? {
