@@ -22,6 +22,7 @@ impl Provisioner {
         let before = self.find(number).await?.ok_or_else(|| missing(number))?;
         let (mut options, settings) =
             (changes.stored_in(OptionStorage::Volume), Settings::among(&changes).changes());
+        check_locality(&before, &options)?;
         if let Some(redundancy) = options.remove(VolumeOptions::REDUNDANCY) {
             self.set_redundancy(number, &before, &redundancy).await?;
         }
@@ -66,6 +67,17 @@ impl Provisioner {
     }
 }
 
+/// Refuses a class that would make the volume strict. The leader would refuse only the locality, after the class's `replica:1` had
+/// removed the other copies.
+fn check_locality(volume: &Volume, options: &Changes) -> Result<(), Refusal> {
+    let is_strict = volume.status.as_ref().is_some_and(|status| status.strict_node().is_some());
+    if !is_strict && options.get(VolumeOptions::LOCALITY).is_some_and(|locality| locality == "strict") {
+        let why = "strict locality is chosen when a volume is created; copy the files to a new claim instead";
+        return Err(Refusal::new(ErrorCode::Invalid, why));
+    }
+    Ok(())
+}
+
 /// The answer once the status shows these options and settings, or a refusal of them. `None` until then.
 fn verdict(volume: &Volume, options: &Changes, settings: &Changes) -> Option<Result<Answer, Refusal>> {
     let status = volume.status.as_ref()?;
@@ -107,7 +119,18 @@ fn undo(before: &Volume, after: &Volume, options: &Changes) -> Option<Value> {
 mod tests {
     use serde_json::json;
 
-    use super::{Changes, ErrorCode, Volume, undo, verdict};
+    use super::{Changes, ErrorCode, Volume, check_locality, undo, verdict};
+
+    #[test]
+    fn a_class_cannot_make_a_volume_strict() {
+        let is_allowed = |has: &str, wanted: &str| {
+            let volume = json!({"metadata": {}, "spec": {"capacity": "1Gi"}, "status": {"locality": has, "node": "a"}});
+            let options: Changes = [("locality".to_owned(), wanted.to_owned())].into();
+            check_locality(&serde_json::from_value(volume).expect("a Volume"), &options).is_ok()
+        };
+        assert!(!is_allowed("none", "strict") && !is_allowed("preferred", "strict"));
+        assert!(is_allowed("strict", "strict") && is_allowed("none", "preferred"));
+    }
 
     #[test]
     fn a_change_is_answered_once_the_status_shows_it_or_its_refusal() {
