@@ -2,6 +2,7 @@
 //!
 //! Requests and replies are JSON, so the operator and the service can run different releases during an upgrade.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +33,8 @@ pub struct MetadataClient {
     addresses: watch::Sender<Vec<SocketAddr>>,
     /// Raw free bytes of all disks; `u64::MAX` until the first status report.
     free_bytes: AtomicU64,
+    /// The same for each node whose usage is known.
+    free_by_node: Mutex<HashMap<String, u64>>,
     forwarding: CheckedConnection,
 }
 
@@ -163,7 +166,7 @@ impl MetadataClient {
         let (addresses, receiver) = watch::channel(Vec::new());
         let link = Link::among(receiver, Role::Metadata, credentials, Limits::default());
         let (free_bytes, forwarding) = (AtomicU64::new(u64::MAX), CheckedConnection::default());
-        MetadataClient { cluster, link, addresses, free_bytes, forwarding }
+        MetadataClient { cluster, link, addresses, free_bytes, free_by_node: Mutex::default(), forwarding }
     }
 
     /// The cluster ID.
@@ -182,13 +185,17 @@ impl MetadataClient {
     }
 
     /// Caches the free space from the latest status report, for the Volume controller.
-    pub fn set_free_bytes(&self, bytes: u64) {
-        self.free_bytes.store(bytes, Ordering::Relaxed);
+    pub fn set_free_bytes(&self, report: &Report) {
+        self.free_bytes.store(report.disks.iter().map(|disk| disk.free_bytes).sum(), Ordering::Relaxed);
+        *self.free_by_node.lock() = report.free_by_node();
     }
 
-    /// Raw free bytes of all disks, before replication.
-    pub fn free_bytes(&self) -> u64 {
-        self.free_bytes.load(Ordering::Relaxed)
+    /// Raw free bytes, before replication, of all disks or of those of a strict volume's `node`. `u64::MAX` if that is unknown.
+    pub fn free_bytes(&self, node: Option<&str>) -> u64 {
+        match node {
+            Some(node) => self.free_by_node.lock().get(node).copied().unwrap_or(u64::MAX),
+            None => self.free_bytes.load(Ordering::Relaxed),
+        }
     }
 
     /// Sends a volume request. The service may execute it twice.

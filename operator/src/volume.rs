@@ -93,9 +93,11 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
         labelled.map_err(|why| ApiError::new::<Volume>("label", &name, why))?;
     }
     let service = operator.issuer.metadata_client();
-    let cluster = service
-        .as_ref()
-        .map(|service| ClusterInfo { cluster: service.cluster().to_string(), free: service.free_bytes() });
+    let node = done.as_ref().ok().and_then(|actual| actual.node.as_deref());
+    let cluster = service.as_ref().map(|service| ClusterInfo {
+        cluster: service.cluster().to_string(),
+        free: service.free_bytes(node),
+    });
     let outcome = match (&done, &service) {
         (Ok(actual), Some(service)) => redundancy::sync(&volume, &actual.name, service).await,
         _ => Outcome::Unknown,
@@ -305,7 +307,7 @@ async fn id_of(volume: &Volume, service: &MetadataClient) -> Result<Option<u32>,
 /// The facts about the cluster that a Volume's status needs.
 struct ClusterInfo {
     cluster: String,
-    /// Raw free bytes of all disks, before replication.
+    /// Raw free bytes, before replication, of all disks or of those of a strict volume's node.
     free: u64,
 }
 

@@ -230,7 +230,7 @@ async fn reconcile_step(cluster: &Cluster, operator: &Operator) -> Result<Observ
         None => service.report().await,
     };
     if let Ok(report) = &report {
-        service.set_free_bytes(report.disks.iter().map(|disk| disk.free_bytes).sum());
+        service.set_free_bytes(report);
     }
     if report.is_ok() && !pvs.initialized {
         pvs.mark_initialized(operator).await?;

@@ -4,6 +4,8 @@
 //! [`status::Report`], which has many required fields that the operator does not use. A report that fails to parse
 //! stalls a rollout, so the operator must not depend on those fields being present in other releases.
 
+use std::collections::HashMap;
+
 use serde::Deserialize;
 use status::admin::{JobReport, NodeReport};
 use status::partitions::PartitionsReport;
@@ -112,6 +114,19 @@ impl Disk {
     }
 }
 
+impl Report {
+    /// The free bytes of each node that has a disk whose usage is known.
+    pub fn free_by_node(&self) -> HashMap<String, u64> {
+        let mut free: HashMap<String, u64> = HashMap::new();
+        for disk in self.disks.iter().filter(|disk| disk.is_measured()) {
+            if let Some(node) = &disk.node {
+                *free.entry(node.clone()).or_default() += disk.free_bytes;
+            }
+        }
+        free
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -120,6 +135,16 @@ mod tests {
     use uuid::Uuid;
 
     use super::{Data, Disk, Placement, Report};
+
+    #[test]
+    fn free_space_is_added_up_by_node() {
+        let disk =
+            |node: &str, state: &str, free: u64| json!({"node": node, "state": state, "free_bytes": free});
+        let disks = [disk("a", "ok", 1), disk("a", "ok", 2), disk("b", "ok", 0), disk("c", "away", 0)];
+        let report = json!({"version": "0", "state": "ready", "disks": disks});
+        let free = serde_json::from_value::<Report>(report).expect("a report").free_by_node();
+        assert_eq!(["a", "b", "c"].map(|node| free.get(node).copied()), [Some(3), Some(0), None]);
+    }
 
     #[test]
     fn a_disk_that_is_away_does_not_count_as_full() {
