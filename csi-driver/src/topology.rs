@@ -39,7 +39,7 @@ pub fn choose_node(
         request.accessibility_requirements.iter().flat_map(|all| all.preferred.iter().chain(&all.requisite));
     let node = offered.find_map(|topology| topology.segments.get(NODE_LABEL)).ok_or_else(|| {
         Status::invalid_argument(
-            "a volume with strict locality needs a node; use a StorageClass with volumeBindingMode: WaitForFirstConsumer",
+            "a volume with strict locality needs a node; use a StorageClass with volumeBindingMode: WaitForFirstConsumer, and the chart value topology.enabled=true",
         )
     })?;
     let invalid = |error: types::OptionError| Status::invalid_argument(error.to_string());

@@ -87,6 +87,8 @@ const SAME: &[(&str, &str)] = &[
     // As after `helm upgrade --reuse-values` from release 0.1.
     ("", "sharedStorageClass: null"),
     ("", "localStorageClass: null"),
+    ("topology: {enabled: true}", "topology: null"),
+    ("topology: {enabled: false}", "{topology: {enabled: false}, localStorageClass: {create: false}}"),
     (
         "serviceMonitor: {create: true}",
         "{serviceMonitor: {create: true}, prometheusRule: null, dashboard: null}",
