@@ -51,11 +51,15 @@ pub fn set_spread(world: &mut World) -> Played {
     Ok(world.attempt(&format!("policy set {name} --spread {spread} {flags}"))?.map_or(Skipped, |_| Done))
 }
 
-/// A disk leaves its class for a while, so that data moves off it and writers may lack a group.
+/// A disk leaves its class for a while, so that data moves off it. That is refused if the class would be too small without it.
 pub fn reclassify(world: &mut World) -> Played {
     let number = any_agent(world);
     let disk = world.disk(number)?;
-    world.run(&format!("disk class {disk} nvme"))?;
+    let line = format!("disk class {disk} nvme");
+    if world.attempt(&line)?.is_none() {
+        world.add_peer_of(number)?;
+        world.run(&line)?;
+    }
     files::create(world)?;
     world.sync()?;
     world.run(&format!("disk class {disk} auto")).map(|_| Done)

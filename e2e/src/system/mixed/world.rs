@@ -118,7 +118,7 @@ impl World {
             agents: Vec::new(),
             classes: BTreeMap::new(),
             random: Random::new(0),
-            step: String::new(),
+            step: "start".into(),
             commands: Vec::new(),
             seen: BTreeMap::new(),
             last_audit: None,
