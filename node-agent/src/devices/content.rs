@@ -13,8 +13,7 @@ use types::BLOCK;
 /// Both ends of a blank device have this many zeros. The store applies the same test before it formats.
 const END: u64 = 1 << 20;
 
-/// Offsets and magic numbers of common formats. Unknown data is left alone too. The table matters where another format was
-/// written over a Holdfast disk, because the superblocks at the far end survive that.
+/// Offsets and magic numbers of common formats. Unknown data is left alone too.
 const SIGNATURES: [(usize, &[u8], &str); 9] = [
     (0, b"XFSB", "an XFS filesystem"),
     (0, b"LUKS\xba\xbe", "a LUKS volume"),
@@ -37,7 +36,7 @@ pub(super) enum Content {
         disk: DiskId,
         is_intact: bool,
     },
-    /// A known format of other software.
+    /// A known format of other software, or anything that was written over a disk of Holdfast.
     Foreign(&'static str),
     Unknown,
 }
@@ -79,5 +78,18 @@ fn classify(first: &[u8], last: &[u8]) -> Content {
         SIGNATURES.iter().find(|(at, magic, _)| is_there(*at, magic)).map(|(.., name)| Content::Foreign(name))
     };
     let other_copy = || Superblock::places(2 * END).into_iter().find_map(disk);
-    disk(0).or_else(foreign).or_else(other_copy).unwrap_or(Content::Unknown)
+    match disk(0).or_else(foreign).or_else(other_copy) {
+        // Enough superblocks survive most formats for the store to open the disk, and to write over its new content.
+        Some(Content::Disk { .. }) if has_data_between_superblocks(first) => {
+            foreign().unwrap_or(Content::Foreign("other data"))
+        }
+        content => content.unwrap_or(Content::Unknown),
+    }
+}
+
+/// Whether the first MiB has data where a disk of Holdfast has zeros. The last MiB proves nothing, because a device can grow.
+fn has_data_between_superblocks(first: &[u8]) -> bool {
+    let places = Superblock::places(2 * END);
+    let mut blocks = first.chunks(BLOCK as usize).zip(0u64..);
+    blocks.any(|(block, index)| !places.contains(&(index * BLOCK)) && block.iter().any(|byte| *byte != 0))
 }

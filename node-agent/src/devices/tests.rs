@@ -142,6 +142,30 @@ async fn disks_are_recognized_after_they_were_swapped_replaced_or_reused() {
     );
 }
 
+#[tokio::test]
+async fn a_disk_that_other_software_has_written_to_is_not_opened_again() {
+    let mut node = Node::new();
+    for name in ["bay-1", "bay-2", "bay-3", "bay-4"] {
+        node.blank(name, SIZE);
+    }
+    let set = node.set(&["bay-?"]);
+    node.start(set.clone()).await;
+    node.write("bay-1", 0, &[7; 8192]);
+    // A RAID and ZFS leave the first block as it is.
+    node.write("bay-2", 4096, b"\xfc\x4e\x2b\xa9");
+    node.write("bay-3", 16 << 10, b"a label");
+    node.write("bay-4", 64 << 10, b"bit rot");
+    assert_eq!(
+        actions(&node.start(set).await),
+        [
+            ("bay-1", Action::Skip(Skip::Data("other data"))),
+            ("bay-2", Action::Skip(Skip::Data("a member of a RAID"))),
+            ("bay-3", Action::Skip(Skip::Data("other data"))),
+            ("bay-4", Action::Keep),
+        ]
+    );
+}
+
 #[test]
 fn a_class_comes_from_the_path_the_set_or_the_flag_for_all() {
     let node = Node::new();
