@@ -62,13 +62,19 @@ pub fn check_pattern(path: &Path) -> Result<(), InvalidPattern> {
     };
     if directory.contains(WILDCARDS) {
         Err(InvalidPattern("only the last part of a pattern may have wildcards"))
-    } else if name.chars().all(|c| matches!(c, '*' | '?')) {
+    } else if !has_fixed_text(name) {
         Err(InvalidPattern("a pattern must name a model or port, or it would match every device"))
     } else if name.rfind('[') > name.rfind(']') {
         Err(InvalidPattern("a [ has no ]"))
     } else {
         Ok(())
     }
+}
+
+/// Whether a pattern has a letter or a digit outside its brackets.
+fn has_fixed_text(name: &str) -> bool {
+    let mut outside = name.split(']').filter_map(|part| part.split('[').next());
+    outside.any(|text| text.contains(char::is_alphanumeric))
 }
 
 #[cfg(test)]
@@ -83,6 +89,9 @@ mod tests {
         let names = ["by-id/*", "by-id/?*", "by-*/a", "by-id/a[0", "by-id/../../sd*", "../sd*", "/sd*", "a*"];
         for bad in names.map(|name| format!("/dev/disk/{name}")).into_iter().chain(["/dev/sd*".into()]) {
             assert!(check_pattern(bad.as_ref()).is_err(), "{bad}");
+        }
+        for name in ["[a-z]*", "*[!.]", "*-*", "[a-z][a-z]*_*"] {
+            assert!(check_pattern(format!("/dev/disk/by-id/{name}").as_ref()).is_err(), "{name}");
         }
     }
 }
