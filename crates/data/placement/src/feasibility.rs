@@ -111,7 +111,8 @@ impl Unplaceable {
                 namespace::GROUPS_MAX
             ),
             Unplaceable::NotStretchable => {
-                "in stretch mode, half of the copies must fit in each data center, and erasure codes are not supported; use replica:4".into()
+                "in stretch mode, half of the copies must fit on the working nodes of each data center, and erasure codes are not \
+                 supported; use replica:4".into()
             }
         }
     }
@@ -223,6 +224,9 @@ impl Driver {
         }
         if options.redundancies().flatten().any(|redundancy| self.check_stretch(redundancy).is_err()) {
             return Err(Unplaceable::NotStretchable);
+        }
+        if options.redundancies().flatten().any(|redundancy| self.waits_for_zone(redundancy)) {
+            return Err(if_settled(&self.view(), Unplaceable::NotStretchable));
         }
         if options.node().is_none() && options.classes().all(|class| class.is_none()) {
             return Ok(());

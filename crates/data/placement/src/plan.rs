@@ -24,6 +24,7 @@ pub(crate) mod tiers;
 use namespace::Command;
 
 pub(crate) use draw::{can_form_group, groups_max};
+pub(crate) use groups::can_be_written;
 pub(crate) use slots::stuck_slots;
 
 use crate::view::View;

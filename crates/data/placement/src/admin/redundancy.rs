@@ -137,6 +137,12 @@ impl Driver {
     /// Whether the clients and the nodes allow a redundancy.
     pub(super) async fn check_redundancy(&self, to: Redundancy) -> Result<(), Problem> {
         self.check_stretch(to)?;
+        if self.waits_for_zone(to) {
+            return Err(later(format!(
+                "{to} cannot be written until both data centers have working storage nodes; bring them back, or turn stretch mode \
+                 off first"
+            )));
+        }
         let old_clients = self.old_clients().await.join(", ");
         if !old_clients.is_empty() {
             return Err(later(format!(

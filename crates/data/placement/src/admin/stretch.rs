@@ -11,7 +11,9 @@ use status::text::{count, listed};
 use types::Redundancy;
 
 use super::{Answered, later, refused};
+use crate::demand::Pool;
 use crate::driver::Driver;
+use crate::plan::can_be_written;
 use crate::provisioner::options_blocker;
 use crate::view::{DiskView, NodeView, View};
 
@@ -150,6 +152,14 @@ impl Driver {
             )));
         }
         Ok(())
+    }
+
+    /// Whether writes with this redundancy would wait for a data center, because its first group needs disks in both. The default
+    /// redundancy has groups as long as stretch mode is on.
+    pub(crate) fn waits_for_zone(&self, redundancy: Redundancy) -> bool {
+        self.is_stretched()
+            && redundancy != Redundancy::copies(Stretch::COPIES)
+            && !can_be_written(&self.view(), Pool::any(redundancy))
     }
 
     /// Refuses to turn stretch mode on if the nodes, the clients or the volumes do not allow it. Changes nothing.

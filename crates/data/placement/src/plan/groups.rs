@@ -24,6 +24,11 @@ pub(super) fn is_writable(view: &View, group: &GroupView) -> bool {
     present.count() >= view.min_present(group.redundancy()) && !view.is_stranded(group)
 }
 
+/// Whether a pool has a group that would take writes, or the working disks can form one.
+pub(crate) fn can_be_written(view: &View, pool: Pool) -> bool {
+    view.groups_of(pool).any(|group| is_writable(view, group)) || last_resort(view, pool).is_some()
+}
+
 fn least_free(view: &View, disks: impl Iterator<Item = usize>) -> u64 {
     disks.map(|disk| view.disks[disk].space.free).min().unwrap_or(0)
 }

@@ -107,6 +107,22 @@ async fn one_data_center_takes_writes_and_does_not_rebuild_the_other() {
 }
 
 #[tokio::test]
+async fn a_redundancy_without_groups_is_refused_while_a_data_center_is_away() {
+    let (nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 1).await;
+    nodes.stretch().await;
+    let create =
+        |copies| nodes.driver.check_new_volume(&types::VolumeOptions::with_copies(Some(copies)), false);
+    assert_eq!(create(2), Ok(()));
+    nodes.driver.left_all(&[id(50), id(60)]);
+    nodes.outlast_timeouts().await;
+    assert!(nodes.refusal(set("replica:2")).await.contains("until both data centers"));
+    assert_eq!([1, 2, 4].map(|copies| create(copies).is_ok()), [true, false, true]);
+
+    nodes.ask(AdminRequest::Stretch { change: Some(StretchChange::Off) }).await;
+    assert!(matches!(nodes.ask(set("replica:2")).await, AdminAnswer::Job(_)));
+}
+
+#[tokio::test]
 async fn a_lost_node_is_rebuilt_in_its_data_center_until_stretch_mode_is_off() {
     let (mut nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 3).await;
     nodes.stretch().await;
