@@ -6,7 +6,7 @@ use status::stretch::{Stretch, StretchChange, StretchReport, ZoneReport};
 use status::text::count;
 
 use crate::args::StretchArgs;
-use crate::output::{print, print_line};
+use crate::output::{note, print, print_line};
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::table::Table;
 use crate::text::escaped;
@@ -18,9 +18,11 @@ pub async fn run(server: &Server, args: &StretchArgs) -> anyhow::Result<()> {
         change.is_none() || server.kubernetes().is_none(),
         "the operator manages stretch mode; set the chart value cluster.stretch, or spec.stretch of the Cluster"
     );
-    let AdminAnswer::Stretch { report } = server.ask(AdminRequest::Stretch { change }).await? else {
-        bail!(UNEXPECTED)
-    };
+    let before = if args.off { ask(server, None).await? } else { None };
+    let report = ask(server, change).await?;
+    for line in before.iter().flat_map(|before| steps_after_off(before)) {
+        note(escaped(&line));
+    }
     match report {
         report if args.json => print_json(&report),
         None => print_line("stretch mode is off"),
@@ -29,6 +31,33 @@ pub async fn run(server: &Server, args: &StretchArgs) -> anyhow::Result<()> {
             notes(&report).iter().try_for_each(|line| print_line(escaped(line)))
         }
     }
+}
+
+async fn ask(server: &Server, change: Option<StretchChange>) -> anyhow::Result<Option<Box<StretchReport>>> {
+    let AdminAnswer::Stretch { report } = server.ask(AdminRequest::Stretch { change }).await? else {
+        bail!(UNEXPECTED)
+    };
+    Ok(report)
+}
+
+/// What is left to do after stretch mode was turned off in this state.
+fn steps_after_off(before: &StretchReport) -> Vec<String> {
+    let [a, b] = &before.zones;
+    let mut steps = Vec::new();
+    let nodes = a.nodes_online + b.nodes_online;
+    if nodes < 3 {
+        steps.push(format!(
+            "volumes with four copies now need three storage nodes, and their writes wait with {nodes} online; add nodes, or run \
+             `holdfast policy set VOLUME --redundancy replica:2` for each"
+        ));
+    }
+    for zone in [a, b].into_iter().filter(|zone| zone.replicas > 0 && zone.replicas_online == 0) {
+        steps.push(format!(
+            "the metadata replicas of zone {} still count for the majority; if they will not return, run `holdfast metadata remove`",
+            zone.name
+        ));
+    }
+    steps
 }
 
 fn change(args: &StretchArgs) -> anyhow::Result<Option<StretchChange>> {
@@ -72,4 +101,24 @@ fn notes(report: &StretchReport) -> Vec<String> {
         ));
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{StretchReport, ZoneReport, steps_after_off};
+
+    #[test]
+    fn turning_it_off_without_a_data_center_names_the_next_steps() {
+        let zone = |nodes_online, replicas_online| ZoneReport {
+            nodes_online,
+            replicas: 2,
+            replicas_online,
+            ..ZoneReport::default()
+        };
+        let steps = |zones| steps_after_off(&StretchReport { zones, ..StretchReport::default() });
+        assert!(steps([zone(2, 2), zone(2, 2)]).is_empty());
+        assert_eq!(steps([zone(4, 2), zone(0, 0)]).len(), 1);
+        let both = steps([zone(2, 2), zone(0, 0)]);
+        assert!(both[0].contains("writes wait") && both[1].contains("metadata remove"), "{both:?}");
+    }
 }

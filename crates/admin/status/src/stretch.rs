@@ -152,7 +152,10 @@ impl StretchReport {
         };
         let [a, b] = &self.zones;
         for (zone, other) in [(a, b), (b, a)] {
-            let (name, alone) = (&zone.name, format!("the cluster depends on zone {}", other.name));
+            let (name, mut alone) = (&zone.name, format!("the cluster depends on zone {}", other.name));
+            if zone.nodes_online == 0 && other.nodes_online < Stretch::COPIES_PER_ZONE {
+                alone.push_str(", where writes wait until two storage nodes are online");
+            }
             if zone.is_down() && self.is_link_cut {
                 let summary = format!("the link between zones {} and {} is cut", a.name, b.name);
                 let effect = format!("{alone}, and the mounts in zone {name} wait");
@@ -268,6 +271,11 @@ mod tests {
             (zone.nodes_online, zone.replicas_online, zone.is_behind) = (0, 0, true);
         };
         check(&lose, ZoneDown, "zone b does not respond");
+        let mut short = healthy.clone();
+        lose(&mut short);
+        assert!(!short.weaknesses()[0].effect.contains("writes wait"));
+        short.zones[0].nodes_online = 1;
+        assert!(short.weaknesses()[0].effect.contains("writes wait"));
         let cut = |report: &mut StretchReport| {
             lose(report);
             report.is_link_cut = true;
