@@ -57,8 +57,7 @@ pub fn reclassify(world: &mut World) -> Played {
     let disk = world.disk(number)?;
     let line = format!("disk class {disk} nvme");
     if world.attempt(&line)?.is_none() {
-        world.add_peer_of(number)?;
-        world.run(&line)?;
+        return world.add_peer_of(number).map(|()| Skipped);
     }
     files::create(world)?;
     world.sync()?;
