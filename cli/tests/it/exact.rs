@@ -41,8 +41,8 @@ fn commands_print_json_only_with_its_exact_forms() {
 fn no_document_maps_chosen_names_to_integers() {
     for (path, text) in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/admin/status/src")) {
         let is_map = |line: &&str| line.contains("Map<String, u") || line.contains("Map<String, i");
-        // Its keys are fixed reasons.
-        let found = text.lines().filter(is_map).find(|line| !line.contains("pub refused:"));
+        let has_fixed_keys = |line: &str| line.contains("pub refused:") || line.contains("pub classes:");
+        let found = text.lines().filter(is_map).find(|line| !has_fixed_keys(line));
         assert_eq!(found, None, "{}: use a list of objects", path.display());
     }
 }
