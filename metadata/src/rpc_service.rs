@@ -6,7 +6,6 @@
 mod granted;
 mod late;
 mod lease;
-mod old_clients;
 mod rights;
 
 use std::collections::HashMap;
@@ -16,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use lease_server::Waiters;
-use meta_client::protocol::{Refusal, Request, Response, Ticket, describes_volumes};
+use meta_client::protocol::{Refusal, Request, Response, Ticket};
 use meta_client::{CallError, MetaService};
 use namespace::backup_plans::{PlanAnswer, PlanQuery};
 use namespace::replication::{ReplicationAnswer, ReplicationQuery};
@@ -118,12 +117,7 @@ impl MetaRpcService {
             let response = match request {
                 Ok(Request::Room) => Ok(Response::ReadOnly(inner.service.read_only()).to_bytes()),
                 Ok(Request::Reserve) => Ok(Response::ReadOnly((inner.out_of_room)()).to_bytes()),
-                Ok(Request::Read(query)) if describes_volumes(&query) => {
-                    Arc::clone(&inner).read(caller, query).await.map(old_clients::without_preferences)
-                }
-                Ok(Request::Read(query) | Request::ReadWithPlacement(query)) => {
-                    Arc::clone(&inner).read(caller, query).await
-                }
+                Ok(Request::Read(query)) => Arc::clone(&inner).read(caller, query).await,
                 Ok(Request::Lease(request)) => Arc::clone(&inner).lease(caller, request).await,
                 Ok(Request::Call(envelope)) => Arc::clone(&inner).call(caller, None, envelope).await,
                 Ok(Request::Numbered(ticket, envelope)) => {

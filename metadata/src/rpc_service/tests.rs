@@ -99,45 +99,6 @@ async fn the_reserve_is_reported_apart_from_the_room() {
 }
 
 #[tokio::test]
-async fn an_old_client_is_told_of_demanded_placement_but_not_of_preferences() {
-    for (text, is_demand) in [
-        ("spread=narrow node=a", false),
-        ("spread=wide deviceClass=any", false),
-        ("spread=narrow deviceClass=ssd", true),
-        ("coldDeviceClass=hdd", true),
-        ("locality=preferred", true),
-        ("locality=strict node=a", true),
-    ] {
-        let service = Arc::new(MemoryService::new());
-        service.run(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 2 }));
-        let plain = types::VolumeOptions::with_copies(Some(1));
-        let mut stored = plain.clone();
-        for (name, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
-            stored.set(name, value).expect("a valid option");
-        }
-        let (name, options, hash_key) = (b"v".to_vec(), stored.clone(), [1; 16]);
-        let create =
-            Command::CreateWithOptions { options, name, limit: 1 << 30, hash_key, mode: 0o755, cred: CRED };
-        let Reply::Volume(volume) = service.run(create) else { panic!("{text}: no volume") };
-        let served = MetaRpcService::new(service, || None);
-        let told = async |request| match ask(&served, OPERATOR, request).await {
-            Response::Answer(Answer::Volume(volume)) => volume.options,
-            Response::Answer(Answer::Volumes(mut volumes)) => volumes.remove(0).options,
-            other => panic!("{other:?}"),
-        };
-        for query in [
-            Query::Volume { volume },
-            Query::VolumeByName { name: b"v".to_vec() },
-            Query::VolumesAfter { after: VolumeId(0), max: 1 },
-        ] {
-            let expected = if is_demand { &stored } else { &plain };
-            assert_eq!(&told(Request::Read(query.clone())).await, expected, "{text}");
-            assert_eq!(told(Request::ReadWithPlacement(query)).await, stored, "{text}");
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_node_has_its_own_sessions_and_no_others() {
     let (served, [mine, other]) = two().await;
     let made = ask(&served, client(1), slotted(mine, 1, file("f"))).await;

@@ -1,10 +1,7 @@
 //! The encoding of the messages between a [`Remote`](crate::Remote) and the metadata service. The layout is
 //! in docs/FORMATS/metadata-protocol.md. The underlying connection delivers whole messages.
 
-use namespace::replication::ReplicationQuery;
-use namespace::{
-    Answer, DecodeError, Envelope, LeaseRequest, LeaseResponse, Partitions, Query, Reply, SnapshotQuery,
-};
+use namespace::{Answer, DecodeError, Envelope, LeaseRequest, LeaseResponse, Partitions, Query, Reply};
 use types::VolumeId;
 
 /// The version that this release speaks.
@@ -26,9 +23,6 @@ pub struct Ticket {
 pub enum Request {
     /// A query, answered with [`Response::Answer`].
     Read(Query),
-    /// A query that [describes volumes](describes_volumes), from a client that knows their placement options. The answer to
-    /// [`Request::Read`] leaves those out where that is safe. Release 0.2 refuses this request.
-    ReadWithPlacement(Query),
     /// A command with a slot, answered with [`Response::Reply`].
     Call(Envelope),
     /// A command without a slot, answered with [`Response::Reply`].
@@ -115,22 +109,11 @@ pub enum ProtocolError {
     Body(#[from] DecodeError),
 }
 
-/// Whether this is one of the queries by which clients and replicators read the options of volumes.
-pub fn describes_volumes(query: &Query) -> bool {
-    matches!(
-        query,
-        Query::Volume { .. }
-            | Query::VolumeByName { .. }
-            | Query::VolumesAfter { .. }
-            | Query::Snapshots(SnapshotQuery::Replication(ReplicationQuery::State(_)))
-    )
-}
-
 impl Request {
     /// The volume that the request concerns, which determines its partition.
     pub fn volume(&self) -> Option<VolumeId> {
         match self {
-            Request::Read(query) | Request::ReadWithPlacement(query) => query.volume(),
+            Request::Read(query) => query.volume(),
             Request::Call(envelope) | Request::Numbered(_, envelope) => envelope.volume(),
             Request::Lease(request) => Some(request.volume),
             Request::Room | Request::Reserve => None,
@@ -149,7 +132,6 @@ impl Request {
             Request::Room => message(4, &[]),
             Request::Reserve => message(5, &[]),
             Request::Lease(request) => message(6, &[&namespace::encode_lease_request(request)]),
-            Request::ReadWithPlacement(query) => message(7, &[&namespace::encode_query(query)]),
         }
     }
 
@@ -175,7 +157,6 @@ impl Request {
             (4, []) => Ok(Request::Room),
             (5, []) => Ok(Request::Reserve),
             (6, body) => Ok(Request::Lease(namespace::decode_lease_request(body)?)),
-            (7, body) => Ok(Request::ReadWithPlacement(namespace::decode_query(body)?)),
             _ => Err(ProtocolError::Head),
         }
     }

@@ -20,7 +20,7 @@ use request_id::{RequestId, warn_limited};
 use tokio::sync::Mutex as AsyncMutex;
 use types::{Ino, VolumeId};
 
-use crate::protocol::{Refusal, Request, Response, Ticket, describes_volumes};
+use crate::protocol::{Request, Response, Ticket};
 use crate::retry::{draw, new_backoff, next_pause};
 use crate::{CallError, MetaFuture, MetaService};
 
@@ -177,9 +177,7 @@ impl Inner {
     }
 
     async fn read(&self, query: Query) -> Result<Answer, CallError> {
-        let request =
-            if describes_volumes(&query) { Request::ReadWithPlacement(query) } else { Request::Read(query) };
-        match self.ask(request).await?.1 {
+        match self.ask(Request::Read(query)).await?.1 {
             Response::Answer(answer) => Ok(answer),
             other => Err(wrong(&other)),
         }
@@ -248,9 +246,7 @@ impl Inner {
     /// Sends a request to a partition, and retries for as long as the service responds with
     /// [`Response::Later`].
     async fn ask_in(&self, partition: u8, request: &Request) -> Result<Response, CallError> {
-        // A service of release 0.2 knows only the plain read, and has no volume with placement options.
-        let mut fallback = if let Request::ReadWithPlacement(query) = request { Some(query) } else { None };
-        let (mut request, mut backoff) = (request.to_bytes(), new_backoff());
+        let (request, mut backoff) = (request.to_bytes(), new_backoff());
         let (request_id, mut retried) = (RequestId::current_or_new(), None);
         loop {
             let send = || match partition {
@@ -265,10 +261,6 @@ impl Inner {
             match Response::from_bytes(&response) {
                 Ok(Response::Later(why)) => tracing::debug!(%why, "the metadata service asked for a retry"),
                 Ok(Response::Refused(refusal, why)) => {
-                    if let Some(query) = fallback.take().filter(|_| refusal == Refusal::Malformed) {
-                        request = Request::Read(query.clone()).to_bytes();
-                        continue;
-                    }
                     warn_limited!(%request_id, refusal = refusal.name(), why, "the metadata service refused a request");
                     return Err(CallError::Refused(format!("{}: {why}", refusal.name())));
                 }

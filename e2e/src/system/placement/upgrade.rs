@@ -1,6 +1,5 @@
 //! An upgrade from a release without placement options: its data stays where it is.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -27,9 +26,7 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let Some(old) = old_binary(run, "placement")? else { return Ok(()) };
     tally.test("placement", "an upgrade moves no data, and only new volumes are narrow", || {
         let mut cluster = Cluster::start(&run.scratch("upgrade")?, &old, &[], Shape::for_tests())?;
-        upgrade(&mut cluster)
-            .and_then(|()| late_old_client(&mut cluster, &old))
-            .and_then(|()| cluster.lab.down())
+        upgrade(&mut cluster).and_then(|()| cluster.lab.down())
     });
     Ok(())
 }
@@ -54,7 +51,7 @@ fn upgrade(cluster: &mut Cluster) -> anyhow::Result<()> {
     }
     cluster.await_disks()?;
 
-    // The client is still old, and would ignore or reject the new options.
+    // The client is still old, and could not mount a volume with any of the new options.
     cluster.create("early", "--redundancy replica:2")?;
     ensure!(cluster.option("early", "spread")? != "narrow", "a volume is narrow beside an old client");
     refused(cluster.ask("policy set two --device-class ssd"), "older release")?;
@@ -76,16 +73,4 @@ fn upgrade(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.eventually(|| cluster.reports("one", |at| at.node_count == 1))?;
     cluster.unmount(1)?;
     cluster.read_anew(2, &FILES)
-}
-
-/// A client of the earlier release that starts after the upgrade reads and writes narrow volumes.
-fn late_old_client(cluster: &mut Cluster, old: &Path) -> anyhow::Result<()> {
-    let files = ["one", "late"].map(|volume| Marked { volume, path: "from-an-old-client", len: MIB });
-    cluster.lab.set_program(old)?;
-    cluster.mount(3, &["one", "late"])?;
-    files.into_iter().try_for_each(|file| cluster.write(3, file))?;
-    cluster.unmount(3)?;
-    cluster.read_anew(3, &FILES[..1])?;
-    cluster.lab.set_program(&tree::holdfast())?;
-    cluster.read_anew(2, &files)
 }

@@ -15,7 +15,7 @@ fn free() -> Envelope {
     Envelope { slot: None, command: Command::DeleteVolume { volume: VolumeId(1) } }
 }
 
-fn requests() -> [Request; 6] {
+fn requests() -> [Request; 5] {
     let ticket = Ticket { client: 0x0102_0304_0506_0708, number: 9 };
     [
         Request::Read(Query::Time),
@@ -23,7 +23,6 @@ fn requests() -> [Request; 6] {
         Request::Numbered(ticket, free()),
         Request::Room,
         Request::Reserve,
-        Request::ReadWithPlacement(Query::Time),
     ]
 }
 
@@ -74,10 +73,8 @@ fn a_command_has_a_slot_or_a_number() {
 /// Pins the encoding of version 1. If this test fails, different releases can no longer communicate.
 #[test]
 fn version_1_as_it_was_written() {
-    let [read, call, numbered, room, reserve, placed] =
-        requests().map(|request| hex::encode(request.to_bytes()));
+    let [read, call, numbered, room, reserve] = requests().map(|request| hex::encode(request.to_bytes()));
     assert_eq!(reserve, "0105");
-    assert_eq!(placed, "0107 012a".replace(' ', ""));
     assert_eq!(read, "0101 012a".replace(' ', ""));
     let slot = "01 01000000 0200000000000000 03000000 04 0500000000000000 25 0600000000000000";
     assert_eq!(call, format!("0102 01 {slot}").replace(' ', ""));

@@ -85,13 +85,11 @@ impl Line {
             Request::Call(_) | Request::Numbered(..) if is_full => {
                 panic!("this command would wait for space")
             }
-            Request::Reserve | Request::ReadWithPlacement(_) if self.is_old.load(Ordering::Relaxed) => {
+            Request::Reserve if self.is_old.load(Ordering::Relaxed) => {
                 Ok(Response::Refused(Refusal::Malformed, "unknown request".into()))
             }
             Request::Reserve => Ok(Response::ReadOnly(service.read_only().filter(|_| is_full))),
-            Request::Read(query) | Request::ReadWithPlacement(query) => {
-                service.read(query).await.map(Response::Answer)
-            }
+            Request::Read(query) => service.read(query).await.map(Response::Answer),
             Request::Call(envelope) | Request::Numbered(_, envelope) => {
                 let reply = service.call_promised(envelope).await;
                 reply.map(|reply| Response::Reply { reply, read_only: service.read_only() })
@@ -237,14 +235,6 @@ async fn a_full_service_refuses_only_what_was_not_sent() {
     let reply = session.call(make(Ino::ROOT, "b".into(), NewKind::File)).await;
     assert!(matches!(reply, Ok(Reply::Attr(_))), "{reply:?}");
     assert_eq!(service.read_only(), None);
-}
-
-#[tokio::test]
-async fn an_old_service_describes_its_volumes_too() {
-    let service = remote(&Arc::new(Line { is_old: true.into(), ..Line::default() }));
-    let volume = make_volume(service.as_ref(), "v").await;
-    let answer = service.read(Query::Volume { volume }).await;
-    assert!(matches!(&answer, Ok(Answer::Volume(info)) if info.id == volume), "{answer:?}");
 }
 
 #[tokio::test]
