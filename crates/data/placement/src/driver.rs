@@ -495,7 +495,7 @@ impl Driver {
 
     /// Seconds since 1970.
     pub fn wall(&self) -> u64 {
-        u64::try_from(self.clock.now().0 / 1_000_000_000).unwrap_or(0)
+        self.clock.now().unix_secs()
     }
 
     pub(crate) fn state(&self) -> Arc<PlacementState> {

@@ -394,7 +394,7 @@ impl VolumeAdmin<'_> {
             trash_retention_seconds,
             early_purge: self.disks.outlook(volume).filter(|_| uses_trash),
             backups: None,
-            deleted_at: catalog.trashed.map(|trashed| trashed.since.secs().max(0) as u64),
+            deleted_at: catalog.trashed.map(|trashed| trashed.since.unix_secs()),
             trash_seconds_left: catalog.trashed.map(|trashed| trashed.seconds_left),
             name: String::from_utf8_lossy(&volume.name).into_owned(),
             id: volume.id.0,
