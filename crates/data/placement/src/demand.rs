@@ -22,7 +22,7 @@ impl Pool {
     }
 
     pub(crate) fn has_disk(self, disk: &DiskView) -> bool {
-        self.class.is_none() || self.class == disk.class
+        disk.suits(self.class)
     }
 
     pub(crate) fn has_group(self, group: &GroupView) -> bool {

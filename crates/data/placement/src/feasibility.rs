@@ -138,7 +138,7 @@ fn check_group_limit(view: &View) -> Result<(), Unplaceable> {
 pub(crate) fn can_stay(view: &View, disks: &[&DiskView], class: Option<DeviceClass>) -> bool {
     disks.iter().any(|disk| {
         let has_left = matches!(view.node_state(disk), NodeState::Drained | NodeState::Removed);
-        (class.is_none() || class == disk.class) && !disk.is_retired && !disk.is_leaving() && !has_left
+        disk.suits(class) && !disk.is_retired && !disk.is_leaving() && !has_left
     })
 }
 
@@ -244,8 +244,7 @@ impl Driver {
     /// such disks.
     pub fn strict_capacity(&self, options: &VolumeOptions) -> Option<u64> {
         let (node, view) = (strict_node(options)?, self.view());
-        let is_used =
-            |disk: &&DiskView| options.classes().any(|class| class.is_none() || class == disk.class);
+        let is_used = |disk: &&DiskView| options.classes().any(|class| disk.suits(class));
         disks_of(&view, node).filter(is_used).map(|disk| disk.space.total).reduce(u64::saturating_add)
     }
 }

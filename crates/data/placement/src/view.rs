@@ -399,6 +399,11 @@ fn nodes(names: &BTreeSet<&str>, records: &Records) -> (Vec<NodeView>, usize) {
 }
 
 impl DiskView {
+    /// Whether it may hold data that asks for this class. `None` asks for any.
+    pub(crate) fn suits(&self, class: Option<DeviceClass>) -> bool {
+        class.is_none() || class == self.class
+    }
+
     fn new(
         id: DiskId,
         size: u64,

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 use extents::{Room, Rule};
 use namespace::PlacementChange;
 use store::Space;
-use types::{DeviceClass, Errno, VolumeId, VolumeLocality, VolumeOptions};
+use types::{Errno, VolumeId, VolumeLocality, VolumeOptions};
 
 use super::{Driver, DriverError};
 use crate::destinations::Destinations;
 use crate::feasibility::can_stay;
-use crate::view::{DiskView, View};
+use crate::view::View;
 
 /// A new volume avoids the nodes of this many volumes before it.
 const RECENT: usize = 2;
@@ -24,10 +24,6 @@ const PER_ROUND: usize = 64;
 /// Whether the cluster chooses the volume's node. With locality, its mounts or its creator do.
 fn needs_home(options: &VolumeOptions) -> bool {
     options.lies_on_one_node() && options.locality() == VolumeLocality::None
-}
-
-fn suits(disk: &DiskView, class: Option<DeviceClass>) -> bool {
-    class.is_none() || class == disk.class
 }
 
 /// Whether the option `node` can hold this name.
@@ -63,8 +59,7 @@ impl Driver {
             *homes.entry(home.to_owned()).or_default() += 1;
         }
         let mut spaces = vec![Space::default(); view.nodes.len()];
-        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && suits(disk, class))
-        {
+        for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && disk.suits(class)) {
             let Some(node) = disk.node else { continue };
             spaces[node].total += disk.space.total;
             spaces[node].free += disk.space.free;
