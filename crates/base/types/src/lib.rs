@@ -11,6 +11,7 @@
 //! | `volume_options`, `redundancy`, `reduction`, `consistency` | the options of a volume, and their text forms |
 //! | `option_table`, `option_kind` | the table that describes each option, and the parsers of their values |
 //! | `placement` | device classes, locality and spread: the options that say where data lies |
+//! | `block` | block volumes: their file, its size and their space limit |
 //! | `volume_changes` | the validated changes of a request to modify a volume |
 //! | `path_policy` | the options that a directory or a file can override |
 //! | `accounting` | whether a volume counts the usage of users and groups |
@@ -25,6 +26,7 @@ extern crate alloc;
 
 mod accounting;
 mod backoff;
+pub mod block;
 mod bucket;
 mod codec;
 mod consistency;

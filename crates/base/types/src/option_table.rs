@@ -174,6 +174,20 @@ pub const VOLUME_OPTIONS: &[VolumeOption] = &[
         storage: OptionStorage::Volume,
     },
     VolumeOption {
+        name: VolumeOptions::BLOCK,
+        flag: "block",
+        value_name: "BOOL",
+        kind: OptionKind::Boolean,
+        default: "false",
+        help: "Make a block volume: one sparse file, `disk.img`, to be used as a device.\n\n\
+               It needs a size, and its shared mounts are always `cached`. A claim asks for one with `volumeMode: Block`; \
+               this option is not a parameter of a StorageClass.",
+        fixed: Some("create a volume of the other mode, and copy the data"),
+        per_path: false,
+        level: 2,
+        storage: OptionStorage::Volume,
+    },
+    VolumeOption {
         name: VolumeOptions::SNAPSHOT_SCHEDULE,
         flag: "snapshot-schedule",
         value_name: "SCHEDULE",

@@ -54,7 +54,7 @@ pub enum Request {
         name: String,
     },
     /// As [`Request::Create`], with the content of a snapshot or of another volume. [`ErrorCode::NotFound`] if that does not exist, and
-    /// [`ErrorCode::Invalid`] if it is larger than `bytes` or has fewer copies than the options ask for.
+    /// [`ErrorCode::Invalid`] if it is larger than `bytes`, has fewer copies than the options ask for, or differs from them in `block`.
     Clone {
         /// The other volume's id.
         source: u32,
@@ -304,6 +304,9 @@ pub struct Volume {
     /// That mount was fenced: it answers errors for as long as it is there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_fenced: bool,
+    /// It is a block volume. `bytes` is then the size of its device, and `used` the allocated part.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_block: bool,
     /// The consistency mode of its shared mounts. `None` also means `strict`, the only mode of release 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<String>,
