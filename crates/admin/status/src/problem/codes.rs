@@ -226,6 +226,10 @@ codes! {
     // Kubernetes
     /// A node cannot open the FUSE device.
     NoFuse = "no-fuse",
+    /// A node has no loop devices, which block volumes need.
+    NoLoop = "no-loop",
+    /// Something on a node keeps the device of a block volume open after its last pod has ended.
+    DeviceHeld = "device-held",
     /// The chart value `kubeletDir` is not kubelet's directory.
     KubeletDir = "kubelet-dir",
     /// A Deployment of Holdfast has no pod.
