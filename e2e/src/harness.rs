@@ -7,7 +7,9 @@
 //! | `machines`, `installation` | simulated machines with the paths and addresses of real ones; Holdfast installed on them |
 //! | `sites` | two clusters, and a link between them that can be cut, limited and delayed |
 //! | `gateway` | a small cluster on the loopback interface, and gateways to it |
-//! | `guest` | another Linux kernel in QEMU, with its NFS and SMB clients |
+//! | `guest` | another Linux kernel in QEMU, with its NFS and SMB clients; a guest that migrates |
+//! | `loop_device` | a loop device with direct I/O |
+//! | `memory_group` | a cgroup with a memory limit |
 //! | `probe` | a child process that keeps files open and mapped, and makes system calls on request |
 //! | `prometheus` | a real Prometheus server, and its linter |
 //! | `doctor` | an administrator's shell that runs `holdfast doctor` and its suggestions |
@@ -23,7 +25,9 @@ pub mod doctor;
 pub mod gateway;
 pub mod guest;
 pub mod installation;
+pub mod loop_device;
 pub mod machines;
+pub mod memory_group;
 pub mod page;
 pub mod probe;
 pub mod prometheus;

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::workload::Workload;
 use super::{WITHIN, stop};
+use crate::harness::memory_group::MemoryGroup;
 use crate::harness::served::Up;
 use crate::harness::wait::until;
 
@@ -30,38 +31,8 @@ time.sleep(60)";
 /// How often memory runs out.
 const TIMES: usize = 3;
 
-/// A group of processes with a limit of its own, gone when dropped.
-struct Group(PathBuf);
-
-impl Group {
-    /// In whichever hierarchy this machine has.
-    fn new() -> anyhow::Result<Group> {
-        let name = format!("holdfast-test-{}", std::process::id());
-        let first = PathBuf::from("/sys/fs/cgroup/memory");
-        let (folder, limit) = match first.exists() {
-            true => (first.join(name), "memory.limit_in_bytes"),
-            false => (PathBuf::from("/sys/fs/cgroup").join(name), "memory.max"),
-        };
-        fs::create_dir(&folder).with_context(|| format!("make {}", folder.display()))?;
-        let group = Group(folder);
-        fs::write(group.0.join(limit), LIMIT.to_string()).context("limit the memory of a group")?;
-        Ok(group)
-    }
-
-    fn add(&self, pid: u32) -> anyhow::Result<()> {
-        fs::write(self.0.join("cgroup.procs"), pid.to_string()).context("put a process into the group")
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        // Busy as long as a process is in it, which a failed test may leave.
-        let _ = fs::remove_dir(&self.0);
-    }
-}
-
 pub fn short(scratch: &Path) -> anyhow::Result<()> {
-    let group = Group::new()?;
+    let group = MemoryGroup::new(LIMIT)?;
     let up = Up::in_folder(scratch, "1GiB");
     let served = up.start()?;
     group.add(served.pid())?;
