@@ -15,6 +15,7 @@ use rpc::{BoxFuture, Limits, Refused, Rejection};
 
 use crate::partitions::Host;
 use crate::server::{ServerOptions, superseded};
+use crate::stretch::Layout;
 use crate::{Group, OnFailure, Options, Replica, Service};
 
 /// Where replicas find each other.
@@ -158,6 +159,10 @@ impl remote::Replica for PeerHandlers {
 
     fn leader(&self) -> Option<String> {
         self.replica.standing().borrow().leader.clone()
+    }
+
+    fn is_stretched(&self) -> bool {
+        Layout::read(&self.replica).is_some()
     }
 
     fn rejected(&self, why: Rejection) {

@@ -43,6 +43,7 @@
 //! | `level`, `placement` | the feature level; closed groups, slot moves, relocation of extents and the placement driver's records |
 //! | `journal` | commands that an exclusive mount runs locally, on both the client and the service |
 //! | `query`, `cluster_rows`, `answer`, `bounds`, `limits`, `files` | reads; limits of queries; limits of files and names; which files use which extents |
+//! | `old_clients` | answers without the volume options that releases before 0.3 cannot decode |
 //! | `inventory` | all names, inodes and quotas of a volume, for the export |
 //! | `rows`, `row`, `keys`, `merged`, `memory` | the row store interface; row formats and keys; changes layered over stored rows; a store for tests |
 //! | `encoding`, `wire` | encoding of commands, replies and queries |
@@ -93,6 +94,7 @@ mod map;
 mod memory;
 mod merged;
 mod names;
+mod old_clients;
 mod opened;
 mod orphans;
 mod overlay;
@@ -199,6 +201,7 @@ pub use locks::answer::{
 pub use locks::ranges::{clear as clear_lock_range, set as set_lock_range};
 pub use memory::MemoryRows;
 pub use merged::Merged;
+pub use old_clients::{UnsupportedOption, adapt_for_old_client};
 pub use opened::{OpenSession, open_sessions, row_of_session, row_of_session_id, sessions_of};
 pub use orphans::{bytes_kept, rows_of_orphans};
 pub use owners::rows::{

@@ -20,7 +20,7 @@ use crate::messages::{
 };
 use crate::nodes::Nodes;
 use crate::uplink::UplinkDone;
-use crate::{access, discard, kind};
+use crate::{access, discard, kind, old_clients};
 
 /// The long-poll timeout of a request for the next map. Each request counts as a heartbeat of its client.
 const POLL: Duration = Duration::from_secs(1);
@@ -292,6 +292,11 @@ impl Serve for MetadataServer {
                 Box::pin(async move { Ok(Message { kind, head: doing.await?, bulk: IoVec::new() }) })
             }
         }
+    }
+
+    fn call_from_old_release(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
+        let nodes = Arc::clone(&self.nodes);
+        old_clients::call(self, peer, call, move || nodes.driver().is_stretched())
     }
 
     fn rejected(&self, why: Rejection) {

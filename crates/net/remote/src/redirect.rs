@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use rpc::{BoxFuture, Message, Refused, RefusedCode, Rejection, Serve};
 
 use crate::agent_server::unknown;
-use crate::kind;
 use crate::metadata_server::MetadataServer;
 use crate::partition_calls::PartitionCall;
+use crate::{kind, old_clients};
 
 /// The replica behind the entry.
 pub trait Replica: Send + Sync + 'static {
@@ -28,6 +28,9 @@ pub trait Replica: Send + Sync + 'static {
 
     /// The address of the leader as `HOST:PORT`, if it is known.
     fn leader(&self) -> Option<String>;
+
+    /// Whether stretch mode is on, by this replica's own rows.
+    fn is_stretched(&self) -> bool;
 
     /// Counts a connection or call that was refused.
     fn rejected(&self, why: Rejection);
@@ -145,6 +148,11 @@ impl Serve for Connection {
                 Box::pin(std::future::ready(Err(refused)))
             }
         }
+    }
+
+    fn call_from_old_release(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
+        let replica = Arc::clone(&self.redirect.replica);
+        old_clients::call(self, peer, call, move || replica.is_stretched())
     }
 
     fn rejected(&self, why: Rejection) {

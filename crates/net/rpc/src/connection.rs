@@ -15,7 +15,7 @@ use tokio_rustls::server::TlsStream;
 use crate::answer_room::{self, AnswerRoom};
 use crate::call_log::CallLog;
 use crate::fabric::Fabric;
-use crate::frame::{SHORT_HEAD_MAX, What, code_to_wire};
+use crate::frame::{LEVEL_2, SHORT_HEAD_MAX, What, code_to_wire};
 use crate::limits::Limits;
 use crate::liveness::{Liveness, Pings};
 use crate::message::{Message, Refused, RefusedCode, SMALL_MAX, Serve};
@@ -126,7 +126,7 @@ async fn take_calls<R: AsyncRead + Unpin>(
     requests: Option<Requests>,
 ) -> Result<Infallible, Broken> {
     let transport = Transport::with_control(requests.is_some());
-    reader.hello().await?;
+    let is_old = reader.hello().await? & LEVEL_2 == 0;
     loop {
         let begun = reader.begin().await?;
         let header = begun.header;
@@ -147,7 +147,7 @@ async fn take_calls<R: AsyncRead + Unpin>(
         pulse.beat();
         let message = reader.finish(begun).await?;
         transports::count(transport, 0, header.head + header.bulk);
-        tokio::spawn(caller.clone().call(header.call, log, message, held, place));
+        tokio::spawn(caller.clone().call(header.call, log, message, is_old, held, place));
     }
 }
 
@@ -163,10 +163,14 @@ impl Caller {
         call: u64,
         log: CallLog,
         message: Message,
+        is_old: bool,
         held: [Held; 2],
         place: OwnedSemaphorePermit,
     ) {
-        let handling = log.request_id.during(|| self.what.call(&self.peer, message));
+        let handling = log.request_id.during(|| match is_old {
+            true => self.what.call_from_old_release(&self.peer, message),
+            false => self.what.call(&self.peer, message),
+        });
         let (answer, reserved) =
             answer_room::handle(Arc::clone(&self), held, log.request_id.scope(handling)).await;
         log.served(&self.peer, &answer);

@@ -11,6 +11,9 @@ pub(crate) const REQUEST_IDS: u8 = 1;
 /// Another bit there: the sender answers requests for RDMA, though maybe with a refusal.
 pub(crate) const RDMA_REQUESTS: u8 = 2;
 
+/// Another bit there: the sender is of release 0.3 or later, so it can decode the answers of feature level 2.
+pub(crate) const LEVEL_2: u8 = 4;
+
 pub(crate) const HEADER_BYTES: usize = 28;
 
 const MAGIC: [u8; 4] = *b"HFRP";

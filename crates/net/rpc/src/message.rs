@@ -65,6 +65,11 @@ pub trait Serve: Send + Sync + 'static {
     /// completion in its own task, even if the caller disconnects.
     fn call(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>>;
 
+    /// Handles a call from a peer of a release before 0.3, in place of [`Serve::call`].
+    fn call_from_old_release(&self, peer: &Arc<Name>, call: Message) -> BoxFuture<Result<Message, Refused>> {
+        self.call(peer, call)
+    }
+
     /// Returns a service dedicated to a new connection of `peer`, or `None` to use this service.
     fn begins(&self, _peer: &Arc<Name>) -> Option<Arc<dyn Serve>> {
         None

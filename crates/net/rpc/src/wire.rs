@@ -9,7 +9,7 @@ use request_id::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
 
-use crate::frame::{FrameError, HEADER_BYTES, Header, RDMA_REQUESTS, REQUEST_IDS, VERSION, What};
+use crate::frame::{FrameError, HEADER_BYTES, Header, LEVEL_2, RDMA_REQUESTS, REQUEST_IDS, VERSION, What};
 use crate::liveness::Liveness;
 use crate::message::{Message, SMALL_MAX};
 use crate::rejected::explain;
@@ -168,7 +168,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
     }
 
     pub(crate) async fn hello(&mut self) -> io::Result<()> {
-        let hello = Message { kind: VERSION, head: vec![REQUEST_IDS | RDMA_REQUESTS], bulk: Vec::new() };
+        let hello =
+            Message { kind: VERSION, head: vec![REQUEST_IDS | RDMA_REQUESTS | LEVEL_2], bulk: Vec::new() };
         self.message(What::Hello, 0, None, &hello).await
     }
 
