@@ -11,6 +11,7 @@ use namespace::GroupRow;
 use serde::Serialize;
 use store::{ClusterId, DiskId, FragmentStore, RecoveryReport, Store};
 
+use crate::devices::overwritten_by;
 use crate::driving::Driving;
 use crate::hang::{Watchdog, Watched};
 
@@ -55,6 +56,18 @@ pub enum OpenError {
         /// The store's error.
         source: store::OpenError,
     },
+    /// Other software has written to the disk, and using it would destroy that data.
+    #[error(
+        "{} was a disk of Holdfast, but now contains {what}; choose another disk, or erase it first. If that is damage, see \
+         docs/operate/devices.md#overwritten-disks",
+        .path.display()
+    )]
+    Overwritten {
+        /// The disk's path.
+        path: PathBuf,
+        /// What it contains.
+        what: &'static str,
+    },
     /// A thread for the disk could not be started.
     #[error("{}: cannot start the disk's I/O thread", .path.display())]
     Thread {
@@ -72,6 +85,7 @@ impl OpenError {
         use store::OpenError::{Blank, Damaged, Io, NotHoldfast, Truncated};
         match self {
             OpenError::Device(error) => !matches!(error, device::OpenError::Held { .. }),
+            OpenError::Overwritten { .. } => true,
             OpenError::Thread { .. } => false,
             OpenError::Store { source, .. } => {
                 matches!(source, Damaged(_) | Io(_) | Truncated { .. } | NotHoldfast | Blank)
@@ -245,6 +259,10 @@ impl Disk {
         };
         let no_thread = |source| OpenError::Thread { path: path.clone(), source };
         let watchdog = Watchdog::start(&device, path.clone()).map_err(no_thread)?;
+        if !options.read_only {
+            // A hung disk fails in the next step too.
+            watchdog.health.unless_hung(check_not_overwritten(&device, &path)).await.transpose()?;
+        }
         let opened = watchdog.health.unless_hung(store::open(device, Arc::clone(clock), store_options)).await;
         match opened.unwrap_or(Err(IoError::Gone.into())) {
             Ok((store, driver, report)) => {
@@ -313,6 +331,13 @@ impl fmt::Debug for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Disk").field(&self.status()).finish()
     }
+}
+
+/// Must pass before anything is written to a disk that was formatted earlier.
+pub(crate) async fn check_not_overwritten(disk: &FileDisk, path: &Path) -> Result<(), OpenError> {
+    overwritten_by(disk)
+        .await
+        .map_or(Ok(()), |what| Err(OpenError::Overwritten { path: path.to_owned(), what }))
 }
 
 async fn open_device(path: PathBuf, options: device::OpenOptions) -> Result<FileDisk, device::OpenError> {

@@ -17,6 +17,7 @@ use status::devices::{DeviceSet, DeviceSets, check_pattern};
 use store::ClusterId;
 use types::DeviceClass;
 
+pub(crate) use self::content::overwritten_by;
 use self::survey::Owned;
 pub use self::survey::{Action, Device, Skip};
 use crate::plan::is_same;

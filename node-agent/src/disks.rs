@@ -13,6 +13,7 @@ use types::ByteSize;
 use uuid::Uuid;
 
 use crate::NodeAgent;
+use crate::agent::check_not_overwritten;
 use crate::plan::{DiskPlan, is_same};
 
 /// Checks that the disks of a new data directory are blank. Changes nothing.
@@ -50,6 +51,7 @@ pub async fn check(dir: &DataDir, plans: &[DiskPlan], tuning: &Tuning) -> anyhow
         let found = store::describe::superblocks(&disk).await.1;
         let found = found.with_context(|| format!("cannot open the disk {}", path.display()))?;
         record.must_be(path, found.disk)?;
+        check_not_overwritten(&disk, path).await?;
     }
     Ok(())
 }
@@ -224,6 +226,7 @@ pub(crate) async fn take_new(
             let disk = agent.disks()[0].store().disk();
             let uuid = Uuid::from_bytes(disk.0);
             agent.close().await.context("cannot close the disk")?;
+            check_not_overwritten(&device::open_disk(path, device)?, path).await?;
             let is_known = dir.identity().disks.iter().any(|record| record.uuid == uuid);
             if is_known && dir.identity().state == SetupState::Ready {
                 bail!(
@@ -256,6 +259,7 @@ async fn grow(path: &Path, bytes: u64, device: OpenOptions) -> anyhow::Result<()
     // Check the superblocks first, so that a truncated file is reported instead of being extended with zeros.
     let disk = device::open_disk(path, device).with_context(|| format!("cannot open {}", path.display()))?;
     let whole = store::describe::superblocks(&disk).await.1.with_context(|| path.display().to_string())?;
+    check_not_overwritten(&disk, path).await?;
     drop(disk);
     device::grow_disk_file(path, bytes).with_context(|| format!("cannot grow {}", path.display()))?;
     let disk = device::open_disk(path, device).with_context(|| format!("cannot open {}", path.display()))?;

@@ -1,17 +1,20 @@
-//! Tells what a device holds, from its first and last MiB. It opens the device read-only and without a lock, so it disturbs
-//! neither the device's user nor udev.
+//! Tells what a device holds, from its first and last MiB.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use device::{BlockDev, IoBuf, IoClass};
 use rustix::fs::{Mode, OFlags};
 use store::{ClusterId, DiskId, Superblock};
-use types::BLOCK;
+use types::{BLOCK, ByteOffset};
 
 /// Both ends of a blank device have this many zeros. The store applies the same test before it formats.
 const END: u64 = 1 << 20;
+
+/// Up to this many set bits between the superblocks count as damage. Any label sets more: a UUID alone has about 64.
+const FLIPPED_BITS_MAX: u32 = 16;
 
 /// Offsets and magic numbers of common formats. Unknown data is left alone too.
 const SIGNATURES: [(usize, &[u8], &str); 9] = [
@@ -41,7 +44,8 @@ pub(super) enum Content {
     Unknown,
 }
 
-/// The size and the content of a file or block device.
+/// The size and the content of a file or block device. It is opened read-only and without a lock, which disturbs neither its user
+/// nor udev.
 pub(super) fn read(path: &Path) -> io::Result<(u64, Content)> {
     let mut file = open(path, OFlags::empty())?;
     let bytes = file.seek(SeekFrom::End(0))? / BLOCK * BLOCK;
@@ -73,23 +77,35 @@ fn classify(first: &[u8], last: &[u8]) -> Content {
             Superblock::decode(ends.get(at as usize..(at + BLOCK) as usize)?).ok()?;
         Some(Content::Disk { cluster, disk, is_intact: at == 0 })
     };
-    let foreign = || {
-        let is_there = |at: usize, magic: &[u8]| first.get(at..at + magic.len()) == Some(magic);
-        SIGNATURES.iter().find(|(at, magic, _)| is_there(*at, magic)).map(|(.., name)| Content::Foreign(name))
-    };
-    let other_copy = || Superblock::places(2 * END).into_iter().find_map(disk);
-    match disk(0).or_else(foreign).or_else(other_copy) {
-        // Enough superblocks survive most formats for the store to open the disk, and to write over its new content.
-        Some(Content::Disk { .. }) if has_data_between_superblocks(first) => {
-            foreign().unwrap_or(Content::Foreign("other data"))
-        }
-        content => content.unwrap_or(Content::Unknown),
+    match Superblock::places(2 * END).into_iter().find_map(disk) {
+        Some(disk) => foreign_data(first).map_or(disk, Content::Foreign),
+        None => signature(first).map_or(Content::Unknown, Content::Foreign),
     }
 }
 
-/// Whether the first MiB has data where a disk of Holdfast has zeros. The last MiB proves nothing, because a device can grow.
-fn has_data_between_superblocks(first: &[u8]) -> bool {
-    let places = Superblock::places(2 * END);
-    let mut blocks = first.chunks(BLOCK as usize).zip(0u64..);
-    blocks.any(|(block, index)| !places.contains(&(index * BLOCK)) && block.iter().any(|byte| *byte != 0))
+/// What other software has written over a disk that the store could still open, if anything.
+///
+/// Enough superblocks survive most formats for the store to open the disk, and to write over its new content. Read errors are left
+/// to the store, which does without a part of its superblocks.
+pub(crate) async fn overwritten_by(disk: &dyn BlockDev) -> Option<&'static str> {
+    if disk.geometry().bytes < END {
+        return None;
+    }
+    let first = disk.read(ByteOffset(0), IoBuf::zeroed(END as usize), IoClass::Log).await.ok()?;
+    let what = foreign_data(&first)?;
+    store::describe::superblocks(disk).await.1.is_ok().then_some(what)
+}
+
+fn signature(first: &[u8]) -> Option<&'static str> {
+    let is_there = |at: usize, magic: &[u8]| first.get(at..at + magic.len()) == Some(magic);
+    SIGNATURES.iter().find(|(at, magic, _)| is_there(*at, magic)).map(|(.., name)| *name)
+}
+
+/// What the first MiB of a disk of Holdfast has besides superblocks and zeros. The last MiB proves nothing, because a device can grow.
+fn foreign_data(first: &[u8]) -> Option<&'static str> {
+    let (places, zeros) = (Superblock::places(2 * END), [0; BLOCK as usize]);
+    let blocks = first.chunks(BLOCK as usize).zip(0u64..);
+    let written = blocks.filter(|(block, index)| !places.contains(&(index * BLOCK)) && *block != zeros);
+    let bits: u32 = written.flat_map(|(block, _)| block).map(|byte| byte.count_ones()).sum();
+    signature(first).or((bits > FLIPPED_BITS_MAX).then_some("other data"))
 }

@@ -14,8 +14,8 @@ use types::ByteSize;
 use types::DeviceClass::{Hdd, Nvme, Ssd};
 
 use super::{Action, Device, DeviceOptions, Skip, choose, list, paths, prepare, warnings};
-use crate::disks;
-use crate::plan::{self, DiskOptions};
+use crate::plan::{self, DiskOptions, DiskPlan};
+use crate::{OpenError, disks};
 
 const SIZE: u64 = 256 << 20;
 
@@ -50,6 +50,23 @@ impl Node {
 
     fn set(&self, entries: &[&str]) -> DeviceSet {
         DeviceSet { paths: entries.iter().map(|entry| self.path(entry)).collect(), ..DeviceSet::default() }
+    }
+
+    /// The size and the first MiB of a device. Opening a disk for writing changes its superblocks.
+    fn fingerprint(&self, name: &str) -> (u64, Vec<u8>) {
+        let (file, mut first) = (File::open(self.path(name)).expect("a device"), vec![0; 1 << 20]);
+        file.read_exact_at(&mut first, 0).expect("read");
+        (file.metadata().expect("its size").len(), first)
+    }
+
+    /// Opens and closes a disk as `--disk` does. Returns the number of disks that were opened.
+    async fn open(&mut self, copies: u8, plan: &DiskPlan) -> anyhow::Result<usize> {
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+        let plans = std::slice::from_ref(plan);
+        let agent = disks::open(&mut self.dir, copies, plans, &clock, &Tuning::default()).await?;
+        let count = agent.disks().len();
+        agent.close().await?;
+        Ok(count)
     }
 
     /// Starts and stops an agent, which must open exactly the devices that it has chosen.
@@ -155,6 +172,7 @@ async fn a_disk_that_other_software_has_written_to_is_not_opened_again() {
     node.write("bay-2", 4096, b"\xfc\x4e\x2b\xa9");
     node.write("bay-3", 16 << 10, b"a label");
     node.write("bay-4", 64 << 10, b"bit rot");
+    node.write("bay-4", 512 << 10, &[0x10]);
     assert_eq!(
         actions(&node.start(set).await),
         [
@@ -164,6 +182,34 @@ async fn a_disk_that_other_software_has_written_to_is_not_opened_again() {
             ("bay-4", Action::Keep),
         ]
     );
+}
+
+#[tokio::test]
+async fn a_named_disk_that_other_software_has_written_to_stays_as_it_is() {
+    let mut node = Node::new();
+    node.blank("disk", SIZE);
+    node.start(node.set(&["disk"])).await;
+    node.write("disk", 16 << 10, b"the label of a pool");
+    let (path, before) = (node.path("disk"), node.fingerprint("disk"));
+    let (known, larger) =
+        (DiskPlan::File(path.clone(), None), DiskPlan::File(path, Some(ByteSize(2 * SIZE))));
+    let is_refused =
+        |error: anyhow::Error| matches!(error.downcast_ref(), Some(OpenError::Overwritten { .. }));
+    let checked = disks::check(&node.dir, std::slice::from_ref(&known), &Tuning::default()).await;
+    assert!(checked.is_err_and(is_refused));
+    for plan in [&known, &larger] {
+        assert!(node.open(1, plan).await.is_err_and(is_refused), "{plan:?}");
+        assert_eq!(node.open(2, plan).await.ok(), Some(0), "other disks have copies");
+    }
+    node.rename("disk", "moved");
+    assert!(node.open(2, &DiskPlan::File(node.path("moved"), None)).await.is_err_and(is_refused));
+    node.rename("moved", "disk");
+    assert!(node.fingerprint("disk") == before, "the disk was written");
+
+    // The remedy of the manual, which leaves a flipped bit here.
+    node.write("disk", 4096, &[0; 60 << 10]);
+    node.write("disk", 512 << 10, &[1]);
+    assert_eq!(node.open(1, &known).await.ok(), Some(1));
 }
 
 #[test]
