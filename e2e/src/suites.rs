@@ -122,6 +122,7 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("placement::devices", Full, system::placement::devices::run),
         suite("placement::locality", Full, system::placement::locality::run),
         suite("placement::network", Full, system::placement::network::run),
+        suite("placement::sites", Full, system::placement::sites::run),
         suite("placement::stretch", Full, system::placement::stretch::run),
         suite("placement::upgrade", Full, system::placement::upgrade::run),
         suite("export::sources", Gate, system::export::run),

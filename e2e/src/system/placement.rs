@@ -3,7 +3,8 @@
 //! | module | has |
 //! |---|---|
 //! | `classes`, `locality`, `upgrade` | device classes; volumes near their mount or on one node; an upgrade that moves nothing |
-//! | `cluster` | what those three share |
+//! | `sites` | the placement of data that arrives by replication or from a backup |
+//! | `cluster` | what those four share |
 //! | `devices`, `network` | patterns of block devices; the storage network and its failures |
 //! | `stretch` | two data centers and a witness, through the loss of each and of their link |
 
@@ -12,5 +13,6 @@ mod cluster;
 pub mod devices;
 pub mod locality;
 pub mod network;
+pub mod sites;
 pub mod stretch;
 pub mod upgrade;

@@ -41,7 +41,7 @@ fn mark(volume: &str) -> String {
 }
 
 impl Marked {
-    fn bytes(&self) -> Vec<u8> {
+    pub fn bytes(&self) -> Vec<u8> {
         let (mut bytes, mark) =
             (content(self.path.bytes().map(u64::from).sum(), self.len), mark(self.volume));
         for page in bytes.chunks_exact_mut(4_096) {
@@ -199,12 +199,17 @@ impl Cluster {
         fs::write(&path, file.bytes()).and_then(|()| File::open(path)?.sync_all())
     }
 
+    /// Compares files in a client's mounts with what was written.
+    pub fn read(&self, client: u8, files: &[Marked]) -> anyhow::Result<()> {
+        files.iter().try_for_each(|file| has(&self.path(client, *file), &file.bytes()))
+    }
+
     /// Reads files through new mounts on a node.
     pub fn read_anew(&mut self, client: u8, files: &[Marked]) -> anyhow::Result<()> {
         let mut volumes: Vec<&str> = files.iter().map(|file| file.volume).collect();
         volumes.dedup();
         self.mount(client, &volumes)?;
-        files.iter().try_for_each(|file| has(&self.path(client, *file), &file.bytes()))?;
+        self.read(client, files)?;
         self.unmount(client)
     }
 

@@ -5,7 +5,7 @@
 
 mod ledger;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -14,8 +14,10 @@ use status::stretch::StretchReport;
 use tooling::tree;
 
 use self::ledger::Ledger;
+use super::upgrade::is_refused_mount;
 use crate::harness::cluster::{Lab, Shape, Wan};
 use crate::harness::wait::{Schedule, every, until_some};
+use crate::system::nodes::upgrade::old_binary;
 use crate::system::shared::nodes::target;
 use crate::system::{Run, Tally};
 
@@ -58,6 +60,11 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let title = "stretch mode refuses a wrong layout, and gives new volumes four copies";
     if !tally.prerequisite("placement", title, || turn_on(&mut lab).with_context(logs)) {
         return Ok(());
+    }
+    if let Some(old) = old_binary(run, "placement")? {
+        tally.test("placement", "stretch mode refuses the mounts of an old client", || {
+            old_client(&mut lab, &old)
+        });
     }
     let [a, b] = [0, 1].map(processes);
     let wan = lab.divide_into_zones([&a, &b], ROUND_TRIPS)?;
@@ -121,6 +128,17 @@ fn turn_on(lab: &mut Lab) -> anyhow::Result<()> {
         lab.start_client(first_node(zone), &[name.to_owned()], &[])?;
     }
     Ok(())
+}
+
+/// Each partition refuses the client by itself.
+fn old_client(lab: &mut Lab, old: &Path) -> anyhow::Result<()> {
+    lab.set_program(old)?;
+    let refused = [0, 1].into_iter().try_for_each(|partition| {
+        let name = format!("idle-{partition}");
+        ask(lab, &["volume", "create", &name, "--size=1GiB", "--partition", &partition.to_string()])?;
+        is_refused_mount(lab, 6 + partition, &name, "the cluster is in stretch mode")
+    });
+    lab.set_program(&tree::holdfast()).and(refused)
 }
 
 fn print_pause(zone: usize, since: Instant, after: &str) {

@@ -1,12 +1,14 @@
-//! An upgrade from a release without placement options: its data stays where it is.
+//! An upgrade from a release without placement options: its data stays where it is, and its clients keep working.
 
+use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use tooling::tree;
 
 use super::cluster::{Cluster, METADATA, MIB, Marked};
-use crate::harness::cluster::Shape;
+use crate::harness::cluster::{Lab, Shape};
 use crate::system::nodes::upgrade::old_binary;
 use crate::system::shared::nodes::target;
 use crate::system::volumes::refused;
@@ -24,10 +26,16 @@ const FILES: [Marked; 2] = [
 /// Runs the test, if there is a binary of the earlier release.
 pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     let Some(old) = old_binary(run, "placement")? else { return Ok(()) };
-    tally.test("placement", "an upgrade moves no data, and only new volumes are narrow", || {
-        let mut cluster = Cluster::start(&run.scratch("upgrade")?, &old, &[], Shape::for_tests())?;
-        upgrade(&mut cluster).and_then(|()| cluster.lab.down())
-    });
+    let mut cluster = Cluster::start(&run.scratch("upgrade")?, &old, &[], Shape::for_tests())?;
+    let titles = [
+        "an upgrade moves no data, and only new volumes are narrow",
+        "an old client that starts later uses narrow volumes, and is told why it cannot use others",
+    ];
+    if tally.test("placement", titles[0], || upgrade(&mut cluster))
+        && tally.test("placement", titles[1], || late_old_client(&mut cluster, &old))
+    {
+        cluster.lab.down()?;
+    }
     Ok(())
 }
 
@@ -51,7 +59,7 @@ fn upgrade(cluster: &mut Cluster) -> anyhow::Result<()> {
     }
     cluster.await_disks()?;
 
-    // The client is still old, and could not mount a volume with any of the new options.
+    // The client is still old, and would not follow the new options.
     cluster.create("early", "--redundancy replica:2")?;
     ensure!(cluster.option("early", "spread")? != "narrow", "a volume is narrow beside an old client");
     refused(cluster.ask("policy set two --device-class ssd"), "older release")?;
@@ -73,4 +81,61 @@ fn upgrade(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.eventually(|| cluster.reports("one", |at| at.node_count == 1))?;
     cluster.unmount(1)?;
     cluster.read_anew(2, &FILES)
+}
+
+fn late_old_client(cluster: &mut Cluster, old: &Path) -> anyhow::Result<()> {
+    cluster.ask("metadata partitions --count 2")?;
+    cluster
+        .eventually(|| cluster.create("near", "--redundancy replica:2 --locality preferred --partition 1"))?;
+    cluster.ask("snapshot create one@before")?;
+    cluster.ask("volume clone one@before copy")?;
+    cluster.create("local", "--locality strict --node node-1 --partition 1")?;
+    cluster.create("device", "--block")?;
+    let volumes = ["one", "late", "near", "copy"];
+    let files = |path| volumes.map(|volume| Marked { volume, path, len: MIB });
+    let options = |cluster: &Cluster| volumes.map(|volume| cluster.option(volume, "spread").ok());
+    ensure!(options(cluster).iter().all(|spread| spread.as_deref() == Some("narrow")), "a volume is wide");
+
+    cluster.lab.set_program(old)?;
+    for (flags, path) in [(Vec::new(), "exclusive"), (vec!["--shared".to_owned()], "shared")] {
+        cluster.lab.start_client(3, &volumes.map(String::from), &flags)?;
+        for file in files(path) {
+            cluster.write(3, file)?;
+            let root = cluster.lab.mount(3).join(file.volume);
+            rustix::fs::statvfs(&root)?;
+            fs::create_dir(root.join("directory"))?;
+            fs::remove_dir(root.join("directory"))?;
+        }
+        // The next engine reads the volumes again.
+        cluster.lab.command("client-3", &["client", "upgrade", "--binary", &old.to_string_lossy()])?;
+        cluster.read(3, &files("exclusive"))?;
+        cluster.read(3, &FILES[..1])?;
+        cluster.unmount(3)?;
+    }
+    for (client, volume, option) in
+        [(4, "early", "deviceClass"), (5, "local", "locality"), (6, "device", "block")]
+    {
+        is_refused_mount(
+            &mut cluster.lab,
+            client,
+            volume,
+            &format!("volume {volume} has the option {option}"),
+        )?;
+    }
+
+    cluster.lab.set_program(&tree::holdfast())?;
+    ensure!(options(cluster).iter().all(|spread| spread.as_deref() == Some("narrow")), "an option is lost");
+    cluster.read_anew(2, &files("exclusive"))?;
+    cluster.read_anew(2, &files("shared"))?;
+    cluster.ask("fsck").map(drop)
+}
+
+/// Starts a new client, which must fail with this reason and the advice to upgrade it.
+pub(super) fn is_refused_mount(lab: &mut Lab, client: u8, volume: &str, reason: &str) -> anyhow::Result<()> {
+    refused(lab.start_client(client, &[volume.to_owned()], &[]).map(|()| String::new()), "ended")?;
+    let log = fs::read_to_string(lab.home(&format!("client-{client}")).join("log"))?;
+    let last = log.lines().last().unwrap_or_default();
+    ensure!(last.contains(reason) && last.contains("upgrade that client"), "expected {reason:?}: {log}");
+    println!("placement: {last}");
+    lab.remove_client(client)
 }
