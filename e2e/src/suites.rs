@@ -227,6 +227,12 @@ fn suites() -> Vec<(Suite, Body)> {
         exclusive("cluster::monitoring", Full, |_, tally| kubernetes::monitoring(tally)),
         exclusive("cluster::rebuild", Full, |_, tally| kubernetes::full(tally, 3, &["rebuild"])),
         exclusive("cluster::backups", Full, |_, tally| kubernetes::full(tally, 1, &["backups"])),
+        exclusive("cluster::block", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["block", "block-faults", "block-cycles"])
+        }),
+        exclusive("cluster::block-conformance", Full, |_, tally| {
+            kubernetes::full(tally, 3, &["block-sanity", "block-external-storage"])
+        }),
         exclusive("cluster::doctor", Full, |_, tally| kubernetes::full(tally, 3, &["doctor"])),
         exclusive("cluster::restore", Full, |_, tally| kubernetes::full(tally, 3, &["restore"])),
         exclusive("cluster::kills", Full, |_, tally| kubernetes::full(tally, 3, &["kills", "leader"])),
