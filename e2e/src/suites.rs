@@ -12,8 +12,8 @@ use crate::harness::scratch;
 use crate::harness::watchdog::Watchdog;
 use crate::kubernetes::stage as kubernetes;
 use crate::system::{
-    self, Run, Tally, crash, fsx, nodes, pjdfstest, postgres, real_work, shared, takeover, volume_backups,
-    ways,
+    self, Run, Tally, block, crash, fsx, nodes, pjdfstest, postgres, real_work, shared, takeover,
+    volume_backups, ways,
 };
 
 /// Without `--long`, a suite that takes longer than this hangs.
@@ -125,6 +125,13 @@ fn suites() -> Vec<(Suite, Body)> {
         suite("placement::sites", Full, system::placement::sites::run),
         suite("placement::stretch", Full, system::placement::stretch::run),
         suite("placement::upgrade", Full, system::placement::upgrade::run),
+        suite("block::one-machine", Gate, block::one_machine::run),
+        suite("block::exclusive", Full, |run, tally| block::faults::run(run, tally, false)),
+        suite("block::shared", Full, |run, tally| block::faults::run(run, tally, true)),
+        suite("block::nodes", Full, |run, tally| block::nodes::run(run, tally, block::nodes::DIRECT)),
+        suite("block::migration", Full, |run, tally| block::nodes::run(run, tally, block::nodes::GUEST)),
+        suite("block::fragmentation", Full, block::fragmentation::run),
+        suite("block::features", Full, block::features::run),
         suite("export::sources", Gate, system::export::run),
         suite("export::duckdb", Full, system::export::queries::run),
         suite("bucket::one-machine", Gate, |run, tally| system::bucket::run(run, tally, false)),

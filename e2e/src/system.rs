@@ -4,6 +4,7 @@ pub mod api;
 pub mod backup;
 pub mod bad_input;
 pub mod bench;
+pub mod block;
 pub mod bucket;
 pub mod coherence;
 pub mod console;

@@ -8,9 +8,11 @@
 //! | `image` | the kernel, its modules, the mount helpers and the initial RAM disk |
 //! | `network` | a network namespace with a link to the guest |
 //! | `job` | a shell script that runs in the guest |
+//! | `migrating` | another, smaller guest that verifies its disk and live-migrates |
 
 mod image;
 mod job;
+mod migrating;
 mod network;
 
 use std::fs::{self, File};
@@ -24,6 +26,7 @@ use super::child::OwnedChild;
 use super::wait;
 use image::Image;
 pub use job::Job;
+pub use migrating::MigratingGuest;
 pub use network::{GUEST, HOST, Network, OTHER_HOSTS, SUBNET, TAP};
 
 /// A way to run the guest's processor.

@@ -1,7 +1,7 @@
 //! Erasure coding, compression, encryption and deduplication under real mounts, by the commands of the manual.
 
 mod cluster;
-mod encryption;
+pub(super) mod encryption;
 mod faults;
 mod paths;
 mod ratio;
@@ -47,14 +47,14 @@ pub fn run(run: &Run, tally: &mut Tally) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn on_three_disks(dir: &Path) -> Up {
+pub(super) fn on_three_disks(dir: &Path) -> Up {
     let mut up = Up::in_folder(dir, "256MiB");
     up.args.extend((1..=3).map(|disk| format!("--disk={}", dir.join(format!("disk-{disk}")).display())));
     up
 }
 
 /// Creates a volume with these flags, and has the next start mount it.
-fn with_volume(up: &mut Up, name: &str, flags: &str) -> anyhow::Result<PathBuf> {
+pub(super) fn with_volume(up: &mut Up, name: &str, flags: &str) -> anyhow::Result<PathBuf> {
     let served = up.start()?;
     up.ask(&format!("volume create {name} {flags}"))?;
     served.stop()?;
@@ -68,7 +68,7 @@ fn write_synced(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
 }
 
 /// The bytes that fragments take on the disks of a status.
-fn used(status: &Value) -> anyhow::Result<usize> {
+pub(super) fn used(status: &Value) -> anyhow::Result<usize> {
     let disks = status["disks"].as_array().context("the status has no disks")?;
     let used = |disk: &Value| Some(disk["data_bytes"].as_u64()? - disk["free_bytes"].as_u64()?);
     Ok(disks.iter().map(used).sum::<Option<u64>>().context("a disk has no figures")? as usize)

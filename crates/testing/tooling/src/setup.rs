@@ -67,6 +67,9 @@ pub const GUEST: &[Package] = &[
     ("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]),
 ];
 
+/// What the tests of XFS on a block volume need.
+pub const XFS: &[Package] = &[("xfsprogs", &["/usr/sbin/mkfs.xfs", "/sbin/mkfs.xfs"])];
+
 /// What the tests of RDMA need: rdma-core with its headers, and its provider for Soft-RoCE.
 pub const RDMA: &[Package] = &[
     ("librdmacm-dev", &["/usr/include/rdma/rdma_cma.h"]),

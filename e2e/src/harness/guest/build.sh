@@ -1,10 +1,10 @@
-# Builds a guest's image in the directory $1, with the text of $INIT as its first process.
+# Builds a guest's image in the directory $1, with the text of $INIT as its first process, or else that of $VERIFY_DISK.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
 # These are unpacked instead of installed, because installing them would start services on the host.
 programs=(nfs-common cifs-utils)
-boot_modules=(virtio_pci virtio_net 9pnet_virtio 9p overlay)
+boot_modules=(virtio_pci virtio_net virtio_blk 9pnet_virtio 9p overlay)
 
 # Debian 12 has Linux 6.12 under a separate name.
 kernel_package() {
@@ -43,6 +43,7 @@ modprobe --dirname packages --set-version "$release" --show-depends --all "${boo
   done
 cp /bin/busybox initrd/
 printf %s "$INIT" > initrd/init
-chmod +x initrd/init
+printf %s "$VERIFY_DISK" > initrd/verify-disk
+chmod +x initrd/{init,verify-disk}
 (cd initrd && ls | busybox cpio -o -H newc) > initrd.cpio
 rm -r initrd ./*.deb

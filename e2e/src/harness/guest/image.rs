@@ -10,6 +10,7 @@ use tooling::{setup, shell, tree};
 
 const BUILD: &str = include_str!("build.sh");
 const INIT: &str = include_str!("init.sh");
+const VERIFY_DISK: &str = include_str!("verify-disk.sh");
 
 /// A directory with a complete image.
 pub struct Image(PathBuf);
@@ -25,13 +26,14 @@ impl Image {
         setup::packages(setup::GUEST)?;
 
         let mut hasher = DefaultHasher::new();
-        (BUILD, INIT).hash(&mut hasher);
+        (BUILD, INIT, VERIFY_DISK).hash(&mut hasher);
         let (complete, partial) =
             (tools.join(format!("guest-{:016x}", hasher.finish())), tools.join("guest-partial"));
         if !complete.exists() {
             println!("== build of the guest's image");
             let mut build = Command::new("bash");
-            shell::read(build.args(["-c", BUILD, "build.sh"]).arg(&partial).env("INIT", INIT))?;
+            build.envs([("INIT", INIT), ("VERIFY_DISK", VERIFY_DISK)]);
+            shell::read(build.args(["-c", BUILD, "build.sh"]).arg(&partial))?;
             fs::rename(&partial, &complete)?;
         }
         Ok(Image(complete))

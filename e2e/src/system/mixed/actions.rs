@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use tooling::tree;
 
 use super::world::World;
-use super::{audit, backups, faults, files, locations, outage, placement, volumes};
+use super::{audit, backups, block, faults, files, locations, outage, placement, volumes};
 use crate::system::interface::commands::subcommands;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,6 +70,7 @@ pub const ACTIONS: &[Action] = &[
     row("set a spread", 2, &["policy set"], locations::set_spread),
     row("follow the client", 2, &["policy set"], locations::prefer_the_client),
     row("use a strict volume", 1, &["volume create", "node drain"], locations::live_on_one_node),
+    row("use a block volume", 1, &["volume create", "snapshot create"], block::live),
     row("change a disk's class", 1, &["disk class"], locations::reclassify),
     row("set a quota", 1, &["quota set"], volumes::set_quota),
     row("set and remove a quota", 1, &["quota set", "quota remove"], volumes::pass_quota),

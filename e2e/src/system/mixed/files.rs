@@ -133,7 +133,7 @@ fn create_empty(world: &mut World, spot: &Spot) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn write(world: &mut World, spot: &Spot, at: usize, len: usize, syncs: bool) -> Played {
+pub fn write(world: &mut World, spot: &Spot, at: usize, len: usize, syncs: bool) -> Played {
     world.note(format_args!("write {len} bytes at {at} of {spot}{}", if syncs { ", and sync" } else { "" }));
     let new = bytes(world, len);
     let real = |file: &File| {

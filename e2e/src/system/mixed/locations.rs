@@ -117,13 +117,7 @@ pub fn live_on_one_node(world: &mut World) -> Played {
     if world.random.percent(50) {
         faults::destroy_disks(world, &[number]).context("destroy the node of a strict volume")?;
     }
-    world.release(&name)?;
-    for snapshot in std::mem::take(&mut world.model.volume(&name).snapshots).keys() {
-        world.run(&format!("snapshot delete {name}@{snapshot}"))?;
-    }
-    world.run(&format!("volume delete {name} --yes"))?;
-    world.run(&format!("volume purge {name} --yes"))?;
-    world.model.volume(&name).state = State::Purged;
+    volumes::erase(world, &name)?;
     world.await_copies()?;
     audit::audit(world)
 }

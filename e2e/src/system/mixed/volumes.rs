@@ -30,21 +30,43 @@ pub fn has_room(world: &World) -> bool {
 
 /// Creates a volume with a few files, and returns its name.
 pub fn create_with(world: &mut World, redundancy: &str, flags: &str) -> anyhow::Result<String> {
+    let name = create_holding(world, Tree::default(), redundancy, &format!(" --size 1GiB{flags}"))?;
+    files::populate(world, &name).map(|()| name)
+}
+
+/// Creates a volume that must contain `tree` from the start, and returns its name.
+pub fn create_holding(
+    world: &mut World,
+    tree: Tree,
+    redundancy: &str,
+    flags: &str,
+) -> anyhow::Result<String> {
     let name = format!("v{}", world.number());
-    let printed =
-        world.run(&format!("volume create {name} --json --size 1GiB --redundancy {redundancy}{flags}"))?;
+    let printed = world.run(&format!("volume create {name} --json --redundancy {redundancy}{flags}"))?;
     let volume = Volume {
         id: serde_json::from_str::<VolumeReport>(&printed)?.id,
         state: State::Live,
         family: name.clone(),
         is_encrypted: flags.contains("--encryption"),
         has_logged_writes: false,
-        tree: Tree::default(),
+        tree,
         snapshots: Default::default(),
     };
     world.model.volumes.insert(name.clone(), volume);
     world.weakest.insert(name.clone(), tolerated(redundancy)?);
-    files::populate(world, &name).map(|()| name)
+    Ok(name)
+}
+
+/// Deletes and purges a volume together with its snapshots.
+pub fn erase(world: &mut World, name: &str) -> anyhow::Result<()> {
+    world.release(name)?;
+    for snapshot in std::mem::take(&mut world.model.volume(name).snapshots).keys() {
+        world.run(&format!("snapshot delete {name}@{snapshot}"))?;
+    }
+    world.run(&format!("volume delete {name} --yes"))?;
+    world.run(&format!("volume purge {name} --yes"))?;
+    world.model.volume(name).state = State::Purged;
+    Ok(())
 }
 
 pub fn create(world: &mut World) -> Played {

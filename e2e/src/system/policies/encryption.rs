@@ -16,7 +16,8 @@ const SECRET: &str = "known plaintext of an encrypted file";
 /// The same for a volume without encryption, which shows that the search works.
 const PUBLIC: &str = "known plaintext of a plain file";
 
-fn is_stored(dir: &Path, text: &str) -> anyhow::Result<bool> {
+/// Whether any file in `dir` contains the text.
+pub fn is_stored(dir: &Path, text: &str) -> anyhow::Result<bool> {
     let search = ["--recursive", "--quiet", "--fixed-strings", "--devices=skip", text];
     let found = Command::new("grep").args(search).arg(dir).env("LC_ALL", "C").status()?;
     ensure!(matches!(found.code(), Some(0 | 1)), "grep failed: {found}");

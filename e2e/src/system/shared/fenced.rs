@@ -210,7 +210,8 @@ impl Program {
     }
 }
 
-fn evict(lab: &Lab, node: &str) -> anyhow::Result<()> {
+/// Ends the session of a node with `holdfast session evict`.
+pub fn evict(lab: &Lab, node: &str) -> anyhow::Result<()> {
     let find = || {
         let sessions = lab.sessions()?;
         let found = sessions.iter().find(|session| session["node"] == node);
