@@ -155,6 +155,9 @@ cluster:
   # ID of a previous cluster whose data to adopt. Needed only if several clusters have left data on the nodes.
   # Cannot be changed later.
   clusterID: ""
+  # Give metadata pods and agents the capability SYS_RESOURCE, so that they never wait for the dirty pages of a block volume.
+  # Set it to false if a policy or the container runtime forbids that capability.
+  ioFlusher: true
   # The metadata service.
   metadata:
     # Number of replicas, each on a different node. Three replicas tolerate one node failure, and five tolerate two.

@@ -132,6 +132,11 @@ tolerations:
 {{- end }}
 {{- else if and (eq $key "paused") (kindIs "bool" $value) }}
 paused: {{ $value }}
+{{- else if eq $key "ioFlusher" }}
+{{- /* The default is left out, because an outdated CRD would reject the field. */}}
+{{- if eq (toString $value) "false" }}
+ioFlusher: false
+{{- end }}
 {{- else if has $key (list "virtualHosted" "privateCA" "webIdentity" "proxyCredentials" "enabled") }}
 {{- if $value }}
 {{ $key }}: true

@@ -108,6 +108,11 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicator: Option<crate::Replicator>,
 
+    /// Whether metadata pods and agents get the capability `SYS_RESOURCE`. With it, they never wait for the dirty pages of a
+    /// block volume, which only they can store. Set it to false if a policy or the runtime forbids it. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub io_flusher: Option<bool>,
+
     /// Set to `status.clusterID` to erase all data of this cluster. This cannot be undone. Deleting the
     /// Cluster, the Helm release or the namespace does not erase data.
     #[serde(default, skip_serializing_if = "Option::is_none")]

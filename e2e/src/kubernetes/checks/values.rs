@@ -42,6 +42,7 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("cluster: {storage: {directory: {size: 100g}}}", &["/cluster/storage/directory/size", "100g"]),
     ("cluster: {metadata: {backup: {hostPath: backups}}}", &["/cluster/metadata/backup/hostPath"]),
     ("cluster: {deviceClass: flash}", &["/cluster/deviceClass", "nvme"]),
+    ("cluster: {ioFlusher: \"no\"}", &["/cluster/ioFlusher", "want boolean"]),
     ("cluster: {redundancy: 2}", &["/cluster/redundancy", "want string"]),
     ("cluster: {redundancy: \"replica:0\"}", &["/cluster/redundancy", "replica:0"]),
     ("cluster: {create: \"false\"}", &["/cluster/create", "want boolean"]),

@@ -73,6 +73,15 @@ fn empty_lists_and_names_match_the_release() {
     check(&read("cluster-empty-values"));
 }
 
+#[test]
+fn a_cluster_can_do_without_the_capability_for_io_flushers() {
+    let mut golden = read("cluster-defaults");
+    let count = |golden: &Value| json!(build(golden)).to_string().matches("SYS_RESOURCE").count();
+    assert_eq!(count(&golden), 2, "the metadata pods and the agents");
+    golden["cluster"]["spec"]["ioFlusher"] = json!(false);
+    assert_eq!(count(&golden), 0);
+}
+
 /// The release sent an unquoted quantity as a JSON number, while `k8s-openapi` always sends a string. The API server
 /// strips the quotes before it parses a quantity, so it stores the same object.
 #[test]

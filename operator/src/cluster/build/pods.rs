@@ -56,9 +56,9 @@ pub fn pod(plan: &Plan<'_>, component: Component) -> PodSpec {
         ports: Some(vec![metrics_port()]),
         resources: Some(resources(options.resources, component)),
         security_context: Some(match component {
-            Component::Metadata => host_writer("RuntimeDefault", plan.settings),
+            Component::Metadata => storage_server("RuntimeDefault", plan),
             // The default seccomp profiles of container runtimes block io_uring.
-            Component::Agent if !has_devices => host_writer("Unconfined", plan.settings),
+            Component::Agent if !has_devices => storage_server("Unconfined", plan),
             Component::Agent | Component::Client => {
                 SecurityContext { privileged: Some(true), ..SecurityContext::default() }
             }
@@ -328,6 +328,16 @@ pub(super) fn resources(specified: Option<&Resources>, component: Component) -> 
 fn requests(cpu: &str, memory: &str) -> ResourceRequirements {
     let requests = Some(quantities([("cpu", cpu), ("memory", memory)]));
     ResourceRequirements { requests, ..ResourceRequirements::default() }
+}
+
+/// A container through which the writes of block volumes pass. If memory reclaim made it wait for their dirty pages, it would
+/// wait for itself. `PR_SET_IO_FLUSHER` prevents that, and needs the capability.
+fn storage_server(seccomp: &str, plan: &Plan<'_>) -> SecurityContext {
+    let mut context = host_writer(seccomp, plan.settings);
+    if plan.cluster.spec.io_flusher != Some(false) {
+        context.capabilities.get_or_insert_default().add = Some(vec!["SYS_RESOURCE".into()]);
+    }
+    context
 }
 
 /// An unprivileged container that writes to host directories. Kubernetes does not relabel those, so SELinux denies
