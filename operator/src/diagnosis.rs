@@ -88,6 +88,7 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         volumes,
         claims,
         mount_events,
+        map_events,
         claim_events,
         gateways,
         sites,
@@ -102,6 +103,8 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
         known(&caches.persistent_volumes),
         pending_claims(client),
         events("FailedMount"),
+        // Kubelet's reason for block volumes.
+        events("FailedMapVolume"),
         events("ProvisioningFailed"),
         listed::<Gateway, _>(unready::<Gateway>(client, namespace)),
         listed::<Site, _>(unready::<Site>(client, namespace)),
@@ -110,7 +113,8 @@ async fn gather_with(client: &Client, namespace: &str, caches: &Caches) -> Kuber
     );
     let errors: &mut Vec<ListError> = &mut Vec::new();
     let (pods, clusters, drivers) = (noted(pods, errors), noted(clusters, errors), noted(drivers, errors));
-    let mount_events = latest_by_object(noted(mount_events, errors).unwrap_or_default());
+    let mount_events = [mount_events, map_events].map(|all| noted(all, errors).unwrap_or_default());
+    let mount_events = latest_by_object(mount_events.concat());
     let claim_events = latest_by_object(noted(claim_events, errors).unwrap_or_default());
     let bound: BTreeMap<_, _> =
         noted(volumes, errors).iter().flatten().filter_map(|volume| convert::binding(volume)).collect();

@@ -239,8 +239,10 @@ groups:
       - alert: HoldfastClaimNearFull
         expr: |
           max by (job, volume) (
-            holdfast_usage_bytes / holdfast_usage_limit_bytes >= 0.9
-            or holdfast_usage_inodes / holdfast_usage_inodes_limit >= 0.9
+            (
+              holdfast_usage_bytes / holdfast_usage_limit_bytes >= 0.9
+              or holdfast_usage_inodes / holdfast_usage_inodes_limit >= 0.9
+            ) unless on (job, volume) holdfast_volume_block
           )
             * on (job, volume) group_left (claim, claim_namespace) holdfast:volume_claim
         for: 5m

@@ -30,7 +30,22 @@ type PodsByClaim = BTreeMap<ClaimName, BTreeSet<String>>;
 
 /// The pods of each claim, as of the last request that needed them.
 #[derive(Default)]
-pub(super) struct Pods(Mutex<Option<(Instant, PodsByClaim)>>);
+pub(super) struct Pods(Mutex<Option<Listing>>);
+
+struct Listing {
+    at: Instant,
+    pods: PodsByClaim,
+    /// The block claims that were mounted when the pods were listed.
+    devices: BTreeSet<ClaimName>,
+}
+
+impl Listing {
+    /// `doctor` reports a block claim that is mounted without a pod, so a new mount needs a new list.
+    fn is_current(&self, devices: &BTreeSet<ClaimName>) -> bool {
+        self.at.elapsed() < PODS_REUSED_FOR
+            && devices.difference(&self.devices).all(|claim| self.pods.contains_key(claim))
+    }
+}
 
 /// A PersistentVolume of this cluster.
 #[derive(PartialEq)]
@@ -118,13 +133,18 @@ pub(super) async fn add(operator: &Operator, pods: &Pods, overview: &mut Overvie
         overview.totals.unhealthy_claims = overview.totals.claims;
     }
     overview.claims.sort_by_cached_key(Claim::title);
+    let name_of = |claim: &Claim| claim.namespace.clone().zip(claim.claim.clone());
+    let is_device = |claim: &&Claim| {
+        !claim.mounts.is_empty() && claim.details.as_ref().is_some_and(|volume| volume.block)
+    };
+    let devices: BTreeSet<ClaimName> = overview.claims.iter().filter(is_device).filter_map(name_of).collect();
     let mut cached = pods.0.lock().await;
-    let (_, pods) = match cached.take().filter(|(at, _)| at.elapsed() < PODS_REUSED_FOR) {
+    let listing = match cached.take().filter(|listing| listing.is_current(&devices)) {
         Some(current) => cached.insert(current),
-        None => cached.insert((Instant::now(), pods_by_claim(operator).await?)),
+        None => cached.insert(Listing { at: Instant::now(), pods: pods_by_claim(operator).await?, devices }),
     };
     for claim in &mut overview.claims {
-        let own = claim.namespace.clone().zip(claim.claim.clone()).and_then(|name| pods.get(&name));
+        let own = name_of(claim).and_then(|name| listing.pods.get(&name));
         claim.pods = own.into_iter().flatten().cloned().collect();
     }
     Ok(())

@@ -297,6 +297,12 @@ pub const ALL: &[Fault] = &[
     }),
     ("fuse Warning [db]", "spec.nodeName=n1", |w| fail_mount(w, "[holdfast:no-fuse]")),
     ("kubelet-dir Warning [db]", "--set kubeletDir=", |w| fail_mount(w, "[holdfast:kubelet-dir]")),
+    ("block-devices Warning [db]", "ssh n1 modprobe loop", |w| fail_mount(w, "[holdfast:no-loop]")),
+    // A block volume that is fully allocated is not full.
+    ("block-devices Warning [db]", "ssh n1 lsblk", |w| {
+        (w.volume().block, w.volume().used_bytes) = (true, 100 << 20);
+        w.overview.claims[0].pods.clear();
+    }),
     ("cluster Warning []", "edit clusters", |w| {
         let cluster = &mut w.kubernetes.clusters.get_or_insert_default()[0];
         (cluster.phase, cluster.reason) = ("Degraded".into(), "TooFewNodes".into());

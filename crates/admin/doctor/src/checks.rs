@@ -13,11 +13,13 @@
 //! | `gateways` | Gateway resources that are not ready |
 //! | `nodes` | silent nodes, the storage network, certificates, versions, clocks, kernels |
 //! | `claims` | mounts, full claims, pending claims |
+//! | `block` | nodes without loop devices; devices that a node keeps open |
 //! | `leases` | mounts of shared volumes that keep others waiting |
 //! | `memory` | pods that use far more memory than they request |
 //! | `workloads` | FUSE, kubelet's directory, Holdfast's pods, the Cluster resource |
 
 mod background;
+mod block;
 mod claims;
 mod data;
 mod gateways;
@@ -91,6 +93,7 @@ pub const CHECKS: &[Check] = &[
     everywhere("clocks", nodes::clocks),
     everywhere("kernels", nodes::kernels),
     on_kubernetes("fuse", workloads::fuse),
+    on_kubernetes(block::NAME, block::devices),
     on_kubernetes("kubelet-dir", workloads::kubelet_dir),
     on_kubernetes("pending-claims", claims::pending),
     on_kubernetes("pods", workloads::pods),

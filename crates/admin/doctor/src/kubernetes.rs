@@ -150,7 +150,7 @@ pub struct PendingClaim {
     pub error: Option<String>,
 }
 
-/// A pod with a current `FailedMount` event about a Holdfast volume.
+/// A pod with a current `FailedMount` or `FailedMapVolume` event about a Holdfast volume.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct FailedMount {
     /// The pod's namespace.

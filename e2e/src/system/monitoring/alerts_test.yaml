@@ -314,6 +314,17 @@ tests:
       - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastClaimNearFull", claim="db"}', value: 1}]}
       - {expr: *firing, eval_time: 15m}
 
+  - name: a block volume is fully allocated
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_usage_bytes{job="holdfast", instance="m0", volume="v"}', values: 100x15}
+      - {series: 'holdfast_usage_limit_bytes{job="holdfast", instance="m0", volume="v"}', values: 100x15}
+      - {series: 'holdfast_volume_block{job="holdfast", instance="m0", volume="v"}', values: 1x15}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 10m}
+
   - name: a volume that was bound to another claim lacks inodes
     interval: 1m
     input_series:

@@ -7,6 +7,7 @@ use status::problem::Code;
 use status::text::{count, listed, shell_word, span};
 use types::ByteSize;
 
+use super::block::is_about_loop_devices;
 use super::workloads::{is_about_fuse, is_about_kubelet_dir};
 use super::{Draft, failure_if, leases, percent};
 use crate::Facts;
@@ -26,9 +27,10 @@ pub(super) fn mounts(facts: &Facts<'_>, found: &mut Vec<Draft>) {
         }
     }
     let failed = facts.kubernetes.iter().flat_map(|kubernetes| &kubernetes.failed_mounts);
-    for mount in
-        failed.filter(|mount| !is_about_fuse(&mount.message) && !is_about_kubelet_dir(&mount.message))
-    {
+    let has_own_check = |message: &str| {
+        is_about_fuse(message) || is_about_kubelet_dir(message) || is_about_loop_devices(message)
+    };
+    for mount in failed.filter(|mount| !has_own_check(&mount.message)) {
         let (what, advice, verb) = match mount.is_lost {
             true => ("has lost its mount", "delete the pod; its replacement gets a new mount", "delete"),
             false => {
@@ -139,7 +141,10 @@ fn remount(facts: &Facts<'_>, claim: &Claim, node: &str) -> (String, String) {
 
 pub(super) fn full(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     for claim in &facts.overview.claims {
-        let Some(volume) = claim.details.as_ref().filter(|volume| !volume.read_only) else { continue };
+        // A device can be overwritten, however much of it is allocated.
+        let Some(volume) = claim.details.as_ref().filter(|volume| !volume.read_only && !volume.block) else {
+            continue;
+        };
         let (bytes, inodes) =
             (percent(volume.used_bytes, volume.limit_bytes), percent(volume.inodes, volume.limit_inodes));
         let (used, title) = (bytes.max(inodes), claim.title());

@@ -49,7 +49,10 @@ pub(super) fn is_about_kubelet_dir(message: &str) -> bool {
 /// One matching error for each node, of Holdfast's pods or else of the mounts of applications.
 ///
 /// The latter are events that a tenant could have written, so they are only warnings.
-fn errors_by_node(kubernetes: &Kubernetes, matches: fn(&str) -> bool) -> BTreeMap<&str, (Severity, &str)> {
+pub(super) fn errors_by_node(
+    kubernetes: &Kubernetes,
+    matches: fn(&str) -> bool,
+) -> BTreeMap<&str, (Severity, &str)> {
     let of_pods =
         kubernetes.pods.iter().flatten().filter_map(|pod| Some((&pod.node, &pod.problem.as_ref()?.message)));
     let of_mounts = kubernetes.failed_mounts.iter().map(|mount| (&mount.node, &mount.message));
@@ -58,7 +61,7 @@ fn errors_by_node(kubernetes: &Kubernetes, matches: fn(&str) -> bool) -> BTreeMa
     all.filter(|(_, (_, message))| matches(message)).collect()
 }
 
-fn claims_waiting_on(kubernetes: &Kubernetes, node: &str) -> Vec<String> {
+pub(super) fn claims_waiting_on(kubernetes: &Kubernetes, node: &str) -> Vec<String> {
     kubernetes
         .failed_mounts
         .iter()
