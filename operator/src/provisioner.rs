@@ -155,7 +155,9 @@ impl Provisioner {
     async fn create(&self, name: &str, bytes: u64, mut spec: VolumeSpec) -> Result<Answer, Refusal> {
         let name = &resource_name(name);
         self.resolve_node(&mut spec).await?;
+        let is_block = spec.block() == Some(true);
         if spec.source.is_some()
+            || is_block
             || types::VolumeOptions::PLACEMENT.iter().any(|option| spec.fields.get(option).is_some())
         {
             self.check_spec_is_kept(name, &spec).await?;
@@ -203,6 +205,11 @@ impl Provisioner {
             );
             return Err(Refusal::new(ErrorCode::Later, why));
         }
+        if is_block && is_of_claim(&volume, spec.claim.as_deref()) && is_mistaken_for_filesystem(&volume) {
+            self.delete(api_volume(&volume)?.id).await?;
+            let why = format!("an older operator created Volume {name} as a filesystem; creating it again");
+            return Err(Refusal::new(ErrorCode::Later, why));
+        }
         if volume.status.as_ref().and_then(|status| status.source.as_ref()) != spec.source.as_ref() {
             let why = format!(
                 "Volume {name} already exists with other content; delete the claim and create it again"
@@ -220,7 +227,8 @@ impl Provisioner {
         Ok(Answer::Volume(api_volume(&volume)?))
     }
 
-    /// Fails if the installed CRD is outdated. The API server would drop fields, and the volume would be empty or misplaced.
+    /// Fails if the installed CRD is outdated. The API server would drop fields, and the volume would be empty, misplaced
+    /// or of the wrong mode.
     async fn check_spec_is_kept(&self, name: &str, spec: &VolumeSpec) -> Result<(), Refusal> {
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         match self.volumes().create(&dry_run, &Volume::new(name, spec.clone())).await {
@@ -322,6 +330,11 @@ fn is_of_claim(volume: &Volume, claim: Option<&str>) -> bool {
     claim.is_some() && volume.spec.claim.as_deref() == claim
 }
 
+/// Whether an operator that does not know `spec.block` has created the volume.
+fn is_mistaken_for_filesystem(volume: &Volume) -> bool {
+    volume.spec.block() == Some(true) && volume.status.as_ref().is_some_and(|status| !status.is_block())
+}
+
 /// The permanent error in the `Ready` condition, if it refers to the current generation of the spec.
 pub(crate) fn refused(volume: &Volume) -> Option<Refusal> {
     let status =
@@ -355,6 +368,7 @@ fn api_volume(volume: &Volume) -> Result<volume_api::Volume, Refusal> {
             inodes_max: None,
             dir: None,
             is_fenced: false,
+            is_block: status.is_some_and(|status| status.is_block()),
             consistency: status.and_then(|status| status.consistency.clone()),
             node: status.and_then(|status| status.strict_node()).map(str::to_owned),
             health: status.map(crate::volume::health::shown).unwrap_or_default(),

@@ -145,6 +145,11 @@ fn of(
     Ok(format!("{}---\n{}", serde_yaml::to_string(&persistent)?, serde_yaml::to_string(&claim)?))
 }
 
+/// The `volumeMode` of a PersistentVolume or a claim. Kubernetes' default is a filesystem.
+pub(crate) fn volume_mode(is_block: bool) -> Option<String> {
+    is_block.then(|| "Block".to_owned())
+}
+
 /// Whether mounts of the volume need a Secret with its key.
 pub(crate) fn is_encrypted(volume: &Volume) -> bool {
     let encryption =
@@ -189,6 +194,7 @@ pub(crate) fn objects(
         .filter(|(_, is_set)| *is_set)
         .map(|(name, _)| (name.into(), "true".into()))
         .collect();
+    let volume_mode = volume_mode(volume.status.as_ref().is_some_and(|status| status.is_block()));
     let persistent = PersistentVolume {
         metadata: ObjectMeta { name: Some(pv_name.clone()), ..ObjectMeta::default() },
         spec: Some(PersistentVolumeSpec {
@@ -197,6 +203,7 @@ pub(crate) fn objects(
             persistent_volume_reclaim_policy: Some("Retain".into()),
             storage_class_name: Some(class.clone()),
             node_affinity: node.map(affinity),
+            volume_mode: volume_mode.clone(),
             // Without it, a claim of any namespace could bind to the data.
             claim_ref: Some(ObjectReference {
                 namespace: claim_namespace.clone(),
@@ -221,6 +228,7 @@ pub(crate) fn objects(
             access_modes: Some(modes),
             storage_class_name: Some(class),
             volume_name: Some(pv_name),
+            volume_mode,
             resources: Some(VolumeResourceRequirements { requests: Some(capacity), limits: None }),
             ..PersistentVolumeClaimSpec::default()
         }),
@@ -307,6 +315,14 @@ mod tests {
         assert!(strict.contains("key: topology.holdfast.io/node") && strict.contains("- node-7"), "{strict}");
         assert!(!printed("preferred", "ReadWriteOnce").expect("manifests").contains("nodeAffinity"));
         assert!(printed("strict", "ReadWriteMany").is_err());
+    }
+
+    #[test]
+    fn both_objects_of_a_block_volume_have_its_mode() {
+        let status = json!({"volumeHandle": "v1.c.3", "block": true});
+        let volume = json!({"metadata": {}, "spec": {"capacity": "1Gi"}, "status": status});
+        let text = of("data", &serde_json::from_value(volume).expect("a Volume"), None).expect("manifests");
+        assert_eq!(text.matches("volumeMode: Block\n").count(), 2, "{text}");
     }
 
     #[test]

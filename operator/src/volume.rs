@@ -175,10 +175,20 @@ async fn provision(
             }
         }
     };
+    check_mode(volume, &actual)?;
     if actual.bytes >= bytes.next_multiple_of(types::BLOCK) {
         return Ok(actual);
     }
     volume_in(service.send(&Request::Grow { volume: actual.id, bytes }).await?)
+}
+
+/// Refuses an adopted or restored volume that does not have the mode that the spec names.
+fn check_mode(volume: &Volume, actual: &volume_api::Volume) -> Result<(), Refusal> {
+    let Some(wanted) = volume.spec.block().filter(|wanted| *wanted != actual.is_block) else { return Ok(()) };
+    let (id, mode) = (actual.id, types::block::mode(actual.is_block));
+    let why =
+        format!("spec.block is {wanted}, but volume {id} is a {mode} volume; leave the field out to use it");
+    Err(Refusal::new(ErrorCode::Invalid, why))
 }
 
 /// Creates an empty volume.
@@ -367,7 +377,8 @@ fn status(
             status.next_action =
                 warning.as_ref().map(|_| "add nodes or disks, or create a smaller volume".to_owned());
             status.message = warning;
-            // In the same write as the handle, so that no PersistentVolume is made without its node affinity.
+            // In the same write as the handle, so that no PersistentVolume is made without its node affinity or its mode.
+            status.set_block(actual.is_block);
             status.set_strict_node(actual.node.as_deref());
             record_consistency(&mut status, volume, actual);
             record_source(&mut status, volume);
@@ -394,8 +405,9 @@ fn status(
 fn record_consistency(status: &mut VolumeStatus, volume: &Volume, actual: &volume_api::Volume) {
     let mode = actual.consistency.as_deref().unwrap_or(Consistency::default().as_str());
     status.consistency = Some(mode.to_owned());
-    let wanted =
-        volume.spec.fields.get(VolumeOptions::CONSISTENCY).and_then(|text| text.parse::<Consistency>().ok());
+    // All block volumes have the same consistency, whatever their StorageClass says.
+    let wanted = volume.spec.fields.get(VolumeOptions::CONSISTENCY).filter(|_| !actual.is_block);
+    let wanted = wanted.and_then(|text| text.parse::<Consistency>().ok());
     if let Some(wanted) = wanted.filter(|wanted| wanted.as_str() != mode && status.message.is_none()) {
         status.message =
             Some(format!("the volume has consistency {mode}, although spec.consistency is {wanted}"));

@@ -159,7 +159,9 @@ pub(super) async fn carry_out(operator: &Operator, request: ClaimRequest) -> Res
 /// Checks a request. It changes nothing.
 pub(super) async fn plan(operator: &Operator, request: ClaimRequest) -> Result<ClaimPlan, HttpError> {
     match request {
-        ClaimRequest::Create { new, bytes, source } => plan_create(operator, &new, bytes, source).await,
+        ClaimRequest::Create { new, bytes, source, block } => {
+            plan_create(operator, &new, bytes, source, block).await
+        }
         ClaimRequest::Bind { new, volume_id } => plan_bind(operator, &new, volume_id).await,
         ClaimRequest::Expand { claim, bytes } => {
             let name = claim_name(&claim)?;
@@ -214,22 +216,21 @@ async fn plan_create(
     new: &NewClaim,
     bytes: u64,
     source: Option<String>,
+    is_block: bool,
 ) -> Result<ClaimPlan, HttpError> {
     if bytes == 0 {
         return Err(HttpError::malformed("the size must be greater than 0"));
     }
     let (ClaimName { namespace, name }, ..) = check_new(operator, new).await?;
-    let mut data_source = None;
+    let (mut data_source, mut volume_mode) = (None, static_pv::volume_mode(is_block));
     if let Some(source) = source {
         let source = claim_name(&source)?;
         if source.namespace != namespace {
             return Err(HttpError::refused("a clone must be in the namespace of its source"));
         }
-        check_size(
-            bytes,
-            &bound_claim(operator, &source).await?,
-            "a clone cannot be smaller than its source",
-        )?;
+        let original = bound_claim(operator, &source).await?;
+        check_size(bytes, &original, "a clone cannot be smaller than its source")?;
+        volume_mode = original.spec.and_then(|spec| spec.volume_mode);
         let kind = "PersistentVolumeClaim".to_owned();
         data_source = Some(TypedLocalObjectReference { api_group: None, kind, name: source.name });
     }
@@ -239,6 +240,7 @@ async fn plan_create(
         storage_class_name: Some(new.storage_class.clone()),
         resources: Some(VolumeResourceRequirements { requests, limits: None }),
         data_source,
+        volume_mode,
         ..PersistentVolumeClaimSpec::default()
     };
     let metadata = ObjectMeta { name: Some(name), namespace: Some(namespace), ..ObjectMeta::default() };

@@ -30,7 +30,10 @@ fn decide(volumes: &[Value], more: &Value) -> Result<Vec<u32>, SkipReason> {
     let mut strict = ours(6);
     let on_node = json!({"key": volume_api::NODE_LABEL, "operator": "In", "values": ["n"]});
     strict["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}});
+    let mut block = ours(7);
+    (block["volumeMode"], block["accessModes"]) = (json!("Block"), json!(["ReadWriteMany"]));
     let all = [
+        volume("disk", &block),
         volume("strict", &strict),
         volume("data", &ours(3)),
         volume("log", &ours(4)),
@@ -52,6 +55,13 @@ fn decide(volumes: &[Value], more: &Value) -> Result<Vec<u32>, SkipReason> {
     }
     let pod: Pod = serde_json::from_value(pod).expect("a pod");
     to_fence(&pod, &by_claims(&all), ID)
+}
+
+#[test]
+fn a_shared_block_volume_is_fenced_like_any_other() {
+    let devices = json!([{"name": "disk", "devicePath": "/dev/disk"}]);
+    let containers = json!({"/spec/containers": [{"name": "vm", "volumeDevices": devices}]});
+    assert_eq!(decide(&[claim("disk")], &containers), Ok(vec![7]));
 }
 
 #[test]

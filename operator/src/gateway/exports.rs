@@ -65,6 +65,9 @@ async fn resolve_one(
     }
     let consent = format!("gateway.holdfast.io/{}", gateway.name_any());
     let bound = claim::find(operator, service, (namespace, claim), &consent).await?;
+    if bound.spec.volume_mode == crate::static_pv::volume_mode(true) {
+        return unusable("is a block volume, which has no files to export; remove its entry");
+    }
     let shared = bound.csi.volume_attributes.as_ref().and_then(|all| all.get(volume_api::SHARED));
     if shared.is_none_or(|shared| shared != "true") {
         return unusable("is for one node; clone it to a ReadWriteMany claim");

@@ -36,6 +36,7 @@ fn add_claim(api: &MockApi, name: &str, id: u32, change: Option<(&str, Value)>) 
         },
         "volume": {
             "accessModes": ["ReadWriteMany"],
+            "volumeMode": "Filesystem",
             "claimRef": {"uid": name},
             "persistentVolumeReclaimPolicy": "Delete",
             "csi": {
@@ -84,6 +85,7 @@ async fn only_claims_that_consent_and_own_their_volume_are_exported() {
         ("/claim/spec/volumeName", json!("a"), "is not bound"),
         ("/volume/csi/volumeHandle", json!("v1.other.2"), "not a volume of this"),
         ("/volume/csi/volumeAttributes", json!({}), "is for one node"),
+        ("/volume/volumeMode", json!("Block"), "is a block volume"),
         ("/volume/accessModes", json!(["ReadOnlyMany"]), "set readOnly"),
         ("/volume/csi/nodeStageSecretRef", json!({"name": "k", "namespace": "apps"}), "set keySecret"),
         ("/volume/csi/nodeStageSecretRef", json!({"name": "k", "namespace": "storage"}), "Secret k does not"),

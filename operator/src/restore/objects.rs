@@ -20,7 +20,7 @@ use crate::DRIVER;
 use crate::admin::objects::parameter;
 use crate::admin::quantity;
 use crate::api::quantities;
-use crate::static_pv::{ClaimName, DEFAULT_CLASS, is_object_name, pv_name};
+use crate::static_pv::{ClaimName, DEFAULT_CLASS, is_object_name, pv_name, volume_mode};
 use crate::volume_backup::claims::{is_saved_annotation, is_saved_label};
 
 /// The annotation of a restored claim that names its source, as `TARGET/BACKUP/VOLUME`.
@@ -59,7 +59,9 @@ impl Objects {
         if modes.is_empty() {
             modes.push(AccessMode::ReadWriteOnce);
         }
-        let bytes = source.size_bytes.max(source.used_bytes);
+        // A device keeps its size, whatever it has allocated.
+        let bytes =
+            if is_block(source) { source.size_bytes } else { source.size_bytes.max(source.used_bytes) };
         let only = |all: BTreeMap<String, String>, is_saved: fn(&str) -> bool| -> BTreeMap<String, String> {
             all.into_iter().filter(|(key, _)| is_saved(key)).collect()
         };
@@ -76,6 +78,7 @@ impl Objects {
         let claim = PersistentVolumeClaimSpec {
             access_modes: serde_json::from_value(json!(modes))?,
             storage_class_name: Some(class.name_any()),
+            volume_mode: volume_mode(is_block(source)),
             volume_attributes_class_name: saved
                 .attributes_class
                 .filter(|name| choices.storage_class.is_none() && is_object_name(name)),
@@ -151,6 +154,10 @@ pub fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     (name.starts_with(PREFIX) && is_object_name(name)).then_some(name)
 }
 
+fn is_block(source: &BackedUpVolume) -> bool {
+    source.options.get(VolumeOptions::BLOCK).is_some_and(|block| block == "true")
+}
+
 fn claim_name(source: &BackedUpVolume, choices: &Choices) -> anyhow::Result<ClaimName> {
     let (namespace, name) = match choices.name.as_deref().map(|name| name.split_once('/').ok_or(name)) {
         Some(Ok((namespace, name))) => {
@@ -219,7 +226,7 @@ fn place(spec: &mut VolumeSpec, source: &BackedUpVolume, choices: &Choices) -> a
 /// encryption: only `--unencrypted` removes that.
 fn options(source: &BackedUpVolume, class: &StorageClass, choices: &Choices) -> anyhow::Result<OptionFields> {
     let (mut fields, class_name) = (OptionFields::default(), class.name_any());
-    for option in VOLUME_OPTIONS {
+    for option in VOLUME_OPTIONS.iter().filter(|option| option.is_class_parameter()) {
         let resets = choices.storage_class.is_some()
             && option.storage == OptionStorage::Volume
             && !option.default.is_empty();
@@ -228,6 +235,10 @@ fn options(source: &BackedUpVolume, class: &StorageClass, choices: &Choices) -> 
                 option.parse(value).map_err(|error| anyhow!("{error} (in StorageClass {class_name})"))?;
             fields.set(option.name, Some(&value));
         }
+    }
+    if is_block(source) {
+        fields.set(VolumeOptions::BLOCK, Some("true"));
+        fields.set(VolumeOptions::CONSISTENCY, None);
     }
     let (encryption, none) = (VolumeOptions::ENCRYPTION, Encryption::None.as_str());
     if fields.get(encryption).is_some_and(|cipher| cipher != none) {

@@ -104,6 +104,18 @@ fn a_strict_claim_is_restored_on_the_chosen_node_or_on_its_old_one() {
 }
 
 #[test]
+fn a_claim_has_the_mode_of_its_backup_whatever_the_class() {
+    for (block, mode) in [(Some(true), Some("Block")), (None, None)] {
+        let mut source = backup().volumes.remove(0);
+        source.options.extend(block.map(|block| ("block".to_owned(), block.to_string())));
+        let choices = Choices { storage_class: Some("plain".into()), ..Choices::default() };
+        let objects = objects(&source, &choices).expect("objects");
+        assert_eq!(json!(objects.claim)["spec"]["volumeMode"], json!(mode));
+        assert_eq!(objects.volume.spec.block(), block);
+    }
+}
+
+#[test]
 fn only_the_flag_removes_the_encryption() {
     let spec = |class: Option<&str>, unencrypted| {
         let choices = Choices { storage_class: class.map(Into::into), unencrypted, ..Choices::default() };

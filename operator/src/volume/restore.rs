@@ -81,6 +81,7 @@ pub async fn run(
     };
     let volume_handle = Some(handle::format(&service.cluster_id(), actual.id, None));
     let mut status = VolumeStatus { volume_handle, ..VolumeStatus::default() };
+    status.set_block(actual.is_block);
     status.set_strict_node(actual.node.as_deref());
     bind(volume, status, secret, operator).await?;
     if report.damaged > 0 {
@@ -186,7 +187,7 @@ fn key_secret(operator: &Operator) -> Result<SecretReference, MetadataError> {
 
 /// Creates the PersistentVolume, if the claim in `spec.claim` waits for it. No other claim can get it.
 ///
-/// `status` has the restored volume's handle and node.
+/// `status` has the restored volume's handle, mode and node.
 async fn bind(
     volume: &Volume,
     status: VolumeStatus,

@@ -1,4 +1,6 @@
-use super::{ClusterInfo, default_copies, own_cluster, require_level, status, with_default_class};
+use super::{
+    ClusterInfo, check_mode, default_copies, own_cluster, require_level, status, with_default_class,
+};
 use crate::metadata_client::MetadataError;
 use crate::mock_api::MockApi;
 use k8s_api::{Volume, VolumePhase};
@@ -17,6 +19,7 @@ fn actual() -> volume_api::Volume {
         inodes_max: None,
         dir: None,
         is_fenced: false,
+        is_block: false,
         consistency: None,
         node: None,
         health: volume_api::VolumeHealth::Unknown,
@@ -150,4 +153,29 @@ fn the_status_of_a_strict_volume_has_its_node_as_soon_as_its_handle() {
 fn a_consistency_waits_for_feature_level_1() {
     assert_eq!(require_level(0).map_err(|refusal| refusal.kind), Err(ErrorCode::Later));
     assert_eq!(require_level(1), Ok(()));
+}
+
+#[test]
+fn the_status_of_a_block_volume_has_its_mode_as_soon_as_its_handle() {
+    let mut volume = Volume::default();
+    volume.spec.fields.set("consistency", Some("strict"));
+    let of = |actual| status(&volume, &Ok(actual), None, Some(&cluster(u64::MAX)));
+    let block = of(volume_api::Volume { is_block: true, consistency: Some("cached".to_owned()), ..actual() });
+    assert_eq!((block.is_block(), block.message), (true, None));
+    assert!(!of(actual()).is_block());
+}
+
+#[test]
+fn a_volume_of_the_other_mode_is_adopted_only_if_the_spec_names_none() {
+    for (field, is_block, is_accepted) in [
+        (None, true, true),
+        (Some("true"), true, true),
+        (Some("true"), false, false),
+        (Some("false"), true, false),
+    ] {
+        let mut volume = Volume::default();
+        volume.spec.fields.set("block", field);
+        let checked = check_mode(&volume, &volume_api::Volume { is_block, ..actual() });
+        assert_eq!(checked.is_ok(), is_accepted, "{field:?}, {is_block}");
+    }
 }

@@ -1,4 +1,4 @@
-//! The custom resource `Volume`: an independent filesystem in a cluster.
+//! The custom resource `Volume`: an independent filesystem or block device in a cluster.
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ const STRICT: &str = "strict";
     category = "holdfast",
     derive = "PartialEq",
     derive = "Default",
-    doc = "An independent filesystem in a Holdfast cluster. Holdfast creates a Volume for each PersistentVolumeClaim. To mount a manually created Volume, generate its PersistentVolume with `holdfast operator pv`.",
+    doc = "An independent filesystem or block device in a Holdfast cluster. Holdfast creates a Volume for each PersistentVolumeClaim. To mount a manually created Volume, generate its PersistentVolume with `holdfast operator pv`.",
     validation = Rule::new("self.metadata.name.size() <= 63").message("the name of a Volume must be at most 63 characters long"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Capacity", type_ = "string", json_path = ".spec.capacity"),
@@ -165,6 +165,11 @@ impl VolumeSpec {
         self.options().is_ok_and(|options| options.locality() == types::VolumeLocality::Strict)
     }
 
+    /// Whether the spec asks for a block volume. `None` if it does not say.
+    pub fn block(&self) -> Option<bool> {
+        self.fields.get(VolumeOptions::BLOCK).and_then(|text| types::spelling::boolean(text))
+    }
+
     /// The field `redundancy`.
     pub fn redundancy(&self) -> Option<&String> {
         self.fields.get(VolumeOptions::REDUNDANCY)
@@ -284,6 +289,18 @@ impl VolumeStatus {
     pub fn strict_node(&self) -> Option<&str> {
         let is_strict = self.fields.get(VolumeOptions::LOCALITY).is_some_and(|locality| locality == STRICT);
         self.fields.get(VolumeOptions::NODE).filter(|_| is_strict).map(String::as_str)
+    }
+
+    /// Whether the volume is a block volume.
+    pub fn is_block(&self) -> bool {
+        self.fields.get(VolumeOptions::BLOCK).is_some_and(|block| block == "true")
+    }
+
+    /// Shows that the volume is a block volume. Does nothing for a filesystem.
+    pub fn set_block(&mut self, is_block: bool) {
+        if is_block {
+            self.fields.set(VolumeOptions::BLOCK, Some("true"));
+        }
     }
 
     /// Shows that the volume has strict locality on this node. Does nothing without a node.

@@ -28,7 +28,7 @@ async fn start() -> (MockApi, Operator) {
     api.list("/apis/storage.k8s.io/v1/storageclasses", classes);
     for (name, volume) in [("db", "pv-db"), ("foreign", "pv-foreign"), ("impostor", "pv-db")] {
         let spec = json!({"volumeName": volume, "storageClassName": "holdfast", "accessModes": ["ReadWriteOnce"],
-            "volumeAttributesClassName": "fast", "resources": {"requests": {"storage": "2Gi"}}});
+            "volumeMode": "Block", "volumeAttributesClassName": "fast", "resources": {"requests": {"storage": "2Gi"}}});
         api.reply(
             &format!("GET {CLAIMS}/{name}"),
             json!({"metadata": {"name": name, "uid": name}, "spec": spec}),
@@ -71,7 +71,10 @@ async fn a_claim_is_created_cloned_and_expanded_only_through_kubernetes() {
         assert_eq!((what, &body["metadata"]["name"]), (&format!("POST {CLAIMS}"), &json!("new")));
         assert_eq!(body["spec"]["resources"]["requests"]["storage"], "2Gi");
         assert_eq!(body["spec"]["dataSource"]["name"], json!(source));
+        assert_eq!(body["spec"]["volumeMode"], json!(source.map(|_| "Block")));
     }
+    let (_, changes) = send(&api, &operator, request("create", &json!({"block": true}))).await;
+    assert_eq!(changes[0].body["spec"]["volumeMode"], "Block");
     let (status, changes) =
         send(&api, &operator, request("expand", &json!({"claim": "shop/db", "bytes": 3 * GIB}))).await;
     let [Change { what, body }] = &changes[..] else { panic!("{status}: {changes:?}") };
