@@ -6,6 +6,7 @@ mod apps;
 mod arenas;
 mod backups;
 mod bad_input;
+mod block;
 mod ca_rotation;
 mod ca_secret;
 mod churn;
@@ -114,6 +115,11 @@ const LONG: &[(&str, Check)] = &[
     ("api-away", api_away::run),
     ("api-cut", api_cut::run),
     ("external-storage", external_storage::run),
+    ("block", block::run),
+    ("block-faults", block::faults),
+    ("block-cycles", block::cycles),
+    ("block-sanity", sanity::block),
+    ("block-external-storage", external_storage::block),
     ("churn", churn::run),
     ("arenas", arenas::run),
     ("partitions", partitions::run),

@@ -1,6 +1,7 @@
 //! A cluster on this machine: everything that runs for it is below one process, and everything that it keeps in one folder.
 
 pub mod cgroups;
+pub mod loop_devices;
 mod network;
 
 use std::fs::{self, File, Permissions};
@@ -15,6 +16,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tooling::{shell, tree};
 
+use self::loop_devices::LoopDevices;
 use self::network::{IPV4, IPV6, Network};
 use super::Up;
 use crate::harness::wait;
@@ -26,6 +28,7 @@ const FILES: &[&str] = &[
     "cgroups.sh",
     "node.sh",
     "on-node.sh",
+    "runc.sh",
     "audit.yaml",
     "containerd.toml",
     "kubelet.yaml",
@@ -275,6 +278,8 @@ impl Lab {
 
     /// Ends all that runs for it, and removes its folder. A lab that does not run any more is cleared too.
     pub fn end(self) -> anyhow::Result<()> {
+        let of_node = |node: &String| LoopDevices::of_node(&self.dir.join(format!("node{node}")));
+        let devices: Vec<LoopDevices> = self.nodes()?.iter().map(of_node).collect();
         if let Some((pid, started)) = self.noted() {
             // The descriptor stays with the process that has this start time.
             if let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
@@ -287,6 +292,7 @@ impl Lab {
             // The last processes leave theirs a little later.
             wait::until(END_MAX, "were the lab's cgroups empty", || cgroups::remove(&groups))?;
         }
+        devices.into_iter().try_for_each(LoopDevices::detach)?;
         // Below a mount the driver leaves an immutable directory.
         let mut free = Command::new("chattr");
         free.args(["-R", "-f", "-i"]).arg(&self.dir);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::lab::Lab;
+use super::lab::loop_devices::LoopDevices;
 use crate::harness::wait;
 
 /// The kernel ends many processes, and closes what they had open.
@@ -11,9 +12,11 @@ const OFF_MAX: Duration = Duration::from_secs(30);
 impl Lab {
     /// Cuts the power of a node: all that runs on it ends at once, and its disk stays.
     pub fn power_off(&self, node: &str) -> anyhow::Result<()> {
+        let devices = LoopDevices::of_node(&self.dir().join(node));
         self.run(&format!("kill -9 $(cat /srv/{node}/pid)"))?;
         let is_off = format!("[ ! -d /proc/$(cat /srv/{node}/pid) ] && echo off; true");
-        wait::until(OFF_MAX, &format!("was {node} off"), || Ok(self.run(&is_off)? == "off\n"))
+        wait::until(OFF_MAX, &format!("was {node} off"), || Ok(self.run(&is_off)? == "off\n"))?;
+        devices.detach()
     }
 
     /// Turns a node on again. It takes a while until Kubernetes knows it.

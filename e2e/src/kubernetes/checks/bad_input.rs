@@ -127,7 +127,7 @@ const CASES: &[Case] = &[
         Claim("", "mountOptions: [nolock]"),
         "mount option \"nolock\" is not supported",
     ),
-    Case("a block device", Claim("volumeMode: Block", ""), "remove volumeMode: Block from the claim"),
+    Case("a block device by its class", Claim("", "parameters: {block: \"true\"}"), "volumeMode: Block"),
     Case(
         "a claim larger than what is free",
         Site("a claim of 1000Ti", claims::too_large),

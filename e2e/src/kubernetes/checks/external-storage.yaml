@@ -12,12 +12,14 @@ DriverInfo:
   RequiredAccessModes: [MODE]
   StressTestOptions: {NumPods: 4, NumRestarts: 4}
   Capabilities:
+    block: true
     capReadOnlyMany: true
     controllerExpansion: true
     exec: true
     fsGroup: true
     multiplePVsSameID: true
     multipods: true
+    nodeExpansion: BLOCK
     persistence: true
     pvcDataSource: true
     readWriteOncePod: true

@@ -29,13 +29,26 @@ const SUITE_MAX: &str = "--timeout=90m";
 /// The program has others too, which belong to what these need.
 const SUITE: &str = "--focus=External.Storage";
 
+/// The words in the name of each test with a block claim.
+const BLOCK: &str = "block volmode";
+
 /// These stop the kubelet of a node by ssh; and one that tests a volume populator, with images that the lab cannot pull.
 const SKIPPED: &str = r"--skip=\[Disruptive\]|any volume data source";
 
 /// The registry in the names of the test images.
 const REGISTRY: &str = "holdfast.test/e2e";
 
+/// Runs the tests with filesystem claims.
 pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
+    run_part(cluster, false)
+}
+
+/// Runs the tests with block claims. Only these need an expansion on the node, which the tests must know.
+pub fn block(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
+    run_part(cluster, true)
+}
+
+fn run_part(cluster: &Cluster, is_block: bool) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)? {
         return Ok(Outcome::Skipped(need));
     }
@@ -57,8 +70,9 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
         for (mode, is_shared) in MODES {
             let driver = include_str!("external-storage.yaml");
             let driver = driver.replace("MODE", mode).replace("SHARED", is_shared);
+            let driver = driver.replace("BLOCK", &is_block.to_string());
             fs::write(folder.join(format!("{mode}.yaml")), driver)?;
-            failed.extend(test(cluster, &folder, &tools, mode)?);
+            failed.extend(test(cluster, &folder, &tools, mode, is_block)?);
         }
         ensure!(failed.is_empty(), "Kubernetes' storage tests found:\n{}", failed.join("\n"));
         Ok(())
@@ -67,11 +81,21 @@ pub fn run(cluster: &Cluster, _image: &str) -> anyhow::Result<Outcome> {
 }
 
 /// Runs all tests with one access mode; returns the complaints.
-fn test(cluster: &Cluster, folder: &Path, tools: &Path, mode: &str) -> anyhow::Result<Vec<String>> {
+fn test(
+    cluster: &Cluster,
+    folder: &Path,
+    tools: &Path,
+    mode: &str,
+    is_block: bool,
+) -> anyhow::Result<Vec<String>> {
     let (report, began) = (format!("{mode}.json"), Instant::now());
     let mut ginkgo = Command::new(tools.join("ginkgo"));
     ginkgo.current_dir(folder).env("KUBE_TEST_REPO_LIST", folder.join("registries.yaml"));
-    ginkgo.args([AT_ONCE, SUITE_MAX, SUITE, SKIPPED, "--no-color", "--poll-progress-after=0"]);
+    ginkgo.args([AT_ONCE, SUITE_MAX, SKIPPED, "--no-color", "--poll-progress-after=0"]);
+    match is_block {
+        true => ginkgo.arg(format!("{SUITE}.*{BLOCK}")),
+        false => ginkgo.args([SUITE, &format!("--skip={BLOCK}")]),
+    };
     ginkgo.arg(format!("--json-report={report}")).args(["./e2e.test", "--", "-provider=skeleton"]);
     ginkgo.arg(format!("-kubeconfig={}", cluster.kubeconfig().display()));
     ginkgo.arg(format!("-kubectl-path={}", folder.with_file_name("bin/kubectl").display()));

@@ -6,6 +6,7 @@ use anyhow::ensure;
 
 use super::{Outcome, namespace_of};
 use crate::kubernetes::cluster::Cluster;
+use crate::kubernetes::lab::Lab;
 
 /// From the order to the last pod that has written.
 const READY_MAX: Duration = Duration::from_secs(90);
@@ -55,4 +56,15 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
 pub fn names(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let names = cluster.ask(&["get", "nodes", "--output=jsonpath={.items[*].metadata.name}"])?;
     Ok(names.split_whitespace().map(String::from).collect())
+}
+
+/// The cluster's lab, if it has three nodes.
+pub fn lab_of_three(cluster: &Cluster) -> anyhow::Result<Option<Lab>> {
+    let has_three = names(cluster)?.len() == 3;
+    Ok(cluster.lab().filter(|_| has_three))
+}
+
+/// The outcome of a check that needs such a lab.
+pub fn no_lab_of_three() -> Outcome {
+    Outcome::Skipped("the cluster is not a lab of three nodes on this machine".to_owned())
 }

@@ -27,12 +27,21 @@ const CONTROLLER: &str = "/var/lib/kubelet/pods/ID/volumes/kubernetes.io~empty-d
 const MUTABLE: &str = "{snapshotLimit: 1Gi, trashRetention: \"0\"}";
 
 pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
+    test(cluster, image, "sanity", "mount")
+}
+
+/// The same tests with block volumes.
+pub fn block(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
+    test(cluster, image, "block-sanity", "block")
+}
+
+fn test(cluster: &Cluster, image: &str, check: &str, access_type: &str) -> anyhow::Result<Outcome> {
     if let Some(need) = super::missing_class(cluster)? {
         return Ok(Outcome::Skipped(need));
     }
     let program = Module::CsiSanity.build()?.join("csi-sanity");
     let program = std::fs::read(&program).with_context(|| format!("read {}", program.display()))?;
-    let namespace = namespace_of("sanity");
+    let namespace = namespace_of(check);
     let selector = "--selector=app.kubernetes.io/component=csi-controller";
     let place = "--output=jsonpath={.items[0].metadata.uid} {.items[0].spec.nodeName}";
     let place = cluster.ask(&["get", "pods", "--namespace", NAMESPACE, selector, place])?;
@@ -53,6 +62,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         (format!("--csi.mountdir={folder}/target"), format!("--csi.stagingdir={folder}/staging"));
     cluster.feed(&[&exec[..], &["sh", "-c", "cat > /mutable.yaml"]].concat(), MUTABLE.as_bytes())?;
     let mutable = "--csi.testvolumemutableparameters=/mutable.yaml";
+    let access_type = format!("--csi.testvolumeaccesstype={access_type}");
     let tests = [
         "/csi-sanity",
         &endpoint,
@@ -60,6 +70,7 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
         &target,
         &staging,
         mutable,
+        &access_type,
         "--ginkgo.json-report=/report.json",
     ];
     let output = shell::output(&mut cluster.kubectl(TESTS_MAX, &[&exec[..], &tests].concat()))?;
@@ -69,9 +80,9 @@ pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     cluster.ask(&[&exec[..], &["rm", "-rf", folder]].concat())?;
 
     let report = Report::read(&serde_json::from_str(&report).context("read the report of csi-sanity")?);
-    println!("sanity: {} passed, {} failed", report.passed, report.failed.len());
+    println!("{check}: {} passed, {} failed", report.passed, report.failed.len());
     for (reason, tests) in &report.skipped {
-        println!("sanity: {tests} skipped: {reason}");
+        println!("{check}: {tests} skipped: {reason}");
     }
     ensure!(report.failed.is_empty(), "csi-sanity found:\n{}", report.failed.join("\n"));
     ensure!(report.passed > 0 && output.status.success(), "csi-sanity ended: {}", shell::printed(&output));

@@ -18,6 +18,8 @@ pub struct Steps<'a> {
 
 impl<'a> Steps<'a> {
     /// Fills the check's directory in the lab with its script `TEST.sh`, the chart, the binary and the page's commands.
+    ///
+    /// A check named `GROUP-PART` also gets the functions of `GROUP.sh`.
     pub fn new(lab: &'a Lab, test: &'a str, manual: &str, image: &str) -> anyhow::Result<Steps<'a>> {
         let (dir, namespace) = (lab.dir().join(test), namespace_of(test));
         lab.run(&format!("rm -rf /srv/{test}; mkdir -p /srv/{test}/{{manual,bin}}"))?;
@@ -30,7 +32,8 @@ impl<'a> Steps<'a> {
             }
         }
         let mut script = format!("NAMESPACE={namespace} IMAGE={image}\n");
-        for name in ["steps", test] {
+        let group = test.split_once('-').map(|(group, _)| group);
+        for name in std::iter::once("steps").chain(group).chain([test]) {
             script += &read(&format!("e2e/src/kubernetes/checks/{name}.sh"))?;
         }
         fs::write(dir.join("steps.sh"), script)?;

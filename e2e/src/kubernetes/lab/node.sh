@@ -55,6 +55,12 @@ if [ ! -d "$store" ]; then
     cp --remove-destination "/srv/store/$database" "$store/$database"
   done
 fi
+# Capability 24 is CAP_SYS_RESOURCE.
+if (((0x$(awk '/^CapBnd/ {print $2}' /proc/self/status) >> 24 & 1) == 0)); then
+  mkdir /run/bin
+  ln -s /srv/runc.sh /run/bin/runc
+  PATH=/run/bin:$PATH
+fi
 run containerd containerd --config=/srv/containerd.toml
 cat /srv/kube-proxy.yaml - > /run/kube-proxy.yaml <<NETWORK
 bindAddress: "$any"
