@@ -21,6 +21,16 @@ impl Pool {
         Pool { scheme, class: None }
     }
 
+    /// The pools of a volume's new data and of its cold data, without those of its paths. `default` is its redundancy if it sets none.
+    pub(crate) fn of_volume(options: &VolumeOptions, default: Redundancy) -> [Pool; 2] {
+        let own = Pool { scheme: options.redundancy.unwrap_or(default), class: options.device_class() };
+        let cold = Pool {
+            scheme: options.cold_redundancy.unwrap_or(own.scheme),
+            class: options.cold_device_class().or(own.class),
+        };
+        [own, cold]
+    }
+
     pub(crate) fn has_disk(self, disk: &DiskView) -> bool {
         disk.suits(self.class)
     }
@@ -41,7 +51,8 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
-    /// Adds all that a volume may write with. `default` is its redundancy if it sets none.
+    /// Adds all that a volume may write with. `default` is its redundancy if it sets none. The options do not say which path has which
+    /// class, so every redundancy is paired with every class.
     pub(crate) fn add_volume(&mut self, options: &VolumeOptions, default: Redundancy) {
         if let Some(node) = strict_node(options) {
             // A clone may ask for more copies of the data that it shares. Those cannot be pinned.

@@ -3,119 +3,70 @@
 //! Contradictions among the options need no cluster, and are found by [`VolumeOptions::check_placement`].
 
 use extents::Room;
+use namespace::Unplaceable;
 use status::admin::NodeState;
-use status::problem::Code;
-use types::{DeviceClass, Errno, Redundancy, VolumeLocality, VolumeOptions};
+use status::problem::{Code, Problem};
+use types::{DeviceClass, Redundancy, VolumeLocality, VolumeOptions};
 
 use crate::demand::{Pool, strict_node};
 use crate::driver::Driver;
-use crate::plan::{can_form_group, groups_max};
+use crate::plan::{can_be_written, can_form_group, groups_max};
 use crate::view::{DiskView, View};
 
-/// Why the cluster cannot place a volume.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unplaceable {
-    /// A new leader has not heard from the disks that would decide it.
-    Unsettled,
-    /// The volume names a node, and the installation is one machine.
-    NoNodes,
-    /// Its node has no working disk, or none of a class that it asks for.
-    NodeWithoutDisk,
-    /// Its node is being drained.
-    NodeLeaving,
-    /// The disks of its node are nearly full.
-    NodeFull,
-    /// Its class is on too few nodes, or in too few zones.
-    ClassTooSmall,
-    /// The same for the class of its cold data.
-    ColdClassTooSmall,
-    /// It needs new groups, and the cluster has the most that it can have.
-    TooManyGroups,
-    /// Its redundancy cannot be divided between two data centers.
-    NotStretchable,
-}
-
-impl Unplaceable {
-    /// The metadata service replies to a new volume with an error number alone. It uses these for no other refusal of one.
-    const ERRNOS: [(Unplaceable, Errno); 9] = [
-        (Unplaceable::Unsettled, Errno::EINTR),
-        (Unplaceable::NoNodes, Errno::ENOTTY),
-        (Unplaceable::NodeWithoutDisk, Errno::ENODATA),
-        (Unplaceable::NodeLeaving, Errno::EPIPE),
-        (Unplaceable::NodeFull, Errno::ETXTBSY),
-        (Unplaceable::ClassTooSmall, Errno::ENXIO),
-        (Unplaceable::ColdClassTooSmall, Errno::ERANGE),
-        (Unplaceable::TooManyGroups, Errno::ENFILE),
-        (Unplaceable::NotStretchable, Errno::ESPIPE),
-    ];
-
-    pub(crate) fn errno(self) -> Errno {
-        Self::ERRNOS.into_iter().find(|(why, _)| *why == self).map_or(Errno::EINVAL, |(_, errno)| errno)
-    }
-
-    /// The reason for which a [`GroupProvisioner`](crate::GroupProvisioner) has refused a volume or a clone with this number.
-    pub fn of(errno: Errno) -> Option<Unplaceable> {
-        Self::ERRNOS.into_iter().find(|(_, own)| *own == errno).map(|(why, _)| why)
-    }
-
-    /// [`Code::Full`] if more disks or another node would help.
-    pub fn code(self) -> Code {
-        match self {
-            Unplaceable::Unsettled => Code::Unavailable,
-            Unplaceable::NoNodes | Unplaceable::NotStretchable => Code::Invalid,
-            _ => Code::Full,
-        }
-    }
-
-    /// The reason and the advice, for a volume with these options.
-    pub fn explain(self, options: &VolumeOptions) -> String {
-        let node = options.node().unwrap_or_default();
-        let too_few = |class: Option<DeviceClass>, redundancy: Option<Redundancy>| {
-            let needs = match redundancy {
-                Some(redundancy) if redundancy.width() == 1 => format!("{redundancy} needs one"),
-                Some(redundancy) => {
-                    format!("{redundancy} needs {}, spread over nodes and zones", redundancy.width())
-                }
-                None => "each copy needs one, on a node of its own".to_owned(),
-            };
-            format!(
-                "too few {} disks are available: {needs}; add disks or choose another class, or correct a class in `holdfast disk \
-                 list` with `holdfast disk class`",
-                class.map_or("", DeviceClass::as_str)
-            )
+/// The reason and the advice, for a volume with these options. The code is [`Code::Full`] if more disks or another node would help.
+pub fn explain_unplaceable(why: Unplaceable, options: &VolumeOptions) -> Problem {
+    let node = options.node().unwrap_or_default();
+    let too_few = |class: Option<DeviceClass>, redundancy: Option<Redundancy>| {
+        let needs = match redundancy {
+            Some(redundancy) if redundancy.width() == 1 => format!("{redundancy} needs one"),
+            Some(redundancy) => {
+                format!("{redundancy} needs {}, spread over nodes and zones", redundancy.width())
+            }
+            None => "each copy needs one, on a node of its own".to_owned(),
         };
-        match self {
-            Unplaceable::Unsettled => "the metadata leader has not heard from all disks yet; try again".into(),
-            Unplaceable::NoNodes => "one machine has no nodes, and all its data is local; leave out strict locality and the node".into(),
-            Unplaceable::NodeWithoutDisk => {
-                let is_needed = |class: &DeviceClass| match options.locality() {
-                    VolumeLocality::Strict => true,
-                    VolumeLocality::Preferred => false,
-                    VolumeLocality::None => options.device_class() == Some(*class),
-                };
-                let classes = options.classes().flatten().filter(is_needed);
-                let classes: Vec<&str> = classes.map(|class| class.as_str()).collect();
-                let of_class = if classes.is_empty() { String::new() } else { format!(" of class {}", classes.join(" or ")) };
-                format!("node {node:?} has no working disk{of_class}; `holdfast disk list` shows the disks and their nodes")
-            }
-            Unplaceable::NodeLeaving => format!("node {node} is being drained; choose another node, or return it to service"),
-            Unplaceable::NodeFull => format!("node {node} has no room: its disks are at least 85% full; choose another node, or add a disk"),
-            Unplaceable::ClassTooSmall => too_few(options.device_class(), options.redundancy),
-            Unplaceable::ColdClassTooSmall => {
-                let class = options.cold_device_class().or(options.device_class());
-                format!("for its cold data, {}", too_few(class, options.cold_redundancy.or(options.redundancy)))
-            }
-            Unplaceable::TooManyGroups => format!(
-                "it needs new placement groups, but the cluster has reached the limit of {}; use a redundancy and a class that \
-                 other volumes have",
-                namespace::GROUPS_MAX
-            ),
-            Unplaceable::NotStretchable => {
-                "in stretch mode, half of the copies must fit on the working nodes of each data center, and erasure codes are not \
-                 supported; use replica:4".into()
-            }
+        format!(
+            "too few {} disks are available: {needs}; add disks or choose another class, or correct a class in `holdfast disk \
+             list` with `holdfast disk class`",
+            class.map_or("", DeviceClass::as_str)
+        )
+    };
+    let message = match why {
+        Unplaceable::Unsettled => "the metadata leader has not heard from all disks yet; try again".into(),
+        Unplaceable::NoNodes => "one machine has no nodes, and all its data is local; leave out strict locality and the node".into(),
+        Unplaceable::NodeWithoutDisk => {
+            let is_needed = |class: &DeviceClass| match options.locality() {
+                VolumeLocality::Strict => true,
+                VolumeLocality::Preferred => false,
+                VolumeLocality::None => options.device_class() == Some(*class),
+            };
+            let classes = options.classes().flatten().filter(is_needed);
+            let classes: Vec<&str> = classes.map(|class| class.as_str()).collect();
+            let of_class = if classes.is_empty() { String::new() } else { format!(" of class {}", classes.join(" or ")) };
+            format!("node {node:?} has no working disk{of_class}; `holdfast disk list` shows the disks and their nodes")
         }
-    }
+        Unplaceable::NodeLeaving => format!("node {node} is being drained; choose another node, or return it to service"),
+        Unplaceable::NodeFull => format!("node {node} has no room: its disks are at least 85% full; choose another node, or add a disk"),
+        Unplaceable::ClassTooSmall => too_few(options.device_class(), options.redundancy),
+        Unplaceable::ColdClassTooSmall => {
+            let class = options.cold_device_class().or(options.device_class());
+            format!("for its cold data, {}", too_few(class, options.cold_redundancy.or(options.redundancy)))
+        }
+        Unplaceable::TooManyGroups => format!(
+            "it needs new placement groups, but the cluster has reached the limit of {}; use a redundancy and a class that \
+             other volumes have",
+            namespace::GROUPS_MAX
+        ),
+        Unplaceable::NotStretchable => {
+            "in stretch mode, half of the copies must fit on the working nodes of each data center, and erasure codes are not \
+             supported; use replica:4".into()
+        }
+    };
+    let code = match why {
+        Unplaceable::Unsettled => Code::Unavailable,
+        Unplaceable::NoNodes | Unplaceable::NotStretchable => Code::Invalid,
+        _ => Code::Full,
+    };
+    Problem::new(code, message)
 }
 
 /// The disks of a node that can get data.
@@ -175,11 +126,7 @@ pub(crate) fn check_classes(
             .all(|class| disks_of(view, node).any(|disk| disk.class == Some(class)));
         return if has_all { Ok(()) } else { Err(if_settled(view, Unplaceable::NodeWithoutDisk)) };
     }
-    let own = Pool { scheme: options.redundancy.unwrap_or(default), class: options.device_class() };
-    let cold = Pool {
-        scheme: options.cold_redundancy.unwrap_or(own.scheme),
-        class: options.cold_device_class().or(own.class),
-    };
+    let [own, cold] = Pool::of_volume(options, default);
     for (pool, why) in [(own, Unplaceable::ClassTooSmall), (cold, Unplaceable::ColdClassTooSmall)] {
         // A class that has groups takes new volumes also while one of its nodes reboots.
         if pool.class.is_none()
@@ -238,6 +185,21 @@ impl Driver {
             None => check_node(&view, options)?,
         }
         check_classes(&view, options, Redundancy::copies(self.default_copies()))
+    }
+
+    /// Lowers a default number of copies if nodes have been removed, and such a volume could not be written without them.
+    pub fn placeable_copies(&self, wanted: u8) -> u8 {
+        let view = self.view();
+        let remains = |disk: &&DiskView| !disk.is_retired && view.node_state(disk) != NodeState::Removed;
+        let nodes = view.disks_by_node().iter().filter(|disks| disks.iter().any(remains)).count();
+        match u8::try_from(nodes) {
+            Ok(nodes @ 1..)
+                if nodes < wanted && !can_be_written(&view, Pool::any(Redundancy::copies(wanted))) =>
+            {
+                nodes
+            }
+            _ => wanted,
+        }
     }
 
     /// The total size of the disks that a strict volume with these options may use. `None` for other volumes, and if there are no

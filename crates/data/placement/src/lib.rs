@@ -60,7 +60,7 @@ pub use backfill::{Backfill, BackfillError, BackfillStep};
 pub use background::{Background, Pace};
 pub use cleanup::SweepError;
 pub use driver::{Driver, DriverError};
-pub use feasibility::Unplaceable;
+pub use feasibility::explain_unplaceable;
 pub use offload::{BlobSearch, BlobsSearched, DRILL, IsNeeded, Offload, OrderHandler, Ownership, Readable};
 pub use presence::{AbsenceTimeouts, FragmentsStamp};
 pub use provisioner::GroupProvisioner;

@@ -124,7 +124,7 @@ async fn admit(
         return match driver.volume_by_name(&name).await {
             Ok(Some(_)) => send(envelope).await,
             Err(DriverError::Ask(error)) => Err(error),
-            _ => Ok(Reply::Failed(why.errno())),
+            _ => Ok(Reply::Unplaceable(why)),
         };
     }
     let mut narrow = options.clone();

@@ -13,6 +13,7 @@ use crate::command::{
 use crate::journal::Journaled;
 use crate::lock::{Lock, LockInfo, LockKind, LockOwner, LockRange};
 use crate::query::{Attr, FileKind, QuotaState, SessionInfo};
+use crate::reply::Unplaceable;
 use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 mod options;
@@ -432,6 +433,19 @@ wire_enum!(Reply {
     20 => Copied { attr, bytes },
     21 => Journaled { replies, differs },
     22 => Written { attr, bytes },
+    23 => Unplaceable(why),
+});
+
+wire_enum!(Unplaceable {
+    0 => Unsettled,
+    1 => NoNodes,
+    2 => NodeWithoutDisk,
+    3 => NodeLeaving,
+    4 => NodeFull,
+    5 => ClassTooSmall,
+    6 => ColdClassTooSmall,
+    7 => TooManyGroups,
+    8 => NotStretchable,
 });
 
 #[cfg(test)]

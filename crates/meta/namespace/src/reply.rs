@@ -71,6 +71,8 @@ pub enum Reply {
     Blocked,
     /// The volume was deleted before, and all of its space is free (`DeleteVolume`).
     Gone,
+    /// The disks do not allow the placement of a new volume or clone. The leader replies so in place of the state machine.
+    Unplaceable(Unplaceable),
     /// The result of a `Journal` batch.
     Journaled {
         /// The replies, in order, to the commands whose callers are still waiting.
@@ -79,4 +81,27 @@ pub enum Reply {
         /// command and the later ones were not applied.
         differs: Option<(u32, LeafReply)>,
     },
+}
+
+/// Why the cluster cannot place a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unplaceable {
+    /// A new leader has not heard from the disks that would decide it.
+    Unsettled,
+    /// The volume names a node, and the installation is one machine.
+    NoNodes,
+    /// Its node has no working disk, or none of a class that it asks for.
+    NodeWithoutDisk,
+    /// Its node is being drained.
+    NodeLeaving,
+    /// The disks of its node are nearly full.
+    NodeFull,
+    /// Its class is on too few nodes, or in too few zones.
+    ClassTooSmall,
+    /// The same for the class of its cold data.
+    ColdClassTooSmall,
+    /// It needs new groups, and the cluster has the most that it can have.
+    TooManyGroups,
+    /// Its redundancy cannot be divided between two data centers.
+    NotStretchable,
 }

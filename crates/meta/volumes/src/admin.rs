@@ -277,7 +277,8 @@ impl VolumeAdmin<'_> {
         } else if self.is_stretched {
             status::stretch::Stretch::COPIES
         } else {
-            domains.clamp(1, COPIES_DEFAULT_MAX.into()) as u8
+            let most = domains.clamp(1, COPIES_DEFAULT_MAX.into()) as u8;
+            self.driver.map_or(most, |driver| driver.placeable_copies(most))
         });
         let (redundancy, width) = (wanted.unwrap_or(default), wanted.unwrap_or(default).width());
         ensure!(

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use meta_client::{Affinity, MetaService};
-use namespace::{Answer, Command, Cred, Envelope, Query, Reply, VolumeInfo};
-use placement::Unplaceable;
+use namespace::{Answer, Command, Cred, Envelope, Query, Reply, Unplaceable, VolumeInfo};
 use status::problem::Code;
 use types::{Errno, Redundancy, VolumeId, VolumeLocality, VolumeOptions};
 use volume_api::{ErrorCode, Refusal};
@@ -40,15 +39,15 @@ pub(crate) fn checked_placement(mut options: VolumeOptions) -> Result<VolumeOpti
     Ok(options)
 }
 
-/// The refusal that `errno` stands for, if the cluster cannot place a new volume with these options.
-pub(crate) fn unplaceable(errno: Errno, options: &VolumeOptions) -> Option<Refusal> {
-    let why = Unplaceable::of(errno)?;
-    let kind = match why.code() {
+/// The refusal of a new volume with these options, which the cluster cannot place.
+pub(crate) fn unplaceable(why: Unplaceable, options: &VolumeOptions) -> Refusal {
+    let problem = placement::explain_unplaceable(why, options);
+    let kind = match problem.code {
         Code::Unavailable => ErrorCode::Later,
         Code::Full => ErrorCode::Full,
         _ => ErrorCode::Invalid,
     };
-    Some(Refusal::new(kind, format!("cannot create the volume: {}", why.explain(options))))
+    Refusal::new(kind, format!("cannot create the volume: {}", problem.message))
 }
 
 /// The volume that an earlier engine has opened.
@@ -134,10 +133,8 @@ pub async fn make_volume(
             "cannot create the volume in that metadata partition: it must be one that `holdfast metadata partitions` shows \
              as serving, and below feature level 2 it must be 0 for a volume that uses the bucket"
         ),
-        Reply::Failed(errno) => match unplaceable(errno, &options) {
-            Some(refusal) => Err(refusal.into()),
-            None => bail!("cannot create the volume: {errno}"),
-        },
+        Reply::Failed(errno) => bail!("cannot create the volume: {errno}"),
+        Reply::Unplaceable(why) => Err(unplaceable(why, &options).into()),
         other => bail!("cannot create the volume: unexpected response from the metadata service: {other:?}"),
     }
 }

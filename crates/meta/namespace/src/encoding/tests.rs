@@ -262,6 +262,7 @@ fn replies_survive_their_bytes() {
         Reply::Fenced,
         Reply::Gone,
         Reply::Blocked,
+        Reply::Unplaceable(crate::Unplaceable::NotStretchable),
         Reply::Journaled { replies: vec![LeafReply(Box::new(Reply::Done)); 3], differs: None },
         Reply::Journaled {
             replies: vec![],

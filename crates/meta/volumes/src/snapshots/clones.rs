@@ -155,6 +155,7 @@ async fn from_snapshot(
         .await?
     {
         Ok(Reply::Volume(id)) => Ok(id),
+        Ok(Reply::Unplaceable(why)) => Err(unplaceable(why, &options)),
         Ok(other) => Err(unexpected(other)),
         Err(Errno::EEXIST) => Err(exists(name)),
         Err(Errno::EXDEV) => Err(Refusal::new(
@@ -169,7 +170,7 @@ async fn from_snapshot(
                 "the source is the last of {CLONE_DEPTH_MAX} nested clones; try again when it has been flattened"
             ),
         )),
-        Err(errno) => Err(unplaceable(errno, &options).unwrap_or_else(|| refused("create the clone", errno))),
+        Err(errno) => Err(refused("create the clone", errno)),
     }
 }
 
