@@ -57,7 +57,7 @@ impl SharedMount {
         let mut volume = self.vfs.volume_info().await?;
         // Read in this order, so that a file that is still kept now was not already counted as leaving.
         volume.leaving = (volume.leaving + self.bytes_being_released().await?).min(volume.used);
-        Ok(Outcome::StatFs(self.vfs.free_space(&volume, &quotas)))
+        Ok(Outcome::StatFs(self.vfs.free_space(ino, &volume, &quotas).await))
     }
 
     /// The bytes of files that this mount has released lately, and other mounts have not yet.

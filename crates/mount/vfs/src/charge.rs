@@ -45,10 +45,15 @@ impl Vfs {
     /// Reserves `charge` if the limits have room for `new`, the part of its growth that the file does not
     /// have yet.
     pub(crate) fn charge_new(&self, charge: Charge, new: u64) -> bool {
+        self.charge_on(charge, new, || self.volume.extents.space())
+    }
+
+    /// As [`Vfs::charge_new`], where `disks` gives the space of the disks that the charge is for.
+    pub(crate) fn charge_on(&self, charge: Charge, new: u64, disks: impl Fn() -> store::Space) -> bool {
         if !self.quotas.charge(charge.label, charge.growth, new) {
             return false;
         }
-        let charge_space = || self.space.charge(charge, new, || self.volume.extents.space());
+        let charge_space = || self.space.charge(charge, new, &disks);
         let fits = self.volume.allowances.charge(charge.owners.all(), charge.growth, new, charge_space);
         if !fits {
             self.quotas.release(charge.label, charge.growth);
@@ -116,6 +121,10 @@ impl Vfs {
         range: &Range<u64>,
         mut charge: Charge,
     ) -> Result<Charge, Errno> {
+        let path = self.path_disks(ino).await;
+        if let Some(charge) = self.charge_path(path, charge, charge.growth).await {
+            return Ok(charge);
+        }
         let owners = charge.owners;
         let owners_have_room = |growth| self.volume.allowances.has_room(owners.all(), growth);
         // Try this before taking the lock, which another user who is at a quota limit may hold for seconds.
@@ -132,6 +141,9 @@ impl Vfs {
         if self.charge(charge) {
             return Ok(charge);
         }
+        if let Some(charge) = self.charge_path(path, charge, charge.growth).await {
+            return Ok(charge);
+        }
         let mut hurry = None;
         let (walks, mut waits, mut has_waited) = (self.compaction.walks(), 0, false);
         let mut round = 0;
@@ -142,6 +154,9 @@ impl Vfs {
             let growth = charge.growth.saturating_sub(self.allocated_in(ino, range).await?);
             self.space.let_disks_grow(&self.volume, charge).await;
             if self.charge_new(charge, growth) {
+                return Ok(charge);
+            }
+            if let Some(charge) = self.charge_path(path, charge, growth).await {
                 return Ok(charge);
             }
             if self.volume.allowances.epoch() != epoch {

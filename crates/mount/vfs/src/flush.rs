@@ -68,7 +68,7 @@ impl<'a> TakenCharge<'a> {
     fn split_off(&mut self, stored: u64) -> Charge {
         let growth = stored.min(self.charge.growth);
         self.charge.growth -= growth;
-        Charge { growth, disk: 0, ..self.charge }
+        Charge { growth, ..self.charge.without_disks() }
     }
 
     /// Ends a successful flush. The remaining reservation is released when the flush's commits are durable.

@@ -11,7 +11,7 @@
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
 //! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes; flush scheduling; flushing; commits that are not durable yet |
 //! | `seal`, `layout`, `pack` | how dirty ranges become extents |
-//! | `path_policy` | the storage policy of a file, and renames between policies |
+//! | `path_policy`, `path_space` | the storage policy of a file, and renames between policies; the space of its device class |
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
 //! | `read`, `read_ahead`, `follow`, `seek`, `copy` | reads and read-ahead, extents that have moved, holes, copy_file_range(2) |
 //! | `space`, `charge`, `quota`, `reservations`, `room`, `statfs` | space reservation: `ENOSPC` and `EDQUOT`; free space |
@@ -53,6 +53,7 @@ mod orphans;
 mod owner_quota;
 mod pack;
 mod path_policy;
+mod path_space;
 mod pending_commits;
 mod quota;
 mod read;

@@ -23,6 +23,11 @@ impl Scope {
             options.device_class().filter(|own| options.cold_device_class().is_none_or(|cold| cold == *own));
         Scope(DeviceClass::to_bits(own).into())
     }
+
+    /// The scope of the volume's directories that have this class.
+    pub(crate) fn of_path(self, class: DeviceClass) -> Scope {
+        if self == Scope::STRICT { self } else { Scope(DeviceClass::to_bits(Some(class)).into()) }
+    }
 }
 
 /// The disk space reservations of all mounts that use the same disks.

@@ -110,7 +110,7 @@ impl Vfs {
         if label != Ino(0) {
             self.quotas.refresh(&self.volume, ino).await?;
         }
-        let owners = self.volume.allowances.owners_of(&attr);
+        let (owners, path) = (self.volume.allowances.owners_of(&attr), self.path_disks(ino).await);
         let mut state = node.state();
         state.grant = Some(attr.grant);
         for record in left {
@@ -120,9 +120,10 @@ impl Vfs {
             let charge = Charge::of(&range, growth, label, owners).with_tags(self.is_encrypted());
             // Skip the check of the limits: the write fit when it was accepted, and that space was not given
             // to anyone else.
-            match self.charge_new(charge, 0) {
-                true => self.add_charge(&mut state.charge, charge),
-                false => tracing::warn!(ino = ino.0, "cannot reserve space again for recovered writes"),
+            let charged = self.charge_new(charge, 0).then_some(charge);
+            match charged.or_else(|| self.try_charge_path(path?, charge, 0)) {
+                Some(charge) => self.add_charge(&mut state.charge, charge),
+                None => tracing::warn!(ino = ino.0, "cannot reserve space again for recovered writes"),
             }
             state.charged_run = run;
             if record.kill_priv {

@@ -125,7 +125,8 @@ impl Vfs {
     }
 
     /// What statfs(2) reports on a shared mount for an inode with these quotas, the innermost first.
-    pub fn free_space(&self, volume: &VolumeInfo, quotas: &[QuotaInfo]) -> StatFs {
+    pub async fn free_space(&self, ino: Ino, volume: &VolumeInfo, quotas: &[QuotaInfo]) -> StatFs {
+        let path_room = self.path_room(ino).await;
         self.complete_commits();
         let room = match volume.options.tier.offloads() {
             true => u64::MAX,
@@ -135,7 +136,7 @@ impl Vfs {
                 volume.leaving + volume.dead,
             ),
         };
-        StatFs::of(volume, quotas, room, self.space.charged().growth, |_| 0)
+        StatFs::of(volume, quotas, room.saturating_add(path_room), self.space.charged().growth, |_| 0)
     }
 
     /// Commits the buffered writes of these files.

@@ -11,7 +11,7 @@
 //!   a shared mount the limit is only this mount's credit.
 //! - `disk` counts against the free space of the disks. All mounts that use the same disks share one
 //!   [`DiskReservations`], so no byte is promised twice. A margin stays free, which new writes may not
-//!   reserve but compaction may borrow.
+//!   reserve but compaction may borrow. It becomes `path_disk` if only the class of the file's directory has room.
 //!
 //! Data must never be missing from both the charges and the usage. So free disk space is read under the lock
 //! that releases charges, and a query of the volume's usage is repeated if a commit completed meanwhile.
@@ -23,7 +23,7 @@ use std::time::Duration;
 use extents::margin_of;
 use namespace::{Answer, Query, VolumeInfo};
 use parking_lot::{Mutex, MutexGuard};
-use types::{BLOCK, EXTENT_MAX, Errno, Ino, VolumeOptions};
+use types::{BLOCK, DeviceClass, EXTENT_MAX, Errno, Ino, VolumeOptions};
 
 use crate::allowances::Owners;
 use crate::errno;
@@ -84,6 +84,8 @@ pub(crate) struct Charge {
     /// Reserved on the disks. Each write counts separately: two writes of one block may be sealed by two
     /// commits, and the first copy is freed only when it is reclaimed.
     pub(crate) disk: u64,
+    /// Reserved instead on the disks of a directory's class, in the order of [`DeviceClass::ALL`].
+    pub(crate) path_disk: [u64; DeviceClass::ALL.len()],
     /// The file's quota directory, whose quotas are charged `growth` too.
     pub(crate) label: Ino,
     /// The file's user and group, whose quotas are charged `growth` too.
@@ -93,7 +95,7 @@ pub(crate) struct Charge {
 impl Charge {
     /// The charge for writing a range, of which `growth` bytes are new to the volume.
     pub(crate) fn of(range: &Range<u64>, growth: u64, label: Ino, owners: Owners) -> Charge {
-        Charge { growth, disk: block_bytes(range) * PHYSICAL, label, owners }
+        Charge { growth, disk: block_bytes(range) * PHYSICAL, label, owners, ..Charge::default() }
     }
 
     /// Adds a block of disk space for the authentication tags if the volume is encrypted.
@@ -109,13 +111,31 @@ impl Charge {
         Charge { growth: bytes, disk: bytes.saturating_add(extents * BLOCK), ..Charge::default() }
     }
 
+    /// The same new charge on the disks of a directory's class.
+    pub(crate) fn on_path(self, class: DeviceClass) -> Charge {
+        let path_disk = DeviceClass::ALL.map(|one| if one == class { self.disk } else { 0 });
+        Charge { disk: 0, path_disk, ..self }
+    }
+
+    /// The same charge without its disk space.
+    pub(crate) fn without_disks(self) -> Charge {
+        Charge { disk: 0, path_disk: Default::default(), ..self }
+    }
+
+    /// The disk space that it reserves in each scope, for a volume of the scope `own`.
+    fn disks(self, own: Scope) -> impl Iterator<Item = (Scope, u64)> {
+        let of_paths = DeviceClass::ALL.map(|class| own.of_path(class)).into_iter().zip(self.path_disk);
+        of_paths.filter(|(_, bytes)| *bytes > 0).chain([(own, self.disk)])
+    }
+
     pub(crate) fn is_nothing(&self) -> bool {
-        self.growth == 0 && self.disk == 0
+        self.growth == 0 && self.disks(Scope::default()).all(|(_, bytes)| bytes == 0)
     }
 
     pub(crate) fn add(&mut self, other: Charge) {
         self.growth += other.growth;
         self.disk += other.disk;
+        self.path_disk.iter_mut().zip(other.path_disk).for_each(|(own, more)| *own += more);
     }
 }
 
@@ -154,11 +174,12 @@ impl Space {
         let disks = disks();
         let reserve = margin_of(disks.total);
         let fits = known.used.saturating_add(known.charged.growth).saturating_add(new) <= known.limit;
-        let room = reservations.counted(known.scope).saturating_add(charge.disk).saturating_add(reserve)
-            <= disks.free;
+        // A new charge is in one scope, which is that of `disks`.
+        let (scope, bytes) = charge.disks(known.scope).next().unwrap_or_default();
+        let room = reservations.counted(scope).saturating_add(bytes).saturating_add(reserve) <= disks.free;
         if fits && room {
             known.charged.add(charge);
-            reservations.add(known.scope, charge.disk);
+            reservations.add(scope, bytes);
         }
         fits && room
     }
@@ -176,9 +197,9 @@ impl Space {
     /// Moves this mount's reservations to the disks that these options allow.
     pub(crate) fn follow(&self, options: &VolumeOptions) {
         let (mut known, mut reservations) = (self.known(), self.reservations.shared());
-        reservations.remove(known.scope, known.charged.disk);
+        known.charged.disks(known.scope).for_each(|(scope, bytes)| reservations.remove(scope, bytes));
         known.scope = Scope::of(options);
-        reservations.add(known.scope, known.charged.disk);
+        known.charged.disks(known.scope).for_each(|(scope, bytes)| reservations.add(scope, bytes));
     }
 
     /// Lends unreserved disk space, which may include the safety margin.
@@ -211,7 +232,9 @@ impl Space {
         );
         charged.growth -= charge.growth;
         charged.disk -= charge.disk;
-        self.reservations.shared().remove(known.scope, charge.disk);
+        charged.path_disk.iter_mut().zip(charge.path_disk).for_each(|(own, less)| *own -= less);
+        let mut reservations = self.reservations.shared();
+        charge.disks(known.scope).for_each(|(scope, bytes)| reservations.remove(scope, bytes));
     }
 
     /// Whether other mounts have disk reservations, which may turn out larger than they need.
@@ -324,8 +347,8 @@ impl Space {
 impl Drop for Space {
     /// Releases the mount's remaining disk reservations.
     fn drop(&mut self) {
-        let known = self.known();
-        self.reservations.shared().remove(known.scope, known.charged.disk);
+        let charged = self.charged();
+        self.release(charged);
     }
 }
 

@@ -49,6 +49,7 @@ impl Vfs {
 
     /// Reads the figures for statfs(2). Cancel safe.
     async fn read_statfs(&self, ino: Ino) -> Result<Outcome, Errno> {
+        let path_room = self.path_room(ino).await;
         let mut looks = 0;
         let (quotas, volume) = loop {
             let moves = self.space.moves();
@@ -76,7 +77,7 @@ impl Vfs {
             }
         };
         let charged = self.space.charged();
-        let room = self.room_on_disks(charged.growth, volume.leaving + volume.dead);
+        let room = self.room_on_disks(charged.growth, volume.leaving + volume.dead).saturating_add(path_room);
         let charged_to = |dir| self.quotas.charged(dir);
         Ok(Outcome::StatFs(StatFs::of(&volume, &quotas, room, charged.growth, charged_to)))
     }

@@ -1,4 +1,5 @@
 pub(crate) mod bench;
+mod classes;
 mod clocks;
 mod compact;
 mod copies;

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt;
 use store::Space;
-use types::Redundancy;
+use types::{DeviceClass, Labels, Redundancy};
 
 use super::{Extents, Seen};
 use crate::placement::Group;
@@ -38,15 +38,15 @@ impl Extents {
     /// writes wait instead of failing.
     pub fn space(&self) -> Space {
         self.placement.note_write();
-        self.for_any_path(
-            self.placement.sharing().reservable(self.measured(Targets::space, |last| &mut last.now)),
-        )
+        self.reservable(self.measured(Targets::space, |last| &mut last.now), None)
     }
 
-    /// Scales free space down for the highest replica count that any path policy requests.
-    fn for_any_path(&self, space: Space) -> Space {
+    /// This client's share of `space`, scaled down for the highest replica count that any path policy requests. `label` is the
+    /// redundancy for which the space was measured, unless that is the volume's.
+    fn reservable(&self, space: Space, label: Option<Redundancy>) -> Space {
+        let space = self.placement.sharing().reservable(space);
         let (followed, copies) = (self.followed.borrow(), |of: Redundancy| of.as_copies().width() as u64);
-        let own = followed.options.redundancy.map_or(1, copies);
+        let own = followed.options.redundancy_for(label).map_or(1, copies);
         match followed.options.paths.schemes.iter().copied().map(copies).max().filter(|most| *most > own) {
             Some(most) => Space { free: space.free / most * own, ..space },
             None => space,
@@ -127,7 +127,7 @@ impl Extents {
             let classes: Vec<Requirements> = seen.classes().map(|class| seen.copies_on(class)).collect();
             let mut has_grown = false;
             let grown = self.measure(&seen, None, Targets::grown_space);
-            if self.for_any_path(self.placement.sharing().reservable(grown)).free >= bytes {
+            if self.reservable(grown, None).free >= bytes {
                 for needs in &classes {
                     for store in self.with_targets(&seen, needs, Targets::written_disks) {
                         has_grown |= store.grow().await;
@@ -140,5 +140,52 @@ impl Extents {
             }
         }
         true
+    }
+
+    /// The device class of a file with these labels, if [`Extents::space`] does not count its disks.
+    pub fn path_class(&self, labels: Labels) -> Option<DeviceClass> {
+        labels.1.and_then(|_| self.seen_for(labels).wanted.path_class())
+    }
+
+    /// As [`Extents::space`], for the disks of the [`path_class`](Extents::path_class). It is zero while they cannot be written.
+    pub fn path_space(&self, labels: Labels) -> Space {
+        self.placement.note_write();
+        self.reservable(self.measure_path(&self.seen_for(labels), Targets::space), labels.0)
+    }
+
+    /// As [`Extents::grown_space`], for those disks.
+    pub fn grown_path_space(&self, labels: Labels) -> Space {
+        self.placement.sharing().usable(self.measure_path(&self.seen_for(labels), Targets::grown_space))
+    }
+
+    /// As [`Extents::make_free`], for those disks.
+    pub async fn make_path_free(&self, labels: Labels, bytes: u64) -> bool {
+        loop {
+            let seen = self.seen_for(labels);
+            let Some(class) = seen.wanted.path_class() else { return false };
+            let fits =
+                |measure: Measure| self.reservable(self.measure_path(&seen, measure), labels.0).free >= bytes;
+            if fits(Targets::space) {
+                return true;
+            }
+            let (needs, mut has_grown) = (seen.copies_on(Some(class)), false);
+            if fits(Targets::grown_space) {
+                for store in self.with_targets(&seen, &needs, Targets::written_disks) {
+                    has_grown |= store.grow().await;
+                }
+            }
+            let may_grow_later = !self.with_targets(&seen, &needs, Targets::can_be_written);
+            if !(has_grown || may_grow_later && self.changed(&seen).await) {
+                return false;
+            }
+        }
+    }
+
+    fn measure_path(&self, seen: &Seen, measure: Measure) -> Space {
+        let Some(class) = seen.wanted.path_class() else { return Space::default() };
+        // Stand-ins may be the disks of the volume's own class, which must not count twice.
+        self.with_targets(seen, &seen.copies_on(Some(class)), |targets, groups| {
+            if targets.has_stand_ins() { Space::default() } else { measure(targets, groups) }
+        })
     }
 }

@@ -50,10 +50,19 @@ impl Followed {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) rule: Rule,
-    /// The volume's class. It takes what does not fit on a path's class, because space is reserved for the volume as a whole.
+    /// The volume's class. It takes what does not fit on a path's class, because space is reserved there first.
     own: Option<DeviceClass>,
     /// The class that takes what does not fit on the volume's class.
     pub(super) cold: Option<DeviceClass>,
+}
+
+impl Wanted {
+    /// The class of the file's path, unless the volume's other files use its disks too.
+    pub(super) fn path_class(&self) -> Option<DeviceClass> {
+        let is_other =
+            |class: &DeviceClass| self.own.is_some_and(|own| own != *class) && self.cold != Some(*class);
+        self.rule.needs.class.filter(is_other)
+    }
 }
 
 /// A snapshot of the placement groups, and of what a file with these labels asks of them.

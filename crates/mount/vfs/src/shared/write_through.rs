@@ -137,7 +137,11 @@ impl Vfs {
         loop {
             // The authentication tags of an encrypted extent take up to a block.
             let len = data.len() as u64 + u64::from(self.is_encrypted()) * BLOCK;
-            let error = match self.room.take(self.space.scope(), len, || extents.space()) {
+            let taken = match self.room.take(self.space.scope(), len, || extents.space()) {
+                None => self.take_path_room(policy.labels(), len).await,
+                taken => taken,
+            };
+            let error = match taken {
                 None if growths < GROWTHS_MAX
                     && extents
                         .make_free(self.room.needs(self.space.scope(), len, extents.space().total))

@@ -55,6 +55,8 @@ pub(crate) struct Service {
     rigging: Mutex<Rigging>,
     /// The features that the service offers to mounts that start from now on.
     features: Mutex<MetadataFeatures>,
+    /// If there are any, mounts that start from now on use these groups instead of the fixture's.
+    pub(crate) groups: Mutex<Vec<Group>>,
     /// If set, replies arrive only on the second poll, so that other tasks run in between.
     pub(crate) slow: AtomicBool,
     /// While set, commands are applied but their replies are held back.
@@ -259,6 +261,7 @@ impl Bench {
             clock: of_service,
             rigging: Mutex::default(),
             features: Mutex::default(),
+            groups: Mutex::default(),
             slow,
             silent,
             thinks,
@@ -508,7 +511,9 @@ fn parts(
 ) -> Parts {
     let (info, group) = (session.info(), Group::numbered(group, vec![Arc::clone(store) as Arc<_>]));
     let first = 1 + (arena.engines_before() << 32);
-    let placement = FixedPlacement::with_features(vec![group], *service.features.lock());
+    let groups = Some(service.groups.lock().clone()).filter(|groups| !groups.is_empty());
+    let placement =
+        FixedPlacement::with_features(groups.unwrap_or_else(|| vec![group]), *service.features.lock());
     let extents = Extents::new(info.volume, info.session, first, placement, None);
     if let Answer::Volume(volume) = service.query(&Query::Volume { volume: info.volume })
         && volume.options.is_encrypted()
