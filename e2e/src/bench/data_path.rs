@@ -2,13 +2,14 @@
 //!
 //! | module | has |
 //! |---|---|
-//! | `workloads`, `threads`, `network`, `isolation`, `syncs`, `rebuild`, `bucket`, `regressions` | the groups |
+//! | `workloads`, `threads`, `network`, `isolation`, `syncs`, `rebuild`, `bucket`, `block`, `regressions` | the groups |
 //! | `cluster`, `subject` | a cluster on loopback; the filesystems that are compared |
 //! | `proxy`, `slow_disk` | delayed and limited connections; a throttled disk |
 //! | `files` | files whose content can be verified, and their readers and writers |
 //! | `usage` | the processor time, disk reads and memory of processes |
 //! | `table` | rounds, and the tables of their results |
 
+mod block;
 mod bucket;
 mod cluster;
 mod files;
@@ -57,6 +58,8 @@ pub enum Group {
     Rebuild,
     /// A cold stream from the bucket.
     Bucket,
+    /// fio on the device of a block volume.
+    Block,
     /// Idle memory and the rows of `holdfast bench`, against the older binary.
     Regressions,
 }
@@ -139,6 +142,7 @@ fn measure(group: Group, run: &Run<'_>) -> anyhow::Result<String> {
         Group::Syncs => syncs::run(run),
         Group::Rebuild => rebuild::run(run),
         Group::Bucket => bucket::run(run),
+        Group::Block => block::run(run),
         Group::Regressions => regressions::run(run),
     }
 }
