@@ -23,7 +23,7 @@ use backup_format::{Reader, VolumeManifest};
 use meta_client::CallError;
 use namespace::replication::{Action, Offer, Outline, Stage, restore_name};
 use one_way::{Group, Site};
-use types::{ByteSize, Errno, Ino, Nanos};
+use types::{ByteSize, Errno, Ino, Nanos, VolumeOptions};
 
 pub use self::control::{cancel, finish, prepare, temporary_name};
 use self::import::{Importer, Reporter};
@@ -189,7 +189,8 @@ async fn group_with_room(site: &Site, name: &str, saved: &VolumeManifest) -> Res
 /// The offer of a full copy. Its recovery point has the restore's ID.
 fn offer(id: u64, saved: &VolumeManifest) -> Offer {
     let VolumeManifest { size, used, next_ino, is_encrypted, .. } = *saved;
-    let outline = Outline { name: Vec::new(), size, used, next_ino: Ino(next_ino), is_encrypted };
+    let is_block = saved.options.contains_key(VolumeOptions::BLOCK);
+    let outline = Outline { name: Vec::new(), size, used, next_ino: Ino(next_ino), is_encrypted, is_block };
     Offer { epoch: 1, base: None, point: id, time: Nanos(0), age: 0, is_final: true, volumes: vec![outline] }
 }
 

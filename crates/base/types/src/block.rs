@@ -13,8 +13,7 @@ pub const FILE_NAME: &str = "disk.img";
 /// The logical sector size of the device, in bytes.
 pub const SECTOR: u64 = 512;
 
-/// How far the space limit lies above the size. Near its limit a volume flushes before each overwrite, and a full device would
-/// always be there.
+/// What the space limit leaves free above a full device. Near its limit a volume flushes before each overwrite.
 pub const HEADROOM: u64 = 1 << 30;
 
 /// The smallest size of a block volume. A smaller number usually lacks its unit.
@@ -31,9 +30,11 @@ pub fn device_size(volume_size: u64) -> u64 {
     volume_size.checked_next_multiple_of(BLOCK).unwrap_or(volume_size)
 }
 
-/// The most bytes that a block volume of this size may allocate.
+/// The most bytes that a block volume of this size may allocate. No writes of whole sectors within the device can reach it.
+///
+/// Allocated bytes count a 4 KiB block once for each map row that touches it, and every sector can have its own row.
 pub fn space_limit(volume_size: u64) -> u64 {
-    device_size(volume_size).saturating_add(HEADROOM)
+    device_size(volume_size).saturating_mul(BLOCK / SECTOR).saturating_add(HEADROOM)
 }
 
 /// Checks that a block volume can have this size.
@@ -106,7 +107,7 @@ mod tests {
         options.set("block", "Yes").expect("a boolean");
         assert_eq!(
             (options.is_block(), options.space_limit(8192), options.level()),
-            (true, 8192 + HEADROOM, 2)
+            (true, 16 * 4096 + HEADROOM, 2)
         );
         options.set("consistency", "uncached").expect("a mode");
         options.set_block();

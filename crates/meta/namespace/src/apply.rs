@@ -14,8 +14,8 @@ use crate::snapshots::versions::Versions;
 use crate::snapshots::{self, catalog};
 use crate::tx::{Fail, Outcome, Tx};
 use crate::{
-    attrs, cluster, commit, copy, deletion, fallocate, footprint, gateway, groups, intent, journal, keys,
-    lease, locks, names, owners, placement, projects, reclaim, remove, rename, restored, rewrite, row,
+    attrs, block, cluster, commit, copy, deletion, fallocate, footprint, gateway, groups, intent, journal,
+    keys, lease, locks, names, owners, placement, projects, reclaim, remove, rename, restored, rewrite, row,
     sessions, slots, time, write, xattrs,
 };
 
@@ -91,6 +91,7 @@ fn dispatch(over: &mut Overlay<'_>, now: Nanos, envelope: &Envelope) -> Outcome<
             if tx.volume.is_deleted() {
                 return Err(Errno::ENOENT.into());
             }
+            block::check_resize(&tx.volume, *limit)?;
             tx.volume.limit = *limit;
             Ok(Reply::Done)
         }),
@@ -208,6 +209,7 @@ pub(crate) fn mounted(tx: &mut Tx<'_, '_>, slot: SlotRef, command: &Command) -> 
     if tx.volume.is_read_only() && !is_allowed_when_read_only(tx, command)? {
         return Err(Errno::EROFS.into());
     }
+    block::check_command(tx, command)?;
 
     match command {
         Command::Create { parent, name, kind, mode, umask, cred } => {

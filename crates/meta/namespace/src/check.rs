@@ -136,6 +136,11 @@ pub enum Fault {
     BadBackupPlan(&'static str),
     #[error("the row belongs to a backup that is not protected")]
     NoBackup,
+    #[error(
+        "the block volume has no regular file disk.img; roll it back to a snapshot, restore a backup, or mount it and create \
+         an empty file"
+    )]
+    NoBlockFile,
 }
 
 /// Checks that the rows of a volume are consistent: directory entries and inodes refer to each other, counts are right,
@@ -352,6 +357,7 @@ impl Check<'_> {
         if deletion.is_none() && lineage.as_ref().is_none_or(|lineage| lineage.rollback.is_none()) {
             let present = Layered::present(self.rows, self.id)?;
             named = self.through(&present, |check| check.files(&volume))?;
+            self.block_file(&present, &volume);
         }
         let has_snapshots = deletion.as_ref().is_none_or(|deletion| deletion.phase == DeletionPhase::Files);
         if let Some(lineage) = lineage.as_ref().filter(|_| has_snapshots) {
@@ -365,6 +371,17 @@ impl Check<'_> {
         }
         self.count_backup_holds(&mut named)?;
         self.extents(named)
+    }
+
+    /// Checks that a block volume has its file, unless a replication is replacing it.
+    fn block_file(&mut self, present: &dyn Rows, volume: &Volume) {
+        // Other checks report the rows that cannot be decoded.
+        if volume.is_block()
+            && matches!(crate::block::find_file(present, self.id, volume), Ok(None))
+            && matches!(crate::replication::stored::is_incomplete(self.rows, self.id), Ok(false))
+        {
+            self.problem(&keys::volume(self.id), Fault::NoBlockFile);
+        }
     }
 
     /// Runs checks over another view of the volume's rows.

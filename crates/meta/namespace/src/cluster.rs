@@ -86,11 +86,11 @@ pub(crate) struct NewVolume<'a> {
     pub(crate) options: VolumeOptions,
 }
 
-/// Creates a volume and its root directory. If the name exists, replies with that volume's ID.
+/// Creates a volume, its root directory, and the file of a block volume. If the name exists, replies with that volume's ID.
 pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'_>) -> Outcome<Reply> {
     let NewVolume { name, limit, hash_key, mode, cred, options } = new;
     let options = VolumeOptions { accounting: types::Accounting::Off, ..options };
-    check_new(name, &options)?;
+    check_new(name, limit, &options)?;
     if options.level() > 0 && feature_level(over)? < options.level() {
         return Err(Errno::EOPNOTSUPP.into());
     }
@@ -123,13 +123,17 @@ pub(crate) fn create_volume(over: &mut Overlay<'_>, now: Nanos, new: NewVolume<'
     };
     let id = add_volume(over, &volume)?;
     over.put(keys::inode(id, Ino::ROOT), row::value(&root));
+    if volume.is_block() {
+        crate::block::fit_file_of(over, now, id)?;
+    }
     Ok(Reply::Volume(id))
 }
 
-/// `EINVAL` unless a volume can have this name and these options.
-pub(crate) fn check_new(name: &[u8], options: &VolumeOptions) -> Outcome<()> {
+/// `EINVAL` unless a volume can have this name, this size and these options.
+pub(crate) fn check_new(name: &[u8], size: u64, options: &VolumeOptions) -> Outcome<()> {
     let can_be = |copies: u8| (1..=SLOTS_MAX).contains(&usize::from(copies));
-    if is_volume_name(name) && options.copies().is_none_or(can_be) {
+    let is_valid_size = !options.is_block() || types::block::check_size(size).is_ok();
+    if is_volume_name(name) && options.copies().is_none_or(can_be) && is_valid_size {
         Ok(())
     } else {
         Err(Errno::EINVAL.into())

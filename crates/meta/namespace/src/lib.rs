@@ -23,6 +23,7 @@
 //! | `commit`, `write`, `map`, `truncate`, `fallocate`, `copy` | file data: writes of exclusive and shared mounts, the extent map, truncation, preallocation, range copies |
 //! | `intent` | the intent log: small synced writes that no commit includes yet |
 //! | `lease`, `lease_scope`, `targets` | leases: their messages and commands; the durable bound on a session's leases; the inodes that commands and queries concern |
+//! | `block` | the one file of a block volume, and the commands that would endanger it |
 //! | `gateway` | the kinds of sessions that gateways have; the conditional replacement of a file |
 //! | `rewrite`, `scattered` | compaction: committing it, and finding candidates |
 //! | `backups` | holds that keep compacted extents alive for a metadata backup |
@@ -57,6 +58,7 @@ mod apply;
 mod attrs;
 pub mod backup_plans;
 mod backups;
+mod block;
 mod bounds;
 mod bucket;
 mod changed;
@@ -230,6 +232,7 @@ pub use query::{
     MapSegment, Query, QuotaInfo, QuotaState, SessionInfo, SlotState, VolumeInfo,
 };
 pub use reclaim::needs_reclaim;
+pub use reply::Unplaceable;
 pub use row::account::{Account, Headroom, Usage};
 pub use rows::{Batch, Rows, RowsError, Write};
 pub use skipped::{epoch_by_clock, generation, skip_used_numbers};

@@ -2,6 +2,7 @@
 
 mod backup_plans;
 mod backups;
+mod block;
 mod corrupt;
 mod data;
 mod deletion;

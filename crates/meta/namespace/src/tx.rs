@@ -271,7 +271,10 @@ impl<'o, 'r> Tx<'o, 'r> {
         let promised = promised || self.answered;
         projects::count(self, label, bytes(added), bytes(removed), !promised)?;
         owners::count(self, ino, owners, bytes(added), bytes(removed), !promised)?;
-        if !promised && added > removed && self.volume.used > self.volume.most_bytes() {
+        if !promised
+            && added > removed
+            && self.volume.used > self.volume.space_limit(self.volume.most_bytes())
+        {
             return Err(Errno::ENOSPC.into());
         }
         Ok(())

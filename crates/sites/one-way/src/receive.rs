@@ -115,7 +115,9 @@ impl Replicator {
     async fn begin(&self, offer: Offer) -> Result<Option<Error>, Error> {
         let group = self.group().await?;
         let is_known = group.state.is_at(offer.point) || group.state.is_receiving(offer.point);
-        if !is_known && let Some(why) = mismatch(&group.members, &offer.volumes) {
+        // The modes are always compared, because metadata replicas of release 0.2 cannot decode the outline of a block volume.
+        let why = if is_known { None } else { mismatch(&group.members, &offer.volumes) };
+        if let Some(why) = other_mode(&group.members, &offer.volumes).or(why) {
             return Ok(Some(Error::new(ErrorKind::Mismatch, why)));
         }
         match self.try_run(&group, Action::Begin(offer)).await? {
@@ -177,6 +179,17 @@ impl Replicator {
         turn.pass();
         Ok(response)
     }
+}
+
+/// Names a volume that is a block volume at only one site.
+fn other_mode(ours: &[Member], theirs: &[Outline]) -> Option<String> {
+    let is_block = |at: usize| ours.get(at).is_some_and(|member| member.volume.options.is_block());
+    let (_, their) = theirs.iter().enumerate().find(|(at, their)| their.is_block != is_block(*at))?;
+    Some(format!(
+        "the primary's volume {} is a {} volume, but the secondary has none at that position; create its volume like the primary's",
+        text(&their.name),
+        types::block::mode(their.is_block)
+    ))
 }
 
 /// Why the volumes of the two sites do not fit together.

@@ -39,8 +39,16 @@ impl Replicator {
     async fn send_pending(&self, group: &Group) -> Result<u64, Error> {
         let offer = self.offer(group).ok_or_else(Error::interrupted)?;
         let (attempt, base, point) = (draw(), offer.base, offer.point);
-        let Response::Decided(peer, decision) = self.call(Request::Offer { attempt, offer }).await? else {
-            return Err(Error::wrong_response());
+        let has_block_volume = offer.volumes.iter().any(|volume| volume.is_block);
+        let (peer, decision) = match self.call(Request::Offer { attempt, offer }).await {
+            Ok(Response::Decided(peer, decision)) => (peer, decision),
+            Ok(_) => return Err(Error::wrong_response()),
+            Err(error) if error.kind == ErrorKind::Malformed && has_block_volume => {
+                let why =
+                    format!("{error}; if that site runs release 0.2, which has no block volumes, upgrade it");
+                return Err(Error::new(ErrorKind::Mismatch, why));
+            }
+            Err(error) => return Err(error),
         };
         self.memory().status.peer = Some(peer);
         let transfer = |from| Transfer { replicator: self, group, attempt, from, point };

@@ -1,5 +1,6 @@
 //! Two sites in memory, on the real state machine and the real extent code.
 
+mod block;
 mod failover;
 mod format;
 mod gaps;

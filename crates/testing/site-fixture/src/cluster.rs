@@ -88,7 +88,11 @@ impl Metadata {
 
     /// Clones a snapshot.
     pub fn clone_of(&mut self, source: SnapshotId, name: &str) -> VolumeId {
-        let (name, options) = (name.into(), VolumeOptions::default());
+        let (name, mut options) = (name.into(), VolumeOptions::default());
+        if matches!(self.ask(Query::Volume { volume: source.volume }), Answer::Volume(of) if of.options.is_block())
+        {
+            options.set_block();
+        }
         let reply = self.change(SnapshotChange::Clone { source, name, limit: SIZE, options });
         let Reply::Volume(clone) = reply else { panic!("{reply:?}") };
         self.woken.insert(clone);

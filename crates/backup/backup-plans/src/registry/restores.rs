@@ -8,7 +8,7 @@ use status::admin::AdminAnswer;
 use status::problem::{Code, Problem};
 use status::text::{count, listed};
 use status::volume_backup::{RestoreSpec, VolumeBackupAnswer as Answer};
-use types::{ByteSize, Encryption, VolumeId, VolumeOption, VolumeOptions};
+use types::{ByteSize, Encryption, VolumeId, VolumeOption, VolumeOptions, block, spelling};
 use volumes::{DiskSpace, VolumeAdmin};
 
 use super::{Registry, not_found, step};
@@ -248,10 +248,20 @@ fn settings(
             count(*unreadable_files, "file")
         ),
     )?;
-    let bytes = spec.bytes.unwrap_or(source.size_bytes.max(*used_bytes));
-    let too_small =
-        format!("the backup of {volume} has {} of data; choose a larger size", ByteSize(*used_bytes));
-    require(bytes >= *used_bytes, Code::Invalid, too_small)?;
+    let is_block = source.options.contains_key(VolumeOptions::BLOCK);
+    let wants_block = spec.options.get(VolumeOptions::BLOCK).and_then(|value| spelling::boolean(value));
+    require(
+        wants_block.is_none_or(|wanted| wanted == is_block),
+        Code::Invalid,
+        format!(
+            "{volume} was a {} volume, and a restore cannot change that; ask for the same mode",
+            block::mode(is_block)
+        ),
+    )?;
+    let (least, what) = if is_block { (source.size_bytes, "device space") } else { (*used_bytes, "data") };
+    let bytes = spec.bytes.unwrap_or(source.size_bytes.max(least));
+    let too_small = format!("the backup of {volume} has {} of {what}; choose a larger size", ByteSize(least));
+    require(bytes >= least, Code::Invalid, too_small)?;
     let mut options = source.options.clone();
     // A backup of a later release may have options that this one lacks.
     options.retain(|name, value| VolumeOption::named(name).is_some_and(|option| option.parse(value).is_ok()));
@@ -261,6 +271,12 @@ fn settings(
         if source.is_encrypted && !spec.allow_unencrypted { Encryption::Aes256Gcm } else { Encryption::None };
     options.insert(VolumeOptions::ENCRYPTION.to_owned(), saved.to_string());
     options.extend(spec.options.clone());
+    // The request names the mode only to have it checked. A StorageClass may serve both modes, whatever its consistency.
+    if !is_block {
+        options.remove(VolumeOptions::BLOCK);
+    } else if spec.owner.is_some() {
+        options.remove(VolumeOptions::CONSISTENCY);
+    }
     let is_encrypted = Encryption::parse(&options[VolumeOptions::ENCRYPTION]) == Some(Encryption::Aes256Gcm);
     require(
         is_encrypted || !source.is_encrypted || spec.allow_unencrypted,
@@ -348,6 +364,24 @@ mod tests {
         let is_allowed =
             |flag| settings(&RestoreSpec { partial: flag, ..RestoreSpec::default() }, &partial, true).is_ok();
         assert_eq!([false, true].map(is_allowed), [false, true]);
+    }
+
+    #[test]
+    fn a_restore_keeps_the_mode_and_the_whole_device() {
+        let mut device = Source { used_bytes: 12, ..source() };
+        device.options.insert("block".into(), "true".into());
+        let restore = |source: &Source, bytes, options: &[(&str, &str)]| {
+            let options = options.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+            let spec =
+                RestoreSpec { bytes, options, owner: Some("Volume/v".into()), ..RestoreSpec::default() };
+            let (bytes, options) = settings(&spec, source, true).ok()?;
+            Some((bytes, options.contains_key("block"), options.contains_key("consistency")))
+        };
+        assert_eq!(restore(&device, None, &[("consistency", "strict")]), Some((9, true, false)));
+        assert_eq!(restore(&device, Some(8), &[]), None);
+        assert_eq!(restore(&device, None, &[("block", "false")]), None);
+        assert_eq!(restore(&source(), None, &[("block", "true")]), None);
+        assert_eq!(restore(&source(), Some(8), &[("block", "false")]), Some((8, false, false)));
     }
 
     #[test]

@@ -365,3 +365,26 @@ async fn a_backup_without_its_index_never_becomes_a_volume() {
     assert!(matches!(refused, Err(RestoreError::DamagedIndex(_))), "{refused:?}");
     assert!(matches!(target.finish().await, Err(RestoreError::Invalid(_))));
 }
+
+#[tokio::test]
+async fn a_block_volume_is_restored_with_one_file_that_fills_the_new_volume() {
+    let mut block = VolumeOptions::default();
+    block.set_block();
+    let mut world = World::simple().await;
+    world.volumes = vec![world.writer.cluster.create_volume("device", block.clone())];
+    world.writer.job.plan.home = world.volumes[0];
+    world.writer.change(namespace::backup_plans::Action::Set(world.volumes.clone()));
+    let ino = Ino(2);
+    world.mount().write(ino, 5 << 20, &content(1, MIB), MIB).await;
+    let manifest = world.back_up().await.manifest;
+
+    let filesystem = Target::prepared(VolumeOptions::default()).await;
+    assert!(matches!(filesystem.run(&world, &manifest, &|_| {}).await, Err(RestoreError::Invalid(_))));
+    let target = Target::prepared(block).await;
+    target.cluster.metadata().send(None, Command::SetLimit { volume: target.volume, limit: 2 * SIZE });
+    target.restore(&world, &manifest).await;
+    let mut files = names(&target.cluster.metadata(), target.volume);
+    files.retain(|(.., attr)| attr.ino != Ino::ROOT);
+    let found: Vec<_> = files.iter().map(|(_, name, attr)| (&name[..], attr.size, attr.allocated)).collect();
+    assert_eq!(found, [(&b"disk.img"[..], 2 * SIZE, MIB as u64)]);
+}

@@ -53,11 +53,11 @@ fn snapshot(plan: &Plan, id: u64, volume: VolumeId) -> Result<SnapshotId, Errno>
 
 fn member(rows: &dyn Rows, plan: &Plan, id: VolumeId) -> Outcome<Member> {
     let volume = row::get::<Volume>(rows, &keys::volume(id))?.ok_or(Errno::ENOENT)?.info(id);
-    let is_encrypted = volume.options.is_encrypted();
+    let (is_encrypted, is_block) = (volume.options.is_encrypted(), volume.options.is_block());
     let outline = |point: Option<&Point>| -> Outcome<Option<Outline>> {
         let Some(snapshot) = point.and_then(|point| point.snapshot_of(id)) else { return Ok(None) };
         let Volume { name, limit: size, used, next_ino, .. } = catalog::visible(rows, snapshot)?.volume;
-        Ok(Some(Outline { name, size, used, next_ino, is_encrypted }))
+        Ok(Some(Outline { name, size, used, next_ino, is_encrypted, is_block }))
     };
     Ok(Member { volume, base: outline(plan.base.as_ref())?, pending: outline(plan.pending.as_ref())? })
 }

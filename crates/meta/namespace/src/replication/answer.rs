@@ -61,8 +61,15 @@ fn member(rows: &dyn Rows, state: &Replication, id: VolumeId) -> Outcome<Member>
     let (size, volume) = (row.limit, row.info(id));
     let outline = |point| -> Outcome<Outline> {
         let then = catalog::visible(rows, snapshot(state, point, id)?)?.volume;
-        let is_encrypted = volume.options.is_encrypted();
-        Ok(Outline { name: then.name, size, used: then.used, next_ino: then.next_ino, is_encrypted })
+        let (is_encrypted, is_block) = (volume.options.is_encrypted(), volume.options.is_block());
+        Ok(Outline {
+            name: then.name,
+            size,
+            used: then.used,
+            next_ino: then.next_ino,
+            is_encrypted,
+            is_block,
+        })
     };
     let pending = state.pending.as_ref().map(|point| outline(point.id)).transpose()?;
     Ok(Member { volume, size, pending, stage: membership.stage, cursor: membership.cursor })

@@ -14,7 +14,7 @@ use crate::row::names::Target;
 use crate::row::project::UNLIMITED;
 use crate::row::volume::AttributeBytes;
 use crate::tx::{Fail, Outcome, Tx};
-use crate::{Cred, NewKind, Reply, XattrMode, acl, footprint, names, owners, truncate, xattrs};
+use crate::{Cred, NewKind, Reply, XattrMode, acl, block, footprint, names, owners, truncate, xattrs};
 
 /// During a transfer, a volume contains parts of two states, so it may use this multiple of its size.
 const OVERDRAFT: u64 = 2;
@@ -45,7 +45,7 @@ fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<(
     // Skip quota checks, which the primary has done. Only this volume's size limits what the peer can send.
     tx.answered = true;
     let size = tx.volume.limit.min(SIZE_MAX);
-    let bytes_max = tx.volume.used.max(OVERDRAFT * size);
+    let bytes_max = tx.volume.used.max(OVERDRAFT * tx.volume.space_limit(size).min(SIZE_MAX));
     let inodes_max = tx.volume.inodes.max(OVERDRAFT * footprint::inode_limit(size, UNLIMITED));
     let attributes = tx.get::<AttributeBytes>(&footprint::key(tx.id))?.map_or(0, |row| row.bytes);
     let attributes_left = (OVERDRAFT * footprint::attribute_limit(size)).saturating_sub(attributes);
@@ -73,7 +73,13 @@ fn apply_page(tx: &mut Tx<'_, '_>, staging: Staging, page: &Import) -> Outcome<(
     {
         content::check_intent_bytes(tx)?;
     }
-    if page.next.is_none() { staging.delete(tx) } else { Ok(()) }
+    if page.next.is_some() {
+        return Ok(());
+    }
+    if tx.volume.is_block() && block::find_file(tx.over, tx.id, &tx.volume)?.is_none() {
+        return Err(Errno::EINVAL.into());
+    }
+    staging.delete(tx)
 }
 
 fn apply_record(

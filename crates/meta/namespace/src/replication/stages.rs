@@ -12,7 +12,7 @@ use crate::reclaim::STEPS_MAX;
 use crate::row::names::{Dentry, Xattr};
 use crate::snapshots::rollback;
 use crate::tx::{Outcome, Tx};
-use crate::{Reply, apply, reclaim, xattrs};
+use crate::{Reply, apply, block, reclaim, xattrs};
 
 /// The reply while only `Reclaim` can make progress.
 const WAITING: Reply = Reply::Left(0);
@@ -61,7 +61,11 @@ fn step(tx: &mut Tx<'_, '_>, state: &Replication, membership: &mut Membership) -
         }
     }
     match membership.stage {
-        Stage::Idle => quotas::resume(tx, &mut membership.cursor),
+        Stage::Idle => {
+            // The volume is being promoted. It may be larger than the primary's, or an aborted first transfer has emptied it.
+            block::fit_file(tx)?;
+            quotas::resume(tx, &mut membership.cursor)
+        }
         Stage::Suspending | Stage::Clearing => Ok(false),
         Stage::Importing | Stage::Imported => Ok(true),
     }

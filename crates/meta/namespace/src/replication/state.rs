@@ -7,7 +7,7 @@ use core::time::Duration;
 use types::{Ino, Nanos, VolumeId};
 
 use crate::VolumeInfo;
-use crate::wire::{wire_enum, wire_struct};
+use crate::wire::{DecodeError, Reader, Wire, wire_enum, wire_struct};
 
 /// The role of a site. Only a primary's volumes can be mounted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -159,8 +159,36 @@ pub struct Outline {
     pub next_ino: Ino,
     /// Whether it is encrypted.
     pub is_encrypted: bool,
+    /// Whether it is a block volume.
+    pub is_block: bool,
 }
-wire_struct!(Outline { name, size, used, next_ino, is_encrypted });
+
+/// Both flags share one byte. Release 0.2 knows only the first, and so rejects the outline of a block volume.
+impl Wire for Outline {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.name.write(out);
+        self.size.write(out);
+        self.used.write(out);
+        self.next_ino.write(out);
+        out.push(u8::from(self.is_encrypted) | (u8::from(self.is_block) << 1));
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Outline, DecodeError> {
+        let (name, size, used, next_ino) =
+            (Wire::read(from)?, Wire::read(from)?, Wire::read(from)?, Wire::read(from)?);
+        match u8::read(from)? {
+            flags @ 0..=3 => Ok(Outline {
+                name,
+                size,
+                used,
+                next_ino,
+                is_encrypted: flags & 1 != 0,
+                is_block: flags & 2 != 0,
+            }),
+            tag => Err(DecodeError::Tag { what: "the flags of a volume", tag }),
+        }
+    }
+}
 
 /// The stage of an incoming transfer in one volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,7 +10,7 @@ use crate::rows::Rows;
 use crate::snapshots::layered::Layered;
 use crate::snapshots::rollback;
 use crate::tx::{Fail, Outcome};
-use crate::{Reply, apply, deletion, row, sessions};
+use crate::{Reply, apply, block, deletion, row, sessions};
 
 /// The highest inode counter that a peer may announce, so that it cannot use up the numbers that this site needs after
 /// a promotion.
@@ -59,6 +59,11 @@ fn admit(rows: &dyn Rows, state: &mut Replication, offer: &Offer) -> Outcome<boo
     {
         return Err(Errno::EINVAL.into());
     }
+    for (&volume, outline) in state.volumes.iter().zip(&offer.volumes) {
+        if deletion::volume_in_use(rows, volume)?.is_block() != outline.is_block {
+            return Err(Errno::EINVAL.into());
+        }
+    }
     // The peer's base may be this site's pending point, if the peer completed it and the acknowledgement was lost.
     // Confirm it now.
     offer.base.into_iter().for_each(|base| roles::confirm(state, base, offer.epoch));
@@ -75,8 +80,12 @@ fn admit(rows: &dyn Rows, state: &mut Replication, offer: &Offer) -> Outcome<boo
 
 fn has_files(rows: &dyn Rows, volumes: &[VolumeId]) -> Outcome<bool> {
     for &volume in volumes {
-        let names = keys::of_inode(volume, kind::DENTRY, Ino::ROOT);
-        if !numbers_under(&Layered::present(rows, volume)?, &names, 1)?.is_empty() {
+        let (row, present) = (deletion::volume_in_use(rows, volume)?, Layered::present(rows, volume)?);
+        let is_empty = match row.is_block() {
+            true => block::is_blank(&present, volume, &row)?,
+            false => numbers_under(&present, &keys::of_inode(volume, kind::DENTRY, Ino::ROOT), 1)?.is_empty(),
+        };
+        if !is_empty {
             return Ok(true);
         }
     }

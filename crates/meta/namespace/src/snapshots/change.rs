@@ -32,7 +32,7 @@ pub(crate) fn apply(over: &mut Overlay<'_>, now: Nanos, change: &SnapshotChange)
         SnapshotChange::Create { name, volumes } => create(over, now, name, volumes)?,
         SnapshotChange::Delete(id) => delete(over, *id)?,
         SnapshotChange::Clone { source, name, limit, options } => {
-            return clone(over, *source, name, *limit, options).map(Reply::Volume);
+            return clone(over, now, *source, name, *limit, options).map(Reply::Volume);
         }
         SnapshotChange::Flatten(volume) => flatten(over, *volume)?,
         SnapshotChange::Rollback { to, saved_as } => rollback::begin(over, now, *to, saved_as)?,
@@ -141,12 +141,13 @@ fn delete(over: &mut Overlay<'_>, id: SnapshotId) -> Outcome<()> {
 
 fn clone(
     over: &mut Overlay<'_>,
+    now: Nanos,
     source: SnapshotId,
     name: &[u8],
     limit: u64,
     options: &VolumeOptions,
 ) -> Outcome<VolumeId> {
-    cluster::check_new(name, options)?;
+    cluster::check_new(name, limit, options)?;
     if feature_level(over)? < options.level() {
         return Err(Errno::EOPNOTSUPP.into());
     }
@@ -155,7 +156,7 @@ fn clone(
         return if is_same { Ok(volume) } else { Err(Errno::EEXIST.into()) };
     }
     let mut snapshot = catalog::visible(over, source)?;
-    if limit < snapshot.volume.limit {
+    if limit < snapshot.volume.limit || options.is_block() != snapshot.volume.is_block() {
         return Err(Errno::EINVAL.into());
     }
     let of_source = catalog::known_lineage(over, source.volume)?;
@@ -190,6 +191,9 @@ fn clone(
     crate::path_policies::inherit(over, source.volume, id)?;
     snapshot.clones = snapshot.clones.checked_add(1).ok_or(Errno::ENOSPC)?;
     catalog::store(over, source, &snapshot)?;
+    if snapshot.volume.is_block() {
+        crate::block::fit_file_of(over, now, id)?;
+    }
     Ok(id)
 }
 

@@ -115,8 +115,13 @@ pub(super) fn step(
             return resume_quotas(over, now, volume, lineage, restored);
         }
     }
+    let is_done = page.next.is_none();
     let rollback = page.next.map(|cursor| Rollback { cursor, ..*rollback });
     catalog::put_lineage(over, volume, &Lineage { rollback, ..lineage.clone() });
+    // The volume keeps its size, which may have grown since the snapshot. A secondary must equal its snapshot.
+    if is_done && deletion::volume_in_use(over, volume)?.is_block() && !stored::is_standby(over, volume)? {
+        crate::block::fit_file_of(over, now, volume)?;
+    }
     Ok(())
 }
 

@@ -88,6 +88,9 @@ fn check_shared(tx: &Tx<'_, '_>) -> Outcome<Option<SessionId>> {
     if deletion::volume_in_use(tx.over, tx.id)?.is_read_only() {
         return Err(Errno::EROFS.into());
     }
+    if tx.volume.is_block() {
+        return Err(Errno::EPERM.into());
+    }
     let sessions = keys::prefix(tx.id, kind::SESSION);
     let first = tx.first::<Session>(&sessions, &keys::after(&sessions))?;
     let is_rolling_back = catalog::lineage(tx.over, tx.id)?.is_some_and(|lineage| lineage.rollback.is_some());

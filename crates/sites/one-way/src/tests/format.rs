@@ -8,7 +8,14 @@ use crate::protocol::{Delivery, Request};
 
 #[test]
 fn requests_have_their_documented_bytes() {
-    let outline = Outline { name: "a".into(), size: 7, used: 8, next_ino: Ino(9), is_encrypted: false };
+    let outline = Outline {
+        name: "a".into(),
+        size: 7,
+        used: 8,
+        next_ino: Ino(9),
+        is_encrypted: false,
+        is_block: false,
+    };
     let offer = Offer {
         epoch: 2,
         base: Some(3),

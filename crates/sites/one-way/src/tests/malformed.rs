@@ -25,8 +25,14 @@ fn deliver(world: &World, frame: &[u8]) -> Option<Response> {
 }
 
 async fn offer(world: &World, point: u64) -> Request {
-    let outline =
-        Outline { name: "v0".into(), size: SIZE, used: 0, next_ino: Ino(NEXT_INO), is_encrypted: false };
+    let outline = Outline {
+        name: "v0".into(),
+        size: SIZE,
+        used: 0,
+        next_ino: Ino(NEXT_INO),
+        is_encrypted: false,
+        is_block: false,
+    };
     let base = world.state(WEST).await.base.map(|base| base.id);
     let offer =
         Offer { epoch: 1, base, point, time: Nanos(0), age: 0, is_final: false, volumes: vec![outline] };

@@ -91,6 +91,12 @@ pub async fn create(metadata: &dyn Metadata, side: Side) -> Result<bool> {
 
 async fn check_suitable(metadata: &dyn Metadata) -> Result<()> {
     let volume = metadata.volume();
+    if matches!(metadata.read(Query::Volume { volume }).await?, Answer::Volume(info) if info.options.is_block())
+    {
+        return Err(Error::Refused(
+            "it is a block volume, and the writes of two sites to one device cannot be merged; replicate it one way".into(),
+        ));
+    }
     if matches!(metadata.read(Query::Quotas { volume, after: Ino(0), max: 1 }).await?, Answer::Quotas(all) if !all.is_empty())
     {
         return Err(Error::Refused(
