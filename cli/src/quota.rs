@@ -177,6 +177,12 @@ async fn change(place: &Target, wanted: What) -> anyhow::Result<Page> {
                 "cannot set the quota of {}: a soft limit would exceed its hard limit; change both",
                 place.name
             ),
+            Some("EPERM") => {
+                bail!(
+                    "cannot set the quota of {}: a block volume has no quotas; its size is its only limit",
+                    place.name
+                )
+            }
             Some("EROFS") => bail!("cannot change the quota of {}: the volume is read-only", place.name),
             Some("EOPNOTSUPP") => bail!(
                 "cannot set the quota of {}: part of the cluster runs release 0.1; finish the upgrade first",

@@ -13,6 +13,11 @@ pub enum StartError {
     /// There is no such volume.
     #[error("volume '{0}' does not exist")]
     NoVolume(String),
+    /// A gateway was asked to export a block volume.
+    #[error(
+        "volume '{0}' is a block volume, which a gateway cannot export; export a filesystem volume instead"
+    )]
+    BlockVolume(String),
     /// The metadata service refused the request.
     #[error("cannot look up volume '{volume}' in the metadata service: {errno}")]
     Refused {

@@ -23,8 +23,9 @@ pub async fn mount_report(mounts: &Mounts, one: &Mounted, volume: Option<&Volume
     MountReport {
         volume: one.name.clone(),
         dir: one.mount.dir().to_path_buf(),
+        block: volume.is_some_and(|volume| volume.options.is_block()),
         limit_bytes: volume.map_or(0, |volume| volume.limit),
-        used_bytes: volume.map_or(0, |volume| volume.used),
+        used_bytes: volume.map_or(0, VolumeInfo::reported_used),
         inodes: volume.map_or(0, |volume| volume.inodes),
         limit_inodes: volume.map_or(0, VolumeInfo::inode_limit),
         attribute_bytes,

@@ -28,6 +28,9 @@ use crate::running::RunningVolume;
 const RETRY: Duration = Duration::from_millis(100);
 
 fn consistency(options: &SessionOptions, volume: &VolumeOptions) -> Consistency {
+    if volume.is_block() {
+        return types::block::CONSISTENCY;
+    }
     options.consistency.or(volume.consistency).unwrap_or_default()
 }
 
@@ -114,6 +117,9 @@ async fn start(
 /// `uncached`.
 pub async fn open_for_gateway(mut options: SessionOptions) -> Result<RunningVolume, StartError> {
     let info = find_volume(options.service.as_ref(), &options.volume).await?;
+    if info.options.is_block() {
+        return Err(StartError::BlockVolume(options.volume));
+    }
     if info.options.consistency != Some(Consistency::Uncached) {
         options.consistency = Some(Consistency::Cached);
     }

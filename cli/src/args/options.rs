@@ -33,7 +33,7 @@ pub struct OfVolume;
 #[derive(Debug)]
 pub struct OfPolicy;
 
-/// `backup restore`: all options, without defaults.
+/// `backup restore`: all options except `block`, which the backup decides, without defaults.
 #[derive(Debug)]
 pub struct OfRestore;
 
@@ -67,7 +67,7 @@ impl OfRestore {
 
 impl TakesOptions for OfRestore {
     fn flag(option: &'static VolumeOption) -> Option<Arg> {
-        Some(with_value(option).help_heading(OfRestore::HEADING))
+        (option.name != VolumeOptions::BLOCK).then(|| with_value(option).help_heading(OfRestore::HEADING))
     }
 }
 
@@ -182,6 +182,8 @@ mod tests {
         for (line, expected) in [
             ("volume create v", Ok("")),
             ("volume create --dedupe v --consistency strict", Ok("consistency=strict dedupe=true")),
+            ("volume create --block v --size 1GiB", Ok("block=true")),
+            ("volume set v --block true", Err(ErrorKind::ValueValidation)),
             ("volume create v --tier tape", Err(ErrorKind::ValueValidation)),
             ("volume set v --dedupe false --trash-retention 7d", Ok("dedupe=false trashRetention=7d")),
             ("volume set v --encryption none", Err(ErrorKind::ValueValidation)),

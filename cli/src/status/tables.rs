@@ -57,7 +57,7 @@ fn mount_table(report: &Report) -> Table {
         let is_known = mount.inodes > 0;
         table.row([
             mount.volume.clone(),
-            mount.dir.display().to_string(),
+            format!("{}{}", mount.dir.display(), if mount.block { " (block)" } else { "" }),
             known(is_known, ByteSize(mount.limit_bytes)),
             known(is_known, ByteSize(mount.used_bytes)),
             known(is_known, mount.inodes),

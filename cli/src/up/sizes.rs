@@ -5,7 +5,7 @@ use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use status::quota::{QuotaRequest, What};
 use status::volume::{VolumeChange, VolumeRequest};
 use types::{ByteSize, Ino};
-use volumes::{set_size, size_of};
+use volumes::{set_size, size_of, volume_named};
 
 use crate::up::parts::Parts;
 
@@ -16,6 +16,10 @@ pub async fn grow_for_quota(parts: &Parts, request: &QuotaRequest) -> anyhow::Re
     let mounted = parts.mounts.all().into_iter().find(|one| one.name == *name);
     let Some(one) = mounted.filter(|_| Ino(dir) == Ino::ROOT && bytes < u64::MAX) else { return Ok(()) };
     let Some(size) = size_of(service, one.volume).await?.filter(|size| *size < bytes) else { return Ok(()) };
+    // A block volume refuses the quota.
+    if volume_named(service, name).await?.is_some_and(|volume| volume.options.is_block()) {
+        return Ok(());
+    }
     let what = format!("cannot grow volume {name} from {} to {}", ByteSize(size), ByteSize(bytes));
     if parts.is_kubernetes {
         bail!("{what}: Kubernetes manages its size; expand its PersistentVolumeClaim instead");

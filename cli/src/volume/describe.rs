@@ -1,7 +1,7 @@
 //! `holdfast volume describe`: everything about one volume on one screen.
 
 use status::overview::{Claim, ClaimMount};
-use types::{ByteSize, VOLUME_OPTIONS};
+use types::{ByteSize, VOLUME_OPTIONS, VolumeOptions};
 
 use super::modify::readable;
 use super::{notes, snapshots};
@@ -34,7 +34,7 @@ pub(super) async fn run(server: &Server, name: &str, json: bool) -> anyhow::Resu
 fn fields(claim: &Claim) -> Vec<(String, String)> {
     let mut fields = Vec::from_iter(usage(claim).into_iter().map(|(name, value)| (name.to_owned(), value)));
     let (Some(volume), Some(policy)) = (&claim.details, &claim.policy) else { return fields };
-    for option in VOLUME_OPTIONS {
+    for option in VOLUME_OPTIONS.iter().filter(|option| option.name != VolumeOptions::BLOCK) {
         let value = status::options::value(option, volume, policy);
         if !option.kind.is_absent(&value) {
             fields.push((option.label(), readable(option, value)));
@@ -62,6 +62,7 @@ fn usage(claim: &Claim) -> Vec<(&'static str, String)> {
     let Some(volume) = &claim.details else { return fields };
     let percent = claim.used_bytes as f64 * 100.0 / volume.limit_bytes.max(1) as f64;
     fields.extend([
+        ("mode", types::block::mode(volume.block).to_owned()),
         ("requested", size(claim.requested_bytes)),
         (
             "quota",

@@ -7,13 +7,13 @@ use serde::Serialize;
 use status::admin::{AdminAnswer, JobReport};
 use status::modify::ModifyVolume;
 use status::volume::VolumeReport;
-use types::{ByteSize, NewSize, OptionKind, VOLUME_OPTIONS, VolumeChanges, VolumeOption};
+use types::{ByteSize, NewSize, OptionKind, VOLUME_OPTIONS, VolumeChanges, VolumeOption, block};
 
 use super::claims::Expansion;
 use super::find;
 use crate::args::VolumeTarget;
 use crate::job::follow;
-use crate::output::print_line;
+use crate::output::{note, print_line};
 use crate::policy::policy;
 use crate::server::{Server, UNEXPECTED, print_json};
 use crate::text::escaped;
@@ -63,7 +63,21 @@ pub(super) async fn modify(
     let name = server.volume(&target.name).await?;
     let missing =
         || format!("volume {name} does not exist; {} shows the volumes", server.command("volume list"));
-    Ok((find(server, &name).await?.with_context(missing)?, job))
+    let volume = find(server, &name).await?.with_context(missing)?;
+    if volume.block && size.is_some() && server.kubernetes().is_none() {
+        explain_growth(&volume);
+    }
+    Ok((volume, job))
+}
+
+/// Says how the device follows a new size. On Kubernetes, the CSI driver takes these steps.
+fn explain_growth(volume: &VolumeReport) {
+    note(format_args!(
+        "to grow the device, run `truncate --size '>{}' MOUNT/{}` where the volume is mounted, and then \
+         `losetup --set-capacity DEVICE` on each node that has one",
+        block::device_size(volume.size_bytes),
+        block::FILE_NAME
+    ));
 }
 
 /// Prints the size and the changeable options of a volume, and follows its job.

@@ -89,3 +89,6 @@ export function volumeTitle(volume) {
   const claim = findClaim(volume);
   return claim ? titleOf(claim) : volume;
 }
+
+/** A server of release 0.2 has no block volumes, and no such field. */
+export const isBlock = (claim) => Boolean(claim?.details && "block" in claim.details && claim.details.block);

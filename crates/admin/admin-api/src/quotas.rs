@@ -91,6 +91,7 @@ fn explain(errno: &str) -> HttpError {
         "ENODATA" => "there is no such quota",
         "ESTALE" | "ENOENT" => "the directory was removed",
         "EINVAL" => "a soft limit would exceed its hard limit; change both",
+        "EPERM" => "a block volume has no quotas; its size is its only limit",
         "EROFS" => "the volume is read-only",
         "EOPNOTSUPP" => "part of the cluster runs release 0.1; finish the upgrade first",
         other => other,

@@ -19,6 +19,9 @@ pub enum ClaimRequest {
         bytes: u64,
         /// A claim in the same namespace to clone, or `None` for an empty volume.
         source: Option<String>,
+        /// An empty volume is a block volume. A clone always has the mode of its source.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        block: bool,
     },
     /// Raises the size that a claim requests.
     Expand {

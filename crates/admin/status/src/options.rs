@@ -58,6 +58,7 @@ pub fn table(claim: Option<&Claim>) -> Vec<OptionReport> {
 pub fn value(option: &VolumeOption, volume: &VolumeReport, policy: &Policy) -> String {
     match option.name {
         VolumeOptions::CONSISTENCY => volume.consistency.clone(),
+        VolumeOptions::BLOCK => volume.block.to_string(),
         VolumeOptions::SNAPSHOT_SCHEDULE => volume.snapshot_schedule.clone(),
         VolumeOptions::SNAPSHOT_LIMIT => {
             let limit = volume.snapshot_limit_bytes.and_then(|bytes| option.parse(&bytes.to_string()).ok());

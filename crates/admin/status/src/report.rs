@@ -163,6 +163,9 @@ pub struct MountReport {
     pub volume: String,
     /// Where it is mounted.
     pub dir: PathBuf,
+    /// It is a block volume.
+    #[serde(default)]
+    pub block: bool,
     /// Most bytes of file data.
     pub limit_bytes: u64,
     /// Bytes of file data.

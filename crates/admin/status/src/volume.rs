@@ -102,6 +102,9 @@ pub struct VolumeReport {
     /// Its metadata partition.
     #[serde(default)]
     pub partition: u8,
+    /// It is a block volume: it has one file, which is used as a device.
+    #[serde(default)]
+    pub block: bool,
     /// Its size.
     pub size_bytes: u64,
     /// The limit on its file data: its size, or its quota if that is smaller.

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitOptions};
 
 use crate::config::{DIRECTORIES, MODULES, PRIVATE};
@@ -48,6 +49,7 @@ impl Samba {
         }
         for share in &mut config.shares {
             share.dir = share.dir.join(".").canonicalize().map_err(failed("share", &share.dir))?;
+            refuse_block_volume(&share.dir)?;
         }
         let users = fs::read(&config.users).map_err(failed("read", &config.users))?;
         let lock = prepare(&mut config.data)?;
@@ -196,6 +198,21 @@ fn spawn(data: &Path) -> Result<Child, SmbError> {
     command.args(["--foreground", "--debug-stdout", "--configfile"]).arg(data.join("smb.conf"));
     command.arg("--log-basename").arg(data.join("state"));
     command.stdin(Stdio::piped()).stdout(io::stderr()).spawn().map_err(not_installed)
+}
+
+/// Samba sees only a directory. The mount of a block volume is recognized by its file, and by refusing even root a temporary one.
+fn refuse_block_volume(dir: &Path) -> Result<(), SmbError> {
+    let create_temporary =
+        || rustix::fs::open(dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
+    if dir.join(types::block::FILE_NAME).is_file()
+        && create_temporary().err() == Some(rustix::io::Errno::PERM)
+    {
+        return Err(SmbError::Invalid(format!(
+            "{} is a block volume, which a gateway cannot export; share a filesystem volume instead",
+            dir.display()
+        )));
+    }
+    Ok(())
 }
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {

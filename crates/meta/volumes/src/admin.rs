@@ -13,7 +13,8 @@ use status::volume::{VolumeChange, VolumeReport, VolumeRequest};
 use types::{ByteSize, COPIES_MAX, Redundancy, VolumeChanges, VolumeId, VolumeOptions};
 use volume_api::{ErrorCode, Refusal, Settings};
 
-use crate::create::{checked_placement, make_volume, volume_named};
+use crate::block;
+use crate::create::{checked_options, make_volume, volume_named};
 use crate::sessions;
 use crate::size::{FixedSizes, allowed_capacity, capacity_for, in_blocks, size_of};
 use crate::snapshots::catalog::Entry;
@@ -136,8 +137,9 @@ impl VolumeAdmin<'_> {
                 let snapshot = snapshot
                     .map(|name| source.snapshot_named(&name).map(|snapshot| snapshot.number))
                     .transpose()?;
-                let consistency =
-                    consistency.map(|mode| mode.parse()).transpose()?.or(source.volume.options.consistency);
+                let consistency = consistency.map(|mode| mode.parse()).transpose()?;
+                block::check_consistency(&source.volume.options, consistency)?;
+                let consistency = consistency.or(source.volume.options.consistency);
                 let mut options = VolumeOptions {
                     redundancy: None,
                     consistency,
@@ -197,12 +199,17 @@ impl VolumeAdmin<'_> {
         let (settings, options): (BTreeMap<_, _>, _) =
             options.into_iter().partition(|(name, _)| Settings::NAMES.contains(&name.as_str()));
         let settings = &Settings::among(&VolumeChanges::parse(&settings)?);
+        // `wanted` does not keep the default mode when that is set by name.
+        let consistency = options.get(VolumeOptions::CONSISTENCY).and_then(|mode| mode.parse().ok());
+        let consistency = consistency.or(wanted.consistency);
         options.iter().try_for_each(|(name, value)| wanted.set(name, value))?;
+        block::check_consistency(&wanted, consistency)?;
         ensure!(!wanted.is_read_only, "only a clone can be read-only");
         ensure!(wanted.paths.generation == 0, "a new volume has no path policies");
-        let wanted = checked_placement(wanted)?;
+        let wanted = checked_options(wanted)?;
         let partition = if let Affinity::Partition(number) = affinity { Some(number) } else { None };
         let bytes = bytes.map(in_blocks).transpose()?;
+        block::check_size(&wanted, bytes)?;
         let is_new = volume_named(self.service, name).await?.is_none();
         if is_new {
             if wanted.cold_redundancy.is_some() {
@@ -214,6 +221,7 @@ impl VolumeAdmin<'_> {
         }
         // This also catches a volume that another caller has created in the meantime.
         let volume = self.find(name).await?;
+        block::check_same_mode(name, &volume.options, &wanted)?;
         let VolumeReport { size_bytes, redundancy, partition: home, inodes, snapshots, .. } =
             self.report(&volume).await?;
         ensure!(
@@ -253,7 +261,8 @@ impl VolumeAdmin<'_> {
         // used keeps its own.
         let entry = Entry::by_id(self.service, volume.id).await?;
         let retention = &entry.catalog.retention;
-        let is_unused = is_new || (inodes <= 1 && snapshots == 0);
+        let is_empty = if wanted.is_block() { volume.used == 0 } else { inodes <= 1 };
+        let is_unused = is_new || (is_empty && snapshots == 0);
         ensure!(
             (is_unused && *retention == Retention::default())
                 || trash::changed(retention.clone(), settings)? == *retention,
@@ -383,6 +392,7 @@ impl VolumeAdmin<'_> {
         let trash_retention_seconds = if has_level(self.service).await? { entry.trash_seconds() } else { 0 };
         let uses_trash = catalog.trashed.is_some() || !volume.is_deleted() && trash_retention_seconds > 0;
         Ok(VolumeReport {
+            block: volume.options.is_block(),
             read_only: volume.options.is_read_only,
             snapshots: entry.snapshots().count() as u64,
             held_bytes: 0,
@@ -402,7 +412,7 @@ impl VolumeAdmin<'_> {
             partition: self.service.partition_of(volume.id),
             size_bytes: size_of(self.service, volume.id).await?.unwrap_or(volume.limit),
             limit_bytes: volume.limit,
-            used_bytes: volume.used,
+            used_bytes: volume.reported_used(),
             inodes: volume.inodes,
             redundancy: volume
                 .options

@@ -30,8 +30,12 @@ impl fmt::Display for UpgradePending {
 
 impl std::error::Error for UpgradePending {}
 
-/// Gives a strict volume its one copy, unless it asks for another redundancy, and refuses options that contradict each other.
-pub(crate) fn checked_placement(mut options: VolumeOptions) -> Result<VolumeOptions, Refusal> {
+/// Adds the options that follow from others, and refuses those that contradict each other. A strict volume gets one copy unless it
+/// asks for another redundancy, and a block volume gets its consistency mode.
+pub(crate) fn checked_options(mut options: VolumeOptions) -> Result<VolumeOptions, Refusal> {
+    if options.is_block() {
+        options.set_block();
+    }
     if options.locality() == VolumeLocality::Strict {
         options.redundancy.get_or_insert(Redundancy::copies(1));
     }
@@ -80,7 +84,7 @@ pub async fn open_volume(
     if let Some(volume) = volume_named(service, name).await? {
         return Ok(volume.id);
     }
-    let mut options = checked_placement(options.clone())?;
+    let mut options = checked_options(options.clone())?;
     let copies = options.copies().unwrap_or(0);
     let redundancy = Redundancy::copies(copies);
     if is_alone {
@@ -111,7 +115,7 @@ pub async fn make_volume(
     options: VolumeOptions,
     affinity: Affinity,
 ) -> anyhow::Result<VolumeId> {
-    let options = checked_placement(options)?;
+    let options = checked_options(options)?;
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).context("cannot generate a random key")?;
     let cred = Cred { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw() };

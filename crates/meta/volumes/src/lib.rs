@@ -9,6 +9,7 @@
 //! | `snapshots` | snapshots, clones and the trash |
 //! | `create` | lookup by name, and creation |
 //! | `size` | the size of a volume, and the capacity of the disks |
+//! | `block` | the checks of requests about block volumes |
 //! | `meter` | the disk space that each volume takes |
 //! | `quotas` | the commands and reports of quota requests |
 //! | `busy` | one attach, detach or delete of a volume at a time |
@@ -17,6 +18,7 @@
 //! | `calls` | checked calls to the metadata service |
 
 mod admin;
+mod block;
 mod busy;
 mod calls;
 mod create;

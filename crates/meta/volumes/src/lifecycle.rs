@@ -12,8 +12,9 @@ use status::modify::ModifyVolume;
 use types::{ByteSize, Errno, OptionStorage, VolumeId, VolumeOptions};
 use volume_api::{Answer, ErrorCode, PartitionChoice, Refusal, Request, Settings, Volume};
 
+use crate::block;
 use crate::calls::disk_rows;
-use crate::create::{UpgradePending, checked_placement, make_volume, volume_named};
+use crate::create::{UpgradePending, checked_options, make_volume, volume_named};
 use crate::sessions::close_left;
 use crate::size::{in_blocks, set_size};
 use crate::snapshots::catalog::Entry;
@@ -134,7 +135,8 @@ impl Volumes<'_> {
         if !is_volume_name(name.as_bytes()) {
             return Err(Refusal::new(ErrorCode::Invalid, format!("{name:?} is not a valid volume name")));
         }
-        let options = &checked_placement(options.clone())?;
+        let options = &checked_options(options.clone())?;
+        block::check_size(options, Some(bytes))?;
         self.check_node_size(name, bytes, options).await?;
         let room = self.room_for_copies().await.map_err(failed)?;
         if let Some(redundancy) =
@@ -152,6 +154,7 @@ impl Volumes<'_> {
             false => error.downcast().unwrap_or_else(failed),
         })?;
         let there = self.find(volume).await?;
+        block::check_same_mode(name, &there.options, options)?;
         if there.limit != bytes {
             let (has, wanted) = (ByteSize(there.limit), ByteSize(bytes));
             let why = format!("volume {name} already exists with size {has}, not the requested {wanted}");
@@ -223,6 +226,7 @@ impl Volumes<'_> {
             let why = format!("cannot shrink a volume: its current size is {}", ByteSize(there.limit));
             return Err(Refusal::new(ErrorCode::Invalid, why));
         }
+        block::check_size(&there.options, Some(bytes))?;
         set_size(self.service, volume, bytes).await.map_err(failed)?;
         self.describe(volume).await
     }
@@ -259,12 +263,13 @@ impl Volumes<'_> {
             id: volume.id.0,
             name: String::from_utf8_lossy(&volume.name).into_owned(),
             bytes: volume.limit,
-            used: volume.used,
+            used: volume.reported_used(),
             free: volume.limit.saturating_sub(volume.used),
             inodes: volume.inodes,
             inodes_max: Some(volume.inode_limit()),
             dir: (self.dir_of)(volume.id),
             is_fenced: false,
+            is_block: volume.options.is_block(),
             consistency: volume.options.get(VolumeOptions::CONSISTENCY),
             node: volume
                 .options

@@ -114,7 +114,7 @@ impl FixedSizes {
     ) -> anyhow::Result<()> {
         let Some(volume) = volume_named(service, name).await? else { return Ok(()) };
         // A read-only service cannot resize the volume, but must let it be mounted so that files can be deleted.
-        if self.has(volume.id) || service.read_only().is_some() {
+        if self.has(volume.id) || volume.options.is_block() || service.read_only().is_some() {
             return Ok(());
         }
         if volume.options.tier.offloads() {

@@ -5,7 +5,7 @@ import { action } from "../actions.js";
 import { read } from "../api.js";
 import { bytes, quote } from "../format.js";
 import { parseSize, quantity } from "../parse.js";
-import { findClaim, titleOf } from "../store.js";
+import { findClaim, isBlock, titleOf } from "../store.js";
 import { commandLine } from "../widgets.js";
 import { changeVolume, checkName, checkSize, readIfServed, stamp } from "./inputs.js";
 
@@ -62,15 +62,18 @@ const newClaim = (values) => ({
 
 /** Creates a claim whose volume Kubernetes provisions. */
 function provision(values, size, source) {
+  const block = source ? isBlock(source) : values.block === "true";
   const request = {
     action: "create",
     ...newClaim(values),
     bytes_exact: String(size),
     source: source && titleOf(source),
+    block: block || undefined,
   };
   const spec = {
     storageClassName: values.class,
     accessModes: request.access_modes,
+    volumeMode: block ? "Block" : undefined,
     resources: { requests: { storage: quantity(size) } },
     dataSource: source && { kind: "PersistentVolumeClaim", name: source.claim },
   };
@@ -121,6 +124,7 @@ export const createClaim = () => ({
       check: checkSize,
       isHalf: true,
     },
+    { name: "block", label: "Block device", value: "false", isSwitch: true, isHalf: true },
   ],
   filled: (values) => provision(values, parseSize(values.size) ?? 0n),
 });

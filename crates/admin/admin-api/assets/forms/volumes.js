@@ -3,7 +3,7 @@
 import { action } from "../actions.js";
 import { bytes } from "../format.js";
 import { parseSize, sizeText } from "../parse.js";
-import { isKubernetes, titleOf, volumeTitle } from "../store.js";
+import { isBlock, isKubernetes, titleOf, volumeTitle } from "../store.js";
 import { cloneClaim, cloneToClaim, createClaim, expandClaim, recoverClaim } from "./claims.js";
 import { changeVolume, checkSize, readIfServed, volumeName } from "./inputs.js";
 import { asChanges, asFlags, edited, modifyVolume, optionField } from "./options.js";
@@ -38,6 +38,7 @@ const createVolume = () => ({
     return {
       words: ["volume", "create", name || "NAME", ...(size ? ["--size", size] : []), ...asFlags(pairs, true)],
       request: changeVolume(name, change),
+      obstacle: values["option-block"] === "true" && !size && "A block volume needs a size.",
       done: `Created ${name}`,
       open: name,
     };
@@ -48,13 +49,17 @@ export function resize(claim) {
   const spec = { label: "Resize", subject: titleOf(claim), claim };
   const field = { name: "size", label: "New size", value: sizeText(claim.requested_bytes) };
   if (claim.claim) return action({ ...spec, ...expandClaim(claim, field) });
+  const onlyGrows = isKubernetes() || isBlock(claim);
   const check = (size) =>
     size !== "max" &&
     (checkSize(size) || (parseSize(size) < claim.used_bytes && `Its files use ${bytes(claim.used_bytes)}.`));
+  const help = isBlock(claim)
+    ? "Afterward, grow `disk.img` with `truncate`, and its device with `losetup --set-capacity`."
+    : !isKubernetes() && "`max` is the capacity of the disks.";
   return action({
     ...spec,
-    about: isKubernetes() ? "It can only grow." : "It can grow while it is mounted. To shrink it, unmount it first.",
-    fields: () => [{ ...field, check, help: !isKubernetes() && "`max` is the capacity of the disks." }],
+    about: onlyGrows ? "It can only grow." : "It can grow while it is mounted. To shrink it, unmount it first.",
+    fields: () => [{ ...field, check, help }],
     filled: ({ size }) => ({
       words: ["volume", "resize", claim.volume, "--size", size],
       request: modifyVolume(claim.volume, { size }),
@@ -65,11 +70,12 @@ export function resize(claim) {
 /** Clones a volume as it is now, or one of its snapshots. `claim` is missing if the volume was deleted. */
 export function clone(volume, claim, snapshot) {
   const source = [volumeTitle(volume), snapshot].filter(Boolean).join("@");
+  const noun = isBlock(claim) ? "The clone is a block volume too. It" : "The clone";
   const spec = {
     label: "Clone",
     subject: source,
     claim,
-    about: "The clone shares its data with the source, so it is ready at once and takes no space at first.",
+    about: `${noun} shares its data with the source, so it is ready at once and takes no space at first.`,
   };
   if (claim?.claim && !snapshot) return action({ ...spec, ...cloneClaim(claim) });
   if (isKubernetes()) return action({ ...spec, ...cloneToClaim(volume, claim, snapshot, source) });

@@ -7,7 +7,7 @@ import { addClaim } from "../forms/claims.js";
 import { changeOptions, optionsRoute } from "../forms/options.js";
 import { takeSnapshot } from "../forms/snapshots.js";
 import { clone, resize } from "../forms/volumes.js";
-import { claimNoun, findClaim, isKubernetes, titleOf, watch, watchIfServed } from "../store.js";
+import { claimNoun, findClaim, isBlock, isKubernetes, titleOf, watch, watchIfServed } from "../store.js";
 import { table } from "../table.js";
 import {
   backToClaims,
@@ -67,14 +67,14 @@ export function claimPage(name) {
     ),
     card("Mounts", null, mounts(claim)),
     claim.policy?.stored?.location && whereabouts(claim.policy.stored.location, claim.details),
-    claim.details && h(".grid.halves", details(claim.details, spec, options), settings(claim, options)),
+    claim.details && h(".grid.halves", details(claim, claim.details, spec, options), settings(claim, options)),
     card(
       "Snapshots",
       isWritable && [options && changeOptions(claim, "Set the schedule", "schedule"), takeSnapshot(claim)],
       snapshotTable(watch(`snapshots${query}`), claim),
     ),
     claimBackups(claim),
-    isWritable && [quotas(claim), options && pathPolicies(claim, options)],
+    isWritable && !isBlock(claim) && [quotas(claim), options && pathPolicies(claim, options)],
     command(commandLine("volume", "describe", title)),
   ];
 }
@@ -129,22 +129,23 @@ function whereabouts(place, volume) {
 /** The labels and values of the options that can change, or of the others. */
 function optionFacts(options, isChangeable) {
   const text = ({ kind, value }) => (kind !== "boolean" ? value : value === "true" ? "on" : "off");
-  const shown = options?.filter((option) => option.changeable === isChangeable) ?? [];
+  const shown = options?.filter((option) => option.changeable === isChangeable && option.name !== "block") ?? [];
   return Object.fromEntries(shown.map((option) => [capital(option.label), text(option)]));
 }
 
-const details = (volume, spec, options) =>
+const details = (claim, volume, spec, options) =>
   card(
     "Volume",
     null,
     facts({
       Name: volume.name,
       ID: volume.id_exact,
+      Mode: isBlock(claim) ? "block" : "filesystem",
       StorageClass: spec?.storage_class,
       VolumeAttributesClass: spec?.attributes_class,
       "Access modes": spec?.access_modes.join(", "),
       ...optionFacts(options, false),
-      "Files and directories": count(volume.inodes),
+      "Files and directories": !isBlock(claim) && count(volume.inodes),
       Quota: volume.limit_bytes < volume.size_bytes && bytes(volume.limit_bytes),
       "Clone of": volume.source,
       Access: volume.read_only && "read-only",

@@ -3,7 +3,7 @@
 import { h } from "../dom.js";
 import { NONE, bytes, capital, percent, plural, rate, share } from "../format.js";
 import { create } from "../forms/volumes.js";
-import { claimNoun, titleOf } from "../store.js";
+import { claimNoun, isBlock, titleOf } from "../store.js";
 import { table } from "../table.js";
 import { badge, claimLink, empty, heading, meter, moment, some } from "../widgets.js";
 import { isUncovered } from "./volume-backups.js";
@@ -34,7 +34,11 @@ export function claimsPage({ claims, totals, errors }) {
     sort: (claim) => claim[field],
   }));
   const columns = [
-    { title: capital(noun), cell: (claim) => [claimLink(claim.volume), h("small", users(claim))], sort: titleOf },
+    {
+      title: capital(noun),
+      cell: (claim) => [claimLink(claim.volume), h("small", isBlock(claim) && "block, ", users(claim))],
+      sort: titleOf,
+    },
     { title: "Health", cell: (claim) => badge(claim.health), sort: urgency },
     {
       title: "Full",

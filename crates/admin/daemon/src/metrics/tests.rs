@@ -59,6 +59,7 @@ fn full() -> Report {
     let mount = MountReport {
         volume: "default".into(),
         dir: "/mnt".into(),
+        block: false,
         limit_bytes: 1,
         used_bytes: 1,
         inodes: 1,

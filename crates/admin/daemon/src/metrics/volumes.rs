@@ -12,6 +12,7 @@ use super::Gauges;
 #[derive(Clone, Default, Debug)]
 pub struct VolumeUsage {
     name: String,
+    is_block: bool,
     bytes: u64,
     limit_bytes: u64,
     inodes: u64,
@@ -25,7 +26,8 @@ impl VolumeUsage {
     pub fn new(volume: &VolumeInfo, stored_bytes: Option<u64>, backup_plans: u64) -> VolumeUsage {
         VolumeUsage {
             name: String::from_utf8_lossy(&volume.name).into_owned(),
-            bytes: volume.used,
+            is_block: volume.options.is_block(),
+            bytes: volume.reported_used(),
             limit_bytes: volume.limit,
             inodes: volume.inodes,
             limit_inodes: volume.inode_limit(),
@@ -36,7 +38,13 @@ impl VolumeUsage {
 
     #[cfg(test)]
     pub(super) fn example() -> VolumeUsage {
-        VolumeUsage { name: "idle".into(), bytes: 4, stored_bytes: Some(8), ..VolumeUsage::default() }
+        VolumeUsage {
+            name: "idle".into(),
+            is_block: true,
+            bytes: 4,
+            stored_bytes: Some(8),
+            ..VolumeUsage::default()
+        }
     }
 }
 
@@ -55,6 +63,7 @@ pub(super) fn register_usage(gauges: &mut Gauges<'_>, volumes: &[VolumeUsage]) {
     gauge("usage_stored", "Disk space of all copies and shards of the volume", bytes(), |one| {
         one.stored_bytes
     });
+    gauge("volume_block", "1 for a block volume; absent for others", None, |one| one.is_block.then_some(1));
     gauge("volume_backup_plans", "Backup plans that cover the volume", None, |one| Some(one.backup_plans));
 }
 

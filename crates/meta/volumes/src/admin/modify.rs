@@ -11,6 +11,7 @@ use types::{ByteSize, NewSize, OptionStorage, VolumeChanges};
 use volume_api::Settings;
 
 use super::{MANAGED, VolumeAdmin, check_name, errors};
+use crate::block;
 use crate::size::set_size;
 use crate::snapshots::catalog::Entry;
 use crate::snapshots::trash;
@@ -59,6 +60,7 @@ impl VolumeAdmin<'_> {
         let volume = self.find(name).await?;
         let size = match changes.size {
             Some(NewSize(bytes)) => {
+                block::check_size(&volume.options, bytes)?;
                 let size = self.size(bytes, &changes.applied_to(&volume.options)).await?;
                 self.check_shrinking(&volume, size).await?;
                 Some((size, bytes.is_some()))
@@ -78,6 +80,10 @@ impl VolumeAdmin<'_> {
             return Ok(());
         }
         let what = format!("cannot shrink volume {name} from {} to {}", ByteSize(size_bytes), ByteSize(size));
+        ensure!(
+            !volume.options.is_block(),
+            "{what}: a block volume would lose the end of its device; copy the data to a smaller volume instead"
+        );
         ensure!(size >= used_bytes, "{what}: its files use {}; delete some first", ByteSize(used_bytes));
         // An exclusive mount would accept writes up to the size that it knows.
         ensure!(

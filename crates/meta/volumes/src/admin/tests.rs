@@ -10,6 +10,8 @@ use volume_api::{Answer, ErrorCode, Request};
 use super::{FixedSizes, InstallationInfo, VolumeAdmin};
 use crate::lifecycle::Volumes;
 
+mod block;
+
 const MIB: u64 = 1 << 20;
 
 /// An installation with two disks.

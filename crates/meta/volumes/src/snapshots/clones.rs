@@ -10,7 +10,8 @@ use volume_api::{ErrorCode, Refusal};
 
 use super::catalog::Entry;
 use super::{Done, check_name, refused, run, taking, unavailable, unexpected};
-use crate::create::{checked_placement, unplaceable};
+use crate::block;
+use crate::create::{checked_options, unplaceable};
 
 /// The snapshots from which the present content of a volume is cloned have names that start with this.
 pub(super) const TEMPORARY: &str = "auto-clone-";
@@ -33,6 +34,15 @@ pub(crate) struct NewClone<'a> {
 pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewClone<'_>) -> Done<VolumeId> {
     let (name, of) = (new.name, source.name());
     check_name("volume", name)?;
+    if new.options.is_block() != source.volume.options.is_block() {
+        let (has, wanted) = (source.volume.options.mode(), new.options.mode());
+        let why = format!(
+            "{of} is a {has} volume, so its clone cannot be a {wanted} volume; ask for the same mode, or copy the data to a new \
+             volume"
+        );
+        return Err(Refusal::new(ErrorCode::Invalid, why));
+    }
+    block::check_size(&new.options, new.bytes.or(Some(source.volume.limit)))?;
     match Entry::named(service, name).await {
         Ok(existing) => {
             let is_source = |id: SnapshotId| {
@@ -66,7 +76,7 @@ pub(crate) async fn create(service: &dyn MetaService, source: &Entry, new: NewCl
     let VolumeOptions { redundancy, encryption, .. } = source.volume.options;
     let options =
         VolumeOptions { redundancy: new.options.redundancy.or(redundancy), encryption, ..new.options };
-    let options = checked_placement(on_node_of(source, options)?)?;
+    let options = checked_options(on_node_of(source, options)?)?;
     if let Some(number) = new.snapshot {
         let limit = checked_size(source.snapshot_numbered(number)?.size, new.bytes)?;
         return from_snapshot(service, SnapshotId { volume: source.volume.id, number }, name, limit, options)
