@@ -163,6 +163,39 @@ groups:
             Run `holdfast doctor --data DIR --check placement`.
           runbook_url: docs/operate/runbooks.md#holdfastdatamisplaced
 
+      - alert: HoldfastZoneDown
+        expr: min by (job, stretch_zone, role) (holdfast_stretch_zone_up) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A data center or the witness is not responding.
+          description: >-
+            Zone {{ $labels.stretch_zone }} is down or cut off. The cluster stops if another zone fails.
+            Run `holdfast doctor --data DIR --check stretch`.
+          runbook_url: docs/operate/runbooks.md#holdfastzonedown
+
+      - alert: HoldfastZoneBehind
+        expr: max by (job, stretch_zone) (holdfast_stretch_zone_behind == 1 and holdfast_stretch_zone_up == 1)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A data center lacks some data.
+          description: >-
+            Zone {{ $labels.stretch_zone }} has no complete copy of some data. Stop no node in the other data center.
+            Run `holdfast doctor --data DIR --check stretch`.
+          runbook_url: docs/operate/runbooks.md#holdfastzonebehind
+
+      - alert: HoldfastStorageNetworkFailing
+        expr: max by (job) (holdfast_storage_network_fallback) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: File data bypasses the storage network.
+          description: >-
+            The storage network fails for some nodes, so their file data uses the primary network.
+            Run `holdfast doctor --data DIR --check storage-network`.
+          runbook_url: docs/operate/runbooks.md#holdfaststoragenetworkfailing
+
       - alert: HoldfastDataLost
         expr: |
           max by (job) (holdfast_data_unreadable_files{fault=~"lost|missing"} > 0 or holdfast_data_damaged_snapshots > 0)

@@ -186,6 +186,32 @@ tests:
       - {expr: *firing, eval_time: 65m, exp_samples: [{labels: '{alertname="HoldfastDataMisplaced"}', value: 1}]}
       - {expr: *firing, eval_time: 85m}
 
+  - name: a data center is lost, returns and catches up
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_stretch_zone_up{job="holdfast", instance="m0", stretch_zone="west", role="data"}', values: 1x4 0x24 1x30}
+      - {series: 'holdfast_stretch_zone_behind{job="holdfast", instance="m0", stretch_zone="west", role="data"}', values: 0x4 1x44 0x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="HoldfastZoneDown"}', value: 1}]}
+      - {expr: *firing, eval_time: 29m, exp_samples: [{labels: '{alertname="HoldfastZoneDown"}', value: 1}]}
+      - {expr: *firing, eval_time: 44m}
+      - {expr: *firing, eval_time: 45m, exp_samples: [{labels: '{alertname="HoldfastZoneBehind"}', value: 1}]}
+      - {expr: *firing, eval_time: 50m}
+
+  - name: the storage network fails
+    interval: 1m
+    input_series:
+      - *up
+      - *leader
+      - {series: 'holdfast_storage_network_fallback{job="holdfast", instance="m0", network="storage"}', values: 0x4 1x14 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="HoldfastStorageNetworkFailing"}', value: 1}]}
+      - {expr: *firing, eval_time: 20m}
+
   - name: a read finds a bad copy
     interval: 1m
     input_series:

@@ -1,9 +1,11 @@
-//! Metrics of jobs, drains, zones, device classes and the scrub's schedule.
+//! Metrics of jobs, drains, zones, stretch mode, the storage network, device classes and the scrub's schedule.
 
 use prometheus_client::registry::Unit;
 use status::Report;
 use status::admin::{JobKind, JobReport, JobState, NodeState};
 use status::location::DiskSpace;
+use status::problem::Code;
+use status::stretch::ZoneReport;
 
 use super::{Gauges, Labels};
 
@@ -98,4 +100,34 @@ pub(super) fn register(gauges: &mut Gauges<'_>, report: &Report) {
     gauge("data_groups_colocated", help, None, all(Some(placement.groups_colocated)));
     let help = "1 if all data survives the loss of any one zone; absent with fewer than two zones";
     gauge("data_survives_zone_loss", help, None, all(placement.survives_zone_loss.map(u64::from)));
+
+    let has = |code: Code| u64::from(report.problems.iter().any(|problem| problem.code == code));
+    let help = "1 while file data uses the primary network because the storage network fails somewhere";
+    gauge(
+        "storage_network_fallback",
+        help,
+        None,
+        vec![(vec![label("network", "storage")], has(Code::StorageNetwork))],
+    );
+
+    let Some(stretch) = &placement.stretch else { return };
+    // Not `zone`, which many scrape configurations set to the zone of the scraped pod.
+    let sample = |zone: &ZoneReport, role: &str, value: bool| {
+        (vec![label("stretch_zone", &zone.name), label("role", role)], u64::from(value))
+    };
+    let zones = stretch.zones.iter().map(|zone| (zone, "data")).chain([(&stretch.witness, "witness")]);
+    let help = "0 while the leader reaches nothing in a zone of stretch mode";
+    gauge(
+        "stretch_zone_up",
+        help,
+        None,
+        zones.map(|(zone, role)| sample(zone, role, !zone.is_down())).collect(),
+    );
+    let behind = stretch.zones.iter().map(|zone| sample(zone, "data", zone.is_behind));
+    gauge(
+        "stretch_zone_behind",
+        "1 while a data center has no complete copy of some data",
+        None,
+        behind.collect(),
+    );
 }

@@ -116,7 +116,12 @@ fn full() -> Report {
         fragments: 1,
         checkpoints: 1,
     };
+    let stretch = serde_json::json!({
+        "zones": [{"name": "east", "nodes_online": 2}, {"name": "west", "is_behind": true}],
+        "witness": {"name": "north", "replicas_online": 1},
+    });
     let placement = PlacementReport {
+        stretch: serde_json::from_value(stretch).expect("a report"),
         jobs: vec![job(5, JobState::Paused)],
         draining_disks: vec![Uuid::nil()],
         survives_zone_loss: Some(true),
@@ -241,6 +246,40 @@ fn two_mounts_of_a_volume_export_their_total_traffic_and_their_worst_state() {
             "{name} in\n{text}"
         );
     }
+}
+
+#[test]
+fn a_lost_data_center_and_a_failing_storage_network_are_exported() {
+    let problem = status::problem::Problem::new(status::problem::Code::StorageNetwork, "it fails");
+    let [healthy, failing] =
+        [full(), full().with_problems([problem])].map(|report| text(&report, Vec::new(), &[]));
+    assert!(healthy.contains("holdfast_storage_network_fallback{network=\"storage\"} 0\n"), "{healthy}");
+    for line in [
+        "holdfast_storage_network_fallback{network=\"storage\"} 1",
+        "holdfast_stretch_zone_up{stretch_zone=\"east\",role=\"data\"} 1",
+        "holdfast_stretch_zone_up{stretch_zone=\"west\",role=\"data\"} 0",
+        "holdfast_stretch_zone_up{stretch_zone=\"north\",role=\"witness\"} 1",
+        "holdfast_stretch_zone_behind{stretch_zone=\"east\",role=\"data\"} 0",
+        "holdfast_stretch_zone_behind{stretch_zone=\"west\",role=\"data\"} 1",
+    ] {
+        assert!(failing.contains(line), "{line} in\n{failing}");
+    }
+}
+
+#[test]
+fn a_leader_that_lacks_only_single_copies_is_serving() {
+    let node = serde_json::json!({"name": "a", "zone": "", "state": "active", "online": false, "disks": [], "has_data": true});
+    let is_serving = |copies, is_cluster: bool| {
+        let mut report = Report { state: status::UpState::Failed, ..full() };
+        report.data.copies = copies;
+        let nodes = &mut report.placement.as_mut().expect("a leader").nodes;
+        nodes.extend(
+            is_cluster
+                .then(|| serde_json::from_value::<status::admin::NodeReport>(node.clone()).expect("a node")),
+        );
+        report.is_serving()
+    };
+    assert_eq!([is_serving(1, true), is_serving(3, true), is_serving(1, false)], [true, false, false]);
 }
 
 #[test]
