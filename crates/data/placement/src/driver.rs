@@ -95,6 +95,8 @@ pub(crate) struct Schemes {
     pub(crate) of_clones: BTreeMap<VolumeId, BTreeSet<Redundancy>>,
     /// For each purged source, the clone whose placement it has in `volumes`.
     pub(crate) heirs: BTreeMap<VolumeId, VolumeId>,
+    /// The number of volumes that each node is the home of, including those created since the volumes were last read.
+    homes: BTreeMap<String, u64>,
     /// A counter that increases whenever the fields above change.
     pub(crate) version: u64,
     /// The allocated bytes of each volume's files, on which the number of a narrow volume's groups depends.

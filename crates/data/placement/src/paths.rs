@@ -77,6 +77,17 @@ impl<'a> Paths<'a> {
         Ok(policies)
     }
 
+    /// The policies that apply to any file: that of the root, and those [in use](Paths::in_use) with what they inherit.
+    pub(crate) async fn effective(mut self) -> Result<Vec<PathPolicy>, DriverError> {
+        let mut effective = BTreeMap::new();
+        for ino in Vec::from_iter(self.own.keys().copied()) {
+            effective.insert(ino, self.policy(ino).await?);
+        }
+        let in_use = if effective.is_empty() { PathPolicies::default() } else { self.in_use().await? };
+        effective.retain(|ino, _| in_use.contains_key(ino));
+        Ok([PathPolicy::INHERIT].into_iter().chain(effective.into_values()).collect())
+    }
+
     /// The path of an inode, unless it was removed.
     pub(crate) async fn path(&self, ino: Ino) -> Result<Option<String>, DriverError> {
         Ok(match self.driver.service().read(Query::Path { volume: self.volume, ino }).await? {

@@ -1,5 +1,8 @@
 //! The request that sets the class of a disk, and the checks of a volume's new placement.
 
+use std::sync::Arc;
+
+use namespace::Unplaceable;
 use status::admin::AdminAnswer;
 use status::problem::{Code, Problem};
 use store::DiskId;
@@ -8,7 +11,7 @@ use types::{DeviceClass, OptionError, PathPolicy, Redundancy, VolumeOptions};
 use super::{Answered, refused};
 use crate::demand::{Demand, Pool, strict_node};
 use crate::driver::{Driver, DriverError};
-use crate::feasibility::{self, Unplaceable};
+use crate::feasibility::{self, explain_unplaceable};
 use crate::paths::Paths;
 use crate::plan::can_form_group;
 use crate::records::{DiskRecord, disk_key};
@@ -17,30 +20,18 @@ use crate::view::View;
 /// The word that returns a disk to the class that its agent reports.
 const AUTO: &str = "auto";
 
-/// Refuses to give the disk at `at` another class if volumes could then no longer be written to its old one.
-fn check_loss_of_class(
-    mut view: View,
-    at: usize,
-    new: Option<DeviceClass>,
-    demand: &Demand,
-) -> Result<(), Problem> {
-    let (id, node, old) = (view.disks[at].id, view.disks[at].node, view.disks[at].class);
-    let Some(class) = old.filter(|_| old != new) else { return Ok(()) };
+/// What could no longer be written if the disk at `at` had the class `new`: the pools in demand, and whether the strict volumes of
+/// its node.
+fn loss_of_class(mut view: View, at: usize, new: Option<DeviceClass>, demand: &Demand) -> (Vec<Pool>, bool) {
+    let (node, old) = (view.disks[at].node, view.disks[at].class);
     let pools = demand.pools.iter().copied().filter(|pool| pool.class == old && can_form_group(&view, *pool));
-    let pools: Vec<Pool> = pools.collect();
+    let mut pools: Vec<Pool> = pools.collect();
     view.disks[at].class = new;
+    pools.retain(|pool| !can_form_group(&view, *pool));
     let is_last_of_node =
         !view.disks.iter().any(|disk| disk.node == node && disk.class == old && !disk.is_retired);
     let is_strict = node.is_some_and(|node| demand.strict.contains(&(view.nodes[node].name.clone(), old)));
-    let volumes = match pools.into_iter().find(|pool| !can_form_group(&view, *pool)) {
-        Some(pool) => format!("volumes with {}", pool.scheme),
-        None if is_strict && is_last_of_node => "the strict volumes of its node".to_owned(),
-        None => return Ok(()),
-    };
-    Err(refused(format!(
-        "without disk {id}, too few {class} disks would be left for {volumes}; add one, or first change the class of these volumes \
-         with `holdfast policy set`, and purge those in the trash"
-    )))
+    (pools, is_strict && is_last_of_node)
 }
 
 /// The options of a volume as they apply to a path with this policy.
@@ -58,7 +49,8 @@ fn invalid(name: &str, error: &OptionError) -> Problem {
 }
 
 fn unplaceable(name: &str, why: Unplaceable, options: &VolumeOptions) -> Problem {
-    Problem::new(why.code(), format!("cannot change volume {name}: {}", why.explain(options)))
+    let problem = explain_unplaceable(why, options);
+    Problem::new(problem.code, format!("cannot change volume {name}: {}", problem.message))
 }
 
 impl Driver {
@@ -86,19 +78,67 @@ impl Driver {
         };
         let reported = self.presence().class(id).filter(|_| chosen.is_none());
         record.class = reported.map(|report| report.class.to_string()).or(record.class);
-        let (mut demand, default) = (Demand::default(), Redundancy::copies(self.default_copies()));
-        self.schemes().volumes.values().for_each(|options| demand.add_volume(options, default));
-        check_loss_of_class(
-            view,
-            at,
-            chosen.or(record.class.as_deref().and_then(DeviceClass::parse)),
-            &demand,
-        )?;
+        let new = chosen.or(record.class.as_deref().and_then(DeviceClass::parse));
+        self.check_loss_of_class(view, at, new).await?;
         self.put_record(&disk_key(id), &record).await?;
         drop(changing);
         // This also tells the writers.
         self.provide_for_all(&[]).await?;
         Ok(AdminAnswer::Done)
+    }
+
+    /// Refuses to give the disk at `at` another class if volumes could then no longer be written to its old one.
+    async fn check_loss_of_class(
+        &self,
+        view: View,
+        at: usize,
+        new: Option<DeviceClass>,
+    ) -> Result<(), Problem> {
+        let (id, old) = (view.disks[at].id, view.disks[at].class);
+        let Some(class) = old.filter(|_| old != new) else { return Ok(()) };
+        let demand = Arc::clone(&self.schemes().demand);
+        let (pools, strands_strict_volumes) = loss_of_class(view, at, new, &demand);
+        let volumes = match self.first_in_use(&pools).await? {
+            Some(pool) => format!("volumes with {}", pool.scheme),
+            None if strands_strict_volumes => "the strict volumes of its node".to_owned(),
+            None => return Ok(()),
+        };
+        Err(refused(format!(
+            "without disk {id}, too few {class} disks would be left for {volumes}; add one, or first change the class of these \
+             volumes with `holdfast policy set`, and purge those in the trash"
+        )))
+    }
+
+    /// One of these pools that a volume or a path really asks for. The demand has more, and only the path policies tell them apart.
+    async fn first_in_use(&self, pools: &[Pool]) -> Result<Option<Pool>, DriverError> {
+        let may_use = |options: &VolumeOptions| {
+            strict_node(options).is_none()
+                && pools.iter().any(|pool| options.classes().any(|class| class == pool.class))
+        };
+        let volumes: Vec<_> = {
+            let schemes = self.schemes();
+            let volumes = schemes.volumes.iter().filter(|(_, options)| may_use(options));
+            volumes.map(|(id, options)| (*id, options.clone(), schemes.of_clones.get(id).cloned())).collect()
+        };
+        let default = Redundancy::copies(self.default_copies());
+        for (id, options, of_clones) in volumes {
+            let mut policies = match options.paths.generation {
+                0 => vec![PathPolicy::INHERIT],
+                _ => Paths::of(self, id).await?.effective().await?,
+            };
+            // A clone may ask for more copies of any data that it shares.
+            let own = policies.clone();
+            for scheme in of_clones.unwrap_or_default() {
+                policies.extend(own.iter().map(|policy| PathPolicy { redundancy: Some(scheme), ..*policy }));
+            }
+            let used = policies.into_iter().filter_map(|policy| for_path(&options, policy).ok());
+            let used = used.flat_map(|options| Pool::of_volume(&options, default));
+            let mut used = used.flat_map(|pool| [pool, Pool { scheme: pool.scheme.as_copies(), ..pool }]);
+            if let Some(pool) = used.find(|pool| pools.contains(pool)) {
+                return Ok(Some(pool));
+            }
+        }
+        Ok(None)
     }
 
     /// Refuses new options of a volume that contradict each other or its old ones, or for which there are no disks.
@@ -119,10 +159,9 @@ impl Driver {
         if pools(old) == pools(new) || new.classes().all(|class| class.is_none()) {
             return Ok(());
         }
-        let policies = Paths::of(self, volume.id).await?.own;
+        let policies = Paths::of(self, volume.id).await?.effective().await?;
         let view = self.view();
-        let mut policies = [PathPolicy::INHERIT].into_iter().chain(policies.into_values());
-        policies.try_for_each(|policy| self.check_policy(&view, name, new, policy).map(drop))
+        policies.into_iter().try_for_each(|policy| self.check_policy(&view, name, new, policy).map(drop))
     }
 
     /// Checks the policy of a path, together with what it inherits from the directories above it. Returns the options that then apply

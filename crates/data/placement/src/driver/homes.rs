@@ -10,7 +10,7 @@ use namespace::PlacementChange;
 use store::Space;
 use types::{Errno, VolumeId, VolumeLocality, VolumeOptions};
 
-use super::{Driver, DriverError};
+use super::{Driver, DriverError, Schemes};
 use crate::destinations::Destinations;
 use crate::feasibility::can_stay;
 use crate::view::View;
@@ -48,16 +48,22 @@ fn choose<'a>(
     nodes.filter(|(_, space)| space.total > 0).min_by_key(rank).map(|(name, _)| name)
 }
 
+impl Schemes {
+    pub(super) fn count_homes(&mut self) {
+        self.homes.clear();
+        for home in self.volumes.values().filter_map(VolumeOptions::home) {
+            *self.homes.entry(home.to_owned()).or_default() += 1;
+        }
+    }
+}
+
 impl Driver {
     /// Gives a node to a narrow volume with one copy that is about to be created, unless it has one.
     pub(crate) fn choose_home(&self, options: &mut VolumeOptions) {
         if !needs_home(options) || options.node().is_some() {
             return;
         }
-        let (view, class, mut homes) = (self.view(), options.device_class(), BTreeMap::new());
-        for home in self.schemes().volumes.values().filter_map(VolumeOptions::home) {
-            *homes.entry(home.to_owned()).or_default() += 1;
-        }
+        let (view, class, homes) = (self.view(), options.device_class(), self.schemes().homes.clone());
         let mut spaces = vec![Space::default(); view.nodes.len()];
         for disk in view.disks.iter().filter(|disk| disk.works && view.is_in_use(disk) && disk.suits(class)) {
             let Some(node) = disk.node else { continue };
@@ -65,13 +71,16 @@ impl Driver {
             spaces[node].free += disk.space.free;
         }
         let nodes = view.nodes.iter().map(|node| node.name.as_str()).zip(spaces);
-        let recent = &mut self.hints().recent_homes;
+        let mut hints = self.hints();
+        let recent = &mut hints.recent_homes;
         let Some(home) = choose(nodes.filter(|(name, _)| is_valid(name)), &homes, recent) else { return };
         options.set(VolumeOptions::NODE, home).expect("the name is valid");
         recent.push_back(home.to_owned());
         if recent.len() > RECENT {
             recent.pop_front();
         }
+        drop(hints);
+        *self.schemes().homes.entry(home.to_owned()).or_default() += 1;
     }
 
     /// Records a node for existing volumes that have none, or whose node has left. It is the one that the rule picks, because writers

@@ -242,6 +242,7 @@ impl Followed {
                 labels.extend(options.paths.schemes.iter().copied().chain(has_more.then_some(own)));
             }
         }
+        schemes.count_homes();
         schemes.choose_heirs(&self.purged);
         for (id, labels) in &schemes.of_clones {
             if let Some(options) = schemes.volumes.get_mut(id) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use extents::Extents;
 use meta_client::{MetaService, Session};
-use namespace::{Answer, Command, Envelope, Query, Reply};
+use namespace::{Answer, Command, Envelope, Query, Reply, Unplaceable};
 use status::admin::{AdminAnswer, AdminRequest, JobState, NodeIntent, NodeState};
 use status::modify::ModifyVolume;
 use status::problem::Code;
@@ -13,10 +13,10 @@ use types::DeviceClass::{Hdd, Nvme, Ssd};
 use types::{Spread, VolumeId, VolumeOptions};
 
 use super::super::{MINUTE, Mount, Nodes, SECOND, id};
+use crate::GroupProvisioner;
 use crate::plan::balance;
 use crate::records::uuid;
 use crate::tests::CRED;
-use crate::{GroupProvisioner, Unplaceable};
 
 /// Options from words such as `spread=wide`.
 pub(super) fn words(text: &str) -> BTreeMap<String, String> {
@@ -56,7 +56,8 @@ pub(super) async fn create(nodes: &Nodes, name: &str, text: &str) -> Result<Volu
     let service = GroupProvisioner::new(nodes.cluster.service(), Arc::clone(&nodes.driver));
     match service.call(Envelope { slot: None, command }).await.expect("a reply") {
         Reply::Volume(volume) => Ok(volume),
-        Reply::Failed(errno) => Err(Unplaceable::of(errno)),
+        Reply::Unplaceable(why) => Err(Some(why)),
+        Reply::Failed(_) => Err(None),
         other => panic!("{other:?}"),
     }
 }
@@ -133,6 +134,44 @@ async fn an_override_beats_a_stated_class_which_beats_the_first_detected_one() {
     nodes.pass(SECOND).await;
     nodes.restart(1).await;
     assert_eq!(nodes.driver.class_of(id(20)), Some(Hdd));
+}
+
+#[tokio::test]
+async fn a_disk_keeps_its_class_only_for_the_redundancies_that_use_the_class() {
+    let nodes = cluster(&[10, 11, 20, 21, 30, 31]).await;
+    let volume = create(&nodes, "a", "redundancy=replica:3 deviceClass=ssd").await.expect("created");
+    write(&nodes, volume, "f").await;
+    let archive = ModifyVolume {
+        path: Some("f0".into()),
+        ..ModifyVolume::new("a", words("redundancy=replica:2 deviceClass=hdd"))
+    };
+    nodes.job(AdminRequest::ModifyVolume(archive), SECOND).await;
+    assert_eq!(
+        set_class(&nodes, 31, "nvme").await,
+        AdminAnswer::Done,
+        "nothing has three copies on hard disks"
+    );
+    for (disk, says) in [(21, "hdd disks would be left for volumes with replica:2"), (30, "replica:3")] {
+        let answer = set_class(&nodes, disk, "nvme").await;
+        assert!(matches!(&answer, AdminAnswer::Refused { why, .. } if why.contains(says)), "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn volumes_that_are_created_at_once_count_for_the_choice_of_a_home() {
+    let mut nodes = cluster(&[10, 20, 30]).await;
+    add(&mut nodes, 40, 65 << 20).await;
+    create(&nodes, "old", "redundancy=replica:1 node=node1").await.expect("created");
+    nodes.pass(SECOND).await;
+    let mut homes = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        let volume = create(&nodes, name, "redundancy=replica:1").await.expect("created");
+        homes.extend(options_of(&nodes, volume).await.home().map(str::to_owned));
+        if name == "c" {
+            add(&mut nodes, 50, 40 << 20).await;
+        }
+    }
+    assert_eq!(homes, ["node4", "node2", "node3", "node5"]);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use extents::Placement;
 use namespace::SlotState::{Absent, In};
-use status::admin::{AdminAnswer, AdminRequest, JobState};
+use status::admin::{AdminAnswer, AdminRequest, JobState, NodeIntent};
 use status::stretch::{Stretch, StretchChange, StretchReport};
 
 use super::super::{MINUTE, Nodes, SECOND, id};
@@ -171,4 +171,19 @@ async fn what_cannot_be_divided_is_refused() {
     assert_eq!(nodes.stretch_report().volumes_with_fewer_copies, 1);
     assert!(nodes.refusal(set("ec:2+2")).await.contains("does not support erasure codes"));
     assert!(nodes.refusal(set("replica:6")).await.contains("they have 3 and 2 storage nodes"));
+}
+
+#[tokio::test]
+async fn the_default_redundancy_fits_the_data_center_that_is_left() {
+    let (nodes, _, _) = Nodes::with_files(4, &[10, 20, 50, 60], 1).await;
+    nodes.stretch().await;
+    nodes.destroy(50);
+    nodes.destroy(60);
+    nodes.outlast_timeouts().await;
+    nodes.ask(AdminRequest::Stretch { change: Some(StretchChange::Off) }).await;
+    assert_eq!(nodes.driver.placeable_copies(3), 3, "the nodes may return");
+    for node in [5, 6] {
+        nodes.update(node, Some(NodeIntent::Remove), None).await;
+    }
+    assert_eq!(nodes.driver.placeable_copies(3), 2);
 }
