@@ -63,9 +63,9 @@ fn advice(health: VolumeHealth) -> Option<&'static str> {
         VolumeHealth::Unavailable => Some(
             "bring the node or disk back; if it is gone for good, restore a backup or let the application rebuild its data in a new claim",
         ),
-        VolumeHealth::Lost => {
-            Some("restore a backup, or delete the claim so that the application rebuilds its data")
-        }
+        VolumeHealth::Lost => Some(
+            "unless a removed node can return with its disks, restore a backup, or delete the claim so that the application rebuilds its data",
+        ),
         VolumeHealth::Healthy | VolumeHealth::Unknown => None,
     }
 }
@@ -278,6 +278,10 @@ mod tests {
             (340, Healthy, None),
             (360, Healthy, Some("c1 VolumeHealthy")),
             (370, Lost, Some("c1 VolumeLost")),
+            // The removed node returns, and is removed again.
+            (380, Healthy, None),
+            (400, Healthy, Some("c1 VolumeHealthy")),
+            (410, Lost, Some("c1 VolumeLost")),
         ] {
             assert_eq!(bench.round(second, &[health]).await, Vec::from_iter(expected), "at {second} s");
         }

@@ -25,7 +25,7 @@ pub struct NodeShare {
     pub bytes: u64,
 }
 
-/// Where the data of a volume and its snapshots is.
+/// Where the data of a volume and its snapshots is. The data that a clone shares is included if `inherited_bytes` counts it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataLocation {

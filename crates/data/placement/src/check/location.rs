@@ -28,11 +28,14 @@ pub(super) fn disks(driver: &Driver) -> Disks {
     view.disks.iter().map(|disk| (disk.id, (node(disk.node).unwrap_or_default(), disk.class))).collect()
 }
 
-/// The sums over the extents that a volume has written.
+/// The sums over the extents that a volume has written, and over the data that it shares as a clone.
 #[derive(Default)]
 pub(super) struct Usage {
     /// The bytes on each disk of each group.
     groups: BTreeMap<GroupId, u64>,
+    /// The same for the shared data.
+    shared: BTreeMap<GroupId, u64>,
+    inherited_bytes: u64,
     wrong_class_bytes: u64,
     remote_bytes: u64,
 }
@@ -56,13 +59,30 @@ impl Usage {
         }
     }
 
+    /// Adds extents of the volume's ancestors, each with the bytes of it that a file uses. Only that part of the extent counts.
+    pub(super) fn add_shared<'a>(
+        &mut self,
+        driver: &Driver,
+        uses: impl Iterator<Item = (&'a ExtentRow, u64)>,
+    ) {
+        let groups = driver.snapshot();
+        for (row, len) in uses {
+            self.inherited_bytes += len;
+            let Some(group) = find_group(&groups, row.group).filter(|_| !row.is_offloaded()) else {
+                continue;
+            };
+            let fragment = u64::from(group.redundancy().fragment_len(row.stored_len));
+            *self.shared.entry(group.id).or_default() += fragment * len / u64::from(row.plain_len).max(1);
+        }
+    }
+
     pub(super) fn groups(&self) -> Vec<GroupId> {
         self.groups.keys().copied().collect()
     }
 
     pub(super) fn location(&self, driver: &Driver, disks: &Disks) -> DataLocation {
         let (groups, mut on_disks) = (driver.snapshot(), BTreeMap::<DiskId, u64>::new());
-        for (id, bytes) in &self.groups {
+        for (id, bytes) in self.groups.iter().chain(&self.shared) {
             for (_, slot) in find_group(&groups, *id).into_iter().flat_map(Group::present) {
                 *on_disks.entry(slot.disk).or_default() += bytes;
             }
@@ -71,8 +91,8 @@ impl Usage {
             let (node, class) = disks.get(&disk).cloned().unwrap_or_default();
             NodeShare { node, class: class.map(|class| class.to_string()), bytes }
         });
-        let (wrong_class_bytes, remote_bytes) = (self.wrong_class_bytes, self.remote_bytes);
-        DataLocation { wrong_class_bytes, remote_bytes, ..DataLocation::of(shares) }
+        let Usage { wrong_class_bytes, remote_bytes, inherited_bytes, .. } = *self;
+        DataLocation { wrong_class_bytes, remote_bytes, inherited_bytes, ..DataLocation::of(shares) }
     }
 }
 
@@ -90,6 +110,8 @@ pub(super) struct Impact {
     /// The worst that its groups allow. Its extents may be better off: they may be in the bucket too, or deleted by now.
     pub(super) condition: Condition,
     pub(super) away_nodes: Vec<String>,
+    /// Whether it has an unreadable group whose missing disks are all on removed nodes.
+    pub(super) is_given_up: bool,
 }
 
 impl Outage {
@@ -115,17 +137,25 @@ impl Outage {
     }
 
     /// The impact on a volume that has data in these groups.
-    pub(super) fn impact<'a>(&self, groups: impl Iterator<Item = &'a GroupId>, disks: &Disks) -> Impact {
-        let (mut condition, mut nodes) = (Condition::Healthy, BTreeSet::new());
+    pub(super) fn impact<'a>(
+        &self,
+        groups: impl Iterator<Item = &'a GroupId>,
+        disks: &Disks,
+        removed_nodes: &BTreeSet<String>,
+    ) -> Impact {
+        let (mut condition, mut nodes, mut is_given_up) = (Condition::Healthy, BTreeSet::new(), false);
+        let is_removed =
+            |disk: &DiskId| disks.get(disk).is_some_and(|(node, _)| removed_nodes.contains(node));
         for (is_readable, away) in
             groups.take_while(|_| !self.groups.is_empty()).filter_map(|id| self.groups.get(id))
         {
             if condition != Condition::Unavailable {
                 condition = if *is_readable { Condition::Degraded } else { Condition::Unavailable };
             }
+            is_given_up |= !is_readable && !away.is_empty() && away.iter().all(is_removed);
             nodes.extend(away.iter().filter_map(|disk| disks.get(disk)).map(|(node, _)| node));
         }
         let away_nodes = nodes.into_iter().filter(|node| !node.is_empty()).take(AWAY_MAX).cloned().collect();
-        Impact { condition, away_nodes }
+        Impact { condition, away_nodes, is_given_up }
     }
 }

@@ -15,7 +15,7 @@ use extents::Group;
 use meta_client::VolumeWatch;
 use namespace::VolumeInfo;
 use parking_lot::Mutex;
-use status::admin::{CheckPage, FileFault};
+use status::admin::{CheckPage, FileFault, NodeState};
 use status::damage::{Condition, DamagedBackup, Readability, SnapshotData, StoredData, VolumeDamage};
 use status::location::DataLocation;
 use status::snapshot::SnapshotReport;
@@ -61,6 +61,8 @@ struct State {
     situation: Option<Situation>,
     /// What does not work in this situation.
     outage: Outage,
+    /// The nodes that an administrator has given up.
+    removed_nodes: BTreeSet<String>,
     /// Whether the disks have had the time to report to this leader.
     has_waited: bool,
     disks: Arc<Disks>,
@@ -92,12 +94,15 @@ impl State {
 
     /// A volume's condition with the disks as they are now, and the nodes whose absence is the reason.
     fn condition(&self, checked: &Checked, is_current: bool) -> (Condition, Vec<String>) {
-        let Impact { condition: of_groups, mut away_nodes } = match &checked.used_groups {
-            Some(groups) => self.outage.impact(groups.iter(), &self.disks),
+        let Impact { condition: of_groups, mut away_nodes, is_given_up } = match &checked.used_groups {
+            Some(groups) => self.outage.impact(groups.iter(), &self.disks, &self.removed_nodes),
             None => {
                 let ancestors = checked.ancestors.iter().filter_map(|(id, _)| Some(&self.volumes.get(id)?.1));
-                self.outage
-                    .impact(ancestors.chain([checked]).flat_map(|owner| &owner.own_groups), &self.disks)
+                self.outage.impact(
+                    ancestors.chain([checked]).flat_map(|owner| &owner.own_groups),
+                    &self.disks,
+                    &self.removed_nodes,
+                )
             }
         };
         // The check may be older than all data of a strict volume, but its node is known.
@@ -111,7 +116,8 @@ impl State {
         };
         let has_damage =
             checked.stored.damage.as_ref().is_some_and(|damage| is_shown(damage.fault, is_current));
-        let condition = if lost > 0 {
+        // The files still count as unavailable, because a removed node can return. Its claims must not wait for that.
+        let condition = if lost > 0 || (is_cut_off && is_given_up) {
             Condition::Lost
         } else if missing > 0 || is_cut_off || away_home.is_some() {
             Condition::Unavailable
@@ -229,8 +235,14 @@ impl Monitor {
             (offload.is_configured, offload.ownership, offload.damaged.clone())
         };
         let has_waited = self.driver.presence().has_waited(self.driver.elapsed());
+        let removed_nodes = {
+            let records = self.driver.records();
+            let removed = records.nodes.iter().filter(|(_, node)| node.state == NodeState::Removed);
+            removed.map(|(name, _)| name.clone()).collect()
+        };
         let mut state = self.state.lock();
         state.has_waited |= has_waited;
+        state.removed_nodes = removed_nodes;
         let is_same = |known: &Situation| {
             Arc::ptr_eq(&known.groups, &groups) && known.may_return == may_return && known.bucket == bucket
         };

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use namespace::{MapPosition, PlacementAnswer, VolumeInfo};
 use status::admin::{FaultyFile, FileFault};
 use status::damage::{DamagedBackup, StoredData, VolumeDamage};
-use status::location::DataLocation;
 use types::{GroupId, Redundancy, VolumeId};
 
 use super::files::{self, Names};
@@ -126,7 +125,7 @@ pub(super) async fn check(
     let (mut used, mut faults, mut snapshots) = (Tally::default(), BTreeMap::new(), BTreeMap::new());
     let mut from = (own.has_faults || (is_exact && !ancestors.is_empty()) || inherited().any(differs))
         .then_some(MapPosition::START);
-    let (mut named, mut inherited_bytes) = (Vec::new(), 0);
+    let mut named = Vec::new();
     let mut used_groups = from.map(|_| BTreeSet::new());
     if from.is_none() {
         inherited().chain([&own]).for_each(|tally| used.join(tally));
@@ -136,7 +135,7 @@ pub(super) async fn check(
         health.values().for_each(|health| used.add(*health));
         used_groups.iter_mut().for_each(|groups| groups.extend(uses.iter().map(|one| one.extent.group)));
         let shared = uses.iter().filter(|one| one.snapshots.is_none() && one.extent.id.volume != volume.id);
-        inherited_bytes += shared.map(|one| one.len).sum::<u64>();
+        usage.add_shared(driver, shared.map(|one| (&one.extent, one.len)));
         let faulty = files::faulty(&uses, |id| health.get(&id)?.fault());
         for one in faulty.iter().filter(|one| one.snapshots.is_none()) {
             let known: &mut FileFault = faults.entry(one.ino).or_insert(one.fault);
@@ -182,7 +181,7 @@ pub(super) async fn check(
             is_below_policy: is_below && !is_converting,
             has_offloaded: used.has_offloaded,
             damage,
-            location: Some(DataLocation { inherited_bytes, ..usage.location(driver, disks) }),
+            location: Some(usage.location(driver, disks)),
             ..StoredData::default()
         },
         own_groups: usage.groups(),

@@ -8,7 +8,7 @@ use extents::{Extents, Group};
 use heat::Temperature;
 use meta_client::Session;
 use namespace::{Command, ExtentRow, PlacementChange, Reply, SnapshotChange, SnapshotId};
-use status::admin::{AdminRequest, JobKind, JobState};
+use status::admin::{AdminRequest, JobKind, JobState, NodeIntent};
 use status::damage::Condition;
 use status::location::DataLocation;
 use status::modify::ModifyVolume;
@@ -166,6 +166,13 @@ async fn the_data_of_a_purged_source_follows_its_clone() {
         let reply = nodes.cluster.service.run(command);
         assert!(!matches!(reply, Reply::Failed(_)), "{reply:?}");
     }
+    let (monitor, clone) =
+        (checked(&nodes).await, nodes.driver.volume_by_name("a").await.expect("read").expect("the clone"));
+    monitor.refresh(&clone).await;
+    let shared = monitor.stored(clone.id).and_then(|stored| stored.location).expect("it was checked");
+    assert!(shared.inherited_bytes > 0 && shared.node_count == 2, "{shared:?}");
+    assert_eq!(shared.nodes, source.location(&nodes).await.nodes, "the clone shows where its shared data is");
+
     nodes.job(modify(None, "deviceClass=hdd"), 20 * SECOND).await;
     assert!(used(&nodes).iter().all(|disk| disk % 10 == 0), "its source has the say: {:?}", used(&nodes));
     nodes.job(modify(None, "deviceClass=ssd"), 20 * SECOND).await;
@@ -319,4 +326,35 @@ async fn only_the_volumes_of_a_lost_node_suffer_and_that_shows_before_the_next_c
         assert_eq!(conditions(&monitor), [unavailable, healthy, unavailable, healthy, Condition::Degraded]);
         assert_eq!(monitor.stored(volumes[2].id).expect("checked").away_nodes, ["node1"]);
     }
+}
+
+#[tokio::test]
+async fn data_that_only_a_removed_node_has_is_lost_until_the_node_returns() {
+    let nodes = cluster(&[10, 20, 30]).await;
+    let strict = Volume::new(&nodes, "a", "redundancy=replica:1 locality=strict node=node1", 4).await;
+    let narrow = Volume::new(&nodes, "b", "redundancy=replica:1 node=node1", 4).await;
+    let elsewhere = Volume::new(&nodes, "c", "redundancy=replica:1 node=node2", 4).await;
+    nodes.pass(MINUTE).await;
+    let conditions = |monitor: &Monitor| {
+        [&strict, &narrow, &elsewhere]
+            .map(|volume| monitor.stored(volume.id).and_then(|stored| stored.condition))
+    };
+    let outdated = checked(&nodes).await;
+    nodes.destroy(10);
+    nodes.destroy(20);
+    nodes.pass(MINUTE).await;
+    assert_eq!(conditions(&checked(&nodes).await), [Some(Condition::Unavailable); 3]);
+    nodes.update(1, Some(NodeIntent::Remove), None).await;
+    for monitor in [outdated, checked(&nodes).await] {
+        assert_eq!(
+            conditions(&monitor),
+            [Condition::Lost, Condition::Lost, Condition::Unavailable].map(Some)
+        );
+    }
+    for disk in [10, 20] {
+        nodes.disks[&disk].set_broken(false);
+        nodes.arrive(disk).await;
+    }
+    nodes.run(2 * SECOND).await;
+    assert_eq!(conditions(&checked(&nodes).await), [Some(Condition::Healthy); 3]);
 }
