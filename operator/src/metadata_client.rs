@@ -2,10 +2,8 @@
 //!
 //! Requests and replies are JSON, so the operator and the service can run different releases during an upgrade.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use admin_api::{Call, HttpError, Reply, forward, routes};
@@ -14,11 +12,12 @@ use parking_lot::Mutex;
 use rpc::{CallError, Limits, Link, Message, RefusedCode, RetryPolicy};
 use status::admin::{AdminAnswer, AdminCall, AdminRequest};
 use tokio::sync::watch;
+use types::DeviceClass;
 use uuid::Uuid;
 use volume_api::{Answer, ErrorCode, Refusal, Request, Snapshot, Volume, VolumeHealth};
 
 use crate::api::MANAGER;
-use crate::cluster::Report;
+use crate::cluster::{FreeSpace, Report};
 
 /// The timeout of a forwarded call, which may wait for mounts to flush.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
@@ -31,10 +30,8 @@ pub struct MetadataClient {
     cluster: Uuid,
     link: Arc<Link>,
     addresses: watch::Sender<Vec<SocketAddr>>,
-    /// Raw free bytes of all disks; `u64::MAX` until the first status report.
-    free_bytes: AtomicU64,
-    /// The same for each node whose usage is known.
-    free_by_node: Mutex<HashMap<String, u64>>,
+    /// Empty until the first status report.
+    free: Mutex<FreeSpace>,
     forwarding: CheckedConnection,
 }
 
@@ -165,8 +162,13 @@ impl MetadataClient {
     pub fn new(cluster: Uuid, credentials: Arc<Credentials>) -> MetadataClient {
         let (addresses, receiver) = watch::channel(Vec::new());
         let link = Link::among(receiver, Role::Metadata, credentials, Limits::default());
-        let (free_bytes, forwarding) = (AtomicU64::new(u64::MAX), CheckedConnection::default());
-        MetadataClient { cluster, link, addresses, free_bytes, free_by_node: Mutex::default(), forwarding }
+        MetadataClient {
+            cluster,
+            link,
+            addresses,
+            free: Mutex::default(),
+            forwarding: CheckedConnection::default(),
+        }
     }
 
     /// The cluster ID.
@@ -186,16 +188,13 @@ impl MetadataClient {
 
     /// Caches the free space from the latest status report, for the Volume controller.
     pub fn set_free_bytes(&self, report: &Report) {
-        self.free_bytes.store(report.disks.iter().map(|disk| disk.free_bytes).sum(), Ordering::Relaxed);
-        *self.free_by_node.lock() = report.free_by_node();
+        *self.free.lock() = report.free_space();
     }
 
-    /// Raw free bytes, before replication, of all disks or of those of a strict volume's `node`. `u64::MAX` if that is unknown.
-    pub fn free_bytes(&self, node: Option<&str>) -> u64 {
-        match node {
-            Some(node) => self.free_by_node.lock().get(node).copied().unwrap_or(u64::MAX),
-            None => self.free_bytes.load(Ordering::Relaxed),
-        }
+    /// Raw free bytes, before replication, of the disks that a volume may use. `node` is that of a strict volume, and no `classes`
+    /// mean any. `u64::MAX` if that is unknown.
+    pub fn free_bytes(&self, node: Option<&str>, classes: &[DeviceClass]) -> u64 {
+        self.free.lock().of(node, classes).unwrap_or(u64::MAX)
     }
 
     /// Sends a volume request. The service may execute it twice.

@@ -96,7 +96,7 @@ async fn reconcile(volume: Arc<Volume>, operator: Arc<Operator>) -> Result<Actio
     let node = done.as_ref().ok().and_then(|actual| actual.node.as_deref());
     let cluster = service.as_ref().map(|service| ClusterInfo {
         cluster: service.cluster().to_string(),
-        free: service.free_bytes(node),
+        free: service.free_bytes(node, &device_classes(&volume)),
     });
     let outcome = match (&done, &service) {
         (Ok(actual), Some(service)) => redundancy::sync(&volume, &actual.name, service).await,
@@ -317,7 +317,7 @@ async fn id_of(volume: &Volume, service: &MetadataClient) -> Result<Option<u32>,
 /// The facts about the cluster that a Volume's status needs.
 struct ClusterInfo {
     cluster: String,
-    /// Raw free bytes, before replication, of all disks or of those of a strict volume's node.
+    /// Raw free bytes, before replication, of the disks that the volume may use.
     free: u64,
 }
 
@@ -334,6 +334,16 @@ fn capacity_warning(left: u64, redundancy: Option<&str>, free: u64) -> Option<St
             ByteSize(room)
         )
     })
+}
+
+/// The classes that take a volume's new data; none if it may use any disk. The spec counts only until the status shows the class.
+fn device_classes(volume: &Volume) -> Vec<DeviceClass> {
+    let class = |option: &str| {
+        let shown = volume.status.as_ref().and_then(|status| status.fields.get(option));
+        DeviceClass::parse(shown.or(volume.spec.fields.get(option))?)
+    };
+    let cold = class(VolumeOptions::COLD_DEVICE_CLASS);
+    class(VolumeOptions::DEVICE_CLASS).map_or_else(Vec::new, |own| [own].into_iter().chain(cold).collect())
 }
 
 /// Whether data that does not fit on the disks moves to the bucket.

@@ -83,13 +83,13 @@ fn file_cache_table(report: &Report) -> Table {
 
 /// The copies of file data, and the progress of rebuilds and repairs.
 fn data_table(report: &Report) -> Table {
-    let DataReport { copies, copies_now, groups, slots_filling, bad_copies, repaired, .. } = &report.data;
+    let DataReport { copies_now, groups, slots_filling, bad_copies, repaired, .. } = &report.data;
     // Only the process that places the data rebuilds and repairs it.
     let repairs = report.scrub.is_some();
     let mut table =
         Table::new(&["DATA", "MIN COPIES", "GROUPS", "FILLING", "COPIED", "BAD COPIES", "REPLACED"]);
     table.row([
-        copies_text(*copies),
+        wanted_copies(&report.data),
         copies_now.to_string(),
         groups.to_string(),
         slots_filling.to_string(),
@@ -210,6 +210,24 @@ fn known(is_known: bool, value: impl ToString) -> String {
     if is_known { value.to_string() } else { "-".to_string() }
 }
 
+/// The copies that files should have, as a range if volumes differ.
+fn wanted_copies(DataReport { copies, copies_max, .. }: &DataReport) -> String {
+    if copies_max > copies { format!("{copies} to {copies_max} copies") } else { copies_text(*copies) }
+}
+
 fn copies_text(copies: u64) -> String {
     if copies == 1 { "1 copy".to_string() } else { format!("{copies} copies") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DataReport, wanted_copies};
+
+    #[test]
+    fn one_volume_with_one_copy_does_not_speak_for_all() {
+        let text =
+            |(copies, copies_max)| wanted_copies(&DataReport { copies, copies_max, ..DataReport::default() });
+        // Older releases report no maximum.
+        assert_eq!([(1, 3), (1, 1), (3, 0)].map(text), ["1 to 3 copies", "1 copy", "3 copies"]);
+    }
 }

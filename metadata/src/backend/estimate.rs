@@ -74,6 +74,7 @@ fn estimate(all: &[Slots], volumes: &[Option<Redundancy>]) -> (DataReport, Optio
         schemes.first().copied().or_else(|| groups().map(|group| group.redundancy.as_copies()).min());
     let data = DataReport {
         copies: lowest.map_or(0, Redundancy::width) as u64,
+        copies_max: schemes.iter().map(|scheme| scheme.as_copies().width()).max().unwrap_or(0) as u64,
         copies_now: groups().map(Slots::copies_held).min().unwrap_or(0) as u64,
         at_risk: worst.is_some(),
         groups: all.len() as u64,

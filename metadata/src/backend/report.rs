@@ -10,8 +10,7 @@ use extents::{Group, Slot};
 use meta_client::MetaService;
 use namespace::{Answer, DiskRow, Query, SlotState};
 use remote::DiskCounters;
-use status::problem::{Code, Problem};
-use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report, UpState};
+use status::{DataReport, DiskReport, DiskState, MetadataReport, ReplicaState, Report};
 use store::DiskId;
 use uuid::Uuid;
 
@@ -45,15 +44,14 @@ pub async fn placed(
     data.readability = Some(backend.readability.monitor.report());
     (data.groups, data.slots_stuck) =
         (all.len() as u64, (backend.driver.stuck_slots() as u64).min(data.slots_absent));
-    let warning = safety::at_risk(&data, &groups, placement.groups_colocated);
-    data.at_risk = warning.is_some();
-    let (state, problem) = match backend.service.stats().read_only {
-        _ if data.copies_now == 0 && !groups.is_empty() => {
-            (UpState::Failed, Some(Problem::new(Code::DataUnavailable, safety::no_copy(&disks))))
-        }
-        Some(why) => (UpState::ReadOnly, Some(Problem::new(Code::MetadataReadOnly, why))),
-        None => (UpState::Ready, warning.map(|why| Problem::new(Code::DataAtRisk, why))),
-    };
+    data.copies_max = demand.most_copies();
+    let (state, problems) = safety::judge(
+        &mut data,
+        groups,
+        &disks,
+        placement.groups_colocated,
+        backend.service.stats().read_only,
+    );
     let (bucket, of_bucket) = backend.bucket_report();
     let (volume_backups, of_backups) =
         backend.volume_backups().map(|registry| registry.report()).unwrap_or_default();
@@ -67,7 +65,7 @@ pub async fn placed(
         placement: Some(placement),
         ..process
     }
-    .with_problems(problem.into_iter().chain(of_bucket).chain(of_backups))
+    .with_problems(problems.into_iter().chain(of_bucket).chain(of_backups))
 }
 
 /// A disk that is not of this process.
@@ -165,6 +163,7 @@ fn data(groups: &[Group], (copies_now, copies): (u64, u64), stats: &placement::P
     let lacking = |group: &&Group| group.held() < group.slots.len();
     DataReport {
         copies,
+        copies_max: copies,
         copies_now,
         at_risk: copies_now < copies || groups.iter().any(|group| lacking(&group)),
         groups: groups.len() as u64,

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use extents::Group;
 use namespace::VolumeInfo;
 use status::admin::{JobKind, JobReport};
-use status::{DataReport, DiskReport, DiskState};
+use status::problem::{Code, Problem};
+use status::text::listed;
+use status::{DataReport, DiskReport, DiskState, UpState};
 use types::{ByteSize, Redundancy, VolumeId, VolumeLocality};
 
 use crate::backend::Backend;
@@ -88,6 +90,11 @@ impl Demand {
         (now as u64, wanted.max(lowest) as u64)
     }
 
+    /// The most copies that any volume asks for.
+    pub fn most_copies(&self) -> u64 {
+        self.schemes.keys().map(|scheme| scheme.as_copies().width()).max().unwrap_or(0) as u64
+    }
+
     /// The groups whose state matters to files. `disks` are the disks that are not retired.
     pub fn relevant(&self, groups: &[Group], disks: &[DiskReport]) -> Vec<Group> {
         let disks: BTreeSet<&[u8; 16]> = disks.iter().map(|disk| disk.uuid.as_bytes()).collect();
@@ -116,8 +123,50 @@ fn strict_node(volume: &VolumeInfo) -> Option<&str> {
     volume.options.node().filter(|_| volume.options.locality() == VolumeLocality::Strict)
 }
 
+/// The state and its reasons, given the [relevant](Demand::relevant) groups. Also sets `data.at_risk`.
+///
+/// Strict volumes are meant to fail with their node, so that is only a warning as long as any disk works.
+pub(super) fn judge(
+    data: &mut DataReport,
+    mut groups: Vec<Group>,
+    disks: &[DiskReport],
+    colocated: u64,
+    read_only: Option<String>,
+) -> (UpState, Vec<Problem>) {
+    let warning = at_risk(data, &groups, colocated);
+    data.at_risk = warning.is_some();
+    let has_disk = disks.iter().any(|disk| matches!(disk.state, DiskState::Ok | DiskState::Filling));
+    let is_cut_off = |group: &mut Group| has_disk && group.place.is_pinned && group.copies_held() == 0;
+    let cut_off: Vec<Group> = groups.extract_if(.., is_cut_off).collect();
+    let warning = match (cut_off.is_empty(), groups.is_empty()) {
+        (true, _) => warning,
+        (false, true) => None,
+        (false, false) => at_risk(data, &groups, colocated),
+    };
+    let (state, problem) = match read_only {
+        _ if groups.iter().any(|group| group.copies_held() == 0) => {
+            return (UpState::Failed, vec![Problem::new(Code::DataUnavailable, no_copy(disks))]);
+        }
+        Some(why) => (UpState::ReadOnly, Some(Problem::new(Code::MetadataReadOnly, why))),
+        None => (UpState::Ready, warning.map(|why| Problem::new(Code::DataAtRisk, why))),
+    };
+    (state, problem.into_iter().chain(strict_volumes_away(&cut_off)).collect())
+}
+
+/// The warning about pinned groups that cannot be read.
+fn strict_volumes_away(groups: &[Group]) -> Option<Problem> {
+    let nodes: BTreeSet<&str> =
+        groups.iter().flat_map(|group| &group.place.nodes).map(|node| &**node).collect();
+    let on_nodes = if nodes.is_empty() { String::new() } else { format!(" on {}", listed(nodes)) };
+    let message = format!(
+        "the volumes with strict locality{on_nodes} are unavailable; bring their disks back, or if those are lost for good, \
+         delete and purge these volumes"
+    );
+    (!groups.is_empty()).then(|| Problem::new(Code::DataUnavailable, message))
+}
+
 /// Why some files have no reachable copy, and the way out.
-pub(super) fn no_copy(disks: &[DiskReport]) -> String {
+fn no_copy(disks: &[DiskReport]) -> String {
     let failed =
         disks.iter().find(|disk| disk.state == DiskState::Failed && !disk.path.as_os_str().is_empty());
     let what = match failed {
@@ -131,7 +180,7 @@ pub(super) fn no_copy(disks: &[DiskReport]) -> String {
 }
 
 /// The warning about missing copies, or about the `colocated` groups that have two copies on one node.
-pub(super) fn at_risk(data: &DataReport, groups: &[Group], colocated: u64) -> Option<String> {
+fn at_risk(data: &DataReport, groups: &[Group], colocated: u64) -> Option<String> {
     let lacking = groups.iter().filter(|group| group.held() < group.slots.len());
     let worst = lacking.map(|group| (group.copies_held(), group.redundancy(), group.held())).min();
     let none = (0, Redundancy::of_group(data.copies as usize, 1), 0);
@@ -176,7 +225,7 @@ mod tests {
     use types::{Epoch, GroupId, Ino, Redundancy, VolumeId, VolumeOptions};
     use uuid::Uuid;
 
-    use super::{Demand, VolumeInfo, at_risk};
+    use super::{Code, Demand, UpState, VolumeInfo, at_risk, judge};
 
     /// A group on the disks 0 to `width - 1`, of which `held` are reachable.
     fn group(id: u32, width: usize, held: usize) -> Group {
@@ -254,6 +303,34 @@ mod tests {
         };
         assert_eq!(relevant(&[VolumeId(2)]), [1, 2], "a clone shares the data");
         assert_eq!(relevant(&[]), [1]);
+    }
+
+    #[test]
+    fn the_node_of_a_strict_volume_does_not_fail_the_cluster() {
+        let mut pinned = group(1, 1, 0);
+        (pinned.place.is_pinned, pinned.place.nodes) = (true, vec!["off".into()]);
+        let judged = |shared: Option<Group>, state: &str| {
+            let disk = serde_json::json!({
+                "uuid": Uuid::nil(), "path": "", "state": state, "data_bytes": 1, "free_bytes": 1, "withheld_bytes": 0,
+                "fragments": 0, "checkpoints": 0,
+            });
+            let disks = [serde_json::from_value(disk).expect("a disk")];
+            let mut data = DataReport { copies: 1, ..DataReport::default() };
+            let (state, problems) =
+                judge(&mut data, shared.into_iter().chain([pinned.clone()]).collect(), &disks, 0, None);
+            assert!(data.at_risk && problems.last().is_some_and(|last| last.code == Code::DataUnavailable));
+            let names_node = problems.iter().any(|problem| problem.message.contains("locality on off"));
+            (state, problems.len(), names_node)
+        };
+        assert_eq!(judged(None, "ok"), (UpState::Ready, 1, true));
+        assert_eq!(judged(Some(group(2, 3, 3)), "ok"), (UpState::Ready, 1, true));
+        assert_eq!(
+            judged(Some(group(2, 3, 2)), "ok"),
+            (UpState::Ready, 2, true),
+            "other data is at risk too"
+        );
+        assert_eq!(judged(Some(group(2, 3, 0)), "ok"), (UpState::Failed, 1, false));
+        assert_eq!(judged(None, "away"), (UpState::Failed, 1, false), "no disk works");
     }
 
     #[test]

@@ -56,7 +56,7 @@ use crate::cluster::metadata::Topology;
 use crate::cluster::metadata_volumes::ReplicaVolumes;
 use crate::cluster::nodes::NodeState;
 use crate::cluster::observe::{Availability, Rollout};
-pub use crate::cluster::report::Report;
+pub use crate::cluster::report::{FreeSpace, Report};
 use crate::cluster::status::{Blocked, Observed};
 pub use crate::cluster::{
     advice::next_action,

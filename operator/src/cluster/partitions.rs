@@ -82,7 +82,7 @@ fn to_request(
     if requested < accepted {
         return Ok(Some(requested));
     }
-    let is_healthy = report.state == UpState::Ready
+    let is_healthy = (report.state == UpState::Ready || report.lacks_only_single_copies())
         && group.replicas.len() == group.wanted
         && group.replicas.iter().all(Replica::is_dependable);
     Ok((requested > accepted && is_healthy && is_rolled_out).then_some(requested))

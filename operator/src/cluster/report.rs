@@ -4,13 +4,14 @@
 //! [`status::Report`], which has many required fields that the operator does not use. A report that fails to parse
 //! stalls a rollout, so the operator must not depend on those fields being present in other releases.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use serde::Deserialize;
 use status::admin::{JobReport, NodeReport};
 use status::partitions::PartitionsReport;
 use status::problem::Problem;
 use status::{DiskState, ReplicaReport, UpState};
+use types::DeviceClass;
 use uuid::Uuid;
 
 /// A subset of [`status::Report`].
@@ -77,6 +78,10 @@ pub struct Metadata {
 #[derive(Clone, PartialEq, Default, Debug, Deserialize)]
 #[serde(default)]
 pub struct Data {
+    /// The copies that the worst-off data should have.
+    pub copies: u64,
+    /// The copies that it has.
+    pub copies_now: u64,
     /// Some data is under-replicated.
     pub at_risk: bool,
     /// The number of placement group slots that are being rebuilt.
@@ -99,6 +104,8 @@ impl Data {
 pub struct Disk {
     /// The disk's node.
     pub node: Option<String>,
+    /// Its device class.
+    pub class: Option<String>,
     /// The disk's health.
     pub state: Option<DiskState>,
     /// The capacity for data.
@@ -115,15 +122,36 @@ impl Disk {
 }
 
 impl Report {
-    /// The free bytes of each node that has a disk whose usage is known.
-    pub fn free_by_node(&self) -> HashMap<String, u64> {
-        let mut free: HashMap<String, u64> = HashMap::new();
+    /// Whether the state is `failed` only because of volumes with one copy, whose owners have accepted that they fail with a disk.
+    pub fn lacks_only_single_copies(&self) -> bool {
+        self.state == UpState::Failed && (self.data.copies_now, self.data.copies) == (0, 1)
+    }
+
+    /// The free space of the disks whose usage is known.
+    pub fn free_space(&self) -> FreeSpace {
+        let mut free = FreeSpace::default();
         for disk in self.disks.iter().filter(|disk| disk.is_measured()) {
-            if let Some(node) = &disk.node {
-                *free.entry(node.clone()).or_default() += disk.free_bytes;
+            let class = disk.class.as_deref().and_then(DeviceClass::parse);
+            for node in [None].into_iter().chain(disk.node.clone().map(Some)) {
+                *free.0.entry(node).or_default().entry(class).or_default() += disk.free_bytes;
             }
         }
         free
+    }
+}
+
+/// Raw free bytes, before replication, by node and class. The node `None` stands for the whole cluster.
+#[derive(Default, Debug)]
+pub struct FreeSpace(HashMap<Option<String>, BTreeMap<Option<DeviceClass>, u64>>);
+
+impl FreeSpace {
+    /// The free bytes of a node or of all nodes, on disks of these classes or else on all. `None` if they are unknown.
+    pub fn of(&self, node: Option<&str>, classes: &[DeviceClass]) -> Option<u64> {
+        let is_used = |class: Option<DeviceClass>| {
+            classes.is_empty() || class.is_some_and(|class| classes.contains(&class))
+        };
+        let by_class = self.0.get(&node.map(str::to_owned))?;
+        Some(by_class.iter().filter(|(class, _)| is_used(**class)).map(|(_, bytes)| bytes).sum())
     }
 }
 
@@ -137,13 +165,21 @@ mod tests {
     use super::{Data, Disk, Placement, Report};
 
     #[test]
-    fn free_space_is_added_up_by_node() {
-        let disk =
-            |node: &str, state: &str, free: u64| json!({"node": node, "state": state, "free_bytes": free});
-        let disks = [disk("a", "ok", 1), disk("a", "ok", 2), disk("b", "ok", 0), disk("c", "away", 0)];
+    fn free_space_is_added_up_by_node_and_class() {
+        use types::DeviceClass::{Hdd, Nvme, Ssd};
+        let disk = |node: &str, class: &str, state: &str, free: u64| json!({"node": node, "class": class, "state": state, "free_bytes": free});
+        let disks = [
+            disk("a", "ssd", "ok", 1),
+            disk("a", "hdd", "ok", 2),
+            disk("b", "ssd", "ok", 4),
+            disk("c", "ssd", "away", 0),
+        ];
         let report = json!({"version": "0", "state": "ready", "disks": disks});
-        let free = serde_json::from_value::<Report>(report).expect("a report").free_by_node();
-        assert_eq!(["a", "b", "c"].map(|node| free.get(node).copied()), [Some(3), Some(0), None]);
+        let free = serde_json::from_value::<Report>(report).expect("a report").free_space();
+        assert_eq!(["a", "b", "c"].map(|node| free.of(Some(node), &[])), [Some(3), Some(4), None]);
+        let classes: [&[_]; 4] = [&[], &[Ssd], &[Ssd, Hdd], &[Nvme]];
+        assert_eq!(classes.map(|classes| free.of(None, classes)), [7, 5, 7, 0].map(Some));
+        assert_eq!(free.of(Some("a"), &[Hdd]), Some(2));
     }
 
     #[test]
@@ -160,10 +196,19 @@ mod tests {
 
     #[test]
     fn the_subsets_use_the_field_names_of_the_full_report() {
-        let data =
-            DataReport { at_risk: true, slots_filling: 3, groups_on_last_copy: 2, ..DataReport::default() };
+        let data = DataReport {
+            copies: 5,
+            copies_now: 4,
+            at_risk: true,
+            slots_filling: 3,
+            groups_on_last_copy: 2,
+            ..DataReport::default()
+        };
         let read: Data = serde_json::from_value(json!(data)).expect("data");
-        assert_eq!(read, Data { at_risk: true, slots_filling: 3, groups_on_last_copy: 2 });
+        assert_eq!(
+            read,
+            Data { copies: 5, copies_now: 4, at_risk: true, slots_filling: 3, groups_on_last_copy: 2 }
+        );
         let (jobs, draining_disks, drained_disks) =
             (vec![crate::progress::tests::job()], vec![Uuid::nil()], vec![Uuid::max()]);
         let expected = Placement {
@@ -179,7 +224,7 @@ mod tests {
             node: Some("a".into()),
             path: "/dev/sdb".into(),
             device: None,
-            class: None,
+            class: Some("ssd".into()),
             state: DiskState::Filling,
             data_bytes: 9,
             free_bytes: 4,
@@ -188,7 +233,16 @@ mod tests {
             checkpoints: 0,
         };
         let read: Disk = serde_json::from_value(json!(disk)).expect("a disk");
-        assert_eq!(read, Disk { node: disk.node, state: Some(disk.state), data_bytes: 9, free_bytes: 4 });
+        assert_eq!(
+            read,
+            Disk {
+                node: disk.node,
+                class: disk.class,
+                state: Some(disk.state),
+                data_bytes: 9,
+                free_bytes: 4
+            }
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_api::{Cluster, ClusterPhase, ClusterStatus};
+use status::stretch::Stretch;
 use status::{DiskState, UpState};
 use types::ByteSize;
 use uuid::Uuid;
@@ -82,9 +83,16 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
     };
     let (here, all) = nodes(observed);
     let mut conditions = before.conditions;
+    let redundancy = redundancy(cluster, observed, all).or(before.redundancy);
+    // A claim that has chosen one copy does not decide whether the cluster is ready for the others.
+    let has_more_copies =
+        here > 0 && redundancy.as_deref().and_then(types::copies).is_some_and(|copies| copies > 1);
+    let serves = |report: &Report| {
+        report.state != UpState::Failed || (has_more_copies && report.lacks_only_single_copies())
+    };
     let is_ready =
         matches!(assessment.phase, ClusterPhase::Ready | ClusterPhase::Degraded | ClusterPhase::Updating)
-            && observed.report.as_ref().is_some_and(|report| report.state != UpState::Failed);
+            && observed.report.as_ref().is_some_and(serves);
     let drains = match &observed.maintenance.drains {
         Some(drains) => drains.clone(),
         None if observed.erasing.is_some() => Vec::new(),
@@ -131,7 +139,7 @@ pub fn of(cluster: &Cluster, observed: &Observed) -> ClusterStatus {
         next_action: assessment.next,
         cluster_id: observed.id.map(|id| id.to_string()).or(before.cluster_id),
         version: observed.report.as_ref().map(|report| report.version.clone()).or(before.version),
-        redundancy: redundancy(cluster, observed, all).or(before.redundancy),
+        redundancy,
         metadata: quorum::summary(&observed.group).or(before.metadata),
         metadata_replicas: match quorum::replicas(cluster, &observed.group) {
             none if none.is_empty() => before.metadata_replicas,
@@ -205,10 +213,13 @@ fn redundancy(cluster: &Cluster, observed: &Observed, nodes: usize) -> Option<St
     if let Some(asked) = &cluster.spec.redundancy {
         return Some(asked.clone());
     }
+    let stretched = format!("replica:{}", Stretch::COPIES);
     if cluster.spec.stretch.is_some() {
-        return Some(format!("replica:{}", ::status::stretch::Stretch::COPIES));
+        return Some(stretched);
     }
     let decided = cluster.status.as_ref().and_then(|status| status.redundancy.clone());
+    // After stretch mode, one data center may be all that is left.
+    let decided = decided.filter(|decided| *decided != stretched || nodes >= Stretch::COPIES.into());
     let computed = (nodes > 0).then(|| format!("replica:{}", nodes.min(COPIES_DEFAULT_MAX)));
     if observed.has_volumes { decided.or(computed) } else { computed.or(decided) }
 }

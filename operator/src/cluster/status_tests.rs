@@ -54,6 +54,7 @@ fn group(nodes: &[&str]) -> Group {
 fn serving() -> Observed {
     let disk = |node: &str| Disk {
         node: Some(node.into()),
+        class: None,
         state: Some(DiskState::Ok),
         data_bytes: 10 << 30,
         free_bytes: 9 << 30,
@@ -374,6 +375,35 @@ fn a_cluster_with_unavailable_data_is_not_ready() {
     };
     assert_eq!(with(UpState::Failed), "False DataUnavailable");
     assert_eq!(with(UpState::ReadOnly), "True NotReady");
+}
+
+#[test]
+fn an_unavailable_volume_with_one_copy_leaves_the_cluster_ready_unless_that_is_the_default() {
+    let with = |copies, default: Option<&str>| {
+        let (mut cluster, mut observed) = (cluster(), serving());
+        cluster.spec.redundancy = default.map(str::to_owned);
+        let report = observed.report.as_mut().expect("a report");
+        (report.state, report.data.copies) = (UpState::Failed, copies);
+        let status = of(&cluster, &observed);
+        assert_eq!(
+            (status.phase, status.conditions[0].reason.as_str()),
+            (ClusterPhase::Degraded, "DataUnavailable")
+        );
+        status.conditions[0].status.clone()
+    };
+    assert_eq!([with(1, None), with(3, None), with(1, Some("replica:1"))], ["True", "False", "False"]);
+}
+
+#[test]
+fn the_default_of_stretch_mode_outlasts_it_only_with_enough_nodes() {
+    let after_stretch = |nodes| {
+        let (mut cluster, mut observed) = (cluster(), serving());
+        cluster.status =
+            Some(ClusterStatus { redundancy: Some("replica:4".into()), ..ClusterStatus::default() });
+        (observed.has_volumes, observed.rollouts[1]) = (true, set("hf-agent", nodes, nodes));
+        of(&cluster, &observed).redundancy.expect("a default")
+    };
+    assert_eq!([0, 2, 4].map(after_stretch), ["replica:4", "replica:2", "replica:4"]);
 }
 
 #[test]

@@ -61,13 +61,18 @@ pub async fn outdated(
     settled.retain(|volume| {
         let found = volume.status.as_ref().zip(volume.number().and_then(|id| by_id.get(&id)));
         !found.is_some_and(|(status, actual)| {
-            is_current(volume, status, actual, service.free_bytes(status.strict_node()))
+            is_current(
+                volume,
+                status,
+                actual,
+                service.free_bytes(status.strict_node(), &super::device_classes(volume)),
+            )
         })
     });
     Ok(settled)
 }
 
-/// `free` is the raw free space of all disks or of a strict volume's node, or `u64::MAX` if that is unknown.
+/// `free` is the raw free space of the disks that the volume may use, or `u64::MAX` if that is unknown.
 fn is_current(volume: &Volume, status: &VolumeStatus, actual: &Actual, free: u64) -> bool {
     let Actual { details: Details { limit_bytes, used_bytes, .. }, policy } = actual;
     // Only the verdict counts. The free space in the warning changes with every write to any volume.

@@ -179,3 +179,19 @@ fn a_volume_of_the_other_mode_is_adopted_only_if_the_spec_names_none() {
         assert_eq!(checked.is_ok(), is_accepted, "{field:?}, {is_block}");
     }
 }
+
+#[test]
+fn capacity_is_compared_with_the_classes_that_take_new_data() {
+    use types::DeviceClass::{Hdd, Nvme, Ssd};
+    let classes = |mut spec: serde_json::Value, status: serde_json::Value| {
+        spec["capacity"] = json!("1Gi");
+        let volume = serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": status}));
+        super::device_classes(&volume.expect("a Volume"))
+    };
+    assert_eq!(classes(json!({"deviceClass": "nvme"}), json!(null)), [Nvme]);
+    assert_eq!(classes(json!({}), json!({"deviceClass": "ssd", "coldDeviceClass": "hdd"})), [Ssd, Hdd]);
+    assert_eq!(
+        classes(json!({"deviceClass": "nvme"}), json!({"deviceClass": "any", "coldDeviceClass": "hdd"})),
+        []
+    );
+}

@@ -16,7 +16,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use status::admin::{AdminAnswer, AdminCall};
 use status::quota::{Page, QuotaRequest};
-use status::{LockReport, Report, SessionReport, UpState};
+use status::{LockReport, Report, SessionReport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
@@ -252,7 +252,7 @@ pub async fn answer(call: Call, pages: &dyn StatusSource, admin: bool) -> Reply 
         (&Method::GET, HEALTHZ) => (StatusCode::OK, text, "ok\n".to_string()),
         (&Method::GET, READYZ) => match pages.gather().await.map(|live| live.report) {
             None => stopping,
-            Some(report) if report.state == UpState::Ready => (StatusCode::OK, text, "ready\n".to_string()),
+            Some(report) if report.is_serving() => (StatusCode::OK, text, "ready\n".to_string()),
             Some(report) => {
                 let why = report.why.unwrap_or_else(|| report.state.to_string());
                 (StatusCode::SERVICE_UNAVAILABLE, text, format!("{why}\n"))
@@ -347,11 +347,12 @@ pub const QUOTAS_ELSEWHERE: &str = "this process does not manage quotas; use the
 #[cfg(test)]
 mod tests {
     use super::{
-        Page, QuotaRequest, Report, StatusSnapshot, StatusSource, Streamed, UpState, bind_admin, serve_admin,
+        Page, QuotaRequest, Report, StatusSnapshot, StatusSource, Streamed, bind_admin, serve_admin,
     };
     use crate::admin_client::{self, is_served};
     use crate::fixtures::{blank_report, job};
     use crate::stream::streamed;
+    use status::UpState;
     use status::admin::{AdminAnswer, AdminCall, AdminRequest, JobReport, JobState};
     use status::quota::What;
     use std::future::Future;

@@ -307,6 +307,9 @@ pub struct DataReport {
     /// How many copies the files of `copies_now` should have. While none is missing, that is the lowest redundancy of any volume
     /// with data; on a client, of any mounted volume.
     pub copies: u64,
+    /// The highest redundancy of any volume; on a client, of any mounted volume. Releases 0.1 and 0.2 do not report it.
+    #[serde(default)]
+    pub copies_max: u64,
     /// How many every file has at least.
     pub copies_now: u64,
     /// Some files have fewer copies than they should, or two copies on one node. Only the metadata leader knows the
@@ -474,6 +477,15 @@ pub struct ReplicaReport {
 }
 
 impl Report {
+    /// Whether the process does its work. The metadata leader of a cluster does so even if volumes with one copy are unavailable:
+    /// their owners have accepted that, and a leader that is not ready would hold up every update and drain.
+    pub fn is_serving(&self) -> bool {
+        let leads_cluster = self.placement.as_ref().is_some_and(|placement| !placement.nodes.is_empty());
+        let lacks_only_single_copies = (self.data.copies_now, self.data.copies) == (0, 1);
+        self.state == UpState::Ready
+            || (self.state == UpState::Failed && leads_cluster && lacks_only_single_copies)
+    }
+
     /// Appends problems, to both `problems` and `why`.
     pub fn with_problems(mut self, more: impl IntoIterator<Item = Problem>) -> Report {
         self.problems.extend(more);

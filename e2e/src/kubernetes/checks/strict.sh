@@ -48,6 +48,7 @@ only_these_fail() {
     await were_told VolumeUnavailable "$1"
     echo "the claims of $1 were told after $((SECONDS - began)) s"
     for pod in $(members_on "$1"); do has_health "$pod" Unavailable; done
+    await has clusters.holdfast.io/holdfast '.status.conditions[?(@.type=="Ready")].status' True
     for pod in $(grep --invert-match " $1\$" members | cut -d ' ' -f 1); do
         is_intact "$pod"
         fill "$pod" 8
@@ -60,11 +61,14 @@ runs_beside_new_data() { [ "$(node_of "$1")" != "$2" ] && fill "$1" 8 && lies_on
 replace_members() {
     local node=$1
     manual 'Replace a lost member' '[12]'
+    await were_told VolumeLost "$node"
+    for pod in $(members_on "$node"); do has_health "$pod" Lost; done
     for pod in $(members_on "$node"); do
         claim=data-$pod
         manual 'Replace a lost member' 3
         await runs_beside_new_data "$pod" "$node"
     done
     were_told VolumeUnavailable "$node"
-    [ -z "$(told VolumeDegraded)$(told VolumeLost)" ]
+    were_told VolumeLost "$node"
+    [ -z "$(told VolumeDegraded)" ]
 }

@@ -77,6 +77,25 @@ fn follows(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.read_anew(2, &[file])
 }
 
+/// The cluster stays ready while the node of a strict volume is off, and the volume recovers with it.
+fn outlives_a_reboot(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let is = |cluster: &Cluster, condition: &str| {
+        cluster.eventually(|| {
+            let (status, policy): (Value, Value) =
+                (cluster.json("status")?, cluster.json("policy get db-3")?);
+            let is_named =
+                status["why"].as_str().is_some_and(|why| why.contains("strict locality on node-3"));
+            ensure!(status["state"] == "ready" && is_named == (condition != "healthy"), "{}", status["why"]);
+            ensure!(policy["stored"]["condition"] == condition, "db-3 is not {condition}: {policy}");
+            Ok(())
+        })
+    };
+    cluster.lab.stop(&target("agent-3")?)?;
+    is(cluster, "unavailable")?;
+    cluster.lab.restart(&target("agent-3")?)?;
+    is(cluster, "healthy")
+}
+
 fn loses_a_node(cluster: &mut Cluster) -> anyhow::Result<()> {
     let file = |volume| Marked { volume, path: "file", len: 8 * MIB };
     let mut homes = Vec::new();
@@ -90,6 +109,7 @@ fn loses_a_node(cluster: &mut Cluster) -> anyhow::Result<()> {
     // A drain neither waits for a strict volume nor moves it.
     cluster.ask("node drain node-1 --wait")?;
     cluster.ask("node undrain node-1")?;
+    outlives_a_reboot(cluster)?;
     NARROW.iter().try_for_each(|volume| cluster.create(volume, "--redundancy replica:1"))?;
     cluster.mount(1, &NARROW)?;
     NARROW.into_iter().try_for_each(|volume| cluster.write(1, file(volume)))?;
@@ -126,6 +146,8 @@ fn loses_a_node(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.write(1, Marked { path: "later", ..file(STRICT[0]) })?;
     cluster.unmount(1)?;
 
+    cluster.eventually(|| cluster.ask("node remove node-3"))?;
+    says(cluster, "lost")?;
     cluster.eventually(|| cluster.ask(&format!("disk fail {disk} --accept-data-loss")))?;
     says(cluster, "lost")?;
     cluster.ask("node drain node-2 --wait")?;

@@ -47,7 +47,9 @@ fn remedy(facts: &Facts<'_>, disk: &DiskReport) -> (String, String) {
 pub(super) fn copies(facts: &Facts<'_>, found: &mut Vec<Draft>) {
     let Some(report) = facts.leader() else { return };
     let data = &report.data;
-    let is_lost = report.state == UpState::Failed && data.copies_now == 0;
+    // The node of a strict volume leaves the state as it is.
+    let is_named = report.problems.iter().any(|problem| problem.code == Code::DataUnavailable);
+    let is_lost = (report.state == UpState::Failed || is_named) && data.copies_now == 0;
     let placement = report.placement.clone().unwrap_or_default();
     let unavailable = || report.disks.iter().filter(is_unavailable);
     if !is_lost && data.slots_absent + data.slots_filling == 0 && unavailable().next().is_none() {
