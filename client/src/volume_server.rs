@@ -154,7 +154,9 @@ async fn attach(
     if let Some(one) = mounts.of(volume) {
         released(&mounts, &one, END_WITHIN).await?;
     }
-    let passthrough = info.options.is_read_only && !info.options.is_encrypted() && mounts.has_file_cache();
+    // A disk is sparse and stays open, so a copy in the file cache would be large and never be used.
+    let is_cacheable = !info.options.is_encrypted() && !info.options.is_block();
+    let passthrough = info.options.is_read_only && is_cacheable && mounts.has_file_cache();
     let begun = tokio::task::spawn_blocking(move || {
         let features = fuse_mount::Features { is_shared, passthrough };
         let agreed = fuse_mount::shake_hands_as(std::os::fd::AsFd::as_fd(&device), features)?;
