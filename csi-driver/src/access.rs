@@ -5,19 +5,18 @@ use std::collections::HashMap;
 use rustix::fs::Gid;
 use rustix::mount::MountAttrFlags;
 use tonic::Status;
-use volume_api::SHARED;
+use volume_api::{READ_ONLY, SHARED};
 
 use crate::proto::csi::VolumeCapability;
 use crate::proto::csi::volume_capability::access_mode::Mode;
 use crate::proto::csi::volume_capability::{AccessType, MountVolume};
 
-const BLOCK: &str = "Holdfast does not support block volumes; remove volumeMode: Block from the claim, and use volumeMounts \
-    instead of volumeDevices";
-
-/// The options of a volume's mount in a pod.
+/// How a pod gets a volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Access {
-    /// As mount_setattr(2) takes them.
+    /// `volumeMode: Block`.
+    pub is_block: bool,
+    /// As mount_setattr(2) takes them. A block volume can only be read-only.
     pub attributes: MountAttrFlags,
     /// `ReadWriteOncePod`: no second pod may have the volume.
     pub is_alone: bool,
@@ -33,17 +32,35 @@ impl Access {
     /// INVALID_ARGUMENT, with what to change.
     pub fn parse(capability: Option<&VolumeCapability>) -> Result<Access, Status> {
         let (mode, mount) = parts(capability)?;
-        let mut attributes = attributes(mount)?;
+        let mut attributes = mount.map_or(Ok(MountAttrFlags::empty()), attributes)?;
         if mode == Mode::SingleNodeReaderOnly {
             attributes |= MountAttrFlags::MOUNT_ATTR_RDONLY;
         }
-        let group = match mount.volume_mount_group.as_str() {
+        let group = match mount.map_or("", |mount| &mount.volume_mount_group) {
             "" => None,
             number => Some(Gid::from_raw(number.parse().map_err(|_| {
                 Status::invalid_argument(format!("volume_mount_group {number:?} is not a numeric group ID"))
             })?)),
         };
-        Ok(Access { attributes, is_alone: mode == Mode::SingleNodeSingleWriter, group })
+        Ok(Access {
+            is_block: mount.is_none(),
+            attributes,
+            is_alone: mode == Mode::SingleNodeSingleWriter,
+            group,
+        })
+    }
+
+    /// Makes the access read-only if the pod asks for that, or if the PersistentVolume is a read-only clone.
+    pub fn restricted(mut self, is_read_only: bool, context: &HashMap<String, String>) -> Access {
+        if is_read_only || context.get(READ_ONLY).is_some_and(|is| is == "true") {
+            self.attributes |= MountAttrFlags::MOUNT_ATTR_RDONLY;
+        }
+        self
+    }
+
+    /// Whether the pod may only read.
+    pub fn is_read_only(self) -> bool {
+        self.attributes.contains(MountAttrFlags::MOUNT_ATTR_RDONLY)
     }
 
     /// Checks all capabilities that a volume is to have, and returns their access modes.
@@ -54,9 +71,36 @@ impl Access {
         if capabilities.is_empty() {
             return Err(Status::invalid_argument("volume_capabilities is required"));
         }
+        if capabilities.iter().any(|one| is_block(one) != asks_for_block(capabilities)) {
+            return Err(Status::invalid_argument("volume_capabilities must be all block or all mount"));
+        }
         let check = |one| Access::parse(Some(one)).and_then(|_| Ok(parts(Some(one))?.0));
         capabilities.iter().map(check).collect()
     }
+}
+
+/// Whether the capabilities are those of a block volume.
+pub fn asks_for_block(capabilities: &[VolumeCapability]) -> bool {
+    capabilities.first().is_some_and(is_block)
+}
+
+fn is_block(capability: &VolumeCapability) -> bool {
+    matches!(capability.access_type, Some(AccessType::Block(_)))
+}
+
+/// The `volumeMode` of a claim.
+pub fn volume_mode(is_block: bool) -> &'static str {
+    if is_block { "Block" } else { "Filesystem" }
+}
+
+/// Says that a volume does not have the requested mode, and what to do.
+pub fn wrong_mode(volume: &volume_api::Volume) -> String {
+    format!(
+        "volume {} is a {} volume; set volumeMode: {} in its PersistentVolume and its claim",
+        volume.name,
+        types::block::mode(volume.is_block),
+        volume_mode(volume.is_block)
+    )
 }
 
 /// Whether a volume that has this mode among others may be mounted on several nodes at once. With ReadOnlyMany alone too, or
@@ -95,12 +139,13 @@ pub fn is_shared(
     }
 }
 
-fn parts(capability: Option<&VolumeCapability>) -> Result<(Mode, &MountVolume), Status> {
+/// The access mode, and the mount options unless it is a block volume.
+fn parts(capability: Option<&VolumeCapability>) -> Result<(Mode, Option<&MountVolume>), Status> {
     let missing = |what: &str| Status::invalid_argument(format!("{what} is required"));
     let capability = capability.ok_or_else(|| missing("volume_capability"))?;
     let mount = match &capability.access_type {
-        Some(AccessType::Mount(mount)) => mount,
-        Some(AccessType::Block(_)) => return Err(Status::invalid_argument(BLOCK)),
+        Some(AccessType::Mount(mount)) => Some(mount),
+        Some(AccessType::Block(_)) => None,
         None => return Err(missing("access_type")),
     };
     let mode = capability.access_mode.as_ref().and_then(|mode| Mode::try_from(mode.mode).ok());

@@ -18,6 +18,11 @@ pub fn mounted(mode: Mode, flags: &[&str]) -> VolumeCapability {
     }
 }
 
+/// The capability of a claim with `volumeMode: Block`.
+pub fn block(mode: Mode) -> VolumeCapability {
+    VolumeCapability { access_type: Some(AccessType::Block(BlockVolume {})), ..mounted(mode, &[]) }
+}
+
 #[test]
 fn options_become_attributes_and_the_last_one_counts() {
     let of = |flags: &[&str]| {
@@ -97,12 +102,11 @@ fn the_persistent_volume_says_whether_a_mount_is_shared_and_not_its_first_mode()
 }
 
 #[test]
-fn what_is_no_mount_is_refused() {
+fn an_invalid_capability_is_refused() {
     let good = mounted(Mode::SingleNodeWriter, &[]);
     let typed = |access_type| VolumeCapability { access_type, ..good.clone() };
     let mount = |mount| typed(Some(AccessType::Mount(mount)));
     for (bad, sentence) in [
-        (typed(Some(AccessType::Block(BlockVolume {}))), "remove volumeMode: Block from the claim"),
         (typed(None), "access_type is required"),
         (VolumeCapability { access_mode: None, ..good.clone() }, "a known access_mode is required"),
         (

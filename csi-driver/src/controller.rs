@@ -8,7 +8,7 @@ use types::{ByteSize, Consistency, VolumeLocality};
 use uuid::Uuid;
 use volume_api::{Answer, READ_ONLY, Request as VolumeRequest, SHARED, Settings};
 
-use crate::access::{Access, is_of_many_nodes, name_of};
+use crate::access::{Access, asks_for_block, is_of_many_nodes, name_of, volume_mode, wrong_mode};
 use crate::engine::{Engine, PATIENCE, unexpected};
 use crate::handle::Handle;
 use crate::proto::csi::controller_server::Controller;
@@ -85,9 +85,12 @@ impl Controller for Volumes {
             Access::check_all(&[])?;
         }
         let engine = self.engine.clone();
-        blocking(move || engine.find(handle)).await?;
+        let volume = blocking(move || engine.find(handle)).await?;
         let is_shared = request.volume_context.get(SHARED).is_some_and(|shared| shared == "true");
         let checked = Access::check_all(&request.volume_capabilities).and_then(|modes| {
+            if volume.is_block != asks_for_block(&request.volume_capabilities) {
+                return Err(Status::invalid_argument(wrong_mode(&volume)));
+            }
             match modes.into_iter().find(|mode| is_of_many_nodes(*mode) && !is_shared) {
                 Some(mode) => Err(Status::invalid_argument(format!(
                     "the volume was created for one node at a time and does not support {}",
@@ -168,8 +171,8 @@ impl Controller for Volumes {
         }
         let size = Size::parse(request.capacity_range.as_ref())?;
         let engine = self.engine.clone();
-        let bytes = blocking(move || {
-            let now = engine.find(handle)?.bytes;
+        let (bytes, is_block) = blocking(move || {
+            let volume_api::Volume { bytes: now, is_block, .. } = engine.find(handle)?;
             if now > size.most {
                 return Err(Status::out_of_range(format!(
                     "cannot shrink volume {handle} from {} to the requested limit of {}",
@@ -178,13 +181,18 @@ impl Controller for Volumes {
                 )));
             }
             if now >= size.bytes {
-                return Ok(now); // as for a repeated request
+                return Ok((now, is_block)); // as for a repeated request
             }
-            Ok(engine.ask_volume(&VolumeRequest::Grow { volume: handle.volume, bytes: size.bytes })?.bytes)
+            let grown =
+                engine.ask_volume(&VolumeRequest::Grow { volume: handle.volume, bytes: size.bytes })?;
+            Ok((grown.bytes, is_block))
         })
         .await?;
-        let response =
-            ControllerExpandVolumeResponse { capacity_bytes: signed(bytes), node_expansion_required: false };
+        // Not for filesystems: they need none, and a node with release 0.2 could not do it.
+        let response = ControllerExpandVolumeResponse {
+            capacity_bytes: signed(bytes),
+            node_expansion_required: is_block,
+        };
         Ok(Response::new(response))
     }
 
@@ -263,6 +271,10 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
     let modes = Access::check_all(&request.volume_capabilities)?;
     let (mut options, settings) = parameters::of_volume(&request.parameters, &request.mutable_parameters)?;
     topology::choose_node(&mut options, &request, &modes)?;
+    let is_block = asks_for_block(&request.volume_capabilities);
+    if is_block {
+        options.set_block();
+    }
     let is_strict = options.locality() == VolumeLocality::Strict;
     let size = Size::parse(request.capacity_range.as_ref())?;
     let cluster = engine.cluster()?;
@@ -278,11 +290,21 @@ fn create(engine: &Engine, request: CreateVolumeRequest) -> Result<Volume, Statu
             VolumeRequest::Create { name, bytes: size.bytes, options, claim, access_modes, partition: None }
         }
         Some(source) => {
+            source.check_mode(is_block)?;
             let bytes = source.clone_size(request.capacity_range.map(|_| size))?;
             let Source { volume: source, snapshot, .. } = source;
             VolumeRequest::Clone { source, snapshot, name, bytes, options, claim, access_modes }
         }
     })?;
+    // It existed before, or an older operator ignored the option.
+    if volume.is_block != is_block {
+        return Err(Status::already_exists(format!(
+            "volume {} already exists with volumeMode {}; finish any upgrade of Holdfast, then delete the claim and \
+             create it again",
+            volume.name,
+            volume_mode(volume.is_block)
+        )));
+    }
     check_consistency(&volume, wanted)?;
     if is_strict && volume.node.is_none() {
         return Err(Status::already_exists(format!(

@@ -4,11 +4,9 @@ use tonic::{Code, Request, Status};
 use volume_api::Request as VolumeRequest;
 
 use super::Volumes;
-use crate::access::tests::mounted;
+use crate::access::tests::{block, mounted};
 use crate::fake::{CLUSTER, Fake};
 use crate::proto::csi::controller_server::Controller;
-use crate::proto::csi::volume_capability::AccessType;
-use crate::proto::csi::volume_capability::BlockVolume;
 use crate::proto::csi::volume_capability::access_mode::Mode;
 use crate::proto::csi::{
     CapacityRange, ControllerExpandVolumeRequest, ControllerGetVolumeRequest, CreateVolumeRequest,
@@ -16,6 +14,8 @@ use crate::proto::csi::{
     VolumeContentSource,
 };
 
+#[path = "block/controller_tests.rs"]
+mod block_volumes;
 #[path = "placement_tests.rs"]
 mod placement;
 #[path = "snapshot_tests.rs"]
@@ -155,10 +155,7 @@ async fn what_cannot_be_made_is_refused_in_words_and_nothing_is_made() {
         parameters: [("redundancy".to_string(), redundancy.to_string())].into(),
         ..good("a")
     };
-    let block = VolumeCapability {
-        access_type: Some(AccessType::Block(BlockVolume {})),
-        ..mounted(Mode::SingleNodeWriter, &[])
-    };
+    let mixed = vec![block(Mode::SingleNodeWriter), mounted(Mode::SingleNodeWriter, &[])];
     for (bad, code, sentence) in [
         (good(""), Code::InvalidArgument, "name is required"),
         (
@@ -166,7 +163,16 @@ async fn what_cannot_be_made_is_refused_in_words_and_nothing_is_made() {
             Code::InvalidArgument,
             "volume_capabilities is required",
         ),
-        (with(block), Code::InvalidArgument, "remove volumeMode: Block from the claim"),
+        (
+            CreateVolumeRequest { volume_capabilities: mixed, ..good("a") },
+            Code::InvalidArgument,
+            "all block or all mount",
+        ),
+        (
+            CreateVolumeRequest { parameters: [("block".into(), "true".into())].into(), ..good("a") },
+            Code::InvalidArgument,
+            "set volumeMode: Block in the claim",
+        ),
         (with(mounted(Mode::SingleNodeWriter, &["sync"])), Code::InvalidArgument, "\"sync\""),
         (sized(range(0)), Code::InvalidArgument, "size must not be 0"),
         (sized(range(-5)), Code::InvalidArgument, "capacity -5 is out of range"),

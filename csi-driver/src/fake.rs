@@ -1,4 +1,4 @@
-//! A fake engine for tests: volumes are rows in memory, and the requests of mounts are not answered.
+//! A fake engine for tests: volumes are rows in memory, and only the mounts of block volumes get answers.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
@@ -12,6 +12,7 @@ use types::VolumeOptions;
 use volume_api::{Answer, ErrorCode, Handler, Refusal, Request, Snapshot, Volume};
 
 use crate::engine::Engine;
+use crate::fake_disk::{Disk, Server};
 use crate::handle::Handle;
 
 /// The id of its cluster.
@@ -28,6 +29,8 @@ pub struct State {
     pub snapshots: BTreeMap<(u32, u64), Snapshot>,
     /// The FUSE devices of attached mounts.
     pub devices: BTreeMap<u32, OwnedFd>,
+    /// The content of block volumes, and the servers of their mounts.
+    pub disks: BTreeMap<u32, (Arc<Mutex<Disk>>, Option<Server>)>,
     /// The requests that change something, in their order.
     pub requests: Vec<Request>,
     /// So many more times another node has whatever is to be attached.
@@ -80,6 +83,17 @@ impl Fake {
         Handle { cluster: CLUSTER.parse().expect("an id"), volume: volume.id }.to_string()
     }
 
+    /// Creates a block volume, and returns its handle and its content.
+    pub fn block_volume(&self, name: &str, bytes: u64) -> (String, Arc<Mutex<Disk>>) {
+        let handle = self.volume(name, bytes);
+        let id = Handle::parse(&handle).expect("a handle").volume;
+        let disk = Arc::new(Mutex::new(Disk { bytes: vec![0; bytes as usize], ..Disk::default() }));
+        let mut state = self.state();
+        known(&mut state.volumes, id).expect("created").is_block = true;
+        state.disks.insert(id, (Arc::clone(&disk), None));
+        (handle, disk)
+    }
+
     fn stall(&self, request: &Request) {
         let needs_metadata = !matches!(request, Request::Cluster | Request::Flush { .. });
         let waits = |state: &State| state.is_stopped || state.is_cut_off && needs_metadata;
@@ -95,6 +109,7 @@ impl Fake {
     pub fn lose_mounts(&self) {
         let mut state = self.state();
         state.devices.clear();
+        state.disks.values_mut().for_each(|(_, server)| *server = None);
         state.volumes.values_mut().for_each(|volume| volume.dir = None);
     }
 }
@@ -136,6 +151,7 @@ impl Handler for Fake {
             volumes,
             snapshots,
             devices,
+            disks,
             requests,
             elsewhere,
             flush_refusal,
@@ -187,6 +203,7 @@ impl Handler for Fake {
                     inodes_max: None,
                     dir: None,
                     is_fenced: false,
+                    is_block: options.is_block(),
                     consistency: options.get(VolumeOptions::CONSISTENCY),
                     // A clone is on the node of its source.
                     node: (options.locality() == types::VolumeLocality::Strict)
@@ -236,6 +253,9 @@ impl Handler for Fake {
                     .map_err(|error| Refusal::new(ErrorCode::Failed, error))?;
                 let served = known(volumes, volume)?;
                 (served.dir, served.is_fenced) = (Some(dir), false);
+                if let Some((disk, server)) = disks.get_mut(&volume) {
+                    *server = Some(Server::start(device.try_clone().expect("a copy"), Arc::clone(disk)));
+                }
                 devices.insert(volume, device);
             }
             Request::SetPolicy { volume, .. } | Request::Keys { volume, .. } => _ = known(volumes, volume)?,

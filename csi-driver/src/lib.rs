@@ -9,7 +9,8 @@
 //! | `snapshots`, `source` | the controller's snapshot calls; the source of a clone |
 //! | `handle`, `access`, `parameters`, `size`, `place` | validation of requests: handles, capabilities, class parameters, capacity ranges, paths |
 //! | `staged`, `published`, `table` | a volume's mount on the node, its bind mounts in pods, and the mount table |
-//! | `topology`, `health` | the node of a volume with strict locality; the health of a volume |
+//! | `block` | a block volume's loop devices, and their record |
+//! | `topology`, `health`, `usage` | the node of a volume with strict locality; the health and the usage of a volume |
 //! | `group` | fsGroup |
 //! | `engine`, `waiting` | the client of the engine; blocking calls, serialized per volume |
 //! | `keeping` | the standby, which holds copies of the descriptors of all mounts |
@@ -18,10 +19,13 @@
 
 mod access;
 mod authority;
+mod block;
 mod controller;
 mod engine;
 #[cfg(test)]
 mod fake;
+#[cfg(test)]
+mod fake_disk;
 mod group;
 mod group_snapshots;
 mod handle;
@@ -41,6 +45,7 @@ mod source;
 mod staged;
 mod table;
 mod topology;
+mod usage;
 mod waiting;
 
 use std::path::{Path, PathBuf};
@@ -146,6 +151,7 @@ async fn serve(run: &Path, node: Node, endpoint: Option<PathBuf>) -> anyhow::Res
     let engine = Engine::new(run);
     let mounter = Mounter::new(engine.clone(), kubelet, node.name);
     tokio::spawn(mounter.clone().clear_up());
+    tokio::spawn(mounter.clone().tidy_block_volumes());
     // Only this container sees the mounts that kubelet makes for a `subPath`.
     fuse_mount::mark_bind_mounts(fuse_mount::Watched::All);
     let driver = Server::builder()

@@ -3,29 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuse_mount::Row;
-use rustix::mount::MountAttrFlags;
 use tonic::{Request, Response, Status};
 use volume_api::{Request as VolumeRequest, Volume};
 
 use crate::access::{Access, is_shared};
+use crate::block::BlockVolume;
+use crate::controller::signed;
 use crate::engine::Engine;
 use crate::handle::Handle;
 use crate::place::{KubeletDir, KubeletPath};
 use crate::proto::csi::node_server::Node;
 use crate::proto::csi::node_service_capability::rpc::Type as RpcType;
 use crate::proto::csi::node_service_capability::{Rpc, Type};
-use crate::proto::csi::volume_usage::Unit;
 use crate::proto::csi::{
-    NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse,
-    NodeGetVolumeHealthRequest, NodeGetVolumeHealthResponse, NodeGetVolumeStatsRequest,
-    NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodePublishVolumeResponse, NodeServiceCapability,
-    NodeStageVolumeRequest, NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse,
-    NodeUnstageVolumeRequest, NodeUnstageVolumeResponse, VolumeUsage,
+    NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetCapabilitiesRequest,
+    NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse, NodeGetVolumeHealthRequest,
+    NodeGetVolumeHealthResponse, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse,
+    NodePublishVolumeRequest, NodePublishVolumeResponse, NodeServiceCapability, NodeStageVolumeRequest,
+    NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse,
+    NodeUnstageVolumeRequest, NodeUnstageVolumeResponse,
 };
 use crate::published::Pending;
+use crate::staged::{Staged, Wanted};
 use crate::waiting::{Refused, Turns, blocking};
-use crate::{health, published, staged, table, topology};
+use crate::{block, health, published, staged, table, topology, usage};
 
 /// The timeout of volume statistics and health.
 const STATS_WITHIN: Duration = Duration::from_secs(4);
@@ -48,14 +49,61 @@ struct Parts {
     pending: Pending,
     /// One query for statistics at a time for each volume.
     asked: Turns,
+    /// One write-back at a time for each block volume, so that kubelet's retries do not pile up while no engine runs.
+    writing: Turns,
     /// Volumes that other nodes have.
     refused: Refused,
 }
 
 impl Parts {
-    fn stage(&self, handle: Handle, place: &KubeletPath<'_>, is_shared: bool) -> Result<Row, Status> {
-        let stage = |tries| staged::stage(&self.engine, handle, place, is_shared, tries);
+    fn stage(&self, handle: Handle, place: &KubeletPath<'_>, wanted: Wanted) -> Result<Staged, Status> {
+        let stage = |tries| staged::stage(&self.engine, handle, place, wanted, tries);
         self.refused.waiting(handle.volume, stage)
+    }
+
+    fn block(&self, handle: Handle) -> BlockVolume<'_> {
+        BlockVolume::new(&self.kubelet, handle)
+    }
+
+    /// Checks that a volume is staged or published on the `volume_path` of a request.
+    fn check_is_at(&self, handle: Handle, path: &str) -> Result<(), Status> {
+        let is_there = match self.kubelet.place("volume_path", path) {
+            Ok(place) => self.block(handle).is_at(&place)? || table::ours(&place.path)?.is_some(),
+            Err(_) => false,
+        };
+        match is_there {
+            true => Ok(()),
+            false => Err(Status::not_found(format!("volume {handle} is not mounted on {path:?}"))),
+        }
+    }
+
+    /// Grows a published block volume in the background. Kubelet sends no NodeExpandVolume for a pod that only reads.
+    fn catch_up(self: &Arc<Parts>, handle: Handle, bytes: u64) {
+        if !self.block(handle).is_smaller_than(bytes).unwrap_or(false) {
+            return;
+        }
+        let parts = Arc::clone(self);
+        tokio::task::spawn_blocking(move || {
+            let turn = parts.turns.take_within(handle.volume, Duration::ZERO);
+            if let Err(error) = turn.and_then(|_turn| parts.block(handle).grow(bytes)) {
+                tracing::debug!(error = error.message(), "cannot grow a block device yet");
+            }
+        });
+    }
+
+    fn tidy_block_volumes(&self) -> Result<(), Status> {
+        let handles = block::list(&self.kubelet);
+        let mounts = if handles.is_empty() { Vec::new() } else { table::all()? };
+        for handle in handles {
+            let volume = self.block(handle);
+            if volume.is_untidy(&mounts)
+                && let Ok(_turn) = self.turns.take_within(handle.volume, Duration::ZERO)
+                && let Err(error) = volume.tidy()
+            {
+                tracing::debug!(error = error.message(), "cannot clean up after a block volume yet");
+            }
+        }
+        Ok(())
     }
 
     /// Looks a volume up. A single thread for each volume waits for an engine that does not answer.
@@ -71,8 +119,8 @@ impl Parts {
 impl Mounter {
     /// The service for the pods of one kubelet.
     pub fn new(engine: Engine, kubelet: KubeletDir, node: String) -> Mounter {
-        let (turns, pending, asked, refused) = Default::default();
-        Mounter(Arc::new(Parts { engine, kubelet, node, turns, pending, asked, refused }))
+        let (turns, pending, asked, writing, refused) = Default::default();
+        Mounter(Arc::new(Parts { engine, kubelet, node, turns, pending, asked, writing, refused }))
     }
 
     /// Detaches dead mounts that earlier drivers left because they ended while they mounted. Runs for as long as the process lives,
@@ -87,9 +135,20 @@ impl Mounter {
         }
     }
 
+    /// Removes the loop devices that no call of kubelet will. Runs for as long as the process lives, and apart from
+    /// [`Mounter::clear_up`], because it may wait for the engine.
+    pub async fn tidy_block_volumes(self) {
+        loop {
+            if let Err(error) = self.run(|parts| parts.tidy_block_volumes()).await {
+                tracing::warn!(%error, "cannot look for unused loop devices");
+            }
+            tokio::time::sleep(CLEAR_EVERY).await;
+        }
+    }
+
     async fn run<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&Parts) -> Result<T, Status> + Send + 'static,
+        call: impl FnOnce(&Arc<Parts>) -> Result<T, Status> + Send + 'static,
     ) -> Result<Response<T>, Status> {
         let parts = Arc::clone(&self.0);
         blocking(move || call(&parts)).await.map(Response::new)
@@ -105,12 +164,19 @@ impl Node for Mounter {
         let request = request.into_inner();
         self.run(move |parts| {
             let place = parts.kubelet.place("staging_target_path", &request.staging_target_path)?;
-            Access::parse(request.volume_capability.as_ref())?;
+            let access =
+                Access::parse(request.volume_capability.as_ref())?.restricted(false, &request.volume_context);
             let is_shared = is_shared(&request.volume_context, request.volume_capability.as_ref())?;
             let handle = Handle::parse(&request.volume_id)?;
             let _turn = parts.turns.take(handle.volume)?;
             staged::offer_keys(&parts.engine, handle, &request.secrets)?;
-            parts.stage(handle, &place, is_shared)?;
+            let wanted = Wanted { is_shared, is_block: access.is_block };
+            let mount = |place: &KubeletPath<'_>| parts.stage(handle, place, wanted);
+            if access.is_block {
+                parts.block(handle).stage(&place, access.is_read_only(), mount)?;
+            } else {
+                mount(&place)?;
+            }
             Ok(NodeStageVolumeResponse {})
         })
         .await
@@ -125,6 +191,8 @@ impl Node for Mounter {
             let place = parts.kubelet.place("staging_target_path", &request.staging_target_path)?;
             let handle = Handle::parse(&request.volume_id)?;
             let _turn = parts.turns.take(handle.volume)?;
+            // Kubelet makes no event of a failed unstage.
+            parts.block(handle).release().inspect_err(|error| tracing::warn!("{}", error.message()))?;
             staged::unstage(&parts.engine, handle, &place)?;
             Ok(NodeUnstageVolumeResponse {})
         })
@@ -140,24 +208,31 @@ impl Node for Mounter {
         self.run(move |parts| {
             let staging = parts.kubelet.place("staging_target_path", &request.staging_target_path)?;
             let target = parts.kubelet.place("target_path", &request.target_path)?;
-            let mut access = Access::parse(request.volume_capability.as_ref())?;
             // A read-only mount also skips the fsGroup walk, which a read-only clone would reject.
-            let is_read_only =
-                request.volume_context.get(volume_api::READ_ONLY).is_some_and(|is| is == "true");
-            if request.readonly || is_read_only {
-                access.attributes |= MountAttrFlags::MOUNT_ATTR_RDONLY;
-            }
+            let access = Access::parse(request.volume_capability.as_ref())?
+                .restricted(request.readonly, &request.volume_context);
             let is_shared = is_shared(&request.volume_context, request.volume_capability.as_ref())?;
             let handle = Handle::parse(&request.volume_id)?;
-            if !published::is_published(&target)? {
+            let block = parts.block(handle);
+            let is_published = || match access.is_block {
+                true => block.is_published(&target),
+                false => published::is_published(&target),
+            };
+            if !is_published()? {
                 let call = parts.pending.begin(&target);
                 let _turn = parts.turns.take(handle.volume)?;
                 // The call that had the turn may have published it.
-                if !published::is_published(&target)? {
+                if !is_published()? {
                     // Kubelet considers the volume staged even if that mount is lost, so stage it again if needed.
                     staged::offer_keys(&parts.engine, handle, &request.secrets)?;
-                    let row = parts.stage(handle, &staging, is_shared)?;
-                    published::publish(&staging, &row, &call, access)?;
+                    let wanted = Wanted { is_shared, is_block: access.is_block };
+                    let mount = |place: &KubeletPath<'_>| parts.stage(handle, place, wanted);
+                    if access.is_block {
+                        let device = block.stage(&staging, access.is_read_only(), mount)?;
+                        block.publish(device, &call, access.is_alone)?;
+                    } else {
+                        published::publish(&staging, &mount(&staging)?.row, &call, access)?;
+                    }
                     return Ok(NodePublishVolumeResponse {});
                 }
             }
@@ -165,7 +240,11 @@ impl Node for Mounter {
             if let Err(error) = staged::offer_keys(&parts.engine, handle, &request.secrets) {
                 tracing::debug!(%error, "cannot pass a volume's Secret to the engine");
             }
-            published::check_published(&parts.engine, handle)?;
+            if let Some(volume) = published::check_published(&parts.engine, handle)?
+                && volume.is_block
+            {
+                parts.catch_up(handle, volume.bytes);
+            }
             Ok(NodePublishVolumeResponse {})
         })
         .await
@@ -180,7 +259,16 @@ impl Node for Mounter {
         self.run(move |parts| {
             let target = parts.kubelet.place("target_path", &request.target_path)?;
             let handle = Handle::parse(&request.volume_id)?;
-            published::unpublish(&parts.pending, &target)?;
+            parts.pending.cancel(&target);
+            let block = parts.block(handle);
+            match block::is_target(&target)? {
+                true => block.unpublish(&target)?,
+                false => published::unpublish(&target)?,
+            }
+            if block.exists() {
+                let _turn = parts.writing.take(handle.volume)?;
+                block.write_back();
+            }
             published::flush(&parts.engine, handle)?;
             Ok(NodeUnpublishVolumeResponse {})
         })
@@ -194,22 +282,12 @@ impl Node for Mounter {
     ) -> Result<Response<NodeGetVolumeStatsResponse>, Status> {
         let request = request.into_inner();
         let asked = self.run(move |parts| {
-            let place = match parts.kubelet.place("volume_path", &request.volume_path) {
-                Err(refused) if request.volume_path.is_empty() => return Err(refused),
-                place => place.ok(),
-            };
+            require_path(&request.volume_path)?;
             let handle = Handle::parse(&request.volume_id)?;
-            let is_there = match place {
-                Some(place) => table::ours(&place.path)?.is_some(),
-                None => false,
-            };
-            if !is_there {
-                let path = &request.volume_path;
-                return Err(Status::not_found(format!("volume {handle} is not mounted on {path:?}")));
-            }
+            parts.check_is_at(handle, &request.volume_path)?;
             let volume = parts.describe(handle)?;
             Ok(NodeGetVolumeStatsResponse {
-                usage: usage(&volume),
+                usage: usage::of(&volume),
                 volume_condition: Some(health::condition(&volume)),
             })
         });
@@ -232,6 +310,35 @@ impl Node for Mounter {
         in_time(asked).await
     }
 
+    /// Grows the devices of a block volume. A filesystem needs nothing, but kubelet may ask for any ReadWriteMany claim.
+    async fn node_expand_volume(
+        &self,
+        request: Request<NodeExpandVolumeRequest>,
+    ) -> Result<Response<NodeExpandVolumeResponse>, Status> {
+        let request = request.into_inner();
+        self.run(move |parts| {
+            require_path(&request.volume_path)?;
+            let handle = Handle::parse(&request.volume_id)?;
+            let required = request.capacity_range.map_or(0, |range| range.required_bytes);
+            let block = parts.block(handle);
+            // For a block volume, kubelet may name the target of a pod that is gone.
+            if !block.exists() {
+                parts.check_is_at(handle, &request.volume_path)?;
+                return Ok(NodeExpandVolumeResponse { capacity_bytes: required.max(0) });
+            }
+            let _turn = parts.turns.take(handle.volume)?;
+            let bytes = parts.engine.find(handle)?.bytes;
+            if signed(bytes) < required {
+                return Err(Status::out_of_range(format!(
+                    "volume {handle} has {bytes} bytes, not the requested {required}; expand its claim first"
+                )));
+            }
+            block.grow(bytes)?;
+            Ok(NodeExpandVolumeResponse { capacity_bytes: signed(bytes) })
+        })
+        .await
+    }
+
     async fn node_get_capabilities(
         &self,
         _: Request<NodeGetCapabilitiesRequest>,
@@ -239,6 +346,7 @@ impl Node for Mounter {
         let types = [
             RpcType::StageUnstageVolume,
             RpcType::GetVolumeStats,
+            RpcType::ExpandVolume,
             RpcType::SingleNodeMultiWriter,
             RpcType::VolumeMountGroup,
             RpcType::VolumeCondition,
@@ -267,23 +375,11 @@ async fn in_time<T>(asked: impl Future<Output = Result<T, Status>>) -> Result<T,
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for the engine on this node")))
 }
 
-/// Used and free bytes and inodes, as df(1) shows them in the pod.
-fn usage(volume: &Volume) -> Vec<VolumeUsage> {
-    let row = |unit: Unit, used: u64, available: u64| {
-        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        VolumeUsage {
-            unit: unit.into(),
-            used: signed(used),
-            available: signed(available),
-            total: signed(used.saturating_add(available)),
-        }
-    };
-    // Without a limit, the number of inodes is bounded by the free space.
-    let inodes_free = match volume.inodes_max {
-        Some(most) => most.saturating_sub(volume.inodes),
-        None => volume.free / types::BLOCK,
-    };
-    vec![row(Unit::Bytes, volume.used, volume.free), row(Unit::Inodes, volume.inodes, inodes_free)]
+fn require_path(volume_path: &str) -> Result<(), Status> {
+    match volume_path {
+        "" => Err(Status::invalid_argument("volume_path is required")),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

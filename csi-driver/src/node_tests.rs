@@ -15,6 +15,8 @@ use crate::proto::csi::{
     NodeUnstageVolumeRequest, VolumeCapability,
 };
 
+#[path = "block/node_tests.rs"]
+mod block_volumes;
 #[path = "teardown_tests.rs"]
 mod teardown;
 

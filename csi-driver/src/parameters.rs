@@ -21,7 +21,8 @@ type Parameters = HashMap<String, String>;
 /// The options and settings of a new volume. Its VolumeAttributesClass, `mutable`, overrides its StorageClass.
 pub fn of_volume(class: &Parameters, mutable: &Parameters) -> Result<(VolumeOptions, Settings), Status> {
     backup_attributes(class)?;
-    let mut values = read(class, STORAGE_CLASS, VOLUME_OPTIONS.iter(), &[BACKUP_TARGET, BACKUP_SCHEDULE])?;
+    let allowed = VOLUME_OPTIONS.iter().filter(|option| option.is_class_parameter());
+    let mut values = read(class, STORAGE_CLASS, allowed, &[BACKUP_TARGET, BACKUP_SCHEDULE])?;
     values.extend(of_attributes_class(mutable)?);
     let settings = Settings::from_values(Settings::NAMES.map(|name| values.remove(name)));
     let mut options = VolumeOptions::default();
@@ -83,6 +84,11 @@ fn read(
     allowed: impl Iterator<Item = &'static VolumeOption> + Clone,
     others: &[&'static str],
 ) -> Result<BTreeMap<String, String>, Status> {
+    if value(parameters, class, VolumeOptions::BLOCK)?.is_some() {
+        return Err(Status::invalid_argument(format!(
+            "block is not a parameter; remove it from the {class}, and set volumeMode: Block in the claim"
+        )));
+    }
     let names = allowed.clone().map(|option| option.name).chain(others.iter().copied());
     check_names(parameters, class, &Vec::from_iter(names))?;
     let mut values = BTreeMap::new();

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::anyhow;
-use rustix::fs::{AtFlags, IFlags, Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, FileType, IFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use status::problem::{self, Problem};
 use tonic::Status;
@@ -21,7 +21,7 @@ pub struct KubeletDir {
     directory: OwnedFd,
 }
 
-/// A directory below it, which may not exist.
+/// A directory or a file below it, which may not exist.
 #[derive(Clone, Debug)]
 pub struct KubeletPath<'a> {
     kubelet: &'a KubeletDir,
@@ -50,7 +50,17 @@ impl KubeletDir {
 
     /// Whether a path of the mount table can be a staging path: below this directory, and in no pod.
     pub fn may_stage(&self, path: &Path) -> bool {
-        path.starts_with(&self.real) && !path.starts_with(self.real.join("pods"))
+        self.contains(path) && !path.starts_with(self.real.join("pods"))
+    }
+
+    /// Whether a path of the mount table is below this directory.
+    pub fn contains(&self, path: &Path) -> bool {
+        path.starts_with(&self.real)
+    }
+
+    /// A path of the driver's own choice. `below` is relative and normalized.
+    pub fn join(&self, below: PathBuf) -> KubeletPath<'_> {
+        KubeletPath { kubelet: self, path: self.real.join(&below), below }
     }
 
     /// The directory in a field of a request.
@@ -75,7 +85,7 @@ impl KubeletDir {
         })?;
         // Normalized, as in the mount table: without repeated slashes and the like.
         let below: PathBuf = below.components().collect();
-        Ok(KubeletPath { kubelet: self, path: self.real.join(&below), below })
+        Ok(self.join(below))
     }
 }
 
@@ -146,6 +156,42 @@ impl KubeletPath<'_> {
             Ok(()) | Err(Errno::EXIST) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Creates an empty file if there is none, as the mount point for a device node. Opens it with `O_PATH`.
+    pub fn make_file(&self) -> io::Result<OwnedFd> {
+        let (parent, name) = (self.parent()?, self.below.file_name().unwrap_or_default());
+        match rustix::fs::mknodat(&parent, name, FileType::RegularFile, Mode::empty(), 0) {
+            Ok(()) => {}
+            Err(Errno::EXIST) if self.is_empty_file() => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(rustix::fs::openat(
+            &parent,
+            name,
+            OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?)
+    }
+
+    /// Whether it is an empty regular file. No FUSE mount may be on it.
+    pub fn is_empty_file(&self) -> bool {
+        let name = self.below.file_name().unwrap_or_default();
+        let found =
+            self.parent().and_then(|parent| Ok(rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?));
+        found.is_ok_and(|found| FileType::from_raw_mode(found.st_mode).is_file() && found.st_size == 0)
+    }
+
+    /// Removes the file of [`KubeletPath::make_file`], if it is there.
+    pub fn remove_file(&self) -> io::Result<()> {
+        if !self.is_empty_file() {
+            return Ok(());
+        }
+        Ok(rustix::fs::unlinkat(
+            self.parent()?,
+            self.below.file_name().unwrap_or_default(),
+            AtFlags::empty(),
+        )?)
     }
 
     /// Sets or clears the immutable flag, as chattr(1) with `+i` and `-i`.

@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use fuse_mount::{Row, is_dead, mount_of};
 use parking_lot::{Mutex, MutexGuard};
-use rustix::mount::MountAttrFlags;
 use status::problem::{self, Problem};
 use tonic::Status;
-use volume_api::{Answer, AskError, ErrorCode, Request};
+use volume_api::{Answer, AskError, ErrorCode, Request, Volume};
 
 use crate::access::Access;
 use crate::engine::{Engine, status};
@@ -60,12 +59,34 @@ impl Pending {
     }
 
     /// After this, no earlier publish call mounts anything on `target`.
-    fn cancel(&self, target: &KubeletPath<'_>) {
+    pub fn cancel(&self, target: &KubeletPath<'_>) {
         self.targets().remove(&target.path);
     }
 
     fn targets(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
         self.0.lock()
+    }
+}
+
+impl Publishing<'_> {
+    /// The path to publish on.
+    pub fn target(&self) -> &KubeletPath<'_> {
+        self.target
+    }
+
+    /// Runs `mount`, which must send no request to the engine, while no unpublish can cancel the call.
+    ///
+    /// # Errors
+    /// ABORTED if the target was unpublished since the call began.
+    pub fn unless_cancelled(&self, mount: impl FnOnce() -> Result<(), Status>) -> Result<(), Status> {
+        let targets = self.pending.targets();
+        if !targets.contains(&self.target.path) {
+            return Err(Status::aborted(format!(
+                "mounting the volume on {} was cancelled by a later call; try again",
+                self.target.path.display()
+            )));
+        }
+        mount()
     }
 }
 
@@ -82,9 +103,22 @@ impl Drop for Publishing<'_> {
 pub fn is_published(target: &KubeletPath<'_>) -> Result<bool, Status> {
     match table::ours(&target.path)? {
         None => Ok(false),
-        Some(_) if is_dead(&target.path) => Err(mount_lost(LOST)),
+        Some(_) if is_dead(&target.path) => Err(lost()),
         Some(_) => Ok(true),
     }
+}
+
+/// The error for a pod whose mount is dead.
+pub fn lost() -> Status {
+    mount_lost(LOST)
+}
+
+/// The error for a second pod of a ReadWriteOncePod claim. `other` is the mount of the first.
+pub fn in_another_pod(other: &Row) -> Status {
+    Status::failed_precondition(format!(
+        "the claim is ReadWriteOncePod and another pod has it mounted on {}; delete that pod first",
+        other.dir.display()
+    ))
 }
 
 /// The error from which the operator learns that a running pod has lost its mount.
@@ -92,14 +126,15 @@ fn mount_lost(message: &str) -> Status {
     Status::failed_precondition(Problem::new(problem::Code::MountLost, message).tagged())
 }
 
-/// Reports a published volume whose mount was fenced. Without a quick answer, the check is left to kubelet's next call.
+/// Looks a published volume up, and reports a fenced mount. Without a quick answer, the check is left to kubelet's next call.
 ///
 /// # Errors
 /// FAILED_PRECONDITION, with what to do.
-pub fn check_published(engine: &Engine, handle: Handle) -> Result<(), Status> {
+pub fn check_published(engine: &Engine, handle: Handle) -> Result<Option<Volume>, Status> {
     match engine.ask_within(&Request::Volume { volume: handle.volume }, CHECK_WITHIN) {
         Ok(Answer::Volume(volume)) if volume.is_fenced => Err(mount_lost(FENCED)),
-        _ => Ok(()),
+        Ok(Answer::Volume(volume)) => Ok(Some(volume)),
+        _ => Ok(None),
     }
 }
 
@@ -117,32 +152,23 @@ pub fn publish(
     if access.is_alone
         && let Some(other) = table::elsewhere(row)?
     {
-        return Err(Status::failed_precondition(format!(
-            "the claim is ReadWriteOncePod and another pod has it mounted on {}; delete that pod first",
-            other.dir.display()
-        )));
+        return Err(in_another_pod(&other));
     }
     let failed = |error: io::Error| {
         Status::internal(format!("cannot mount the volume on {}: {error}", target.path.display()))
     };
     let from = prepare(staged, row, access).map_err(failed)?;
-    // Held while mounting, which sends no request to the engine.
-    let targets = call.pending.targets();
-    if !targets.contains(&target.path) {
-        return Err(Status::aborted(format!(
-            "mounting the volume on {} was cancelled by a later call; try again",
-            target.path.display()
-        )));
-    }
     let copy = || {
         target.make()?;
         fuse_mount::copy(from.as_fd(), target.open()?.as_fd(), access.attributes)
     };
-    copy().map_err(|error| {
-        if let Err(error) = target.remove() {
-            tracing::warn!(dir = %target.path.display(), %error, "cannot remove an unused mount point");
-        }
-        failed(error)
+    call.unless_cancelled(|| {
+        copy().map_err(|error| {
+            if let Err(error) = target.remove() {
+                tracing::warn!(dir = %target.path.display(), %error, "cannot remove an unused mount point");
+            }
+            failed(error)
+        })
     })
 }
 
@@ -154,7 +180,7 @@ fn prepare(staged: &KubeletPath<'_>, row: &Row, access: Access) -> io::Result<Ow
         return Err(io::Error::other("the volume was unmounted in the meantime"));
     }
     if let Some(group) = access.group
-        && !access.attributes.contains(MountAttrFlags::MOUNT_ATTR_RDONLY)
+        && !access.is_read_only()
     {
         // This process holds devices of mounts, and must be able to exit while no engine answers.
         fuse_mount::apart(Some(from.as_fd()), || group::give(from.as_fd(), group))??;
@@ -163,8 +189,7 @@ fn prepare(staged: &KubeletPath<'_>, row: &Row, access: Access) -> io::Result<Ow
 }
 
 /// Unmounts the volume in the pod and removes the mount point, and with it all copies in other mount namespaces. Idempotent.
-pub fn unpublish(pending: &Pending, target: &KubeletPath<'_>) -> Result<(), Status> {
-    pending.cancel(target);
+pub fn unpublish(target: &KubeletPath<'_>) -> Result<(), Status> {
     table::take_away(&target.path)?;
     target.remove().map_err(|error| {
         Status::internal(format!("cannot remove the directory {}: {error}", target.path.display()))

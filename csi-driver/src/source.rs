@@ -4,6 +4,7 @@ use tonic::Status;
 use types::ByteSize;
 use uuid::Uuid;
 
+use crate::access::volume_mode;
 use crate::engine::Engine;
 use crate::handle::{Handle, SnapshotHandle};
 use crate::proto::csi::VolumeContentSource;
@@ -18,6 +19,8 @@ pub struct Source {
     /// The snapshot's number.
     pub snapshot: Option<u64>,
     bytes: u64,
+    /// Unknown for a snapshot, whose volume may be gone. The cluster checks the mode of every clone too.
+    is_block: Option<bool>,
 }
 
 impl Source {
@@ -37,14 +40,39 @@ impl Source {
                 let handle = SnapshotHandle::parse(&source.snapshot_id)?;
                 check_cluster(&source.snapshot_id, handle.of.cluster)?;
                 let found = snapshots::find(engine, handle)?.ok_or_else(|| snapshots::missing(handle))?;
-                Ok(Source { volume: found.volume, snapshot: Some(found.number), bytes: found.bytes })
+                Ok(Source {
+                    volume: found.volume,
+                    snapshot: Some(found.number),
+                    bytes: found.bytes,
+                    is_block: None,
+                })
             }
             Some(Type::Volume(source)) => {
                 let handle = Handle::parse(&source.volume_id)?;
                 check_cluster(&source.volume_id, handle.cluster)?;
-                Ok(Source { volume: handle.volume, snapshot: None, bytes: engine.find(handle)?.bytes })
+                let found = engine.find(handle)?;
+                Ok(Source {
+                    volume: handle.volume,
+                    snapshot: None,
+                    bytes: found.bytes,
+                    is_block: Some(found.is_block),
+                })
             }
             None => Err(Status::invalid_argument("volume_content_source needs a snapshot or a volume")),
+        }
+    }
+
+    /// Checks that a clone keeps the mode of its source.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT if it does not, because neither kind of volume holds what the other expects.
+    pub fn check_mode(&self, wants_block: bool) -> Result<(), Status> {
+        match self.is_block {
+            Some(is_block) if is_block != wants_block => Err(Status::invalid_argument(format!(
+                "a clone cannot change the mode of its source; set volumeMode: {} in the claim",
+                volume_mode(is_block)
+            ))),
+            _ => Ok(()),
         }
     }
 

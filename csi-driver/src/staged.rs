@@ -9,6 +9,7 @@ use status::problem::{self, Problem};
 use tonic::{Code, Status};
 use volume_api::{AskError, ErrorCode, Request};
 
+use crate::access::wrong_mode;
 use crate::engine::{Engine, status};
 use crate::handle::Handle;
 use crate::place::{KubeletDir, KubeletPath};
@@ -33,21 +34,49 @@ pub fn offer_keys(
     engine.ask_within(&Request::Keys { volume: handle.volume, keys }, KEYS_WITHIN).map(drop)
 }
 
-/// Mounts the volume on `place` and has the engine serve it, unless that is so already. Returns its row of the mount table. Other
-/// nodes may have a volume mounted too that `is_shared`; for any other one the engine waits, up to `tries` times.
+/// What a PersistentVolume says about its volume.
+#[derive(Clone, Copy, Debug)]
+pub struct Wanted {
+    /// Other nodes may have it mounted too.
+    pub is_shared: bool,
+    /// `volumeMode: Block`.
+    pub is_block: bool,
+}
+
+/// A volume that is mounted and served.
+#[derive(Debug)]
+pub struct Staged {
+    /// Its row of the mount table.
+    pub row: Row,
+    /// Its size.
+    pub bytes: u64,
+}
+
+/// Checks that a staging path exists.
+pub fn check_directory(place: &KubeletPath<'_>) -> Result<(), Status> {
+    place.open().map(drop).map_err(|error| {
+        Status::failed_precondition(format!("cannot open the directory {}: {error}", place.path.display()))
+    })
+}
+
+/// Mounts the volume on `place` and has the engine serve it, unless that is so already. If another node has a volume that is not
+/// shared, the engine waits for it up to `tries` times.
 pub fn stage(
     engine: &Engine,
     handle: Handle,
     place: &KubeletPath<'_>,
-    is_shared: bool,
+    wanted: Wanted,
     tries: usize,
-) -> Result<Row, Status> {
+) -> Result<Staged, Status> {
     let volume = engine.find(handle)?;
+    if volume.is_block != wanted.is_block {
+        return Err(Status::failed_precondition(wrong_mode(&volume)));
+    }
     if volume.dir.as_deref() == Some(&place.path)
         && let Some(row) = table::ours(&place.path)?
     {
         if !volume.is_fenced {
-            return Ok(row);
+            return Ok(Staged { row, bytes: volume.bytes });
         }
         // New pods get a new mount. Those that have the old one are told by their next NodePublishVolume.
         tracing::warn!(volume = volume.name, dir = %place.path.display(), "aborting a fenced mount");
@@ -56,16 +85,14 @@ pub fn stage(
         // The engine still serves the previous mount, although it is gone from here: an unstage was interrupted.
         unmount_copies(place);
     }
-    place.open().map_err(|error| {
-        Status::failed_precondition(format!("cannot open the directory {}: {error}", place.path.display()))
-    })?;
+    check_directory(place)?;
     let source = format!("holdfast:{}", volume.name);
     for left in (0..tries.max(1)).rev() {
         // This detaches a dead mount that is there: its pods cannot use it any more.
         let mounted = fuse_mount::mount(&place.path, &source).map_err(|error| refused(&error))?;
         let (volume, dir) = (handle.volume, mounted.place.dir.clone());
         let (dev, mount) = (mounted.place.dev, mounted.place.id);
-        let request = match is_shared {
+        let request = match wanted.is_shared {
             true => Request::AttachShared { volume, dir, dev, mount },
             false => Request::Attach { volume, dir, dev, mount },
         };
@@ -83,7 +110,7 @@ pub fn stage(
     }
     tracing::info!(volume = volume.name, dir = %place.path.display(), "mounted");
     let served = table::ours(&place.path)?;
-    served.ok_or_else(|| {
+    served.map(|row| Staged { row, bytes: volume.bytes }).ok_or_else(|| {
         Status::unavailable(format!(
             "{} was unmounted immediately after it was mounted",
             place.path.display()

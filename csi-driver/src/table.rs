@@ -18,15 +18,25 @@ pub fn all() -> Result<Vec<Row>, Status> {
 /// # Errors
 /// FAILED_PRECONDITION if another filesystem is mounted there.
 pub fn ours(path: &Path) -> Result<Option<Row>, Status> {
-    match all()?.into_iter().rfind(|row| row.dir == path) {
-        Some(row) if !row.is_ours() => Err(Status::failed_precondition(format!(
-            "another filesystem is mounted on {}: {} ({}); unmount it on the node",
-            path.display(),
-            row.source,
-            row.fstype
-        ))),
+    match top(path)? {
+        Some(row) if !row.is_ours() => Err(foreign(&row)),
         found => Ok(found),
     }
+}
+
+/// The uppermost mount on `path`, of any filesystem.
+pub fn top(path: &Path) -> Result<Option<Row>, Status> {
+    Ok(all()?.into_iter().rfind(|row| row.dir == path))
+}
+
+/// The error for a mount that is in the way.
+pub fn foreign(row: &Row) -> Status {
+    Status::failed_precondition(format!(
+        "another filesystem is mounted on {}: {} ({}); unmount it on the node",
+        row.dir.display(),
+        row.source,
+        row.fstype
+    ))
 }
 
 /// Another mount of the same superblock, such as that of a pod.
