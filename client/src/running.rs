@@ -89,12 +89,12 @@ impl RunningVolume {
             counted.run_counting().await;
         });
         let (stop_compactor, stop) = stop_channel();
-        // A shared mount compacts in its heartbeat.
-        let is_exclusive = shared.is_none();
+        // A shared mount compacts in its heartbeat, unless it is a block volume.
+        let runs_compactor = shared.is_none() || vfs.is_block();
         let compactor = tokio::spawn(async move {
             let stop = stop.shared();
             let compact = async {
-                if is_exclusive {
+                if runs_compactor {
                     compacted.run_compactor(stop.clone()).await;
                 }
             };

@@ -201,6 +201,11 @@ impl Extents {
         self.followed.borrow().options.is_encrypted()
     }
 
+    /// Returns whether this is a block volume.
+    pub fn is_block(&self) -> bool {
+        self.followed.borrow().options.is_block()
+    }
+
     /// Returns whether the volume's data is offloaded from the disks to the bucket.
     pub fn offloads(&self) -> bool {
         self.followed.borrow().options.tier.offloads()

@@ -1,14 +1,20 @@
 //! The commands that the service still accepts while it is read-only for lack of space.
 
-use crate::command::Command;
+use types::block::SECTOR;
+
+use crate::command::{Command, FallocateMode};
 use crate::snapshots::SnapshotChange;
 
 impl Command {
-    /// Whether a command of a mount removes or truncates something.
+    /// Whether a command of a mount removes, truncates or discards something.
     pub fn deletes(&self) -> bool {
         match self {
             Command::ForRequest { command, .. } => command.0.deletes(),
             Command::SetAttr { set, .. } => set.size.is_some(),
+            // A hole can split a map row, but there are only so many sectors.
+            Command::Fallocate { mode: FallocateMode::PunchHole, offset, len, .. } => {
+                offset.is_multiple_of(SECTOR) && len.is_multiple_of(SECTOR)
+            }
             Command::Unlink { .. }
             | Command::Rmdir { .. }
             | Command::RemoveXattr { .. }

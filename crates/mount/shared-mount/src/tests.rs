@@ -1,5 +1,6 @@
 //! Several mounts of one volume, over the real state machine and extents, in memory.
 
+mod block;
 mod coherence;
 mod compact;
 mod datasets;
@@ -208,6 +209,10 @@ impl World {
             features,
         );
         let extents = Arc::new(Extents::new(info.volume, info.session, first, placement, None));
+        let volume = namespace::query(&self.service.state.lock().0, &Query::Volume { volume: info.volume });
+        if let Ok(Answer::Volume(volume)) = volume {
+            extents.follow(&volume.options);
+        }
         let clock = Arc::new(self.clock.clone());
         // A kernel that has forgotten everything.
         let before = left.is_some().then(|| kernel(|_| Vec::new()));

@@ -297,8 +297,8 @@ impl Vfs {
         /// relatime allows.
         const TOUCHED_MAX: usize = 4096;
         // On a shared mount, atime updates would turn every read into a change, which recalls the leases of
-        // all other readers.
-        if self.is_shared() {
+        // all other readers. A device is read and written all the time, so it would need an update every second.
+        if self.is_shared() || self.is_block() {
             return;
         }
         let now = self.volume.now();

@@ -16,8 +16,13 @@
 //!
 //! Compaction needs space itself. It never uses space that is reserved for buffered writes. When space is
 //! nearly gone, it rewrites only windows that immediately free at least as much as they take.
+//!
+//! A block volume tolerates more rows, and is compacted at the pace of its writes; see `device`.
 
+mod device;
+mod heat;
 mod rewrite;
+mod unchanged;
 mod walk;
 
 use std::collections::BTreeSet;
@@ -31,9 +36,12 @@ use device::IoBuf;
 use extents::SealError;
 use namespace::{ExtentRow, FragmentedWindow};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use types::{Errno, Ino};
 
+use self::device::Device;
+pub(crate) use self::rewrite::COMMITS;
+pub(crate) use self::unchanged::{Replacement, range_of};
 use self::walk::Compactor;
 use crate::errno;
 use crate::space::{Space, WALKS_MAX};
@@ -75,7 +83,7 @@ enum Need {
 }
 
 impl Need {
-    fn wants(self, window: &FragmentedWindow) -> bool {
+    fn wants(self, window: &FragmentedWindow, tolerated_rows: u32) -> bool {
         let part = match self {
             Need::Little => 2,
             Need::Some => 8,
@@ -85,7 +93,7 @@ impl Need {
         let gives = window.waste >= types::BLOCK && window.waste * part >= window.bytes;
         // Merely reducing rows frees no space, because extents that other files share stay allocated.
         match self {
-            Need::Little => gives || window.needless_rows > NEEDLESS_ROWS,
+            Need::Little => gives || window.needless_rows > tolerated_rows,
             Need::Some => gives,
             // The rewrite must free at least what it takes: other windows that share the old extents may
             // never be rewritten.
@@ -112,6 +120,7 @@ pub(crate) struct Compaction {
     failed: AtomicU64,
     /// Windows that have had small writes since they were last examined.
     written: Mutex<BTreeSet<(Ino, u64)>>,
+    device: Device,
 }
 
 impl Compaction {
@@ -130,6 +139,7 @@ impl Compaction {
             lost: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             written: Mutex::default(),
+            device: Device::default(),
         }
     }
 
@@ -177,6 +187,18 @@ impl Compaction {
     pub(crate) async fn run(&self, stop: impl Future<Output = ()>) {
         self.running.store(true, Ordering::Relaxed);
         let _running = Running(self);
+        if !self.volume.is_block {
+            return self.walk_until(stop).await;
+        }
+        let (stopped, is_stopped) = watch::channel(false);
+        let walk = async {
+            self.walk_until(stop).await;
+            stopped.send_replace(true);
+        };
+        tokio::join!(walk, self.run_workers(is_stopped));
+    }
+
+    async fn walk_until(&self, stop: impl Future<Output = ()>) {
         let mut stop = pin!(stop);
         let mut compactor = Compactor::default();
         loop {
@@ -255,6 +277,11 @@ impl Compaction {
 
     fn is_waited_for(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether a window is worth rewriting at this urgency.
+    fn wants(&self, need: Need, window: &FragmentedWindow) -> bool {
+        need.wants(window, if self.volume.is_block { heat::ROWS } else { NEEDLESS_ROWS })
     }
 
     fn need(&self) -> Need {

@@ -27,6 +27,7 @@ use namespace::{Command, Commit, Content, Query, Reply};
 use tokio::sync::MutexGuard;
 use types::{Dseq, EXTENT_MAX, Errno};
 
+use crate::compact::range_of;
 use crate::errno;
 use crate::layout::{self, Dirty};
 use crate::node::{FailedFlush, Node};
@@ -255,10 +256,7 @@ impl Vfs {
         let (ids, pieces): (Vec<_>, Vec<_>) = match &content {
             Content::Segments { extents, segments } => {
                 let short = segments.iter().filter(|segment| u64::from(segment.len) < EXTENT_MAX);
-                (
-                    extents.iter().map(|extent| extent.id).collect(),
-                    short.map(|segment| segment.start).collect(),
-                )
+                (extents.iter().map(|extent| extent.id).collect(), short.map(range_of).collect())
             }
             Content::Inline(_) => (Vec::new(), Vec::new()),
         };

@@ -224,7 +224,7 @@ impl Vfs {
         let pressure = self.is_under_pressure();
         let closed = self.flusher.closed().take(pressure, self.volume.clock.elapsed());
         let dirty = self.arena.dirty(ROUND);
-        let is_due = |one: &&Summary| pressure || one.bytes >= STREAM_BYTES || self.age(one) >= AGE_MAX;
+        let is_due = |one: &&Summary| pressure || self.is_streaming(one) || self.age(one) >= AGE_MAX;
         let logged = self.intents.due().into_iter().filter(|ino| self.arena.summary(*ino).is_some());
         let due: BTreeSet<Ino> = dirty.iter().filter(is_due).map(|one| one.ino).chain(logged).collect();
         for ino in due.union(&closed).filter(|ino| self.may_try(**ino)) {
@@ -250,7 +250,7 @@ impl Vfs {
             let failing = self.table.find(one.ino).and_then(|node| node.state().failing);
             match failing {
                 Some(failing) => failing.next.saturating_sub(now),
-                None if pressure || one.bytes >= STREAM_BYTES => Duration::ZERO,
+                None if pressure || self.is_streaming(&one) => Duration::ZERO,
                 None => AGE_MAX.saturating_sub(self.age(&one)),
             }
         });

@@ -9,7 +9,7 @@
 //! | `filesystem` | the trait that protocol adapters call |
 //! | `op`, `vfs`, `volume` | the operations; their dispatch; access to the volume's metadata and data |
 //! | `names`, `name_locks`, `dir`, `open`, `attr`, `xattr`, `caller` | names and attributes; permission checks that the kernel does not make |
-//! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes; flush scheduling; flushing; commits that are not durable yet |
+//! | `write`, `flusher`, `flush`, `pending_commits` | buffered writes and fallocate(2); flush scheduling; flushing; commits that are not durable yet |
 //! | `seal`, `layout`, `pack` | how dirty ranges become extents |
 //! | `path_policy`, `path_space` | the storage policy of a file, and renames between policies; the space of its device class |
 //! | `intents`, `replay` | the intent log: small syncs; their recovery by the next mount |
@@ -19,6 +19,7 @@
 //! | `memory` | the memory budget of all mounts |
 //! | `compact`, `dedupe` | compaction; deduplication |
 //! | `shared` | what differs on a shared mount: buffering under leases, write-through, compaction beside other writers |
+//! | `block` | what differs on a block volume: flushes, lost writes, the backlog of a shared mount |
 //! | `notice` | cache invalidations that the filesystem sends to the kernel |
 //! | `table`, `node`, `handle`, `orphans` | the inode cache; a cached inode; file handles; removed inodes |
 //! | `interrupt` | requests whose callers are interrupted or killed |
@@ -27,6 +28,7 @@
 
 mod allowances;
 mod attr;
+mod block;
 mod caller;
 mod charge;
 mod compact;

@@ -125,7 +125,10 @@ impl Vfs {
 
     pub(crate) async fn fsync(&self, ino: Ino, handle: Handle) -> Result<Outcome, Errno> {
         let node = self.node(ino);
-        let synced = self.sync_node(&node, handle).await;
+        let synced = match self.is_block() {
+            true => Box::pin(self.flush_device(&node, handle)).await,
+            false => self.sync_node(&node, handle).await,
+        };
         if synced.is_err() && self.volume.broken().is_some() {
             // This fsync reports the file's loss, so a later close must not report it again.
             self.lose_if_broken(&node);
@@ -145,7 +148,7 @@ impl Vfs {
         if self.is_shared() && !self.is_over() { self.unreported.take(ino) } else { Ok(()) }
     }
 
-    async fn sync_node(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
+    pub(crate) async fn sync_node(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
         // fsync also covers the file's name and attributes, even if it was not written.
         let before = self.volume.session.mark();
         let stored = self.log_or_flush(node).await?;

@@ -5,6 +5,7 @@
 //! queued here: marking its extents as committed, and turning its space reservation into usage.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use meta_client::LogPosition;
 use namespace::Attr;
@@ -21,8 +22,8 @@ pub(crate) struct PendingCommit {
     pub(crate) ino: Ino,
     /// The new extents that the commit refers to.
     pub(crate) ids: Vec<ExtentId>,
-    /// The file offsets of the commit's segments that are shorter than a compaction window.
-    pub(crate) pieces: Vec<u64>,
+    /// The file ranges of the commit's segments that are shorter than a compaction window.
+    pub(crate) pieces: Vec<Range<u64>>,
     /// The file's allocated bytes before the commit, and its attributes afterwards.
     pub(crate) moved: Option<(u64, Attr)>,
     /// The space reservation to release.
@@ -127,13 +128,21 @@ impl Vfs {
                 if let Some((before, attr)) = pending.moved {
                     self.moved(before, &attr);
                     // Tell compaction only now, because it scans the service's rows.
-                    match self.is_shared() {
-                        true => self.pieces.note(&attr, &pending.pieces),
-                        false => self.compaction.written_in_pieces(pending.ino, attr.size, &pending.pieces),
-                    }
+                    self.note_pieces(&attr, &pending.pieces);
                 }
                 self.give_back(pending.charge);
             }
+        }
+    }
+
+    fn note_pieces(&self, attr: &Attr, pieces: &[Range<u64>]) {
+        if self.is_block() {
+            return self.compaction.note_device_writes(attr.ino, pieces);
+        }
+        let starts: Vec<u64> = pieces.iter().map(|piece| piece.start).collect();
+        match self.is_shared() {
+            true => self.pieces.note(attr, &starts),
+            false => self.compaction.written_in_pieces(attr.ino, attr.size, &starts),
         }
     }
 

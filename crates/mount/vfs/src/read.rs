@@ -29,6 +29,7 @@ use types::{Errno, FILE_SIZE_MAX, Ino};
 
 pub use self::abandon::Abandonment;
 pub use self::chunks::Chunks;
+pub(crate) use self::fetch::fetch;
 pub(crate) use self::parts::{Part, merge};
 use crate::errno;
 use crate::node::Node;

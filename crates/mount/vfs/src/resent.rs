@@ -81,9 +81,15 @@ impl Vfs {
             (_, Reply::Failed(Errno::EAGAIN | Errno::ENOSPC | Errno::EDQUOT)) if self.is_shared() => {
                 return Ok(self.run_again(ctx));
             }
+            // The range had too many map rows, and was about to be split.
+            (Op::Fallocate { .. }, Reply::Failed(Errno::EFBIG)) => return Ok(self.run_again(ctx)),
             (_, Reply::Failed(errno)) => return Err(errno),
             // Nothing could be shared, and the bytes were to be copied next.
             (Op::CopyRange { .. }, Reply::Copied { bytes: 0, .. }) => return Ok(self.run_again(ctx)),
+            // The command stored the last part of the write.
+            (Op::Write { data, flags, .. }, Reply::Written { .. }) if self.is_block() && !flags.append => {
+                Outcome::Written(data.len() as u32)
+            }
             (Op::Write { .. } | Op::CopyRange { .. }, Reply::Written { bytes, .. }) => {
                 Outcome::Written(bytes)
             }

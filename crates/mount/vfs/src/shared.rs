@@ -156,6 +156,7 @@ impl Vfs {
         if !handle.reads() {
             return Err(Errno::EBADF);
         }
+        self.check_device_intact(node.ino, handle)?;
         // If the lease has expired, another mount may be buffering writes. A map read would not recall them,
         // but a read of the attributes does.
         if !flags.fills_pages && self.leases().is_some_and(|leases| leases.is_doubtful(node.ino)) {

@@ -280,10 +280,11 @@ impl Space {
             // A flush that ended during the query has released its charge, but its bytes may be missing from
             // the answer.
             known.used = if known.moves == moves { info.used } else { known.used.max(info.used) };
+            let limit = info.options.space_limit(info.limit);
             known.limit = if volume.session.leases().is_some() {
-                known.used + credit_for(info.limit.saturating_sub(info.used))
+                known.used + credit_for(limit.saturating_sub(info.used))
             } else {
-                info.limit
+                limit
             };
             *self.last.lock() = Some(info.clone());
             return Ok(info);

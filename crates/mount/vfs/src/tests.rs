@@ -1,8 +1,10 @@
 pub(crate) mod bench;
+mod block;
 mod classes;
 mod clocks;
 mod compact;
 mod copies;
+mod discards;
 mod files;
 mod full;
 mod intents;

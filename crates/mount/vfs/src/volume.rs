@@ -20,6 +20,8 @@ pub(crate) struct Volume {
     pub(crate) session: Arc<WriteBackClient>,
     pub(crate) extents: Arc<Extents>,
     pub(crate) clock: Arc<dyn Clock>,
+    /// Whether this is a block volume, which is fixed at its creation.
+    pub(crate) is_block: bool,
     pub(crate) duplicates: crate::dedupe::Duplicates,
     pub(crate) policies: crate::path_policy::PolicyCache,
     pub(crate) allowances: Allowances,
@@ -38,6 +40,7 @@ impl Volume {
         let (broken, work, freed) = (OnceLock::new(), Notify::new(), Arc::new(Notify::new()));
         Volume {
             allowances: Allowances::new(Arc::clone(&clock)),
+            is_block: extents.is_block(),
             session,
             extents,
             clock,

@@ -15,11 +15,13 @@
 //! Only the last piece carries the request ID. After a failover, a resent write therefore counts as done only
 //! if all of it was buffered; otherwise it is written again.
 
+mod fallocate;
+
 use std::ops::Range;
 use std::time::Duration;
 
 use arena::{AcceptError, RECORD_MAX};
-use namespace::{Attr, Command, FallocateMode, Reply, SetAttr};
+use namespace::{Attr, Command, Reply};
 use types::{BLOCK, Errno, FILE_SIZE_MAX, Grant, Ino};
 
 use crate::allowances::Owners;
@@ -63,7 +65,7 @@ impl Piece<'_> {
 enum Refused {
     /// The cached figures do not show enough space, so the slow path must check.
     Space,
-    /// The arena is full.
+    /// The arena is full, or the file may use no more of it.
     Arena,
     Failed(Errno),
 }
@@ -109,8 +111,8 @@ impl Vfs {
             };
             match self.write_piece(&node, &piece).await {
                 Ok(()) => written += part.len(),
-                // Return a short count, as write(2) does. The next call gets the error.
-                Err(_) if written > 0 => break,
+                // Return a short count, as write(2) does. The next call gets the error. A device has no short writes.
+                Err(_) if written > 0 && !self.is_block() => break,
                 Err(error) => return Err(error),
             }
         }
@@ -216,7 +218,8 @@ impl Vfs {
         if *ended {
             return Err(Refused::Failed(Errno::EIO));
         }
-        let before = self.arena.summary(node.ino).map(|dirty| dirty.bytes);
+        let dirty = self.arena.summary(node.ino);
+        let before = dirty.as_ref().map(|dirty| dirty.bytes);
         let len = piece.data.len() as u64;
         let is_much = before.is_some_and(|bytes| bytes / STREAM_BYTES < (bytes + len) / STREAM_BYTES);
         let mut state = node.state();
@@ -225,6 +228,9 @@ impl Vfs {
         }
         if !self.may_buffer(node.ino, &state, piece.term) {
             return Err(Refused::Failed(Errno::EAGAIN));
+        }
+        if dirty.is_some_and(|dirty| self.is_backlog_full(&dirty)) {
+            return Err(Refused::Arena);
         }
         let range = piece.range();
         let blocks = (range.start / BLOCK, range.end.div_ceil(BLOCK));
@@ -311,86 +317,6 @@ impl Vfs {
             && self.arena.allow_intents().is_ok()
         {
             node.state().grant.get_or_insert(Grant(0));
-        }
-    }
-
-    pub(crate) async fn fallocate(
-        &self,
-        ctx: Ctx,
-        ino: Ino,
-        handle: Handle,
-        mode: FallocateMode,
-        offset: u64,
-        len: u64,
-    ) -> Result<Outcome, Errno> {
-        self.volume.check_not_broken()?;
-        let node = self.node(ino);
-        let attr = self.known_attr(&node).await?;
-        self.check_data(&attr, handle.writes())?;
-        if len == 0 {
-            return Err(Errno::EINVAL);
-        }
-        let range = match offset.checked_add(len) {
-            Some(end) if end <= FILE_SIZE_MAX => offset..end,
-            _ => return Err(Errno::EFBIG),
-        };
-        let grows = mode != FallocateMode::PunchHole;
-        let mut charge = Charge::of_reserve(&range);
-        // No data is buffered, so the range may be as large as all free space, not only this client's share.
-        charge.disk = self.volume.extents.share_of(charge.disk);
-        let charged = match grows {
-            true => self.charge_for_command(&node, &range, charge).await?,
-            false => Charge::default(),
-        };
-        let done = self.fallocate_charged(ctx, &node, mode, &range).await;
-        self.give_back(charged);
-        done?;
-        if handle.is_sync() {
-            self.wait_durable().await?;
-        }
-        Ok(Outcome::Done)
-    }
-
-    async fn fallocate_charged(
-        &self,
-        ctx: Ctx,
-        node: &Node,
-        mode: FallocateMode,
-        range: &Range<u64>,
-    ) -> Result<(), Errno> {
-        let _alone = node.size.write().await;
-        let no_flush = node.flush.lock().await;
-        // Preallocation changes no data, so its order relative to buffered writes does not matter.
-        let keeps_bytes = matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize);
-        if !keeps_bytes && self.arena.has_any(node.ino, range.clone()) {
-            self.flush_all_of(node, &no_flush).await?;
-        }
-        let asked = self.table.asked();
-        let before = self.known_attr(node).await?;
-        let kill_priv = self.command_kills_priv(ctx, &before).await?;
-        let (offset, len) = (range.start, range.end - range.start);
-        let promise = EarlyReply { outcome: Outcome::Done, changes: Some((node.ino, None)) };
-        self.changes.set_early_reply(ctx.unique, promise);
-        let command = Command::Fallocate { ino: node.ino, mode, offset, len, kill_priv };
-        match self.call_for(ctx, command).await {
-            Ok(Reply::Attr(attr)) => {
-                node.state().store(asked, attr);
-                self.moved(before.allocated, &attr);
-                Ok(())
-            }
-            other => {
-                let grows = matches!(mode, FallocateMode::Allocate | FallocateMode::Zero);
-                if self.changes.revoke_early_reply(ctx.unique) && grows && range.end > before.size {
-                    // The command failed after an early reply, so the kernel believes that the file is longer
-                    // and will append there. Extend the file to match. First free the failed command's
-                    // journal entry, which is useless and could block the new command.
-                    self.volume.session.answered(ctx.unique);
-                    let set = SetAttr { size: Some(range.end), ..SetAttr::default() };
-                    let (ino, cred) = (node.ino, ctx.cred);
-                    self.volume.call(Command::SetAttr { ino, set, kill_priv, applied: None, cred }).await?;
-                }
-                Err(other.map_or_else(|error| error, |other| errno::of_wrong_reply(&other)))
-            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The read and write sets of commands and queries: which rows each needs or changes.
 
 use namespace::limits::UNPINNED_MAX;
-use namespace::{Command, Content, Query};
+use namespace::{Command, Content, FallocateMode, Query};
 use types::{ExtentId, Ino};
 
 /// The new extents that a command commits. `None` if only the service can run the command: it also refers to
@@ -10,7 +10,8 @@ use types::{ExtentId, Ino};
 pub(super) fn fresh_extents(command: &Command) -> Option<Vec<ExtentId>> {
     let commit = match command {
         Command::Commit(commit) => commit,
-        Command::SetQuota { .. }
+        Command::Rewrite { .. }
+        | Command::SetQuota { .. }
         | Command::RemoveQuota { .. }
         | Command::CountQuota { .. }
         | Command::OwnerQuota(..) => return None,
@@ -21,12 +22,13 @@ pub(super) fn fresh_extents(command: &Command) -> Option<Vec<ExtentId>> {
     segments.iter().all(|segment| fresh.contains(&segment.extent)).then_some(fresh)
 }
 
-/// The inode to whose file map a command adds segments. If that inode is not cached, it most likely has map
+/// The inode whose file map a command edits. If that inode is not cached, it most likely has map
 /// rows already, so only the service can run the command, and fetching the inode's row to find out would
 /// waste a round trip.
 pub(super) fn inode_with_map(command: &Command) -> Option<Ino> {
     match command {
         Command::Commit(commit) if matches!(commit.content, Content::Segments { .. }) => Some(commit.ino),
+        Command::Fallocate { ino, mode: FallocateMode::PunchHole, .. } => Some(*ino),
         _ => None,
     }
 }

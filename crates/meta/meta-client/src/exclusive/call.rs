@@ -12,6 +12,10 @@ use super::view::Missing;
 use super::{Look, Precondition, State, WriteBackClient};
 use crate::SessionError;
 
+/// How often a command or query waits for a blocked inode before it is left to the service. Overlapping commits and rewrites can
+/// keep a file blocked without a gap.
+pub(super) const BLOCKED_WAITS_MAX: u32 = 8;
+
 impl WriteBackClient {
     /// Runs a command of the request `unique`. Returns `None` if the precondition rejects it.
     ///
@@ -27,14 +31,15 @@ impl WriteBackClient {
         // operation creates one.
         let (fresh, released, slot) = (fresh_extents(&command), released(&command), self.slot());
         let (mut fetched, bytes) = (Fetched::default(), weight(&command));
-        let (mut has_drained, mut may_delete) = (false, false);
+        let (mut has_drained, mut may_delete, mut waits) = (false, false, 0);
         let mut route = self.route(unique, &command);
         loop {
             let mut state = self.lock_when_admitted(&command, bytes, &mut may_delete).await?;
             let time = namespace::next_time(state.last, self.clock.now());
             let likely_has_map =
                 inode_with_map(&command).is_some_and(|ino| !state.knows(&self.queue, slot, ino));
-            let fresh = fresh.as_deref().filter(|_| !likely_has_map);
+            let is_starved = waits >= BLOCKED_WAITS_MAX && inodes_of(&command).is_some();
+            let fresh = fresh.as_deref().filter(|_| !likely_has_map && !is_starved);
             let prediction = match (&self.shared, fresh) {
                 (Some(shared), _) => {
                     let known = fresh.map(|fresh| (fresh, &*fetched.absent));
@@ -93,7 +98,10 @@ impl WriteBackClient {
                     }
                     return self.journal_and_await_reply(state, unique, time, command).await.map(Some);
                 }
-                Look::Missing(missing) => Box::pin(self.fetch(state, missing, &mut fetched)).await?,
+                Look::Missing(missing) => {
+                    waits += u32::from(matches!(missing, Missing::Blocked(..)));
+                    Box::pin(self.fetch(state, missing, &mut fetched)).await?;
+                }
             }
         }
     }

@@ -3,6 +3,7 @@
 use namespace::{Answer, Query};
 
 use super::about::is_of_service;
+use super::call::BLOCKED_WAITS_MAX;
 use super::fetch::Fetched;
 use super::maps::MapRange;
 use super::view::{Missing, View};
@@ -40,7 +41,7 @@ impl WriteBackClient {
             // One round trip, instead of a lease and rows for each name.
             return Box::pin(self.read_directly(ino, query)).await;
         }
-        let (mut fetched, mut acquisitions) = (Fetched::of(&query), 0);
+        let (mut fetched, mut acquisitions, mut waits) = (Fetched::of(&query), 0, 0);
         loop {
             let mut state = self.lock().await;
             self.check()?;
@@ -77,13 +78,20 @@ impl WriteBackClient {
                     Box::pin(self.queue.wait(needed)).await?;
                     return Box::pin(self.read_inode(ino, query)).await;
                 }
+                Look::Missing(Missing::Blocked(..)) if waits == BLOCKED_WAITS_MAX => {
+                    drop(state);
+                    return Box::pin(self.read_directly(ino, query)).await;
+                }
                 // The missing row is the inode that a directory entry refers to.
                 Look::Missing(Missing::Rows(of, key, _))
                     if of != ino && matches!(query, Query::Lookup { .. } | Query::ReadDir { .. }) =>
                 {
                     Box::pin(self.fetch_named(state, (of, key), &query, &mut fetched)).await?;
                 }
-                Look::Missing(missing) => Box::pin(self.fetch(state, missing, &mut fetched)).await?,
+                Look::Missing(missing) => {
+                    waits += u32::from(matches!(missing, Missing::Blocked(..)));
+                    Box::pin(self.fetch(state, missing, &mut fetched)).await?;
+                }
             }
         }
     }

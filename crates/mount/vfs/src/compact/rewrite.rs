@@ -1,14 +1,17 @@
-//! Compacts one window: reads it, seals it into new extents, and commits those if its map rows are unchanged.
+//! Compacts one window: reads it, seals it into new extents, and commits those if its map rows are unchanged. On a block volume,
+//! whose hot windows would always lose that race, it commits the parts that are unchanged.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-use futures_util::future::join_all;
 use namespace::{Answer, Command, ExtentRow, FragmentedWindow, Query, Reply, Segment};
-use types::Errno;
+use types::{Errno, Ino};
 
 use super::Compaction;
+use super::unchanged::{Replacement, bytes_of, range_of};
 use crate::errno;
 use crate::pack;
+use crate::read::{Part, fetch};
 
 /// The most map rows that one rewrite replaces.
 const ROWS: u32 = 8192;
@@ -17,25 +20,19 @@ const ROWS: u32 = 8192;
 /// it would gain too little.
 const PIECE_MIN: usize = 128 << 10;
 
+/// How often the unchanged parts of a window are committed before the rewrite is given up.
+pub(crate) const COMMITS: u32 = 8;
+
 impl Compaction {
     /// Rewrites a window into new extents. Returns `false` if the window changed meanwhile, or cannot be read
     /// or written.
     pub(super) async fn rewrite(&self, window: &FragmentedWindow) -> Result<bool, Errno> {
         let ino = window.ino;
-        let query =
-            Query::Map { volume: self.volume.id(), ino, start: window.start, end: window.end, max: ROWS };
-        let segments = match self.volume.ask(query).await {
-            Ok(Answer::Map { segments, .. }) => segments,
-            Ok(_) | Err(Errno::ESTALE) => return Ok(self.count_conflict()),
-            Err(errno) => return Err(errno),
-        };
-        let rows: Vec<_> = segments
-            .into_iter()
-            .filter(|row| row.start >= window.start && row.start + row.len <= window.end)
-            .filter_map(|row| row.data.map(|(extent, offset)| (row.start, row.len as u32, extent, offset)))
-            .collect();
-        let bytes: u64 = rows.iter().map(|(_, len, ..)| u64::from(*len)).sum();
-        if rows.is_empty() || bytes > 2 * types::EXTENT_MAX {
+        let mut parts = self.rows_in(ino, window.start..window.end).await?;
+        parts.retain(|part| part.at >= window.start && part.end() <= window.end);
+        let from: Vec<Segment> = parts.iter().map(row_of).collect();
+        let bytes = bytes_of(&from);
+        if from.is_empty() || bytes > 2 * types::EXTENT_MAX {
             return Ok(self.count_conflict());
         }
         // Use only space that is not reserved for buffered writes, and skip the window instead of waiting for
@@ -46,20 +43,14 @@ impl Compaction {
             return Ok(false);
         };
         let mut plain = Vec::with_capacity(bytes as usize);
-        for rows in rows.chunks(16) {
-            let reads =
-                rows.iter().map(|(_, len, extent, offset)| self.volume.read(extent, *offset..*offset + *len));
-            for read in join_all(reads).await {
-                match read {
-                    Ok(read) => plain.extend_from_slice(&read),
-                    Err(error) => {
-                        // The range was overwritten since the map was read, or it is damaged. The next read
-                        // of the file reports any damage.
-                        tracing::debug!(ino = ino.0, %error, "cannot compact a window");
-                        self.failed.fetch_add(1, Ordering::Relaxed);
-                        return Ok(false);
-                    }
-                }
+        match fetch(&self.volume, parts, &[]).await {
+            Ok(placed) => placed.iter().for_each(|(_, read)| plain.extend_from_slice(read)),
+            Err(error) => {
+                // The range was overwritten since the map was read, or it is damaged. The next read
+                // of the file reports any damage.
+                tracing::debug!(ino = ino.0, %error, "cannot compact a window");
+                self.failed.fetch_add(1, Ordering::Relaxed);
+                return Ok(false);
             }
         }
         let (mut extents, policy) = (Vec::new(), self.volume.policy_for_write(ino).await);
@@ -74,35 +65,74 @@ impl Compaction {
                 }
             }
         }
-        let from: Vec<Segment> = rows
-            .iter()
-            .map(|(start, len, extent, offset)| Segment {
-                start: *start,
-                len: *len,
-                extent: extent.id,
-                offset: *offset,
-            })
-            .collect();
-        let ranges: Vec<_> = from.iter().map(|row| row.start..row.start + u64::from(row.len)).collect();
+        let ranges: Vec<_> = from.iter().map(range_of).collect();
         let to = pack::segments(&ranges, &extents);
         if let ([extent], [segment]) = (&extents[..], &to[..]) {
             self.volume.duplicates.note(&self.volume.extents, (ino, policy), segment.start, extent, &plain);
         }
-        let command = Command::Rewrite { ino, from, extents: extents.clone(), to };
-        match self.volume.session.call(command).await {
+        drop(plain);
+        let whole = Replacement { from, to };
+        let is_committed = match self.volume.is_block {
+            true => self.commit_unchanged(window, &whole, &extents).await?,
+            false => self.commit(ino, whole, &extents).await?,
+        };
+        if !is_committed {
+            self.discard(&extents).await;
+            return Ok(self.count_conflict());
+        }
+        self.count_rewritten(bytes);
+        // The old extents' space becomes free when they are reclaimed.
+        self.space.shrank();
+        Ok(true)
+    }
+
+    /// The whole map rows that touch a range of a file and refer to an extent. Empty if the file is deleted.
+    pub(super) async fn rows_in(&self, ino: Ino, range: Range<u64>) -> Result<Vec<Part>, Errno> {
+        let query =
+            Query::Map { volume: self.volume.id(), ino, start: range.start, end: range.end, max: ROWS };
+        match self.volume.ask(query).await {
+            Ok(Answer::Map { segments, .. }) => {
+                Ok(segments.iter().filter_map(|segment| Part::of(segment, &(0..u64::MAX))).collect())
+            }
+            Ok(_) | Err(Errno::ESTALE) => Ok(Vec::new()),
+            Err(errno) => Err(errno),
+        }
+    }
+
+    /// As [`Compaction::commit`], for the parts of the window that have not been overwritten since they were read.
+    async fn commit_unchanged(
+        &self,
+        window: &FragmentedWindow,
+        whole: &Replacement,
+        extents: &[ExtentRow],
+    ) -> Result<bool, Errno> {
+        for _ in 0..COMMITS {
+            if !self.may_rewrite() {
+                break;
+            }
+            let Ok(now) = self.rows_in(window.ino, window.start..window.end).await else { break };
+            let Some(left) = whole.unchanged(now.iter().map(row_of)) else { break };
+            if self.commit(window.ino, left, extents).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Replaces map rows. Returns `false` if they have changed; only then must the caller dispose of the new extents.
+    async fn commit(&self, ino: Ino, replacement: Replacement, extents: &[ExtentRow]) -> Result<bool, Errno> {
+        let Replacement { from, to } = replacement;
+        let (used, unused): (Vec<ExtentRow>, Vec<ExtentRow>) =
+            extents.iter().partition(|extent| to.iter().any(|segment| segment.extent == extent.id));
+        match self.volume.session.call(Command::Rewrite { ino, from, extents: used.clone(), to }).await {
             Ok(Reply::Attr(_)) => {
-                extents.iter().for_each(|extent| self.volume.extents.committed(extent.id));
-                self.count_rewritten(bytes);
-                // The old extents' space becomes free when they are reclaimed.
-                self.space.shrank();
+                used.iter().for_each(|extent| self.volume.extents.committed(extent.id));
+                self.discard(&unused).await;
                 Ok(true)
             }
-            Ok(Reply::Failed(Errno::EAGAIN | Errno::ESTALE)) => {
-                self.discard(&extents).await;
-                Ok(self.count_conflict())
-            }
+            Ok(Reply::Failed(Errno::EAGAIN | Errno::ESTALE)) => Ok(false),
             Ok(refused @ Reply::Failed(_)) => {
-                self.discard(&extents).await;
+                self.discard(extents).await;
                 Err(errno::of_wrong_reply(&refused))
             }
             // It is unknown whether map rows now refer to the new extents. So they stay marked as in flight,
@@ -111,7 +141,7 @@ impl Compaction {
             Err(error) => {
                 if errno::session_goes_on(&error) {
                     // The read-only service refused the command, so nothing refers to the new extents.
-                    self.discard(&extents).await;
+                    self.discard(extents).await;
                 }
                 Err(self.volume.session_failed(&error))
             }
@@ -136,5 +166,14 @@ impl Compaction {
     fn count_conflict(&self) -> bool {
         self.lost.fetch_add(1, Ordering::Relaxed);
         false
+    }
+}
+
+fn row_of(part: &Part) -> Segment {
+    Segment {
+        start: part.at,
+        len: part.within.len() as u32,
+        extent: part.extent.id,
+        offset: part.within.start,
     }
 }

@@ -34,6 +34,10 @@ const REST: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 /// examined anyway, and an idle mount should cause no I/O.
 const REST_UNHURRIED: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(600)];
 
+/// A block volume may have hundreds of millions of rows, so its full walks are paced by their cost. While space is plentiful, the
+/// pause between two of them is this many times the time that their scans took.
+const DEVICE_REST_FACTOR: u32 = 100;
+
 /// The most recently written windows that are remembered. The next full walk finds the others.
 const WRITTEN_MAX: usize = 1024;
 
@@ -60,6 +64,8 @@ pub(super) struct Compactor {
 struct Last {
     ended: Duration,
     worked: Duration,
+    /// On a block volume, the part of `worked` that was spent scanning.
+    scanned: Duration,
     rewritten: u64,
 }
 
@@ -67,9 +73,11 @@ impl Last {
     /// When the next full walk may begin.
     fn rests_until(&self, need: Need) -> Duration {
         match need {
-            Need::Little => self.ended + rest(self.worked, REST_UNHURRIED),
+            Need::Little => {
+                self.ended + rest(self.worked, REST_UNHURRIED).max(self.scanned * DEVICE_REST_FACTOR)
+            }
             _ if self.rewritten > 0 => self.ended,
-            _ => self.ended + rest(self.worked, REST),
+            _ => self.ended + rest(self.worked, REST).max(self.scanned * REST_FACTOR),
         }
     }
 }
@@ -92,6 +100,8 @@ struct Walk {
     found: VecDeque<FragmentedWindow>,
     /// The time spent scanning and rewriting, without pauses.
     worked: Duration,
+    /// As in [`Last`].
+    scanned: Duration,
     /// The lowest urgency at any of the walk's steps.
     need: Need,
     /// The flush count when the walk began, and (`seen`) when it last postponed a rewrite.
@@ -136,6 +146,10 @@ impl Compaction {
     /// Does one step: begins a walk, scans for windows, or rewrites a window. Returns how long to pause
     /// afterwards.
     pub(super) async fn step(&self, compactor: &mut Compactor) -> Result<Duration, Errno> {
+        if !self.may_rewrite() {
+            let [shortest, _] = REST;
+            return Ok(shortest);
+        }
         let need = self.need();
         let Some(walk) = &mut compactor.walk else { return Ok(self.begin_walk(compactor, need)) };
         walk.need = walk.need.min(need);
@@ -150,7 +164,7 @@ impl Compaction {
             walk.found.pop_front();
             // Which file ranges are worth compacting depends on the free space, which may have changed since this
             // range was found.
-            if !need.wants(&window) {
+            if !self.wants(need, &window) {
                 return Ok(Duration::ZERO);
             }
             walk.rewritten += u64::from(self.rewrite(&window).await?);
@@ -160,9 +174,12 @@ impl Compaction {
             let Answer::Scattered { windows, next } = self.volume.ask(query).await? else {
                 return Err(Errno::EIO);
             };
-            walk.found.extend(windows.into_iter().filter(|window| need.wants(window)));
+            walk.found.extend(windows.into_iter().filter(|window| self.wants(need, window)));
             walk.looked(next);
-            Duration::ZERO
+            let took = self.volume.clock.elapsed().saturating_sub(began);
+            let paced = if self.volume.is_block { took } else { Duration::ZERO };
+            walk.scanned += paced;
+            if need == Need::Little { paced * REST_FACTOR } else { Duration::ZERO }
         } else {
             self.end_walk(compactor);
             return Ok(Duration::ZERO);
@@ -193,6 +210,7 @@ impl Compaction {
             route,
             found: VecDeque::new(),
             worked: Duration::ZERO,
+            scanned: Duration::ZERO,
             need: Need::Urgent,
             flushes,
             seen: flushes,
@@ -211,7 +229,8 @@ impl Compaction {
             if walk.rewritten == 0 && walk.need == Need::Urgent {
                 self.barren.store(walk.flushes + 1, Ordering::Relaxed);
             }
-            compactor.last = Some(Last { ended, worked: walk.worked, rewritten: walk.rewritten });
+            compactor.last =
+                Some(Last { ended, worked: walk.worked, scanned: walk.scanned, rewritten: walk.rewritten });
         }
     }
 }

@@ -25,7 +25,7 @@ const KEPT_MAX: usize = 16 << 10;
 pub(super) type Placed = (u64, Bytes);
 
 /// Returns the bytes of `parts`, in the order of the file.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     volume: &Volume,
     parts: Vec<Part>,
     batches: &[Arc<Batch>],

@@ -32,7 +32,7 @@ pub(crate) fn credit_for(free: u64) -> u64 {
 
 impl Vfs {
     /// Serves a write on a shared mount. The write may be short if it is longer than an extent, or than the
-    /// free space of any placement group.
+    /// free space of any placement group, except on a block volume.
     pub(crate) async fn write_shared(
         &self,
         ctx: Ctx,
@@ -47,6 +47,10 @@ impl Vfs {
         }
         if data.is_empty() {
             return Ok(Outcome::Written(0));
+        }
+        self.check_device_intact(node.ino, handle)?;
+        if self.is_block() && !flags.append && data.len() > EXTENT_MAX as usize {
+            return Box::pin(self.write_all_through(ctx, node, offset, data, flags)).await;
         }
         let data = &data[..data.len().min(EXTENT_MAX as usize)];
         let at = (!flags.append).then_some(offset);
@@ -80,6 +84,9 @@ impl Vfs {
                     };
                 }
             }
+        }
+        if self.is_block() && !flags.append {
+            return Box::pin(self.write_all_through(ctx, node, offset, data, flags)).await;
         }
         Box::pin(self.write_through(ctx, node, at, data, flags)).await.map(Outcome::Written)
     }

@@ -107,8 +107,11 @@ fn is_worth_it(window: &FragmentedWindow, is_busy: bool) -> bool {
 
 impl Vfs {
     /// Compacts some of the windows that need it, and takes one step of the walk. A shared mount calls this once a second, in
-    /// place of [`Vfs::run_compactor`].
+    /// place of [`Vfs::run_compactor`]. It does nothing on a block volume, which runs the compactor.
     pub async fn compact_shared(&self) -> Result<(), Errno> {
+        if self.is_block() {
+            return Ok(());
+        }
         self.walk().await?;
         self.pieces.noted().begin_round();
         let mut rewrites = 0;

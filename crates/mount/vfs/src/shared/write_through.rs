@@ -9,8 +9,8 @@ use types::{BLOCK, EXTENT_MAX, Errno};
 use crate::charge::{ANNOUNCED_WAITS, WAITS_MAX};
 use crate::errno;
 use crate::node::Node;
-use crate::op::{Ctx, WriteFlags};
-use crate::space::RECLAIM_WAIT;
+use crate::op::{Ctx, Outcome, WriteFlags};
+use crate::space::{RECLAIM_WAIT, WALKS_MAX};
 use crate::vfs::Vfs;
 
 /// How many times a write is retried because other mounts have changed the file from inline data to extents,
@@ -36,6 +36,23 @@ impl Drop for WritingThrough<'_> {
 }
 
 impl Vfs {
+    /// As [`Vfs::write_through`], for a block volume: it writes all of `data` or fails.
+    pub(super) async fn write_all_through(
+        &self,
+        ctx: Ctx,
+        node: &Node,
+        offset: u64,
+        data: &[u8],
+        flags: WriteFlags,
+    ) -> Result<Outcome, Errno> {
+        let mut written = 0;
+        while written < data.len() {
+            let at = Some(offset.saturating_add(written as u64));
+            written += self.write_through(ctx, node, at, &data[written..], flags).await? as usize;
+        }
+        Ok(Outcome::Written(written as u32))
+    }
+
     /// Writes at an offset, or appends. Returns the number of bytes written, which are durable.
     pub(super) async fn write_through(
         &self,
@@ -58,7 +75,7 @@ impl Vfs {
         let kill_priv = self.kill_priv_flag(node.ino, mode, flags.kill_priv).await?;
 
         let policy = self.volume.policy_for_write(node.ino).await;
-        let (mut extent, mut len): (Option<ExtentRow>, _) = (None, data.len());
+        let (mut extent, mut len): (Option<ExtentRow>, _) = (None, data.len().min(EXTENT_MAX as usize));
         // The first block may be inline, and its bytes are then part of the command. Only the service knows whether it is.
         let guess = at.unwrap_or_else(|| seen.map_or(0, |attr| attr.size));
         let inline_max = self.inline_max();
@@ -83,7 +100,9 @@ impl Vfs {
                 extent: extent.filter(|_| !is_inline),
                 kill_priv,
             };
-            match self.call_for(ctx, command).await {
+            // A resent write to a device counts as done only if its last part is stored.
+            let is_last = !self.is_block() || at.is_none() || len == data.len();
+            match self.call_for(if is_last { ctx } else { Ctx { unique: 0, ..ctx } }, command).await {
                 Err(Errno::EAGAIN) if tries < TRIES => {
                     tries += 1;
                     self.volume.session.answered(ctx.unique);
@@ -116,6 +135,10 @@ impl Vfs {
                         &data[..len],
                     );
                 }
+                if self.is_block() {
+                    self.compaction.note_write_through(node.ino, start..start + u64::from(bytes));
+                    return Ok(bytes);
+                }
                 self.pieces.note(
                     &attr,
                     if u64::from(bytes) < EXTENT_MAX / 2 { std::slice::from_ref(&start) } else { &[] },
@@ -134,6 +157,7 @@ impl Vfs {
     ) -> Result<ExtentRow, Errno> {
         let extents = &self.volume.extents;
         let (mut growths, mut has_refreshed, mut waits) = (0, false, 0);
+        let (walks, mut hurry) = (self.compaction.walks(), None);
         loop {
             // The authentication tags of an encrypted extent take up to a block.
             let len = data.len() as u64 + u64::from(self.is_encrypted()) * BLOCK;
@@ -173,6 +197,16 @@ impl Vfs {
                 }
                 Errno::ENOSPC if data.len() >= 2 * PART_MIN => {
                     data = &data[..(data.len() / 2).next_multiple_of(BLOCK as usize)]
+                }
+                // Only a block volume runs the compactor on a shared mount.
+                Errno::ENOSPC
+                    if self.compaction.may_find_room()
+                        && self.compaction.walks() <= walks + WALKS_MAX
+                        && waits < WAITS_MAX =>
+                {
+                    hurry.get_or_insert_with(|| self.compaction.wait_for_room());
+                    waits += 1;
+                    self.volume.clock.sleep(RECLAIM_WAIT).await;
                 }
                 Errno::ENOSPC => return Err(Errno::ENOSPC),
                 errno => {

@@ -138,6 +138,7 @@ fn kind_of(command: &Command) -> &'static str {
     match command {
         Command::GrantWrite { .. } => "GrantWrite",
         Command::Commit(_) => "Commit",
+        Command::Fallocate { .. } => "Fallocate",
         Command::Intent(_) => "Intent",
         Command::OwnerQuota(..) => "OwnerQuota",
         Command::SetAttr { .. } => "SetAttr",
@@ -235,6 +236,21 @@ impl Bench {
         *bench.service.features.lock() = MetadataFeatures { level: 2, intents: true, extended_intents };
         let options = types::VolumeOptions { encryption: types::Encryption::Aes256Gcm, ..Default::default() };
         let (name, limit, cred) = (b"secret".to_vec(), bench.sizes.limit, Cred { uid: 0, gid: 0 });
+        let create =
+            Command::CreateWithOptions { options, name, limit, hash_key: [3; 16], mode: 0o755, cred };
+        let Reply::Volume(volume) = bench.service.order(create) else { panic!("no volume") };
+        bench.volume = volume;
+        bench.power_cut().await;
+        bench
+    }
+
+    /// A mount of a block volume, without the intent log.
+    pub(crate) async fn block(sizes: Sizes) -> Bench {
+        let mut bench = Bench::sized(sizes).await;
+        bench.service.order(Command::Placement(namespace::PlacementChange::RaiseLevel { level: 2 }));
+        let mut options = types::VolumeOptions::default();
+        options.set_block();
+        let (name, limit, cred) = (b"disk".to_vec(), sizes.limit, Cred { uid: 0, gid: 0 });
         let create =
             Command::CreateWithOptions { options, name, limit, hash_key: [3; 16], mode: 0o755, cred };
         let Reply::Volume(volume) = bench.service.order(create) else { panic!("no volume") };
@@ -516,10 +532,12 @@ fn parts(
         FixedPlacement::with_features(groups.unwrap_or_else(|| vec![group]), *service.features.lock());
     let extents = Extents::new(info.volume, info.session, first, placement, None);
     if let Answer::Volume(volume) = service.query(&Query::Volume { volume: info.volume })
-        && volume.options.is_encrypted()
+        && (volume.options.is_encrypted() || volume.options.is_block())
     {
         extents.follow(&volume.options);
-        extents.unlock(extents::VolumeKey::from_bytes(&[9; 32]).expect("the length of a key"));
+        if volume.options.is_encrypted() {
+            extents.unlock(extents::VolumeKey::from_bytes(&[9; 32]).expect("the length of a key"));
+        }
     }
     let (arena, clock) = (Arc::clone(arena), Arc::new(clock.clone()));
     let (session, extents) = (Arc::new(session), Arc::new(extents));

@@ -16,7 +16,7 @@ const PAGE: u64 = 4096;
 const MIB: u64 = 1 << 20;
 
 /// Reclaims as the agent does: deletes the fragments of dead extents, then their rows.
-async fn reclaim(bench: &Bench) -> usize {
+pub(super) async fn reclaim(bench: &Bench) -> usize {
     let query = Query::DeadExtents { volume: bench.volume, max: 10_000 };
     let Answer::Extents(dead) = bench.service.query(&query) else { panic!("no list of dead extents") };
     let fragment = |extent| FragmentId {

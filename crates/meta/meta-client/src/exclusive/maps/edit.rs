@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use namespace::limits::INLINE_MAX;
-use namespace::{Attr, Command, Commit, Content, ExtentRow, MapSegment, Reply, Segment};
+use namespace::{Attr, Command, Commit, Content, ExtentRow, FallocateMode, MapSegment, Reply, Segment};
 use types::{Dseq, Ino};
 
 use super::pieces::Pieces;
@@ -14,6 +14,8 @@ pub(in crate::exclusive) struct Edit {
     pub(super) ino: Ino,
     /// The written segments, each with its extent's row if the command contains that row.
     segments: Vec<(Segment, Option<ExtentRow>)>,
+    /// The range in which the command punches a hole.
+    hole: Option<Range<u64>>,
     /// For a commit, the sequence number of the last write that it includes.
     applied: Option<Dseq>,
     /// Whether readers see other bytes after the command. A commit stores what they already see in the arena.
@@ -26,7 +28,7 @@ impl Edit {
         let edit = |ino: &Ino, segments: &[Segment], extents: &[ExtentRow]| {
             let row = |segment: &Segment| extents.iter().find(|row| row.id == segment.extent).copied();
             let segments = segments.iter().map(|segment| (*segment, row(segment))).collect();
-            Edit { ino: *ino, segments, applied: None, is_visible: false }
+            Edit { ino: *ino, segments, hole: None, applied: None, is_visible: false }
         };
         match command {
             Command::Commit(Commit {
@@ -40,12 +42,16 @@ impl Edit {
                 let segment = Segment { start: *at, len: *len, extent: extent.id, offset: 0 };
                 Some(Edit { is_visible: true, ..edit(ino, &[segment], &[*extent]) })
             }
+            Command::Fallocate { ino, mode: FallocateMode::PunchHole, offset, len, .. } => {
+                let hole = Some(*offset..offset.saturating_add(*len));
+                Some(Edit { hole, is_visible: true, ..edit(ino, &[], &[]) })
+            }
             _ => None,
         }
     }
 
     pub(super) fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
-        self.segments.iter().map(|(segment, _)| range_of(segment))
+        self.segments.iter().map(|(segment, _)| range_of(segment)).chain(self.hole.clone())
     }
 
     /// Whether the command may replace the file's inline bytes.
@@ -71,6 +77,7 @@ impl Edit {
                 None => pieces.forget(&range_of(segment)),
             }
         }
+        self.hole.iter().for_each(|hole| pieces.forget(hole));
         *attr = after.or(*attr);
     }
 }

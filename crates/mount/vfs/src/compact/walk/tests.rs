@@ -42,7 +42,12 @@ async fn one_walk(bench: &Bench, compactor: &mut Compactor, mut between: impl Fn
 
 /// A compactor that has just finished a long full walk, so that the next one is far off.
 fn rested(bench: &Bench) -> Compactor {
-    let last = Last { ended: bench.clock.elapsed(), worked: Duration::from_secs(60), rewritten: 0 };
+    let last = Last {
+        ended: bench.clock.elapsed(),
+        worked: Duration::from_secs(60),
+        scanned: Duration::ZERO,
+        rewritten: 0,
+    };
     Compactor { last: Some(last), ..Compactor::default() }
 }
 

@@ -1,14 +1,13 @@
 //! Rewrites a window of a file as one extent, while other mounts continue to write to it.
-//!
-//! A rewrite commits only if the map rows that it replaces are unchanged, but a busy window changes faster
-//! than its data can be read and stored. So the new extent is committed for just those bytes that have not
-//! been overwritten meanwhile.
+//! Only the parts that are still unchanged are committed; see `compact/unchanged.rs`.
 
 use futures_util::future::join_all;
 use namespace::{Answer, Command, ExtentRow, MapSegment, Query, Reply, Segment};
 use types::{EXTENT_MAX, Errno, Ino};
 
+use crate::compact::{COMMITS, Replacement, range_of};
 use crate::errno;
+use crate::pack;
 use crate::vfs::Vfs;
 
 /// The most map rows that one rewrite replaces.
@@ -17,14 +16,10 @@ const ROWS: u32 = 8_192;
 /// The most pieces that are read at once.
 const READS: usize = 32;
 
-/// How often a commit is tried.
-const COMMITS: u32 = 8;
-
-/// A map row, and where its bytes are in the new extent.
+/// A map row, and the extent that it refers to.
 struct Piece {
     row: Segment,
     source: ExtentRow,
-    new_offset: u32,
 }
 
 impl Vfs {
@@ -38,7 +33,7 @@ impl Vfs {
                 self.join_pieces(ino, &std::mem::take(&mut pieces)).await?;
                 bytes = 0;
             }
-            pieces.push(Piece { row, source, new_offset: bytes });
+            pieces.push(Piece { row, source });
             bytes += row.len;
         }
         self.join_pieces(ino, &pieces).await
@@ -77,7 +72,7 @@ impl Vfs {
         for pieces in pieces.chunks(READS) {
             let reads = pieces
                 .iter()
-                .map(|Piece { row, source, .. }| self.volume.read(source, row.offset..row.offset + row.len));
+                .map(|Piece { row, source }| self.volume.read(source, row.offset..row.offset + row.len));
             for read in join_all(reads).await {
                 // Either the piece was overwritten, and its writer will compact the window, or it is damaged,
                 // which read(2) reports.
@@ -118,22 +113,14 @@ impl Vfs {
     /// Maps the bytes of `pieces` that are still in the file to `extent`. `false` if too few are left, or the commit is refused.
     async fn commit_unchanged(&self, ino: Ino, pieces: &[Piece], extent: ExtentRow) -> Result<bool, Errno> {
         let (Some(first), Some(last)) = (pieces.first(), pieces.last()) else { return Ok(false) };
+        let from: Vec<Segment> = pieces.iter().map(|piece| piece.row).collect();
+        let to = pack::segments(&from.iter().map(range_of).collect::<Vec<_>>(), &[extent]);
+        let whole = Replacement { from, to };
         for _ in 0..COMMITS {
-            let rows = self.rows_with_data(ino, first.row.start, end_of(&last.row)).await?;
-            let (mut from, mut to) = (Vec::new(), Vec::<Segment>::new());
-            for (row, _) in rows {
-                let Some(offset) = new_offset(pieces, &row) else { continue };
-                from.push(row);
-                match to.last_mut() {
-                    Some(last) if end_of(last) == row.start && last.offset + last.len == offset => {
-                        last.len += row.len
-                    }
-                    _ => to.push(Segment { extent: extent.id, offset, ..row }),
-                }
-            }
-            if from.iter().map(|row| row.len).sum::<u32>() * 2 < extent.plain_len {
+            let rows = self.rows_with_data(ino, first.row.start, range_of(&last.row).end).await?;
+            let Some(Replacement { from, to }) = whole.unchanged(rows.into_iter().map(|(row, _)| row)) else {
                 break;
-            }
+            };
             let command = Command::Rewrite { ino, from, extents: vec![extent], to };
             let asked = self.table.asked();
             match self
@@ -153,18 +140,4 @@ impl Vfs {
         }
         Ok(false)
     }
-}
-
-/// The offset in the new extent of a current map row's bytes, if the row is a remainder of one of the pieces.
-/// Extents never change, so the same range of the same extent is the same data.
-fn new_offset(pieces: &[Piece], row: &Segment) -> Option<u32> {
-    let piece = pieces[..pieces.partition_point(|piece| piece.row.start <= row.start)].last()?;
-    let skipped =
-        u32::try_from(row.start - piece.row.start).ok().filter(|_| end_of(row) <= end_of(&piece.row))?;
-    (row.extent == piece.row.extent && row.offset == piece.row.offset + skipped)
-        .then_some(piece.new_offset + skipped)
-}
-
-fn end_of(row: &Segment) -> u64 {
-    row.start + u64::from(row.len)
 }

@@ -1,0 +1,61 @@
+//! What differs on a block volume, whose only file is the disk behind a loop device.
+//!
+//! The filesystem or database on the device cannot handle what an application can: a short write, or an error that is reported
+//! only once. docs/design/block.md has the rules of the loop driver. Discards are in `write/fallocate.rs`, and compaction in
+//! `compact/device.rs`.
+
+use arena::Summary;
+use types::{BLOCK, Errno, Ino};
+
+use crate::flusher::STREAM_BYTES;
+use crate::handle::SAMPLE_MASK;
+use crate::node::Node;
+use crate::op::Handle;
+use crate::vfs::Vfs;
+
+/// The most bytes and writes that a shared mount buffers for a device. The next node waits until they are flushed.
+const BACKLOG_BYTES: u64 = 4 * STREAM_BYTES;
+const BACKLOG_WRITES: usize = 2 * STREAM_WRITES;
+
+/// A device with this many buffered writes is flushed at once, however small they are.
+const STREAM_WRITES: usize = (STREAM_BYTES / BLOCK) as usize;
+
+impl Vfs {
+    /// Whether this is a block volume.
+    pub fn is_block(&self) -> bool {
+        self.volume.is_block
+    }
+
+    /// Makes every completed write of the device durable, whichever node has buffered it.
+    pub(crate) async fn flush_device(&self, node: &Node, handle: Handle) -> Result<(), Errno> {
+        let flush = async {
+            if self.is_shared() {
+                // This recalls another mount's write lease.
+                self.known_attr(node).await?;
+            }
+            self.sync_node(node, handle).await?;
+            self.check_device_intact(node.ino, handle)
+        };
+        // Some errors of fsync(2) mean "not supported", which callers take for success.
+        flush.await.map_err(|errno| if errno == Errno::ENOSPC { errno } else { Errno::EIO })
+    }
+
+    /// `EIO` if the device has lost writes since this handle was opened. Its user would otherwise read old data, and build on
+    /// writes that do not exist, while another node may have taken over.
+    pub(crate) fn check_device_intact(&self, ino: Ino, handle: Handle) -> Result<(), Errno> {
+        let has_lost_writes = || self.arena.late_error(ino).count & SAMPLE_MASK != handle.sample();
+        if self.is_block() && has_lost_writes() { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Whether a file has so many buffered writes that it is flushed at once.
+    pub(crate) fn is_streaming(&self, dirty: &Summary) -> bool {
+        dirty.bytes >= STREAM_BYTES || self.is_block() && dirty.records >= STREAM_WRITES
+    }
+
+    /// Whether further writes must wait for a flush, so that the device can move to another node quickly.
+    pub(crate) fn is_backlog_full(&self, dirty: &Summary) -> bool {
+        self.is_block()
+            && self.is_shared()
+            && (dirty.bytes >= BACKLOG_BYTES || dirty.records >= BACKLOG_WRITES)
+    }
+}

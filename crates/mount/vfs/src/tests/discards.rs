@@ -1,0 +1,79 @@
+//! Tests fallocate(2) over more map rows than one command should take.
+
+use std::sync::atomic::Ordering;
+
+use namespace::{Answer, FallocateMode, Query};
+use test_support::settings::by_tier;
+use types::{BLOCK, Ino};
+
+use super::bench::Bench;
+use crate::{Ctx, Handle, Op, Outcome};
+
+/// A file with a map row for each block. The full tier has more rows than the service takes in one command.
+async fn fragmented(bench: &Bench) -> (Ino, Handle, u64) {
+    let (ino, handle) = bench.create("file").await;
+    let (mut size, end) = (2 * BLOCK, by_tier(8_500, 70_000) * BLOCK);
+    for at in [BLOCK, 0] {
+        bench.write(ino, handle, at, &[7; BLOCK as usize]).await.expect("write");
+        bench.fsync(ino, handle).await.expect("fsync");
+    }
+    while size < end {
+        let len = size.min(end - size);
+        let copy = Op::CopyRange { ino, handle, offset: 0, to: ino, to_handle: handle, to_offset: size, len };
+        let Ok(Outcome::Written(bytes)) = bench.run(copy).await else { panic!("no copy") };
+        size += u64::from(bytes);
+    }
+    bench.fsync(ino, handle).await.expect("fsync");
+    assert_eq!(rows(bench, ino), end / BLOCK);
+    (ino, handle, size)
+}
+
+pub(super) fn rows(bench: &Bench, ino: Ino) -> u64 {
+    let query = Query::Map { volume: bench.volume, ino, start: 0, end: u64::MAX, max: u32::MAX };
+    let Answer::Map { segments, .. } = bench.service.query(&query) else { panic!("no map") };
+    segments.len() as u64
+}
+
+#[tokio::test]
+async fn a_hole_over_many_rows_is_finished_by_the_next_engine_and_punched_once() {
+    let bench = Bench::new().await;
+    let (ino, handle, size) = fragmented(&bench).await;
+    let punch = Op::Fallocate { ino, handle, mode: FallocateMode::PunchHole, offset: 512, len: size - 1024 };
+    let ctx = bench.ctx(0);
+    bench.service.slow.store(true, Ordering::Relaxed);
+    let first_step = async {
+        while bench.service.calls("Fallocate") == 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = first_step => {}
+        done = bench.vfs.handle(punch.clone(), ctx) => panic!("it took one step: {done:?}"),
+    }
+    let (bench, _) = bench.taken_over().await;
+    assert!((100..size / BLOCK - 100).contains(&rows(&bench, ino)), "the engine died between two steps");
+    let resent = Ctx { resent: true, ..ctx };
+    assert_eq!(bench.vfs.handle(punch.clone(), resent).await, Ok(Outcome::Done));
+    assert_eq!((rows(&bench, ino), bench.attr(ino).await.allocated), (2, 2 * BLOCK));
+    assert_eq!(bench.read(ino, handle, 511, 2).await, Ok(vec![7, 0]));
+    assert_eq!(bench.read(ino, handle, size - 513, 2).await, Ok(vec![0, 7]));
+
+    let (bench, _) = bench.taken_over().await;
+    bench.write(ino, handle, BLOCK, b"later").await.expect("write");
+    assert_eq!(bench.vfs.handle(punch, resent).await, Ok(Outcome::Done));
+    assert_eq!(bench.read(ino, handle, BLOCK, 5).await, Ok(b"later".to_vec()));
+    bench.service.check(bench.volume);
+}
+
+#[tokio::test]
+async fn a_zeroed_range_over_many_rows_is_allocated_once_and_extends_the_file() {
+    let bench = Bench::new().await;
+    let (ino, handle, size) = fragmented(&bench).await;
+    let zero = Op::Fallocate { ino, handle, mode: FallocateMode::Zero, offset: 0, len: size + BLOCK };
+    assert_eq!(bench.run(zero).await, Ok(Outcome::Done));
+    let (attr, steps) = (bench.attr(ino).await, bench.service.calls("Fallocate"));
+    assert_eq!((attr.size, attr.allocated), (size + BLOCK, size + BLOCK));
+    assert_eq!((steps, rows(&bench, ino)), ((size / BLOCK).div_ceil(8_192), steps));
+    assert_eq!(bench.read(ino, handle, size - 2, 4).await, Ok(vec![0; 4]));
+}
