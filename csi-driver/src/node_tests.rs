@@ -292,6 +292,38 @@ async fn a_lost_mount_is_told_with_what_to_do_and_new_pods_get_a_live_one() {
 }
 
 #[tokio::test]
+async fn kubelet_hears_of_a_loss_and_of_the_recovery_in_both_forms() {
+    use volume_api::VolumeHealth::{Healthy, Lost};
+
+    use crate::proto::csi::{NodeGetVolumeHealthRequest, VolumeHealthErrorType};
+    if test_support::skip::unless_able_to_mount() {
+        return;
+    }
+    let kubelet = Kubelet::start();
+    let (volume_id, staged) = (kubelet.fake.volume("a", 1 << 20), kubelet.path("staged"));
+    kubelet.stage(&volume_id, &staged).await.expect("staged");
+    for (health, expected) in [(Lost, Some(VolumeHealthErrorType::DataLoss)), (Healthy, None)] {
+        kubelet.fake.state().volumes.get_mut(&1).expect("there").health = health;
+        let request = NodeGetVolumeStatsRequest {
+            volume_id: volume_id.clone(),
+            volume_path: staged.clone(),
+            staging_target_path: String::new(),
+        };
+        let stats = kubelet.service.node_get_volume_stats(Request::new(request)).await.expect("found");
+        let condition = stats.into_inner().volume_condition.expect("a condition");
+        assert_eq!((condition.abnormal, condition.message), (expected.is_some(), health.describe(None)));
+        let request = Request::new(NodeGetVolumeHealthRequest { volume_id: volume_id.clone() });
+        let report = kubelet.service.node_get_volume_health(request).await.expect("found").into_inner();
+        let report = report.volume_health.expect("a report");
+        assert_eq!(
+            (report.health_statuses.first().map(|entry| entry.status()), &report.volume_id),
+            (expected, &volume_id)
+        );
+    }
+    kubelet.unstage(&volume_id, &staged).await.expect("unstaged");
+}
+
+#[tokio::test]
 async fn a_fenced_mount_is_told_and_ended_when_a_new_pod_comes() {
     if test_support::skip::unless_able_to_mount() {
         return;

@@ -92,7 +92,7 @@ fn outlives_a_reboot(cluster: &mut Cluster) -> anyhow::Result<()> {
     };
     cluster.lab.stop(&target("agent-3")?)?;
     is(cluster, "unavailable")?;
-    cluster.lab.restart(&target("agent-3")?)?;
+    cluster.lab.resume(&target("agent-3")?)?;
     is(cluster, "healthy")
 }
 
