@@ -2,7 +2,7 @@
 //!
 //! The filesystem or database on the device cannot handle what an application can: a short write, or an error that is reported
 //! only once. docs/design/block.md has the rules of the loop driver. Discards are in `write/fallocate.rs`, and compaction in
-//! `compact/device.rs`.
+//! `compact/block.rs`.
 
 use arena::Summary;
 use types::{BLOCK, Errno, Ino};

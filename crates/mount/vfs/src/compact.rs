@@ -17,9 +17,9 @@
 //! Compaction needs space itself. It never uses space that is reserved for buffered writes. When space is
 //! nearly gone, it rewrites only windows that immediately free at least as much as they take.
 //!
-//! A block volume tolerates more rows, and is compacted at the pace of its writes; see `device`.
+//! A block volume tolerates more rows, and is compacted at the pace of its writes; see `block`.
 
-mod device;
+mod block;
 mod heat;
 mod rewrite;
 mod unchanged;
@@ -39,7 +39,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use types::{Errno, Ino};
 
-use self::device::Device;
+use self::block::Device;
 pub(crate) use self::rewrite::COMMITS;
 pub(crate) use self::unchanged::{Replacement, range_of};
 use self::walk::Compactor;
