@@ -21,7 +21,7 @@ const SERVER: &str = "10.99.0.1:9000";
 pub fn run(cluster: &Cluster, image: &str) -> anyhow::Result<Outcome> {
     let Some(lab) = nodes::lab_of_three(cluster)? else { return Ok(nodes::no_lab_of_three()) };
     let dir = tree::scratch()?.join(format!("block-{}", std::process::id()));
-    let s3 = S3::start_in(&dir, &lab.network_path()?, SERVER.parse()?, true)?;
+    let s3 = S3::start_in(&dir, &lab.network_path()?, SERVER.parse()?, false)?;
     let steps = Steps::new(&lab, "block", MANUAL, image)?;
     timed(&steps, &["follow_manual", "one_node", "two_nodes", "encrypted_and_local", "by_hand"])?;
     snapshotter::with(cluster, &lab, || timed(&steps, &["snapshot"]))?;
