@@ -58,6 +58,7 @@ fi
 # Capability 24 is CAP_SYS_RESOURCE.
 if (((0x$(awk '/^CapBnd/ {print $2}' /proc/self/status) >> 24 & 1) == 0)); then
   mkdir /run/bin
+  ln -s "$(command -v runc)" /run/bin/real-runc
   ln -s /srv/runc.sh /run/bin/runc
   PATH=/run/bin:$PATH
 fi

@@ -11,4 +11,4 @@ for word; do
   [ -z "$file" ] || sed -i -E 's/,"CAP_SYS_RESOURCE"//g; s/"CAP_SYS_RESOURCE",?//g' "$file"
   previous=$word
 done
-PATH=${PATH#/run/bin:} exec runc "$@"
+exec /run/bin/real-runc "$@"
